@@ -14,6 +14,7 @@ mod laws;
 mod merge;
 pub mod names;
 mod path;
+mod pattern;
 mod publish;
 mod structural;
 #[cfg(test)]

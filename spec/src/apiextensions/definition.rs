@@ -103,10 +103,13 @@ impl Resource for CustomResourceDefinition {
     }
 
     fn validate(&self, errors: &mut FieldErrors) {
-        validate::definition(self, errors);
+        validate::definition(self, None, errors);
     }
 
-    fn validate_update(&self, old: &Self, target: Target, errors: &mut FieldErrors) {
+    fn validate_change(&self, old: &Self, target: Target, errors: &mut FieldErrors) {
+        if target == Target::Main {
+            validate::definition(self, Some(old), errors);
+        }
         validate::update(self, old, target, errors);
     }
 

@@ -10,6 +10,7 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
 
 use super::custom::{CustomCodec, ScalePaths, Version};
 use super::path::Path as JsonPath;
+use super::pattern::Patterns;
 use super::{columns, names, structural};
 use crate::field_error::{FieldErrors, Path};
 use crate::resource::{Declaration, Kind, NameRule, Origin, Scope, Subresource, VERBS};
@@ -27,8 +28,9 @@ pub fn kinds(definition: &CustomResourceDefinition) -> Vec<Kind> {
         versions.swap(0, stored);
     }
     let mut kinds: Vec<Kind> = Vec::with_capacity(versions.len());
+    let mut patterns = Patterns::default();
     for version in versions {
-        let kind = kind(definition, version);
+        let kind = kind(definition, version, &mut patterns);
         kinds.push(match kinds.first() {
             Some(stored) => kind.stored_as(stored),
             None => kind,
@@ -40,7 +42,7 @@ pub fn kinds(definition: &CustomResourceDefinition) -> Vec<Kind> {
 /// The kind that reads all objects of a definition, served or not.
 pub fn stored_kind(definition: &CustomResourceDefinition) -> Option<Kind> {
     let storage = definition.spec.versions.iter().find(|version| version.storage)?;
-    Some(kind(definition, storage))
+    Some(kind(definition, storage, &mut Patterns::default()))
 }
 
 /// Versions in the order in which clients prefer them: stable ones before betas before alphas, newer before older.
@@ -63,8 +65,12 @@ pub fn preference(version: &str) -> impl Ord + use<> {
     (Reverse(parts()), version.to_owned())
 }
 
-fn kind(definition: &CustomResourceDefinition, version: &CustomResourceDefinitionVersion) -> Kind {
-    let compiled = Arc::new(compile(definition, version));
+fn kind(
+    definition: &CustomResourceDefinition,
+    version: &CustomResourceDefinitionVersion,
+    patterns: &mut Patterns,
+) -> Kind {
+    let compiled = Arc::new(compile(definition, version, patterns));
     let selectable = compiled.selectable.iter().map(|(label, _)| label.clone()).collect();
     let headings = columns::headings(&compiled.columns);
     Kind::new(declaration(definition, version), headings, selectable, Box::new(CustomCodec(compiled)))
@@ -110,12 +116,17 @@ fn declaration(
     }
 }
 
-fn compile(definition: &CustomResourceDefinition, version: &CustomResourceDefinitionVersion) -> Version {
+fn compile(
+    definition: &CustomResourceDefinition,
+    version: &CustomResourceDefinitionVersion,
+    patterns: &mut Patterns,
+) -> Version {
     let spec = &definition.spec;
     let schema = version.schema.as_ref().and_then(|own| own.open_api_v3_schema.as_ref());
     let none = JSONSchemaProps::default();
     // The definition was checked when it was written; what would not pass now is served as far as it goes.
-    let root = structural::compile(schema.unwrap_or(&none), &Path::new("schema"), &mut FieldErrors::new());
+    let root =
+        structural::compile(schema.unwrap_or(&none), &Path::new("schema"), patterns, &mut FieldErrors::new());
     let status_default = root.field("status").is_some_and(structural::Node::has_defaults);
     let path = |text: &str| JsonPath::parse(text).filter(JsonPath::is_plain);
     let selectable = version.selectable_fields.iter().flatten().filter_map(|own| path(&own.json_path));

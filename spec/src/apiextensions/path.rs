@@ -53,13 +53,17 @@ impl Path {
         !self.0.is_empty() && self.0.iter().all(|step| matches!(step, Step::Field(_)))
     }
 
-    /// The fields of a plain path with dots between them.
-    pub(super) fn dotted(&self) -> String {
-        let fields = self.0.iter().filter_map(|step| match step {
+    /// The fields of a plain path.
+    pub(super) fn fields(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(|step| match step {
             Step::Field(name) => Some(name.as_str()),
             _ => None,
-        });
-        fields.collect::<Vec<_>>().join(".")
+        })
+    }
+
+    /// The same with dots between them.
+    pub(super) fn dotted(&self) -> String {
+        self.fields().collect::<Vec<_>>().join(".")
     }
 
     /// All values that the path leads to.

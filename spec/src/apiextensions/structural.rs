@@ -13,11 +13,12 @@ mod rules;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use regex::Regex;
 use serde_json::Value;
 
 use super::cel::Rule;
+use super::pattern::Pattern;
 
 pub(super) use compile::{compile, inner};
 
@@ -42,6 +43,8 @@ pub(super) struct Node {
     pub(super) rules: Vec<Rule>,
     /// Whether this node or one inside it has rules.
     pub(super) has_rules: bool,
+    /// The length of the shortest value in JSON, as Kubernetes reckons it.
+    pub(super) bytes_min: u64,
     checks: Checks,
 }
 
@@ -86,7 +89,7 @@ struct Checks {
     required: Vec<String>,
     one_of_values: Option<Vec<Value>>,
     bounds: Option<Box<Bounds>>,
-    pattern: Option<Box<Regex>>,
+    pattern: Option<Arc<Pattern>>,
     format: Option<Box<str>>,
     all_of: Vec<Node>,
     any_of: Vec<Node>,
@@ -156,6 +159,28 @@ impl Node {
     /// The format of its texts.
     pub(super) fn format(&self) -> Option<&str> {
         self.checks.format.as_deref()
+    }
+
+    /// The most characters, items or properties that a value may have.
+    pub(super) fn size_max(&self) -> Option<u64> {
+        let bounds = self.checks.bounds.as_ref()?;
+        let range = match self.kind {
+            Some(Kind::Array) => bounds.items,
+            Some(Kind::Object) => bounds.properties,
+            _ => bounds.length,
+        };
+        range.max.map(|max| max as u64)
+    }
+
+    /// The bytes of the longest text, if only certain ones are allowed.
+    pub(super) fn longest_word(&self) -> Option<u64> {
+        self.checks
+            .one_of_values
+            .iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .map(|word| word.len() as u64)
+            .max()
     }
 
     /// The word of its type, as messages about rules show it for a value.

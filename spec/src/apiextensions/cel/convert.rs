@@ -1,18 +1,21 @@
 //! Values of objects as expressions see them: typed by the schema, with field names that are identifiers.
 
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock};
 
-use cel::objects::{Key, Map};
-use cel::parser::Expression;
-use cel::{Context, Value as CelValue};
-use serde_json::Value;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use cel::common::types::{
+    CelBool, CelBytes, CelDouble, CelInt, CelList, CelMap, CelMapKey, CelNull, CelString,
+};
+use cel::common::value::{CowVal, Val};
+use serde_json::{Map, Value};
 
-use super::super::structural::{Kind, Node};
+use super::super::structural::{Kind, List, Node};
 use super::library;
+use super::shared::Shared;
 
-/// The words of the language, which no field can be called.
-const RESERVED: [&str; 22] = [
+/// The words of the language, which as names of fields may be written `__if__`.
+const RESERVED: [&str; 21] = [
     "true",
     "false",
     "null",
@@ -34,69 +37,80 @@ const RESERVED: [&str; 22] = [
     "var",
     "void",
     "while",
-    "dyn",
 ];
 
+/// What cannot stand in an identifier, and what is written for it between double underscores.
+const ESCAPES: [(&str, &str); 4] =
+    [("__", "__underscores__"), (".", "__dot__"), ("-", "__dash__"), ("/", "__slash__")];
+
 /// The value in the types of its schema.
-pub(super) fn convert(value: &Value, node: &Node) -> CelValue {
+pub(super) fn convert(value: &Value, node: &Node) -> Box<dyn Val> {
     match value {
-        Value::Null => CelValue::Null,
-        Value::Bool(truth) => CelValue::Bool(*truth),
+        Value::Null => Box::new(CelNull),
+        Value::Bool(truth) => Box::new(CelBool::from(*truth)),
         Value::Number(number) => match (node.kind, number.as_i64()) {
-            (Some(Kind::Number), _) | (_, None) => CelValue::Float(number.as_f64().unwrap_or(f64::NAN)),
-            (_, Some(number)) => CelValue::Int(number),
+            (Some(Kind::Number), _) | (_, None) => {
+                Box::new(CelDouble::from(number.as_f64().unwrap_or(f64::NAN)))
+            }
+            (_, Some(number)) => Box::new(CelInt::from(number)),
         },
-        Value::String(text) => convert_text(text, node.format()),
+        Value::String(text) => {
+            formatted(text, node).unwrap_or_else(|| Box::new(CelString::from(text.clone())))
+        }
         Value::Array(items) => {
             let unknown = Node::default();
             let of_items = node.items.as_deref().unwrap_or(&unknown);
-            CelValue::List(Arc::new(items.iter().map(|item| convert(item, of_items)).collect()))
+            let items: Vec<_> = items.iter().map(|item| convert(item, of_items)).collect();
+            let list = match &node.list {
+                List::Map(keys) => List::Map(keys.iter().map(|key| escaped(key)).collect()),
+                other => other.clone(),
+            };
+            Box::new(Shared::new(CelList::from(items), list))
         }
-        Value::Object(fields) => {
-            let mut map = HashMap::with_capacity(fields.len());
-            for (name, value) in fields {
-                let unknown = Node::default();
-                let of_field = node.field(name).unwrap_or(&unknown);
-                let is_property = node.properties.contains_key(name);
-                let name = if is_property { escaped(name) } else { name.clone() };
-                map.insert(Key::String(Arc::new(name)), convert(value, of_field));
-            }
-            CelValue::Map(Map { map: Arc::new(map) })
-        }
+        Value::Object(fields) => Box::new(Shared::new(object(fields, node), List::Atomic)),
     }
+}
+
+fn object(fields: &Map<String, Value>, node: &Node) -> CelMap<'static> {
+    let unknown = Node::default();
+    let entries = fields.iter().filter_map(|(name, value)| {
+        let key = match node.properties.contains_key(name) {
+            // A field that is null is not there.
+            true if value.is_null() => return None,
+            true => escaped(name),
+            false => name.clone(),
+        };
+        Some((CelMapKey::from(key), convert(value, node.field(name).unwrap_or(&unknown))))
+    });
+    CelMap::from(entries.collect::<HashMap<_, _>>())
+}
+
+/// Texts of some formats are values of types of their own.
+fn formatted(text: &str, node: &Node) -> Option<Box<dyn Val>> {
+    let (function, text) = match node.format()? {
+        "byte" => return Some(Box::new(CelBytes::from(STANDARD.decode(text).ok()?))),
+        "date-time" => ("timestamp", text.to_owned()),
+        "date" => ("timestamp", format!("{text}T00:00:00Z")),
+        "duration" => ("duration", text.to_owned()),
+        _ => return None,
+    };
+    let args = vec![CowVal::owned(CelString::from(text))];
+    library::env().find_overload(function, &args)?(args).ok().map(CowVal::into_owned)
 }
 
 /// A field's name as expressions write it: `a-b` is `a__dash__b`.
 fn escaped(name: &str) -> String {
-    if RESERVED.contains(&name) {
-        return format!("__{name}__");
-    }
-    if !name.contains(['.', '-', '/']) && !name.contains("__") {
-        return name.to_owned();
-    }
-    name.replace("__", "__underscores__")
-        .replace('.', "__dot__")
-        .replace('-', "__dash__")
-        .replace('/', "__slash__")
+    let needed = ESCAPES.iter().filter(|(plain, _)| name.contains(plain));
+    needed.fold(name.to_owned(), |name, (plain, escape)| name.replace(plain, escape))
 }
 
-static TIMESTAMP: LazyLock<Expression> = LazyLock::new(|| conversion("timestamp(text)"));
-static DURATION: LazyLock<Expression> = LazyLock::new(|| conversion("duration(text)"));
-
-fn conversion(text: &str) -> Expression {
-    library::env().parser().parse(text).expect("the expression is well formed")
+/// The field that expressions write so.
+pub(super) fn unescaped(name: &str) -> String {
+    ESCAPES.iter().rfold(name.to_owned(), |name, (plain, escape)| name.replace(escape, plain))
 }
 
-/// Texts of some formats are values of types of their own. One that is not of its format stays a text.
-fn convert_text(text: &str, format: Option<&str>) -> CelValue {
-    let plain = CelValue::String(Arc::new(text.to_owned()));
-    let (expression, text) = match format {
-        Some("date-time" | "datetime") => (&*TIMESTAMP, plain.clone()),
-        Some("date") => (&*TIMESTAMP, CelValue::from(format!("{text}T00:00:00Z"))),
-        Some("duration") => (&*DURATION, plain.clone()),
-        _ => return plain,
-    };
-    let mut context = Context::with_env(library::env());
-    context.add_variable_from_value("text", text);
-    CelValue::resolve(expression, &context).unwrap_or(plain)
+/// `namespace` for `__namespace__`: expressions may write either.
+pub(super) fn unreserved(name: &str) -> &str {
+    let word = name.strip_prefix("__").and_then(|rest| rest.strip_suffix("__"));
+    word.filter(|word| RESERVED.contains(word)).unwrap_or(name)
 }

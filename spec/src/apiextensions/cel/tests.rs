@@ -1,5 +1,8 @@
 //! Rules as definitions bring them, on objects as requests bring them.
 
+mod kubernetes;
+mod limits;
+
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 
 use super::super::tests::{changed, definition, kind, made, rewritten};
@@ -12,8 +15,8 @@ fn ruled(rules: &str) -> Kind {
         "{{type: object, x-kubernetes-validations: [{rules}], properties: {{min: {{type: integer}}, \
          max: {{type: integer}}, name: {{type: string, x-kubernetes-validations: [{{rule: 'self == oldSelf', \
          message: is immutable}}]}}, share: {{type: number}}, until: {{type: string, format: date-time}}, wait: \
-         {{type: string, format: duration}}, a-b: {{type: string}}, ports: {{type: array, items: {{type: object, \
-         properties: {{name: {{type: string}}, port: {{type: integer}}}}}}}}}}}}"
+         {{type: string, format: duration}}, a-b: {{type: string}}, ports: {{type: array, maxItems: 9, items: {{type: object, \
+         properties: {{name: {{type: string, maxLength: 9}}, port: {{type: integer}}}}}}}}}}}}"
     ))
 }
 
@@ -37,7 +40,7 @@ fn the_functions_of_kubernetes_are_here() {
     {
         let rule = format!("{{rule: \"type({error}) == int\"}}");
         let outcome = made(&ruled(&rule), "{metadata: {name: a}, spec: {}}");
-        assert!(outcome.unwrap_err().message.contains("rule evaluation error"), "{error}");
+        assert!(outcome.unwrap_err().message.contains("evaluating rule"), "{error}");
     }
 }
 
@@ -93,8 +96,8 @@ const CASES: &[(&str, &str, Option<&str>)] = &[
         "{ports: [{port: 1}, {port: 2}]}",
         Some("failed rule"),
     ),
-    ("{rule: 'self.absent == 1'}", "{}", Some("evaluation error")),
-    ("{rule: 'self.min'}", "{min: 1}", Some("must evaluate to a bool")),
+    ("{rule: 'self.min == 1'}", "{}", Some("no such key: min evaluating rule")),
+    ("{rule: 'dyn(self.min)'}", "{min: 1}", Some("must evaluate to a bool")),
     ("{rule: 'oldSelf.min == self.min'}", "{min: 1}", None),
 ];
 
@@ -153,6 +156,11 @@ fn rules_that_cannot_be_understood_are_refused() {
         ("{rule: ''}", "rule: Required value: rule is not specified"),
         ("{rule: 'self.min >'}", "compilation failed"),
         ("{rule: 'other.min > 1'}", "undeclared reference to 'other'"),
+        ("{rule: 'true', messageExpression: '1'}", "messageExpression must evaluate to a string"),
+        ("{rule: 'true', fieldPath: .absent}", "must be a valid path"),
+        ("{rule: 'true', optionalOldSelf: true}", "may not be set if oldSelf is not used in rule"),
+        (r#"{rule: 'true', message: "a\nb"}"#, "must not contain line breaks"),
+        (r#"{rule: "true &&\ntrue"}"#, "message must be specified if rule contains line breaks"),
         ("{rule: 'true', reason: Whatever}", "reason: Unsupported value"),
         ("{rule: 'true', messageExpression: '('}", "messageExpression: Invalid value"),
     ] {
@@ -170,45 +178,42 @@ fn rules_that_cannot_be_understood_are_refused() {
 }
 
 #[test]
-fn a_rule_that_would_cost_too_much_is_not_begun() {
-    let nested =
-        "{rule: 'self.ports.all(a, self.ports.all(b, self.ports.all(c, a.port + b.port + c.port > 0)))'}";
-    let ports = |count: usize| vec!["{name: a, port: 1}"; count].join(", ");
-    let object = |count: usize| format!("{{metadata: {{name: a}}, spec: {{ports: [{}]}}}}", ports(count));
-    assert!(made(&ruled(nested), &object(20)).is_ok());
-    let error = made(&ruled(nested), &object(500)).unwrap_err().message;
-    assert!(error.contains("running out of cost budget"), "{error}");
-    let error = made(
-        &ruled("{rule: 'self.name.replace(\"\", self.name).size() > 0'}"),
-        &format!("{{metadata: {{name: a}}, spec: {{name: {}}}}}", "x".repeat(10_000)),
-    );
-    assert!(error.unwrap_err().message.contains("running out of cost budget"));
-    // However deep, an expression is parsed within a small stack or refused.
-    for (open, close) in
-        [("(", ")"), ("[", "]"), ("!", ""), ("-", ""), ("a.b(", ")"), ("true ? ", " : false")]
-    {
-        let rule = format!("{}self.min{}", open.repeat(3000 / open.len()), close.repeat(3000 / open.len()));
-        let yaml = definition(&format!("{{type: object, x-kubernetes-validations: [{{rule: '{rule}'}}]}}"));
-        let parsed = std::thread::Builder::new()
-            .stack_size(1 << 20)
-            .spawn(move || create::<CustomResourceDefinition>(&yaml).is_ok())
-            .unwrap();
-        parsed.join().unwrap();
+fn rules_must_fit_their_place() {
+    let immutable = "{type: integer, x-kubernetes-validations: [{rule: 'self == oldSelf'}]}";
+    for (spec, words) in [
+        (
+            format!("{{type: array, items: {immutable}}}"),
+            "oldSelf cannot be used on the uncorrelatable portion",
+        ),
+        (
+            "{type: integer, default: 0, x-kubernetes-validations: [{rule: 'self > 0'}]}".to_owned(),
+            r#"default: Invalid value: "integer": failed rule: self > 0"#,
+        ),
+    ] {
+        let error = create::<CustomResourceDefinition>(&definition(&spec)).unwrap_err().message;
+        assert!(error.contains(words), "{error}");
     }
 }
 
 #[test]
-fn a_pattern_that_grows_too_large_is_not_used() {
-    for (rule, limit) in [
-        ("!self.name.matches('a{1000000}')", 10 << 20),
-        ("self.name.find('a{100000}') == ''", 1 << 18),
-        ("self.name.findAll('a{100000}').size() == 0", 1 << 18),
+fn keyed_lists_are_equal_in_any_order_and_their_items_are_found_again() {
+    let list = |of_list: &str, of_items: &str| {
+        kind(&format!(
+            "{{type: array, x-kubernetes-list-type: map, x-kubernetes-list-map-keys: [a-b], x-kubernetes-validations: \
+             [{{rule: '{of_list}'}}], items: {{type: object, required: [a-b], properties: {{a-b: {{type: string}}, \
+             v: {{type: integer}}}}, x-kubernetes-validations: [{{rule: '{of_items}'}}]}}}}"
+        ))
+    };
+    let old = "{metadata: {name: a}, spec: [{a-b: a, v: 1}, {a-b: b, v: 2}]}";
+    let turned = |v: i32| format!("{{metadata: {{name: a}}, spec: [{{a-b: b, v: {v}}}, {{a-b: a, v: 1}}]}}");
+    for kind in [
+        list("self == oldSelf", "true"),
+        list("(oldSelf + self)[1].v == 2", "true"),
+        list("true", "self == oldSelf"),
     ] {
-        let write = |rule: &str| {
-            made(&ruled(&format!("{{rule: \"{rule}\"}}")), "{metadata: {name: a}, spec: {name: x}}")
-        };
-        assert!(write(&rule.replace("00000", "")).is_ok(), "{rule}");
-        let error = write(rule).unwrap_err().message;
-        assert!(error.contains(&format!("exceeds size limit of {limit} bytes")), "{error}");
+        assert!(changed(&kind, old, &turned(2), Target::Main).is_ok());
+        assert!(changed(&kind, old, &turned(3), Target::Main).is_err());
     }
+    // A rule may demand a change.
+    assert!(changed(&list("true", "self.v > oldSelf.v"), old, &turned(3), Target::Main).is_err());
 }

@@ -1,4 +1,4 @@
-//! What is checked of a definition, besides its schemas.
+//! What is checked of a definition.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceColumnDefinition, CustomResourceDefinition, CustomResourceDefinitionNames,
@@ -6,7 +6,8 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
 };
 
 use super::super::path::Path as JsonPath;
-use super::super::{names, structural};
+use super::super::pattern::Patterns;
+use super::super::{cel, names, structural};
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::meta;
 use crate::resource::Target;
@@ -18,8 +19,12 @@ const APPROVAL: &str = "api-approved.kubernetes.io";
 /// Upstream's bound.
 const SELECTABLE_FIELDS_MAX: usize = 8;
 
-/// Everything but the metadata of a definition.
-pub(super) fn definition(definition: &CustomResourceDefinition, errors: &mut FieldErrors) {
+/// Everything but the metadata of a definition; `old` is what is stored of it.
+pub(super) fn definition(
+    definition: &CustomResourceDefinition,
+    old: Option<&CustomResourceDefinition>,
+    errors: &mut FieldErrors,
+) {
     let spec = &definition.spec;
     let name = definition.metadata.name.as_deref().unwrap_or_default();
     if name != format!("{}.{}", spec.names.plural, spec.group) {
@@ -45,6 +50,7 @@ pub(super) fn definition(definition: &CustomResourceDefinition, errors: &mut Fie
         );
     }
     versions(&spec.versions, errors);
+    schemas(&spec.versions, old.map_or(&[], |old| &old.spec.versions), errors);
 }
 
 fn group(definition: &CustomResourceDefinition, errors: &mut FieldErrors) {
@@ -118,21 +124,33 @@ fn versions(versions: &[CustomResourceDefinitionVersion], errors: &mut FieldErro
     }
 }
 
+fn schemas(
+    versions: &[CustomResourceDefinitionVersion],
+    stored: &[CustomResourceDefinitionVersion],
+    errors: &mut FieldErrors,
+) {
+    let mut patterns = Patterns::default();
+    for (index, own) in versions.iter().enumerate() {
+        let field = format!("spec.versions[{index}].schema.openAPIV3Schema");
+        let path = Path::new(&field);
+        let Some(schema) = own.schema.as_ref().and_then(|schema| schema.open_api_v3_schema.as_ref()) else {
+            errors.required(&path, "schemas are required");
+            continue;
+        };
+        let root = structural::compile(schema, &path, &mut patterns, errors);
+        // Rules that were taken once do not stand in the way of other changes, such as the end of the definition.
+        if errors.is_empty() && !stored.iter().any(|old| old.name == own.name && old.schema == own.schema) {
+            cel::vet(&root, &path, errors);
+        }
+    }
+}
+
 fn version(path: &Path<'_>, own: &CustomResourceDefinitionVersion, errors: &mut FieldErrors) {
     validation::syntax(&path.child("name"), &own.name, meta::dns_1035_label_faults, errors);
     if own.deprecation_warning.is_some() && own.deprecated != Some(true) {
         let detail = "can only be set for deprecated versions";
         let text = own.deprecation_warning.as_deref().unwrap_or_default();
         errors.invalid(&path.child("deprecationWarning"), text, detail);
-    }
-    let schema_path = path.child("schema");
-    let schema_path = schema_path.child("openAPIV3Schema");
-    match own.schema.as_ref().and_then(|schema| schema.open_api_v3_schema.as_ref()) {
-        None => errors.required(&schema_path, "schemas are required"),
-        Some(schema) => {
-            // Only its errors matter here; the kinds are made of it once it is stored.
-            structural::compile(schema, &schema_path, errors);
-        }
     }
     if let Some(scale) = own.subresources.as_ref().and_then(|own| own.scale.as_ref()) {
         let subresources = path.child("subresources");

@@ -3,7 +3,7 @@
 //! Follows `pkg/apiserver/validation` and `pkg/apiserver/schema/listtype`. On an update whatever is as it was is left
 //! alone (ratcheting): a schema that became stricter does not stand in the way of other changes.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
@@ -11,7 +11,7 @@ use super::{Additional, Bounds, Edge, Kind, List, Node, format};
 use crate::field_error::{FieldErrors, Path, Shown};
 
 /// Errors after which nothing more is looked for.
-const ERRORS_MAX: usize = 100;
+pub(in super::super) const ERRORS_MAX: usize = 100;
 
 /// Finds what is wrong.
 pub(in super::super) struct Checker<'e> {
@@ -94,7 +94,7 @@ impl<'e> Checker<'e> {
     }
 
     fn items(&mut self, items: &[Value], old: Option<&Vec<Value>>, node: &Node, path: &Path<'_>) {
-        let mut known = HashSet::new();
+        let (mut known, before) = (HashSet::new(), Predecessors::new(node, old));
         for (index, item) in items.iter().enumerate() {
             let path = path.index(index);
             let identity = match &node.list {
@@ -108,13 +108,7 @@ impl<'e> Checker<'e> {
                 self.errors.duplicate(&path, shown(identity));
             }
             let Some(of_items) = &node.items else { continue };
-            let was = match (&node.list, old) {
-                (List::Map(keys), Some(old)) => {
-                    old.iter().find(|own| identity.as_ref() == Some(&self::identity(own, keys)))
-                }
-                _ => None,
-            };
-            self.value(item, was, of_items, &path);
+            self.value(item, before.of(item), of_items, &path);
         }
     }
 
@@ -137,7 +131,7 @@ impl<'e> Checker<'e> {
 
     fn text(&mut self, text: &str, node: &Node, path: &Path<'_>) {
         if let Some(pattern) = &node.checks.pattern
-            && !pattern.is_match(text)
+            && !pattern.regex.is_match(text)
         {
             self.errors.invalid(path, text, &format!("{path} in body should match '{pattern}'"));
         }
@@ -300,8 +294,29 @@ fn is_multiple(number: f64, factor: f64) -> bool {
     (times - times.round()).abs() <= times.abs() * 2.0 * f64::EPSILON
 }
 
+/// The items of a list as they were before an update. Only those of keyed lists are found again.
+pub(in super::super) struct Predecessors<'a> {
+    keys: &'a [String],
+    items: HashMap<Value, &'a Value>,
+}
+
+impl<'a> Predecessors<'a> {
+    pub(in super::super) fn new(list: &'a Node, old: Option<&'a Vec<Value>>) -> Predecessors<'a> {
+        let (keys, old): (&[String], &[Value]) = match (&list.list, old) {
+            (List::Map(keys), Some(old)) => (keys, old),
+            _ => (&[], &[]),
+        };
+        Predecessors { keys, items: old.iter().map(|item| (identity(item, keys), item)).collect() }
+    }
+
+    /// What an item was.
+    pub(in super::super) fn of(&self, item: &Value) -> Option<&'a Value> {
+        self.items.get(&identity(item, self.keys)).copied()
+    }
+}
+
 /// The fields by which an item of a list is told from the others.
-pub(in super::super) fn identity(item: &Value, keys: &[String]) -> Value {
+fn identity(item: &Value, keys: &[String]) -> Value {
     let keys = keys.iter().filter_map(|key| Some((key.clone(), item.get(key)?.clone())));
     Value::Object(keys.collect())
 }

@@ -3,31 +3,31 @@
 //! Follows `pkg/apiserver/schema/{convert,validation}.go`: types are said outside of `allOf` and the like, which hold
 //! checks of values only, so that every field has one place that says what it is.
 
+use std::sync::Arc;
+
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     JSONSchemaProps, JSONSchemaPropsOrArray, JSONSchemaPropsOrBool,
 };
-use regex::{Regex, RegexBuilder};
 
 use super::super::cel;
+use super::super::pattern::{Pattern, Patterns};
 use super::{Additional, Bounds, Checks, Edge, Kind, List, Node, Range, rules};
 use crate::field_error::{FieldErrors, Path};
 
 /// The parts of one schema: some thousands in the largest ones that people use.
 const NODES_MAX: usize = 50_000;
-/// The patterns of one schema; each is compiled and kept.
-const PATTERNS_MAX: usize = 2_000;
-/// The size of one compiled pattern.
-const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// Compiles the schema of a version. What is returned is of use only if there were no errors.
-pub(in super::super) fn compile(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) -> Node {
-    let mut compiler = Compiler { errors, nodes: 0, patterns: 0 };
+pub(in super::super) fn compile(
+    schema: &JSONSchemaProps,
+    path: &Path<'_>,
+    patterns: &mut Patterns,
+    errors: &mut FieldErrors,
+) -> Node {
+    let mut compiler = Compiler { errors, nodes: 0, patterns };
     let root = compiler.node(schema, path, Place::Root);
     if compiler.nodes > NODES_MAX {
         compiler.errors.too_many(path, compiler.nodes, NODES_MAX);
-    }
-    if compiler.patterns > PATTERNS_MAX {
-        compiler.errors.too_many(path, compiler.patterns, PATTERNS_MAX);
     }
     if errors.is_empty() {
         super::defaults::check(&root, path, errors);
@@ -62,7 +62,7 @@ pub(super) enum Place {
 struct Compiler<'e> {
     errors: &'e mut FieldErrors,
     nodes: usize,
-    patterns: usize,
+    patterns: &'e mut Patterns,
 }
 
 impl Compiler<'_> {
@@ -74,7 +74,11 @@ impl Compiler<'_> {
         rules::check(schema, path, place, self.errors);
         let inside = if place == Place::Checks { Place::Checks } else { Place::Inside };
         let rules = schema.x_kubernetes_validations.as_deref().unwrap_or_default();
-        let rules = if place == Place::Checks { Vec::new() } else { cel::parse(rules, path, self.errors) };
+        let rules = if place == Place::Checks {
+            Vec::new()
+        } else {
+            cel::parse(rules, path, self.patterns, self.errors)
+        };
         let mut node = Node {
             kind: schema.type_.as_deref().and_then(Kind::of),
             nullable: schema.nullable.unwrap_or(false),
@@ -93,9 +97,11 @@ impl Compiler<'_> {
             is_atomic: schema.x_kubernetes_map_type.as_deref() == Some("atomic"),
             rules,
             has_rules: false,
+            bytes_min: 0,
             checks: self.checks(schema, path),
         };
         node.has_rules = !node.rules.is_empty() || node.inside().any(|inside| inside.has_rules);
+        node.bytes_min = bytes_min(&node);
         node
     }
 
@@ -159,14 +165,10 @@ impl Compiler<'_> {
         }
     }
 
-    fn pattern(&mut self, schema: &JSONSchemaProps, path: &Path<'_>) -> Option<Box<Regex>> {
+    fn pattern(&mut self, schema: &JSONSchemaProps, path: &Path<'_>) -> Option<Arc<Pattern>> {
         let text = schema.pattern.as_deref().filter(|text| !text.is_empty())?;
-        self.patterns += 1;
-        if self.patterns > PATTERNS_MAX {
-            return None;
-        }
-        match RegexBuilder::new(text).size_limit(PATTERN_BYTES_MAX).build() {
-            Ok(pattern) => Some(Box::new(pattern)),
+        match self.patterns.compile(text) {
+            Ok(pattern) => Some(pattern),
             Err(error) => {
                 let detail = format!("must be a valid regular expression, but isn't: {error}");
                 self.errors.invalid(&path.child("pattern"), text, &detail);
@@ -174,6 +176,22 @@ impl Compiler<'_> {
             }
         }
     }
+}
+
+fn bytes_min(node: &Node) -> u64 {
+    let shortest = match (node.kind, node.format()) {
+        (Some(Kind::Boolean), _) => "true",
+        (Some(Kind::String), Some("duration")) => r#""0""#,
+        (Some(Kind::String), Some("date")) => r#""2000-01-01""#,
+        (Some(Kind::String), Some("date-time")) => r#""2000-01-01T00:00:00""#,
+        (Some(Kind::String | Kind::Array | Kind::Object), _) => "{}",
+        (Some(Kind::Integer | Kind::Number) | None, _) => "0",
+    };
+    let required = node.checks.required.iter().filter_map(|name| node.properties.get_key_value(name));
+    let written = required.filter(|(_, field)| field.default.is_none());
+    let fields = written.map(|(name, field)| (name.len() + r#""":,"#.len()) as u64 + field.bytes_min);
+    // Fields that are required many times over must not make it overflow.
+    (shortest.len() as u64 + fields.sum::<u64>()).min(u32::MAX.into())
 }
 
 fn bounds(schema: &JSONSchemaProps) -> Bounds {

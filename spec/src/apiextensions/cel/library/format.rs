@@ -8,24 +8,6 @@ use super::value::{Own, content};
 use crate::apiextensions::structural::format::matches;
 use crate::meta;
 
-pub(super) const FUNCTIONS: &[&str] = &[
-    "format.named",
-    "validate",
-    "format.dns1123Label",
-    "format.dns1123Subdomain",
-    "format.dns1035Label",
-    "format.dns1123LabelPrefix",
-    "format.dns1123SubdomainPrefix",
-    "format.dns1035LabelPrefix",
-    "format.qualifiedName",
-    "format.labelValue",
-    "format.uri",
-    "format.uuid",
-    "format.byte",
-    "format.date",
-    "format.datetime",
-];
-
 /// A format: its name, and what is wrong with a text.
 #[derive(Clone, Copy, Debug)]
 struct Format {

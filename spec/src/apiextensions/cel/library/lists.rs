@@ -1,29 +1,14 @@
-//! Functions of lists: Kubernetes' own, and sets after cel-go's `ext.Sets`.
+//! Functions of lists: Kubernetes' own, sets after cel-go's `ext.Sets`, and what loops with two variables need.
 
 use std::cmp::Ordering;
+use std::collections::HashMap;
 
 use cel::common::traits::Iterable;
-use cel::common::types::{CelBool, CelInt, DYN_TYPE, LIST_TYPE};
+use cel::common::types::{CelBool, CelInt, CelList, CelMap, CelOptional, DYN_TYPE, LIST_TYPE};
 use cel::common::value::{CowVal, Val};
 use cel::{DeclarationError, Env, ExecutionError};
 
-pub(super) const FUNCTIONS: &[&str] = &[
-    "isSorted",
-    "sum",
-    "min",
-    "max",
-    "sets.contains",
-    "sets.equivalent",
-    "sets.intersects",
-    // The crate's, after cel-go's `ext.Lists`.
-    "slice",
-    "flatten",
-    "distinct",
-    "sort",
-    "@sortByAssociatedKeys",
-];
-
-type Outcome<'b, 'v> = Result<CowVal<'b, 'v>, ExecutionError>;
+use super::Outcome;
 
 pub(super) fn add(env: &mut Env) -> Result<(), DeclarationError> {
     env.add_extension(cel::extensions::lists)?;
@@ -33,6 +18,12 @@ pub(super) fn add(env: &mut Env) -> Result<(), DeclarationError> {
     env.add_member_overload("max", "list_max", LIST_TYPE, vec![], max)?;
     env.add_member_overload("indexOf", "list_index_of", LIST_TYPE, vec![DYN_TYPE], index_of)?;
     env.add_member_overload("lastIndexOf", "list_last_index_of", LIST_TYPE, vec![DYN_TYPE], last_index_of)?;
+    env.add_member_overload("first", "list_first", LIST_TYPE, vec![], first)?;
+    env.add_member_overload("last", "list_last", LIST_TYPE, vec![], last)?;
+    env.add_member_overload("unwrapOpt", "list_unwrap", LIST_TYPE, vec![], present)?;
+    env.add_overload("optional.unwrap", "optional_unwrap", vec![LIST_TYPE], present)?;
+    env.add_member_overload("@entries", "entries", DYN_TYPE, vec![], entries)?;
+    env.add_overload("@merged", "merged", vec![LIST_TYPE], merged)?;
     let two = || vec![LIST_TYPE, LIST_TYPE];
     env.add_overload("sets.contains", "list_sets_contains_list", two(), sets_contains)?;
     env.add_overload("sets.equivalent", "list_sets_equivalent_list", two(), sets_equivalent)?;
@@ -74,7 +65,8 @@ fn sum<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
         sum = Some(match sum {
             None => item.clone_as_boxed(),
             Some(sum) => {
-                let adder = sum.as_adder();
+                // Not texts and lists, which would be copied once for each item.
+                let adder = sum.as_adder().filter(|_| sum.as_sizer().is_none());
                 let none = || ExecutionError::function_error("sum", "the items cannot be added");
                 adder.ok_or_else(none)?.add(item)?.into_owned()
             }
@@ -134,4 +126,49 @@ fn sets_intersects<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
     let (one, other) = (items(&args, 0), items(&args, 1));
     let shared = one.iter().any(|own| other.iter().any(|item| own.equals(*item)));
     Ok(CowVal::owned(CelBool::from(shared)))
+}
+
+fn first<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
+    Ok(CowVal::owned(CelOptional::from(items(&args, 0).first().map(|item| item.clone_as_boxed()))))
+}
+
+fn last<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
+    Ok(CowVal::owned(CelOptional::from(items(&args, 0).last().map(|item| item.clone_as_boxed()))))
+}
+
+/// The contents of a list's optional values.
+fn present<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
+    let contents = items(&args, 0).into_iter().filter_map(|item| item.downcast_ref::<CelOptional>()?.inner());
+    Ok(CowVal::owned(CelList::from(contents.map(Val::clone_as_boxed).collect::<Vec<_>>())))
+}
+
+/// Each key of a map or index of a list, in a list with what is there.
+fn entries<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
+    let pair = |key: &(dyn Val + 'v), value: &(dyn Val + 'v)| -> Box<dyn Val + 'v> {
+        Box::new(CelList::from(vec![key.clone_as_boxed(), value.clone_as_boxed()]))
+    };
+    let pairs: Vec<_> = match (args[0].downcast_ref::<CelMap>(), args[0].downcast_ref::<CelList>()) {
+        (Some(map), _) => map.inner().iter().map(|(key, value)| pair(key.inner(), &**value)).collect(),
+        (_, Some(list)) => {
+            (0..).zip(list.inner()).map(|(at, item)| pair(&CelInt::from(at), &**item)).collect()
+        }
+        _ => return Err(ExecutionError::function_error("loop", "it must go over a list or a map")),
+    };
+    Ok(CowVal::owned(CelList::from(pairs)))
+}
+
+/// One map of a list of maps.
+fn merged<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
+    let refusal = |why| ExecutionError::function_error("transformMapEntry", why);
+    let mut all = HashMap::new();
+    for item in items(&args, 0) {
+        for (key, value) in
+            item.downcast_ref::<CelMap>().ok_or_else(|| refusal("an entry must be a map"))?.inner()
+        {
+            if all.insert(key.clone(), value.clone_as_boxed()).is_some() {
+                return Err(refusal("a key is there twice"));
+            }
+        }
+    }
+    Ok(CowVal::owned(CelMap::from(all)))
 }

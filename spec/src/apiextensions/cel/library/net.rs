@@ -8,24 +8,6 @@ use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overlo
 use super::value::{Own, content, read};
 use crate::cidr::Cidr;
 
-pub(super) const FUNCTIONS: &[&str] = &[
-    "ip",
-    "isIP",
-    "ip.isCanonical",
-    "family",
-    "isUnspecified",
-    "isLoopback",
-    "isLinkLocalMulticast",
-    "isLinkLocalUnicast",
-    "isGlobalUnicast",
-    "cidr",
-    "isCIDR",
-    "containsIP",
-    "containsCIDR",
-    "masked",
-    "prefixLength",
-];
-
 content!(IpAddr, "net.IP");
 content!(Cidr, "net.CIDR");
 

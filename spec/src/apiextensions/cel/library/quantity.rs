@@ -8,20 +8,6 @@ use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overlo
 use super::value::{Own, content, read};
 use crate::quantity::Amount;
 
-pub(super) const FUNCTIONS: &[&str] = &[
-    "quantity",
-    "isQuantity",
-    "sign",
-    "isInteger",
-    "asInteger",
-    "asApproximateFloat",
-    "isGreaterThan",
-    "isLessThan",
-    "compareTo",
-    "add",
-    "sub",
-];
-
 content!(Amount, "kubernetes.Quantity");
 
 type Quantity = Own<Amount>;
@@ -29,6 +15,7 @@ type Quantity = Own<Amount>;
 pub(super) fn add(env: &mut Env) -> Result<(), DeclarationError> {
     add_overload!(env, fn quantity: (CelString) -> Result<Quantity>)?;
     add_overload!(env, fn is_quantity: (CelString) -> CelBool)?;
+    add_overload!(env, fn sign: (Quantity) -> CelInt)?;
     add_member_overload!(env, fn sign: (Quantity) -> CelInt)?;
     add_member_overload!(env, fn is_integer: (Quantity) -> CelBool)?;
     add_member_overload!(env, fn as_integer: (Quantity) -> Result<CelInt>)?;

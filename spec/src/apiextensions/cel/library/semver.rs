@@ -7,8 +7,6 @@ use semver::Version;
 use super::quantity::order;
 use super::value::{Own, content, read};
 
-pub(super) const FUNCTIONS: &[&str] = &["semver", "isSemver", "major", "minor", "patch"];
-
 content!(Version, "kubernetes.Semver");
 
 type Semver = Own<Version>;

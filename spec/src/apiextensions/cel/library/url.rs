@@ -10,9 +10,6 @@ use percent_encoding::percent_decode_str;
 
 use super::value::{Own, content, read};
 
-pub(super) const FUNCTIONS: &[&str] =
-    &["url", "isURL", "getScheme", "getHost", "getHostname", "getPort", "getEscapedPath", "getQuery"];
-
 content!(Uri, "kubernetes.URL");
 
 type Url = Own<Uri>;

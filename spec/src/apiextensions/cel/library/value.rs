@@ -8,14 +8,16 @@ use cel::common::types::{CelString, Type};
 use cel::common::value::{StaticVal, Val};
 
 /// What such a value is made of.
-pub(super) trait Content: Debug + Clone + PartialEq + Send + Sync + 'static {
+pub(in super::super) trait Content:
+    Debug + Clone + PartialEq + Send + Sync + 'static
+{
     /// The type, under its name in Kubernetes' libraries.
     fn cel_type() -> &'static Type;
 }
 
 /// A value: equal to values of the same type and content.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Own<T>(pub(super) T);
+pub(in super::super) struct Own<T>(pub(in super::super) T);
 
 impl<T: Content> Val for Own<T> {
     fn get_type(&self) -> &Type {
@@ -52,7 +54,7 @@ macro_rules! content {
         }
     };
 }
-pub(super) use content;
+pub(in super::super) use content;
 
 /// The value that a text stands for, or an error that names the function and the text.
 pub(super) fn read<T>(

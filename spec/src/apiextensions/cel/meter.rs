@@ -1,0 +1,177 @@
+//! Evaluation on a budget.
+//!
+//! The `cel` crate counts nothing, so a [`Program`] is its expression with tolls in it ([`tolls`]): functions that take
+//! from the budget what is about to be done with a value ([`price`]), and hand the value on. Once the budget is spent
+//! they all fail, and no loop begins. So time and memory are bounded by the budget, whatever the rule and the object.
+
+mod patterns;
+pub(super) mod price;
+mod tolls;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use cel::common::ast::{CallExpr, Expr};
+use cel::common::types::{CelInt, CelString};
+use cel::common::value::{CowVal, Val};
+use cel::parser::Expression;
+use cel::{Context, ExecutionError, FunctionContext, Value as CelValue};
+
+use super::super::pattern::{Pattern, Patterns};
+use super::library::value::Own;
+use super::library::{self, Outcome};
+use super::{macros, syntax};
+
+/// Steps of all rules on one object. A step takes some tens of nanoseconds, and makes at most some tens of bytes.
+const STEPS_MAX: u64 = 10_000_000;
+
+/// An expression that is ready to be evaluated.
+#[derive(Debug)]
+pub(super) struct Program {
+    expression: Expression,
+    /// What it takes apart from its tolls.
+    steps: u64,
+    /// The patterns that were written out in it, by the variables that stand in their places.
+    patterns: Vec<(String, Arc<Pattern>)>,
+    /// Whether `oldSelf` is in it.
+    pub(super) reads_old: bool,
+}
+
+/// Runs programs until their common budget is spent.
+pub(super) struct Machine {
+    budget: Arc<Budget>,
+    context: Context<'static, 'static>,
+}
+
+/// The steps that are left. Only one thread counts; the evaluator wants its functions fit for several.
+struct Budget(AtomicU64);
+
+/// A toll, as the evaluator calls it and as it is written.
+type Function = Box<dyn for<'b, 'v> Fn(&mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v> + Send + Sync>;
+type Toll = for<'b, 'v> fn(&Budget, &mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v>;
+
+const TOLLS: [(&str, Toll); 7] = [
+    (tolls::READ, |budget, call| budget.pass(call, price::reading)),
+    (tolls::COPY, |budget, call| budget.pass(call, price::copying)),
+    (tolls::GLANCE, |budget, call| budget.pass(call, price::glancing)),
+    (tolls::SEARCH, |budget, call| budget.pass(call, price::searching)),
+    (tolls::LOOP, looping),
+    (tolls::DEAR, dear_call),
+    (tolls::PATTERN, patterns::call),
+];
+
+impl Program {
+    /// Fails if a pattern in the expression is none, or if its macros make it too deep.
+    pub(super) fn new(mut expression: Expression, known: &mut Patterns) -> Result<Program, String> {
+        let reads_old = expression.references().has_variable("oldSelf");
+        macros::expand(&mut expression);
+        syntax::bound_depth(&mut expression)?;
+        let mut patterns = Vec::new();
+        patterns::extract(&mut expression, known, &mut patterns)?;
+        tolls::put(&mut expression);
+        Ok(Program { steps: tolls::steps(&expression), expression, patterns, reads_old })
+    }
+}
+
+impl Machine {
+    pub(super) fn new() -> Machine {
+        let budget = Arc::new(Budget(AtomicU64::new(STEPS_MAX)));
+        let mut context = Context::with_env(library::env());
+        for (name, toll) in TOLLS {
+            let budget = Arc::clone(&budget);
+            let function: Function = Box::new(move |call| toll(&budget, call));
+            context.add_function(name, function).expect("the library has no such names");
+        }
+        Machine { budget, context }
+    }
+
+    /// Whether something was not evaluated. What the last program came to then means nothing.
+    pub(super) fn is_spent(&self) -> bool {
+        self.budget.0.load(Ordering::Relaxed) == 0
+    }
+
+    /// Counts the making of a value that programs are to run on.
+    pub(super) fn bring(&self, value: Box<dyn Val>) -> Box<dyn Val> {
+        // The next run fails if this was too much.
+        let _ = self.budget.take(price::reading(&*value));
+        value
+    }
+
+    /// Evaluates a program with these as `self` and `oldSelf`.
+    pub(super) fn run(
+        &self,
+        program: &Program,
+        own: Box<dyn Val>,
+        old: Option<Box<dyn Val>>,
+    ) -> Result<CelValue, ExecutionError> {
+        self.budget.take(program.steps)?;
+        let mut scope = self.context.new_inner_scope();
+        for (name, value) in std::iter::once(("self", own)).chain(old.map(|old| ("oldSelf", old))) {
+            self.budget.take(price::copying(&*value))?;
+            scope.add_variable_as_val(name, value);
+        }
+        for (name, pattern) in &program.patterns {
+            scope.add_variable_as_val(name, Box::new(Own(Arc::clone(pattern))));
+        }
+        let result = CelValue::resolve_val(&program.expression, &scope)?;
+        self.budget.take(price::reading(&*result))?;
+        result.as_ref().try_into()
+    }
+}
+
+impl Budget {
+    fn take(&self, steps: u64) -> Result<(), ExecutionError> {
+        let left = self.0.load(Ordering::Relaxed).saturating_sub(steps);
+        self.0.store(left, Ordering::Relaxed);
+        if left == 0 { Err(ExecutionError::function_error("cost", "the budget is spent")) } else { Ok(()) }
+    }
+
+    /// Hands the last operand on, at its price.
+    fn pass<'b, 'v>(
+        &self,
+        call: &mut FunctionContext<'b, 'v>,
+        price: impl Fn(&dyn Val) -> u64,
+    ) -> Outcome<'b, 'v> {
+        // To find the price is work too.
+        self.take(0)?;
+        let value = call.args.pop().ok_or(ExecutionError::MissingArgumentOrTarget)?;
+        self.take(price(&*value))?;
+        Ok(value)
+    }
+}
+
+fn looping<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v> {
+    let turn = number(&call.args, 0).unwrap_or(1);
+    budget.pass(call, |range| price::looping(range, turn))
+}
+
+/// Calls the function that the first operand names with the others, if there is enough left for it.
+fn dear_call<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v> {
+    let func_name = text(&call.args, 0)?.to_owned();
+    let operands = call.args.split_off(1);
+    budget.take(price::of_dear(&func_name, &operands))?;
+    // The crate finds methods for expressions only.
+    let (mut scope, mut args) = (call.ptx.new_inner_scope(), Vec::new());
+    for (index, operand) in operands.into_iter().enumerate() {
+        scope.add_variable_as_val(index.to_string(), operand.into_owned());
+        args.push(syntax::made(Expr::Ident(index.to_string())));
+    }
+    let target = (!func_name.contains('.') && !args.is_empty()).then(|| Box::new(args.remove(0)));
+    let expression = syntax::made(Expr::Call(CallExpr { func_name, target, args }));
+    Ok(CowVal::Owned(CelValue::resolve_val(&expression, &scope)?.into_owned()))
+}
+
+/// The operand at a position, which has to be a text.
+fn text<'a>(operands: &'a [CowVal<'_, '_>], position: usize) -> Result<&'a str, ExecutionError> {
+    let operand = operands.get(position).ok_or(ExecutionError::MissingArgumentOrTarget)?;
+    let other = || ExecutionError::UnexpectedType {
+        got: operand.get_type().name().to_owned(),
+        want: "string".to_owned(),
+    };
+    operand.downcast_ref::<CelString>().map(CelString::inner).ok_or_else(other)
+}
+
+/// The operand at a position, if it is a number and not below zero.
+fn number(operands: &[CowVal<'_, '_>], position: usize) -> Option<u64> {
+    u64::try_from(*operands.get(position)?.downcast_ref::<CelInt>()?.inner()).ok()
+}

@@ -1,0 +1,82 @@
+//! `matches`, `find` and `findAll`. A pattern that is written out in a rule is compiled with the definition; one that
+//! comes from the object is compiled for each call, and paid for.
+
+use std::sync::Arc;
+
+use cel::common::ast::Expr;
+use cel::common::types::{CelBool, CelList, CelString};
+use cel::common::value::{CowVal, Val};
+use cel::parser::Expression;
+use cel::{ExecutionError, FunctionContext};
+
+use super::super::library::Outcome;
+use super::super::library::value::{Own, content};
+use super::super::syntax::{self, inner_mut};
+use super::{Budget, number, price, text};
+use crate::apiextensions::pattern::{Pattern, Patterns};
+
+/// Each takes a text and a pattern; `findAll` also how many it is to find at most.
+pub(super) const FUNCTIONS: [&str; 3] = ["matches", "find", "findAll"];
+
+/// So many bytes of a compiled pattern are made in a step.
+const COMPILED_A_STEP: usize = 4;
+/// So many of them can make each byte of a text take a step longer.
+const MATCHED_A_STEP: usize = 4 << 10;
+
+content!(Arc<Pattern>, "pattern");
+
+/// Compiles the patterns that are written out, and puts variables in their places.
+pub(super) fn extract(
+    expression: &mut Expression,
+    known: &mut Patterns,
+    found: &mut Vec<(String, Arc<Pattern>)>,
+) -> Result<(), String> {
+    let takes_one = matches!(&expression.expr, Expr::Call(call) if FUNCTIONS.contains(&&*call.func_name));
+    for (position, part) in inner_mut(expression).into_iter().enumerate() {
+        match syntax::text(part).filter(|_| takes_one && position == 1) {
+            Some(text) => {
+                let name = format!("@{}", found.len());
+                found.push((
+                    name.clone(),
+                    known.compile(text).map_err(|why| format!("invalid pattern: {why}"))?,
+                ));
+                part.expr = Expr::Ident(name);
+            }
+            None => extract(part, known, found)?,
+        }
+    }
+    Ok(())
+}
+
+/// Calls the function that the first operand names.
+pub(super) fn call<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v> {
+    let (function, subject) = (text(&call.args, 0)?, text(&call.args, 1)?);
+    let pattern = match call.args.get(2).and_then(|own| own.downcast_ref::<Own<Arc<Pattern>>>()) {
+        Some(compiled) => Arc::clone(&compiled.0),
+        None => Arc::new(compile(budget, function, text(&call.args, 2)?)?),
+    };
+    budget.take((subject.len() * (pattern.bytes / MATCHED_A_STEP)) as u64)?;
+    let copy = |found: &str| CelString::from(found.to_owned());
+    match function {
+        "matches" => Ok(CowVal::owned(CelBool::from(pattern.regex.is_match(subject)))),
+        "find" => Ok(CowVal::owned(copy(pattern.regex.find(subject).map_or("", |found| found.as_str())))),
+        _ => {
+            let mut all: Vec<Box<dyn Val>> = Vec::new();
+            for (_, found) in
+                (0..number(&call.args, 3).unwrap_or(u64::MAX)).zip(pattern.regex.find_iter(subject))
+            {
+                // Each search may have read on to the end of the text.
+                budget.take(price::ITEM + price::of_bytes(subject.len() - found.start()))?;
+                all.push(Box::new(copy(found.as_str())));
+            }
+            Ok(CowVal::owned(CelList::from(all)))
+        }
+    }
+}
+
+fn compile(budget: &Budget, function: &str, text: &str) -> Result<Pattern, ExecutionError> {
+    let compiled = Pattern::compile(text);
+    let bytes = compiled.as_ref().map_or(Pattern::BYTES_MAX, |pattern| pattern.bytes);
+    budget.take((bytes / COMPILED_A_STEP + text.len()) as u64)?;
+    compiled.map_err(|why| ExecutionError::function_error(function, format!("invalid pattern: {why}")))
+}

@@ -1,0 +1,118 @@
+//! What it takes to do something with a value, in steps. To find a price takes no more steps than the price.
+
+use cel::common::types::{CelBytes, CelList, CelMap, CelOptional, CelString, Kind};
+use cel::common::value::{CowVal, Val};
+
+use super::super::shared::Shared;
+use super::{number, text};
+
+/// So many bytes of a text are read or copied in a step.
+const BYTES_A_STEP: u64 = 8;
+/// Making an item of a list or map: they take more memory than time.
+pub(super) const ITEM: u64 = 4;
+/// Finding the place of an item among the others.
+pub(in super::super) const SORTING: u64 = 8;
+/// What one value can become in `format`: a double has up to 400 digits.
+const FORMATTED: u64 = 400 / BYTES_A_STEP;
+
+/// Reading or copying a text.
+pub(super) fn of_bytes(length: usize) -> u64 {
+    1 + length as u64 / BYTES_A_STEP
+}
+
+/// Reading all that is in it.
+pub(in super::super) fn reading(value: &dyn Val) -> u64 {
+    value.downcast_ref::<Shared>().map_or_else(|| whole(value, &reading), Shared::weight)
+}
+
+/// Copying it.
+pub(super) fn copying(value: &dyn Val) -> u64 {
+    value.downcast_ref::<Shared>().map_or_else(|| whole(value, &|part| ITEM + copying(part)), |_| 1)
+}
+
+/// Asking for its size or an item. Characters are counted, and what is in an optional value has been copied there.
+pub(super) fn glancing(value: &dyn Val) -> u64 {
+    if matches!(value.get_type().kind(), Kind::List | Kind::Map) { 0 } else { copying(value) }
+}
+
+/// Looking for an item or key.
+pub(super) fn searching(value: &dyn Val) -> u64 {
+    if value.get_type().kind() == Kind::Map { 0 } else { reading(value) }
+}
+
+/// All turns of a loop over it.
+pub(super) fn looping(range: &dyn Val, turn: u64) -> u64 {
+    let Some(mut items) = range.as_iterable().map(|range| range.iter()) else { return copying(range) };
+    std::iter::from_fn(|| items.next()).map(|item| turn + copying(item)).sum()
+}
+
+/// The price of a value from those of its parts.
+fn whole(value: &dyn Val, of_part: &dyn Fn(&dyn Val) -> u64) -> u64 {
+    if let Some(text) = value.downcast_ref::<CelString>() {
+        of_bytes(text.len())
+    } else if let Some(bytes) = value.downcast_ref::<CelBytes>() {
+        of_bytes(bytes.len())
+    } else if let Some(list) = value.downcast_ref::<CelList>() {
+        1 + list.inner().iter().map(|item| of_part(&**item)).sum::<u64>()
+    } else if let Some(map) = value.downcast_ref::<CelMap>() {
+        1 + map.inner().iter().map(|(key, value)| of_part(key.inner()) + of_part(&**value)).sum::<u64>()
+    } else if let Some(optional) = value.downcast_ref::<CelOptional>() {
+        1 + optional.inner().map_or(0, of_part)
+    } else if value.get_type().kind() == Kind::Unspecified {
+        // Of a library: URLs and versions keep the text that they were read from.
+        of_bytes(format!("{value:?}").len())
+    } else {
+        1
+    }
+}
+
+/// The operands of a dear function.
+struct Operands<'a, 'b, 'v>(&'a [CowVal<'b, 'v>]);
+
+/// Functions that can take more than the reading of their operands, each with two numbers whose product they take.
+type Dear = (&'static [&'static str], fn(&Operands<'_, '_, '_>) -> [u64; 2]);
+
+const DEAR: [Dear; 9] = [
+    (&["replace"], |own| [own.found(), own.reading(2)]),
+    (&["split"], |own| [own.found(), 2 * ITEM]),
+    (&["join"], |own| [own.items(0), own.reading(1)]),
+    (&["format"], |own| [own.reading(1), FORMATTED]),
+    (&["indexOf", "lastIndexOf"], |own| [own.reading(0), own.reading(1)]),
+    (&["sort", "@sortByAssociatedKeys", "@entries", "getQuery"], |own| {
+        [own.reading(0) + own.reading(1), SORTING]
+    }),
+    (&["distinct"], |own| [own.items(0), own.reading(0)]),
+    (&["sets.contains", "sets.equivalent", "sets.intersects"], |own| [own.items(0), own.reading(1)]),
+    (&["lists.range"], |own| [number(own.0, 0).unwrap_or(0), ITEM]),
+];
+
+/// Whether a function is among them.
+pub(super) fn is_dear(function: &str) -> bool {
+    DEAR.iter().any(|(names, _)| names.contains(&function))
+}
+
+/// What a call of one takes.
+pub(super) fn of_dear(function: &str, operands: &[CowVal<'_, '_>]) -> u64 {
+    let found = DEAR.iter().find(|(names, _)| names.contains(&function));
+    let [times, each] = found.map_or([0, 0], |(_, price)| price(&Operands(operands)));
+    times.saturating_mul(each)
+}
+
+impl Operands<'_, '_, '_> {
+    fn reading(&self, position: usize) -> u64 {
+        self.0.get(position).map_or(0, |operand| reading(&**operand))
+    }
+
+    fn items(&self, position: usize) -> u64 {
+        let list = self.0.get(position).and_then(|operand| operand.downcast_ref::<CelList>());
+        list.map_or(0, |list| list.len() as u64)
+    }
+
+    /// How often the second is in the first.
+    fn found(&self) -> u64 {
+        match (text(self.0, 0), text(self.0, 1)) {
+            (Ok(whole), Ok(part)) => whole.matches(part).count() as u64,
+            _ => 0,
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! What is known of a value before there is one: its type, and how large it can be.
+//!
+//! Sizes of what a schema does not bound are those that fit in a request, as in `k8s.io/apiserver/pkg/cel/common`.
+
+use std::fmt;
+
+use super::super::structural::{Additional, Kind, Node};
+use super::convert;
+
+/// The largest body of a request.
+pub(super) const REQUEST_BYTES: u64 = 3 << 20;
+/// What is left of it between quotes or brackets.
+const CONTENT_BYTES: u64 = REQUEST_BYTES - 2;
+/// Of lists in lists deeper than this nothing is known.
+const DEPTH_MAX: usize = 16;
+
+/// Any type: only evaluation tells.
+pub(super) const DYN: &str = "dyn";
+pub(super) const OPTIONAL: &str = "optional_type";
+/// The metadata of an object, of which rules see the names.
+const METADATA: &str = "metadata";
+
+/// A type with a size.
+#[derive(Clone, Debug)]
+pub(super) struct Shape<'n> {
+    /// The name of the type, as messages have it.
+    pub(super) name: &'static str,
+    /// The items of a list, the keys and values of a map, the content of an optional value.
+    pub(super) inner: Vec<Shape<'n>>,
+    /// Bytes of a text, items of a list, entries of a map. Where nothing is known it is 1.
+    pub(super) size: u64,
+    /// The fields of an object, and whether it has those of a resource as well.
+    object: Option<(&'n Node, bool)>,
+}
+
+impl<'n> Shape<'n> {
+    /// A type that has none inside.
+    pub(super) fn plain(name: &'static str) -> Shape<'n> {
+        Shape { name, inner: Vec::new(), size: 1, object: None }
+    }
+
+    /// A type with others inside. Keys have none inside them, so that no type is larger than it is deep.
+    pub(super) fn around(name: &'static str, mut inner: Vec<Shape<'n>>) -> Shape<'n> {
+        if let [key, _] = inner.as_mut_slice()
+            && !key.inner.is_empty()
+        {
+            *key = Shape::plain(DYN);
+        }
+        match std::iter::successors(inner.last(), |own| own.inner.last()).count() {
+            ..DEPTH_MAX => Shape { inner, ..Shape::plain(name) },
+            _ => Shape::plain(DYN),
+        }
+    }
+
+    /// The values of a schema.
+    pub(super) fn of(node: &'n Node) -> Shape<'n> {
+        let fitting = |each: u64| node.size_max().unwrap_or(CONTENT_BYTES / each);
+        let sized = |name, size| Shape::plain(name).sized(size);
+        match (node.kind, &node.items, &node.additional) {
+            _ if node.int_or_string => sized(DYN, text_bytes(node)),
+            (Some(Kind::Boolean), ..) => sized("bool", 0),
+            (Some(Kind::Integer), ..) => sized("int", 0),
+            (Some(Kind::Number), ..) => sized("double", 0),
+            (Some(Kind::String), ..) => match node.format() {
+                Some("byte") => sized("bytes", fitting(1)),
+                Some("duration") => Shape::plain("duration"),
+                Some("date" | "date-time") => Shape::plain("timestamp"),
+                _ => sized("string", text_bytes(node)),
+            },
+            // Each item comes with a comma, each entry also with a short key in quotes and a colon.
+            (Some(Kind::Array), Some(items), _) => {
+                Shape::around("list", vec![Shape::of(items)]).sized(fitting(items.bytes_min + 1))
+            }
+            (Some(Kind::Object), _, Additional::Of(values)) => {
+                Shape::around("map", vec![sized("string", 0), Shape::of(values)])
+                    .sized(fitting(values.bytes_min + 6))
+            }
+            (Some(Kind::Object), ..) => Shape { object: Some((node, node.embedded)), ..sized("object", 0) },
+            _ => Shape::plain(DYN),
+        }
+    }
+
+    /// Whole objects of a schema.
+    pub(super) fn of_root(node: &'n Node) -> Shape<'n> {
+        Shape { object: Some((node, true)), ..Shape::of(node) }
+    }
+
+    pub(super) fn sized(self, size: u64) -> Shape<'n> {
+        Shape { size, ..self }
+    }
+
+    /// The same as the result of a computation, through which Kubernetes does not follow the sizes of items.
+    pub(super) fn computed(mut self) -> Shape<'n> {
+        self.inner.iter_mut().for_each(|inner| inner.size = 0);
+        self
+    }
+
+    /// What `.name` of such a value is.
+    pub(super) fn field(&self, name: &str) -> Result<Shape<'n>, String> {
+        let text = || Shape::plain("string");
+        let found = match (self.name, self.inner.last(), self.object) {
+            (DYN, ..) => Some(Shape::plain(DYN)),
+            ("map", values, _) => values.cloned(),
+            (OPTIONAL, Some(content), _) => Some(Shape::around(OPTIONAL, vec![content.field(name)?])),
+            (METADATA, ..) => matches!(name, "name" | "generateName").then(text),
+            (_, _, Some((node, is_resource))) => match (name, node.properties.get(&convert::unescaped(name)))
+            {
+                ("apiVersion" | "kind", _) if is_resource => Some(text()),
+                // An embedded resource may declare more of its metadata than the names.
+                (METADATA, Some(_)) if node.embedded => Some(Shape::plain(DYN)),
+                (METADATA, _) if is_resource => Some(Shape::plain(METADATA)),
+                (_, declared) => declared.map(Shape::of),
+            },
+            _ => return Err(format!("type '{self}' does not support field selection")),
+        };
+        found.ok_or_else(|| format!("undefined field '{name}'"))
+    }
+
+    /// What covers the values of both; nothing if they are of different types.
+    pub(super) fn join(&self, other: &Shape<'n>) -> Option<Shape<'n>> {
+        let may_be_null = |name| !matches!(name, "bool" | "bytes" | "double" | "int" | "string" | "uint");
+        let joined = match (self.name, other.name) {
+            (DYN, _) | (_, DYN) => Shape::plain(DYN),
+            ("null", name) if may_be_null(name) => other.clone(),
+            (name, "null") if may_be_null(name) => self.clone(),
+            (one, another) if one != another => return None,
+            _ => {
+                let inner = self.inner.iter().zip(&other.inner).map(|(one, other)| one.join(other));
+                Shape { inner: inner.collect::<Option<_>>()?, ..*self }
+            }
+        };
+        Some(joined.sized(self.size.max(other.size)))
+    }
+}
+
+/// A character has up to four bytes.
+fn text_bytes(node: &Node) -> u64 {
+    let bounded = node.size_max().map(|characters| characters.saturating_mul(4));
+    bounded.or_else(|| node.longest_word()).unwrap_or(CONTENT_BYTES)
+}
+
+impl fmt::Display for Shape<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.inner.as_slice() {
+            [] => f.write_str(self.name),
+            inner => write!(f, "{}({})", self.name, listed(inner)),
+        }
+    }
+}
+
+/// Types with commas between them.
+pub(super) fn listed(shapes: &[Shape<'_>]) -> String {
+    shapes.iter().map(Shape::to_string).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,221 @@
+//! Regular expressions of schemas and of rules. They are written in RE2's syntax, as Go has it, and run by the `regex`
+//! crate, in linear time and bounded memory.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+
+use regex::{Regex, RegexBuilder};
+
+/// The room that a pattern is offered, in bytes, until it fits: the crate does not tell how much one takes.
+const SIZES: [usize; 5] = [4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20];
+/// The text of one pattern.
+const TEXT_BYTES_MAX: usize = 32 << 10;
+/// The room of all patterns of a definition.
+const ALL_BYTES_MAX: usize = 32 << 20;
+
+/// A compiled pattern; it is shown as it was written.
+#[derive(Debug)]
+pub(super) struct Pattern {
+    text: String,
+    pub(super) regex: Regex,
+    /// The room that it fitted in.
+    pub(super) bytes: usize,
+}
+
+/// The patterns of one definition: each is compiled once, and all together are bounded.
+#[derive(Debug, Default)]
+pub(super) struct Patterns {
+    known: HashMap<String, Arc<Pattern>>,
+    bytes: usize,
+}
+
+impl Pattern {
+    /// The most that one takes, and what one that cannot be compiled counts as.
+    pub(super) const BYTES_MAX: usize = SIZES[SIZES.len() - 1];
+
+    /// The error says what is wrong with the text, or that it would take too much.
+    pub(super) fn compile(text: &str) -> Result<Pattern, String> {
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(format!("it is longer than {TEXT_BYTES_MAX} bytes"));
+        }
+        let translated = translate(text);
+        for bytes in SIZES {
+            match RegexBuilder::new(&translated).octal(true).size_limit(bytes).build() {
+                Ok(regex) => return Ok(Pattern { text: text.to_owned(), regex, bytes }),
+                Err(regex::Error::CompiledTooBig(_)) => {}
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        Err(format!("compiled, it exceeds size limit of {} bytes", Pattern::BYTES_MAX))
+    }
+}
+
+impl PartialEq for Pattern {
+    fn eq(&self, other: &Pattern) -> bool {
+        self.text == other.text
+    }
+}
+
+impl fmt::Display for Pattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl Patterns {
+    /// As [`Pattern::compile`]; fails too when the definition has no room left.
+    pub(super) fn compile(&mut self, text: &str) -> Result<Arc<Pattern>, String> {
+        if let Some(known) = self.known.get(text) {
+            return Ok(Arc::clone(known));
+        }
+        if self.bytes >= ALL_BYTES_MAX {
+            return Err(format!("the patterns of this definition take more than {ALL_BYTES_MAX} bytes"));
+        }
+        let compiled = Pattern::compile(text);
+        self.bytes += compiled.as_ref().map_or(Pattern::BYTES_MAX, |pattern| pattern.bytes);
+        Ok(Arc::clone(self.known.entry(text.to_owned()).or_insert(Arc::new(compiled?))))
+    }
+}
+
+/// What means the same to the crate. In RE2 `\d`, `\s`, `\w` and `\b` know ASCII only, a brace that begins no count is
+/// a brace, and classes are neither nested nor combined.
+fn translate(mut rest: &str) -> String {
+    let mut out = String::with_capacity(rest.len());
+    while let Some(next) = take(&mut rest) {
+        match next {
+            '\\' => escape(&mut rest, &mut out),
+            '[' => class(&mut rest, &mut out),
+            '{' if !is_count(rest) => out.push_str(r"\{"),
+            other => out.push(other),
+        }
+    }
+    out
+}
+
+fn take(rest: &mut &str) -> Option<char> {
+    let mut chars = rest.chars();
+    let next = chars.next();
+    *rest = chars.as_str();
+    next
+}
+
+/// Whether `3}`, `3,}` or `3,5}` follows.
+fn is_count(rest: &str) -> bool {
+    let is_digit = |char: char| char.is_ascii_digit();
+    let after = rest.trim_start_matches(is_digit);
+    rest.starts_with(is_digit)
+        && after.strip_prefix(',').unwrap_or(after).trim_start_matches(is_digit).starts_with('}')
+}
+
+/// What follows a backslash.
+fn escape(rest: &mut &str, out: &mut String) {
+    match take(rest) {
+        Some('d') => out.push_str("[0-9]"),
+        Some('D') => out.push_str("[^0-9]"),
+        Some('s') => out.push_str(r"[\t\n\f\r ]"),
+        Some('S') => out.push_str(r"[^\t\n\f\r ]"),
+        Some('w') => out.push_str("[0-9A-Za-z_]"),
+        Some('W') => out.push_str("[^0-9A-Za-z_]"),
+        Some('b') => out.push_str(r"(?-u:\b)"),
+        Some('B') => out.push_str(r"(?-u:\B)"),
+        Some(angle @ ('<' | '>')) => out.push(angle),
+        Some('Q') => {
+            let (quoted, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
+            out.push_str(&regex::escape(quoted));
+            *rest = after;
+        }
+        Some(letter @ ('p' | 'P' | 'x')) => {
+            out.extend(['\\', letter]);
+            let length = match letter {
+                _ if rest.starts_with('{') => rest.chars().take_while(|char| *char != '}').count() + 1,
+                'x' => 2,
+                _ => 1,
+            };
+            out.extend((0..length).map_while(|_| take(rest)));
+        }
+        other => out.extend(std::iter::once('\\').chain(other)),
+    }
+}
+
+/// What follows an opening bracket.
+fn class(rest: &mut &str, out: &mut String) {
+    out.push('[');
+    if rest.starts_with('^') {
+        out.extend(take(rest));
+    }
+    // A closing bracket that comes first is a member.
+    while !rest.is_empty() {
+        let is_one_character = member(rest, out);
+        if is_one_character && rest.starts_with('-') && !rest.starts_with("-]") {
+            out.extend(take(rest));
+            member(rest, out);
+        }
+        if rest.starts_with(']') {
+            return out.extend(take(rest));
+        }
+    }
+}
+
+/// One member of a class; whether it is a single character, so that a range may begin with it.
+fn member(rest: &mut &str, out: &mut String) -> bool {
+    let is_of_name = |char: char| char.is_ascii_lowercase() || char == '^';
+    let named =
+        rest.strip_prefix("[:").and_then(|name| name.trim_start_matches(is_of_name).strip_prefix(":]"));
+    if let Some(after) = named {
+        out.push_str(&rest[..rest.len() - after.len()]);
+        *rest = after;
+        return false;
+    }
+    match take(rest) {
+        Some('\\') => {
+            let is_class = rest.starts_with(['d', 'D', 's', 'S', 'w', 'W', 'p', 'P']);
+            escape(rest, out);
+            return !is_class;
+        }
+        Some(special @ ('[' | ']' | '&' | '~' | '-')) => out.extend(['\\', special]),
+        other => out.extend(other),
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_mean_what_they_mean_to_go() {
+        for (pattern, matching, other) in [
+            (r"^[\w-]{1,253}$", "a-b_1", "ä"),
+            (r"^[\w-.]+$", "a-b.c", "a,b"),
+            (r"^\d\s\S\W\D$", "1 ää-", "١ ää-"),
+            (r"\ba\b", "äa", "ba"),
+            (r"^{{.*}}$", "{{ a }}", "{a}"),
+            (r"^\${a,b}x{2,}$", "${a,b}xx", "${a,b}x"),
+            (r"^[[a]+$", "[a", "]"),
+            (r"^[]a]+[^]]$", "]ab", "a]"),
+            (r"^[a&&b~~]+$", "a&b~", "c"),
+            (r"^[+--]+$", "+,-", "."),
+            (r"^[a-c-e]+$", "b-e", "d"),
+            (r"^[[:alpha:]-]+$", "a-Z", "1"),
+            (r"^\<\Q.*\E\>$", "<.*>", "<a>"),
+            (r"^[\p{Greek}\x41-\x{43}\pN-]+\/$", "αB1-/", "D/"),
+        ] {
+            let compiled = Pattern::compile(pattern).unwrap_or_else(|error| panic!("{pattern}: {error}"));
+            assert!(compiled.regex.is_match(matching) && !compiled.regex.is_match(other), "{pattern}");
+            assert_eq!(compiled.to_string(), pattern);
+        }
+        for broken in ["[a", "[", "[a-", r"\", r"\p{", "("] {
+            assert!(Pattern::compile(broken).is_err(), "{broken}");
+        }
+    }
+
+    #[test]
+    fn all_patterns_of_a_definition_are_bounded_and_equal_ones_count_once() {
+        let mut patterns = Patterns::default();
+        let large = |number: usize| format!("(a{{1000}}){{20}}{number}");
+        assert!((0..100).all(|_| patterns.compile(&large(0)).is_ok()));
+        let error = (1..100).find_map(|number| patterns.compile(&large(number)).err()).unwrap();
+        assert!(error.contains("the patterns of this definition take more"), "{error}");
+    }
+}
