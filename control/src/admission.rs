@@ -13,6 +13,7 @@ mod limits;
 pub(crate) mod no_effect;
 mod pods;
 mod priority;
+pub(crate) mod runtime_class;
 mod storage;
 mod token_mount;
 mod zones;
@@ -176,6 +177,7 @@ fn admit_pod(
     pods::tolerate_memory_pressure(spec);
     let priority = priority::find(snapshot, spec)?.map_err(forbidden)?;
     priority::give(spec, priority).map_err(forbidden)?;
+    runtime_class::admit(snapshot, spec)?.map_err(forbidden)?;
     let account = pods::service_account(pod).to_owned();
     let key = registry::kind_of::<ServiceAccount>().key(&namespace, &account);
     let stored = snapshot.get(&key).map(try_decode::<ServiceAccount>).transpose()?;

@@ -44,6 +44,7 @@ use self::picture::Picture;
 use self::refusal::Hopes;
 use self::telling::Telling;
 use self::write::{Fate, Outcome};
+use crate::admission::runtime_class;
 use crate::cache::{Batch, Change};
 use crate::controllers::facts;
 use crate::controllers::runner::Shell;
@@ -167,7 +168,9 @@ impl Scheduler {
             return false;
         }
         let mut pods = self.pending.take(self.per_pass);
-        wants::ask_for_docker(&mut pods, |image| self.artifacts.needs_docker(image));
+        let state = self.shell.objects.store().snapshot();
+        let handler_of = |class: &str| Some(runtime_class::find(&state, class).ok()??.handler);
+        wants::ask_for_runtimes(&mut pods, handler_of, |image| self.artifacts.needs_docker(image));
         let decisions = pass(&mut self.picture, &pods, self.decided);
         self.per_pass = next_pass(self.per_pass, pods.len(), now.elapsed());
         self.decided = self.decided.wrapping_add(pods.len());

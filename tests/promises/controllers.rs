@@ -291,11 +291,6 @@ kind: ResourceQuota
 metadata: {name: web}
 spec: {hard: {pods: '10'}}
 ---
-apiVersion: node.k8s.io/v1
-kind: RuntimeClass
-metadata: {name: web}
-handler: web
----
 apiVersion: v1
 kind: PodTemplate
 metadata: {name: web}

@@ -90,7 +90,7 @@ fn image(image: &str, more: Value) -> Value {
     one(with(json!({"name": "c", "image": image}), more))
 }
 
-fn waiting() -> Vec<Case> {
+fn waiting(node: &str) -> Vec<Case> {
     let case = |pod, spec, seen, event| Case { pod, spec, seen, event };
     let volume = json!({"volumes": [{"name": "v", "configMap": {"name": "none"}}]});
     let mounts = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
@@ -137,7 +137,7 @@ fn waiting() -> Vec<Case> {
         ),
         case(
             "class",
-            with(one(tool(&[], json!({}))), json!({"runtimeClassName": "kata"})),
+            with(one(tool(&[], json!({}))), json!({"runtimeClassName": "kata", "nodeName": node})),
             &["waiting CreateContainerError"],
             "Failed: Error: runtimeClassName \"kata\" is not offered by this node",
         ),
@@ -208,7 +208,8 @@ fn every_reason_has_its_cause() {
     for guest in ["tool", "unruly"] {
         cluster.push_guest(guest);
     }
-    let mut cases = waiting();
+    cluster.apply("{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: kata}, handler: kata}");
+    let mut cases = waiting(&cluster.field("nodes", "{.items[0].metadata.name}"));
     cases.extend(ended());
     if docker.is_some() {
         cases.extend(in_docker());

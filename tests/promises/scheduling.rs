@@ -108,3 +108,29 @@ fn pods_heed_each_other_and_wait_for_their_gates() {
         .ok();
     cluster.await_ready("held");
 }
+
+#[test]
+fn a_runtime_class_says_what_runs_a_pod_and_where() {
+    let cluster = Cluster::start();
+    cluster.push_guest("tool");
+    cluster.apply(
+        "{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: edge}, handler: wasmtime, \
+         overhead: {podFixed: {memory: 1Mi}}, \
+         scheduling: {nodeSelector: {place: edge}, tolerations: [{key: edge, operator: Exists}]}}",
+    );
+    for (spec, words) in [
+        ("runtimeClassName: none", "pod rejected: RuntimeClass \"none\" not found"),
+        ("overhead: {memory: 1Mi}", "Overhead set without corresponding RuntimeClass"),
+        ("runtimeClassName: edge\n  overhead: {memory: 2Mi}", "Overhead doesn't match"),
+        ("runtimeClassName: edge\n  nodeSelector: {place: core}", "pod.spec.nodeSelector[place] = core"),
+    ] {
+        let refused = cluster.kubectl_with(&["apply", "-f", "-"], &sleeper("refused", spec)).err();
+        assert!(refused.contains(words), "{refused}");
+    }
+    cluster.kubectl(&["taint", "nodes", "--all", "edge:NoSchedule"]).ok();
+    cluster.apply(&sleeper("far", "runtimeClassName: edge"));
+    cluster.await_event("far", "1 node(s) didn't match Pod's node affinity/selector");
+    cluster.kubectl(&["label", "nodes", "--all", "place=edge"]).ok();
+    cluster.await_ready("far");
+    assert_eq!(cluster.field("pod/far", "{.spec.overhead.memory}"), "1Mi");
+}

@@ -14,6 +14,7 @@ fn verbs_that_are_not_there_yet_say_so() {
 fn pods_that_need_what_is_not_there_yet_say_so() {
     let cluster = Cluster::start();
     cluster.push_guest("tool");
+    cluster.apply("{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: vm}, handler: kata}");
     for (name, spec, words) in [
         (
             "bundle",
@@ -22,8 +23,8 @@ fn pods_that_need_what_is_not_there_yet_say_so() {
         ),
         (
             "runtime",
-            "runtimeClassName: runc, volumes: [{name: v, emptyDir: {}}]",
-            "runtimeClassName \"runc\" is not offered by this node",
+            "runtimeClassName: vm, volumes: [{name: v, emptyDir: {}}]",
+            "had no runtime handler \"kata\", which runtimeClassName \"vm\" needs",
         ),
     ] {
         cluster.apply(&format!(

@@ -1,8 +1,8 @@
 //! What programs beside the API look for: by which authority its clients are known, and by which names nodes run pods.
 
+use isopod_spec::node::runtime_class;
 use isopod_spec::status::Status;
 use k8s_openapi::api::core::v1::ConfigMap;
-use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::rbac::v1::{PolicyRule, Role};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -13,8 +13,6 @@ use crate::objects::Objects;
 const AUTHENTICATION: &str = "extension-apiserver-authentication";
 /// The key under which they look for the certificate, in PEM.
 const CLIENT_AUTHORITY: &str = "client-ca-file";
-/// What a node knows of itself how to run, by class and handler. Manifests written for other clusters say `wasmtime`.
-const RUNTIMES: [(&str, &str); 3] = [("docker", "docker"), ("wasm", "wasm"), ("wasmtime", "wasm")];
 
 /// Creates what is missing, and corrects the certificate.
 pub(super) async fn create(objects: &Objects, root_ca_pem: &str) -> Result<(), Status> {
@@ -38,9 +36,7 @@ pub(super) async fn create(objects: &Objects, root_ca_pem: &str) -> Result<(), S
     };
     let role = Role { metadata: in_system(&format!("{AUTHENTICATION}-reader")), rules: Some(vec![reads]) };
     keep(objects, role, |_, _| None).await?;
-    for (name, handler) in RUNTIMES {
-        let metadata = ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() };
-        let class = RuntimeClass { metadata, handler: handler.to_owned(), ..RuntimeClass::default() };
+    for class in runtime_class::built_in() {
         keep(objects, class, |_, _| None).await?;
     }
     Ok(())

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 
 use super::refusal::Rejection;
 use super::resources::Resources;
-use super::wants::{DOCKER, Wants};
+use super::wants::Wants;
 use super::{affinity, taints};
 use crate::cache::ObjectKey;
 use crate::controllers::facts::{self, StringMap};
@@ -39,8 +39,8 @@ struct Facts {
     pods_max: i64,
     /// It has a folder for volumes.
     makes_volumes: bool,
-    /// It runs containers, or does not tell its runtimes.
-    runs_docker: bool,
+    /// The handlers that it has. One that does not tell is taken to have all.
+    runtimes: Option<Vec<String>>,
     /// Sizes of the images that it has, by each of their names.
     images: BTreeMap<String, i64>,
 }
@@ -145,8 +145,10 @@ impl NodeState {
         if !self.is_selected(wants) {
             return Err(Rejection::NotSelected);
         }
-        match &wants.docker {
-            Some(why) if !facts.runs_docker => Err(Rejection::NoDocker(why.clone())),
+        match (&wants.runtime, &facts.runtimes) {
+            (Some(wanted), Some(own)) if !own.contains(&wanted.handler) => {
+                Err(Rejection::NoRuntime(wanted.clone()))
+            }
             _ => Ok(()),
         }
     }
@@ -269,7 +271,7 @@ impl Facts {
             allocatable: Resources::of(allocatable),
             pods_max: pods.and_then(|pods| Amount::parse(&pods.0).ok()).map_or(0, Amount::value),
             makes_volumes: facts::annotation(&node.metadata, volumes::FOLDER).is_some(),
-            runs_docker: runtimes.is_none_or(|all| all.iter().any(|one| one.name.as_deref() == Some(DOCKER))),
+            runtimes: runtimes.map(|all| all.iter().filter_map(|one| one.name.clone()).collect()),
             images: named.collect(),
         }
     }

@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use isopod_spec::node::runtime_class::DOCKER;
+
+use super::wants::Runtime;
+
 /// Why a pod cannot go to a node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Rejection {
     Unschedulable,
     Tainted,
     NotSelected,
-    /// The node runs no containers, and this needs it to.
-    NoDocker(String),
+    NoRuntime(Runtime),
     PortsTaken,
     TooManyPods,
     Insufficient(String),
@@ -48,7 +51,14 @@ impl Rejection {
             Rejection::Unschedulable => "node(s) were unschedulable",
             Rejection::Tainted => "node(s) had untolerated taint(s)",
             Rejection::NotSelected => "node(s) didn't match Pod's node affinity/selector",
-            Rejection::NoDocker(why) => return format!("node(s) had no Docker, which {why} needs"),
+            Rejection::NoRuntime(Runtime { handler, needed_by }) => {
+                let what = if handler == DOCKER {
+                    "Docker".to_owned()
+                } else {
+                    format!("runtime handler {handler:?}")
+                };
+                return format!("node(s) had no {what}, which {needed_by} needs");
+            }
             Rejection::PortsTaken => "node(s) didn't have free ports for the requested pod ports",
             Rejection::TooManyPods => "Too many pods",
             Rejection::Insufficient(resource) | Rejection::NeverEnough(resource) => {
@@ -95,7 +105,7 @@ impl Rejection {
             Rejection::Unschedulable
             | Rejection::Tainted
             | Rejection::NotSelected
-            | Rejection::NoDocker(_)
+            | Rejection::NoRuntime(_)
             | Rejection::NeverEnough(_)
             | Rejection::OutsideTopology
             | Rejection::NotNear

@@ -24,7 +24,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, 
 
 use super::pass::{Candidate, Decision, pass};
 use super::picture::Picture;
-use super::wants::{Wants, ask_for_docker};
+use super::wants::{Wants, ask_for_runtimes};
 use crate::cache::{Change, Delta, ObjectKey};
 use crate::controllers::facts::StringMap;
 
@@ -225,7 +225,7 @@ fn pods_that_need_docker_go_where_it_is() {
     let mut picture = picture(&[running("n1", &["wasm"])], &[]);
     assert_eq!(one(&mut picture, by_image("a")), "n1", "nobody said that the image needs it");
     let mut candidates = [by_class("b"), by_image("c"), by_image("d"), pod("e", &[])].map(candidate);
-    ask_for_docker(&mut candidates, |image| image == "linux:v1");
+    ask_for_runtimes(&mut candidates, |class| Some(class.to_owned()), |image| image == "linux:v1");
     let decided: Vec<String> = pass(&mut picture, &candidates, 0)
         .into_iter()
         .map(|decision| match decision {

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use isopod_spec::core::pod::host_ports::{self, HostPort};
+use isopod_spec::node::runtime_class::{self, DOCKER};
 use k8s_openapi::api::core::v1::{Affinity, NodeAffinity, Pod, PodSpec, Toleration};
 
 use super::pass::Candidate;
@@ -12,8 +13,14 @@ use super::terms::{Spread, Term};
 use super::volumes::{self, ClaimName};
 use crate::controllers::facts::{self, StringMap};
 
-/// What nodes call the runtime of containers, in `runtimeClassName` and in their status.
-pub(super) const DOCKER: &str = "docker";
+/// A runtime that a node must have.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Runtime {
+    /// What nodes call it in their status.
+    pub(super) handler: String,
+    /// What of the pod needs it: its class, or an image.
+    pub(super) needed_by: String,
+}
 
 /// Pods of one template want the same, so verdicts are shared between them.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -31,8 +38,9 @@ pub(super) struct Wants {
     pub(super) node_affinity: Option<NodeAffinity>,
     pub(super) tolerations: Vec<Toleration>,
     pub(super) images: Vec<String>,
-    /// Why only a node with Docker can run such pods: the runtime class, or an image.
-    pub(super) docker: Option<String>,
+    pub(super) runtime_class: Option<String>,
+    /// Not in the pod: [`ask_for_runtimes`] finds it out.
+    pub(super) runtime: Option<Runtime>,
     pub(super) claims: Vec<ClaimName>,
     pub(super) spread: Vec<Spread>,
     /// Pods that must be in the same domain.
@@ -61,8 +69,7 @@ impl Wants {
             node_affinity: affinity.and_then(|affinity| affinity.node_affinity.clone()),
             tolerations: spec.tolerations.clone().unwrap_or_default(),
             images: images(spec),
-            docker: (spec.runtime_class_name.as_deref() == Some(DOCKER))
-                .then(|| format!("runtimeClassName {DOCKER:?}")),
+            runtime_class: runtime_class::of(spec).map(str::to_owned),
             claims: volumes::claims_of(pod),
             spread: spread.map(|constraint| Spread::of(constraint, &namespace, &labels)).collect(),
             owner,
@@ -114,18 +121,29 @@ fn with_tag(image: &str) -> String {
     if last.contains([':', '@']) { image.to_owned() } else { format!("{image}:latest") }
 }
 
-/// Lets pods want Docker whose images need it. What pods share is looked up once.
-pub(super) fn ask_for_docker(pods: &mut [Candidate], needs_docker: impl Fn(&str) -> bool) {
+/// Lets pods want the handler of their class, or Docker if their images need it. What pods share is looked up once.
+pub(super) fn ask_for_runtimes(
+    pods: &mut [Candidate],
+    handler_of: impl Fn(&str) -> Option<String>,
+    needs_docker: impl Fn(&str) -> bool,
+) {
     let mut known: Vec<(Arc<Wants>, Arc<Wants>)> = Vec::new();
-    for pod in pods.iter_mut().filter(|pod| pod.wants.docker.is_none()) {
+    for pod in pods {
         if let Some((_, wants)) = known.iter().rev().find(|(before, _)| Arc::ptr_eq(before, &pod.wants)) {
             pod.wants = wants.clone();
             continue;
         }
         let before = pod.wants.clone();
-        if let Some(image) = before.images.iter().find(|image| needs_docker(image)) {
-            let docker = Some(format!("image \"{image}\""));
-            pod.wants = Arc::new(Wants { docker, ..Wants::clone(&before) });
+        let of_class = before.runtime_class.as_ref().and_then(|class| {
+            let handler = runtime_class::runtime(&handler_of(class)?).to_owned();
+            Some(Runtime { handler, needed_by: format!("runtimeClassName {class:?}") })
+        });
+        let runtime = of_class.or_else(|| {
+            let image = before.images.iter().find(|image| needs_docker(image))?;
+            Some(Runtime { handler: DOCKER.to_owned(), needed_by: format!("image {image:?}") })
+        });
+        if runtime != before.runtime {
+            pod.wants = Arc::new(Wants { runtime, ..Wants::clone(&before) });
         }
         known.push((before, pod.wants.clone()));
     }

@@ -30,6 +30,7 @@ const RULES: &[(&str, &str, &str, &[&str])] = &[
     ("", "events", "", &["create", "update", "patch", "get", "list"]),
     ("events.k8s.io", "events", "", &["create", "update", "patch"]),
     ("discovery.k8s.io", "endpointslices", "", &["get", "list", "watch"]),
+    ("node.k8s.io", "runtimeclasses", "", &["get"]),
     ("coordination.k8s.io", "leases", "", &["get", "create", "update", "patch"]),
     ("authentication.k8s.io", "selfsubjectreviews", "", &["create"]),
     ("authorization.k8s.io", "selfsubjectaccessreviews", "", &["create"]),

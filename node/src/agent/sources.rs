@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount, ServiceAccountTokenProjection};
+use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::Api;
 use kube::api::PostParams;
 use tokio::time::Instant;
@@ -30,12 +31,18 @@ pub struct Sources {
     client: kube::Client,
     config_maps: Coalesce<(String, String), Fetched<ConfigMap>>,
     secrets: Coalesce<(String, String), Fetched<Secret>>,
+    classes: Coalesce<String, Fetched<RuntimeClass>>,
 }
 
 impl Sources {
     /// Over this client.
     pub fn new(client: kube::Client) -> Self {
-        Self { client, config_maps: Coalesce::default(), secrets: Coalesce::default() }
+        Self {
+            client,
+            config_maps: Coalesce::default(),
+            secrets: Coalesce::default(),
+            classes: Coalesce::default(),
+        }
     }
 
     /// The objects that exist of those referred to.
@@ -127,6 +134,11 @@ impl Sources {
         while Instant::now() < deadline && !matches!(self.config_map(namespace, ROOT_CA).await, Ok(Some(_))) {
             tokio::time::sleep(LOOK_AGAIN).await;
         }
+    }
+
+    /// The RuntimeClass of a name, if there is one.
+    pub async fn runtime_class(&self, name: &str) -> Fetched<RuntimeClass> {
+        self.classes.get(name.to_owned(), fetch(Api::all(self.client.clone()), name.to_owned())).await
     }
 
     async fn config_map(&self, namespace: &str, name: &str) -> Fetched<ConfigMap> {

@@ -195,12 +195,6 @@ impl Starter {
     }
 
     async fn try_start(&self, request: &Request) -> Result<Started, Refused> {
-        if let Some(class) = other_runtime(&request.pod) {
-            let message = format!(
-                "runtimeClassName {class:?} is not offered by this node: it runs \"wasm\" and, with Docker, \"docker\""
-            );
-            return Err(Refused { reason: WaitingReason::CreateContainerError, message });
-        }
         // Thousands may wait here at once, so what is large is on the heap, and only while it goes on.
         if let Some(found) = Box::pin(self.found(request)).await? {
             return Ok(found);
@@ -435,17 +429,6 @@ fn standard(declared: &Declared) -> Standard {
         _ => Stdin::Closed,
     };
     Standard { stdin, tty: declared.tty == Some(true) }
-}
-
-/// The runtime that the pod insists on.
-fn runtime_class(pod: &Pod) -> Option<&str> {
-    let class = spec(pod).runtime_class_name.as_deref().filter(|class| !class.is_empty());
-    class.map(|class| if class == "wasmtime" { "wasm" } else { class })
-}
-
-/// The runtime that the pod insists on, if it is none of ours.
-fn other_runtime(pod: &Pod) -> Option<&str> {
-    runtime_class(pod).filter(|class| !matches!(*class, "wasm" | "docker"))
 }
 
 fn memory_limit(declared: &Declared) -> Result<Option<u64>, String> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use isopod_spec::node::runtime_class::{DOCKER, WASM};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -44,7 +45,7 @@ pub(super) fn status(facts: &Facts, images: &[Arc<Image>]) -> Value {
         "ephemeral-storage": format!("{}Ki", machine.storage_bytes / 1024),
         "pods": facts.pods.to_string(),
     });
-    let runtimes = ["wasm"].into_iter().chain(facts.has_docker.then_some("docker"));
+    let runtimes = [WASM].into_iter().chain(facts.has_docker.then_some(DOCKER));
     let runtimes: Vec<_> = runtimes.map(|name| json!({"name": name})).collect();
     json!({
         "runtimeHandlers": runtimes,

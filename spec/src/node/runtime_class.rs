@@ -2,7 +2,9 @@
 //!
 //! Rules: `pkg/apis/node/validation` (ValidateRuntimeClass); columns: `pkg/printers/internalversion`.
 
+use k8s_openapi::api::core::v1::PodSpec;
 use k8s_openapi::api::node::v1::RuntimeClass;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::field_error::{FieldErrors, Path};
@@ -13,14 +15,39 @@ use crate::table::{Cell, Column, age};
 
 const HANDLER: Path<'_> = Path::new("handler");
 
+/// The handler of WebAssembly, which every node has.
+pub const WASM: &str = "wasm";
+/// The handler of other images, which nodes with a Docker daemon have.
+pub const DOCKER: &str = "docker";
+
+/// The classes that a cluster begins with. Manifests written for other clusters say `wasmtime`.
+pub fn built_in() -> impl Iterator<Item = RuntimeClass> {
+    [DOCKER, WASM, "wasmtime"].into_iter().map(|name| RuntimeClass {
+        metadata: ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() },
+        handler: runtime(name).to_owned(),
+        ..RuntimeClass::default()
+    })
+}
+
+/// What nodes call the runtime that a class names as its handler: the usual names of other clusters mean ours.
+pub fn runtime(handler: &str) -> &str {
+    match handler {
+        "wasmtime" => WASM,
+        "runc" => DOCKER,
+        other => other,
+    }
+}
+
+/// The name of the class that a pod insists on.
+pub fn of(spec: &PodSpec) -> Option<&str> {
+    spec.runtime_class_name.as_deref().filter(|name| !name.is_empty())
+}
+
 impl Resource for RuntimeClass {
     fn declaration() -> Declaration {
         Declaration {
             create_on_update: true,
             unconditional_update: false,
-            inert: Some(
-                "RuntimeClass has no effect yet: it is stored only, and the image says what runs a pod",
-            ),
             ..Declaration::of::<Self>("runtimeclass")
         }
     }

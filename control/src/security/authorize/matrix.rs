@@ -281,8 +281,8 @@ fn nodes_reach_what_their_pods_name_and_other_nodes_do_not() {
         let expected = match resource {
             "services" | "endpointslices" => matches!(verb, "get" | "list" | "watch"),
             "events" => matches!(verb, "create" | "update" | "patch" | "get" | "list"),
-            // They say where data is, and hold no secret.
-            "persistentvolumes" => verb == "get",
+            // They say where data is and what runs a pod, and hold no secret.
+            "persistentvolumes" | "runtimeclasses" => verb == "get",
             // Which node's is in the body; the verb looks at it.
             "nodes" | "leases" => verb == "create",
             _ => false,

@@ -1,6 +1,7 @@
 //! Brings up a Docker container, or takes up one that an earlier life of the agent started.
 
 use isopod_spec::core::pod::qos::{self, QosClass};
+use isopod_spec::node::runtime_class::{self, DOCKER, WASM};
 use tokio::sync::oneshot;
 
 use super::{Refused, Request, Started, Starter, pod_ref, refused_image};
@@ -24,9 +25,9 @@ impl Starter {
         let name = request.declared.image.as_deref().unwrap_or_default();
         check_name(name).map_err(|error| refused_image(&error))?;
         let policy = PullPolicy::of(request.declared.image_pull_policy.as_deref(), name);
-        let insists = super::runtime_class(&request.pod);
-        let here = self.images.present(name).is_some() && insists != Some("docker");
-        if let Some(docker) = self.docker.as_ref().filter(|_| insists != Some("wasm") && !here) {
+        let insists = self.insisted_runtime(request).await?;
+        let here = self.images.present(name).is_some() && insists != Some(DOCKER);
+        if let Some(docker) = self.docker.as_ref().filter(|_| insists != Some(WASM) && !here) {
             let known = if policy == PullPolicy::Always { None } else { present(docker, name).await? };
             if let Some(image) = known {
                 let told = format!("Container image \"{name}\" already present on machine");
@@ -43,11 +44,11 @@ impl Starter {
         }
         let credentials =
             if asks { self.sources.credentials(&request.pod).await } else { Default::default() };
-        if insists != Some("docker") || policy == PullPolicy::Never {
+        if insists != Some(DOCKER) || policy == PullPolicy::Never {
             match self.images.ensure(name, policy, credentials.clone()).await {
                 Ok(ready) => return Ok(Source::Wasm(ready)),
                 Err(error) => match &*error {
-                    ImageError::NotWasm { .. } if self.docker.is_some() && insists != Some("wasm") => {}
+                    ImageError::NotWasm { .. } if self.docker.is_some() && insists != Some(WASM) => {}
                     _ => return Err(refused_image(&error)),
                 },
             }
@@ -55,6 +56,28 @@ impl Starter {
         let docker = self.docker.as_ref().ok_or_else(no_docker)?;
         let image = self.pull(request, docker, name, &credentials).await?;
         Ok(Source::Docker(Box::new(image)))
+    }
+
+    /// The runtime that the pod's class names as its handler.
+    async fn insisted_runtime(&self, request: &Request) -> Result<Option<&'static str>, Refused> {
+        let Some(name) = runtime_class::of(spec(&request.pod)) else { return Ok(None) };
+        let ours =
+            |handler: &str| [WASM, DOCKER].into_iter().find(|own| *own == runtime_class::runtime(handler));
+        let found = match self.sources.runtime_class(name).await {
+            Ok(Some(class)) => ours(&class.handler).ok_or_else(|| {
+                format!(
+                    "its handler is {:?}, and the node has {WASM:?} and, with Docker, {DOCKER:?}",
+                    class.handler
+                )
+            }),
+            // Classes that are named after their handler start also while the API is away.
+            Ok(None) => ours(name).ok_or_else(|| "there is no such RuntimeClass any more".to_owned()),
+            Err(error) => ours(name).ok_or_else(|| format!("its RuntimeClass cannot be read: {error}")),
+        };
+        found.map(Some).map_err(|why| Refused {
+            reason: WaitingReason::CreateContainerError,
+            message: format!("runtimeClassName {name:?} is not offered by this node: {why}"),
+        })
     }
 
     async fn pull(
