@@ -233,6 +233,7 @@ impl Member {
             }
         }
         if self.unwritten.is_none() {
+            self.look_for_space()?;
             if self.is_sole_voter() && self.node.raft.state != StateRole::Leader {
                 self.campaign()?;
             }

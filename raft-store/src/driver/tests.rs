@@ -210,8 +210,8 @@ async fn a_full_disk_refuses_writes_serves_reads_and_resumes_when_there_is_space
     let state = running.store.linearizable().await.expect("reads go on");
     assert_eq!((state.revision(), state.get(b"/first").is_some()), (last, true));
     disk.set_faults(Faults::default());
-    eventually("writes resume", async || running.put("/a", "again").await.is_ok()).await;
-    assert!(!running.store.status().disk_full);
+    eventually("space is found without a write", async || !running.store.status().disk_full).await;
+    running.put("/a", "again").await.expect("writes resume");
     running.close().await.expect("it ends well");
     let running = Running::open(&disk);
     assert_eq!(

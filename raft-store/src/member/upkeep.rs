@@ -77,6 +77,15 @@ impl Member {
         Ok(true)
     }
 
+    /// Asks a full disk again when that is due, also if nobody writes: a member that says that it is full may be sent
+    /// nothing.
+    pub(super) fn look_for_space(&mut self) -> Result<(), DriverError> {
+        if self.full_until.is_some_and(|until| self.now >= until) {
+            self.has_room(self.node.store().segment_bytes() as usize)?;
+        }
+        Ok(())
+    }
+
     pub(super) fn note_space(&mut self) {
         if self.full_until.take().is_some() {
             tracing::info!("there is space on the disk again; writes resume");
