@@ -189,6 +189,18 @@ fn kubectl_debug_joins_a_pod_that_runs() {
 }
 
 #[test]
+fn kubectl_debug_looks_at_a_node() {
+    let Some(docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    let node = format!("node/{}", cluster.field("nodes", "{.items[0].metadata.name}"));
+    let script = format!("ls /host{}; cat /proc/{}/comm", cluster.data_dir().display(), cluster.pid());
+    cluster.kubectl(&["debug", &node, &format!("--image={BUSYBOX}"), "--", "sh", "-c", &script]).ok();
+    cluster.await_field("pods", "{.items[0].status.phase}", "Succeeded");
+    let log = cluster.kubectl(&["logs", &cluster.field("pods", "{.items[0].metadata.name}")]).ok();
+    assert!(log.contains("admin.kubeconfig") && log.ends_with("isopod\n"), "its files and processes: {log}");
+}
+
+#[test]
 fn kubectl_debug_says_where_it_cannot_help() {
     let cluster = Cluster::start();
     super::kubectl::deploy_unruly(&cluster);
