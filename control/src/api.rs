@@ -62,7 +62,7 @@ pub use self::call::RequestBody;
 pub(crate) use self::call::read_answer;
 use self::connect::Tunnels;
 pub use self::discovery::Build;
-use self::health::Check;
+use self::health::KeepsUp;
 #[cfg(test)]
 pub(crate) use self::log::NoNodes;
 pub use self::log::{NodeApi, NodeUnreachable};
@@ -136,8 +136,7 @@ pub struct Api {
     sockets: Sockets,
     recent: Arc<Recent>,
     openapi: openapi::Served,
-    live: Vec<Check>,
-    ready: Vec<Check>,
+    keeps_up: KeepsUp,
     times: Times,
     shutdown: CancellationToken,
 }
@@ -176,8 +175,7 @@ impl Api {
             sockets: Sockets::new(shutdown.clone()),
             recent: Arc::default(),
             openapi: openapi::Served::default(),
-            live: Check::live(),
-            ready: Check::ready(),
+            keeps_up: KeepsUp::new(),
             times,
             shutdown,
         }
@@ -186,17 +184,6 @@ impl Api {
     /// Who makes a request, to ask what it may write.
     pub(crate) fn caller<'a>(&'a self, call: &'a Call) -> Caller<'a> {
         Caller { access: &self.access, identity: &call.identity }
-    }
-
-    /// The same, ready only while `is_ready` says so too; `name` is the check's in `/readyz?verbose`.
-    #[must_use]
-    pub fn with_ready_check(
-        mut self,
-        name: &'static str,
-        is_ready: impl Fn() -> bool + Send + Sync + 'static,
-    ) -> Api {
-        self.ready.push(Check::new(name, move |_| is_ready()));
-        self
     }
 }
 

@@ -133,7 +133,9 @@ fn a_full_disk_refuses_writes_serves_reads_and_goes_on_when_there_is_space() {
     let refused = fill(&server, |outcome| (!outcome.success).then_some(outcome.stderr));
     assert!(refused.contains("full"), "{refused}");
     server.kubectl(&["get", "configmap", "before"]).ok();
+    server.await_failing_checks(&["storage"]);
     fs::remove_file(disk.folder().join("ballast")).expect("the ballast is there");
+    server.await_failing_checks(&[]);
     eventually("writes go on", || {
         let outcome = server.kubectl(&["create", "configmap", "after"]);
         if outcome.success { Ok(()) } else { Err(outcome.stderr) }

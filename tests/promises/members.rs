@@ -341,6 +341,7 @@ fn a_member_without_a_quorum_shows_what_it_has_and_refuses_writes() {
         let list = maps.list(&ListParams::default().match_any()).await.expect("what is here is shown");
         assert!(list.iter().any(|map| map.metadata.name.as_deref() == Some("kept")), "{list:?}");
     });
+    plane.servers[2].await_failing_checks(&["raft-quorum", "raft-applied"]);
 }
 
 #[test]

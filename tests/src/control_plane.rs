@@ -196,6 +196,17 @@ impl Server {
         list["members"].as_array().expect("the list has members").clone()
     }
 
+    /// Waits until these checks of `/readyz` fail, and no others.
+    #[track_caller]
+    pub fn await_failing_checks(&self, names: &[&str]) {
+        eventually(&format!("{names:?} fail"), || {
+            let outcome = self.kubectl(&["get", "--raw", "/readyz"]);
+            let failing = outcome.stderr.split("[-]").skip(1).filter_map(|rest| rest.split(' ').next());
+            let is_so = failing.eq(names.iter().copied()) && outcome.success == names.is_empty();
+            if is_so { Ok(()) } else { Err(outcome.stderr) }
+        });
+    }
+
     /// Waits until this member lists so many voters that are well, and no other member.
     #[track_caller]
     pub fn await_voters(&self, count: usize) {

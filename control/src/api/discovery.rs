@@ -16,22 +16,8 @@ use super::reply::{Content, Reply};
 /// The Kubernetes minor version whose API this is. Clients compare it with their own, charts with what they need.
 const MINOR: u32 = 36;
 
-/// Paths that `/` lists besides those of the group versions.
-const PATHS: [&str; 13] = [
-    "/api",
-    "/apis",
-    "/healthz",
-    "/healthz/ping",
-    "/livez",
-    "/livez/ping",
-    "/metrics",
-    "/openapi/v3",
-    "/readyz",
-    "/readyz/ping",
-    "/readyz/raft-quorum",
-    "/readyz/shutdown",
-    "/version",
-];
+/// Paths that `/` lists besides those of the group versions and of health.
+const PATHS: [&str; 6] = ["/api", "/apis", "/metrics", "/openapi/v2", "/openapi/v3", "/version"];
 
 /// What this build is, for `/version`.
 #[derive(Debug, Clone)]
@@ -89,7 +75,8 @@ fn architecture() -> &'static str {
 
 /// Answers `/`.
 pub(crate) fn root(kinds: &Kinds) -> Reply {
-    let mut paths: Vec<String> = PATHS.iter().map(|path| (*path).to_owned()).collect();
+    let mut paths: Vec<String> =
+        PATHS.iter().map(|path| (*path).to_owned()).chain(super::health::paths()).collect();
     for (group, versions) in kinds.groups() {
         let group_path = if group.is_empty() { "/api".to_owned() } else { format!("/apis/{group}") };
         paths.extend(versions.iter().map(|version| format!("{group_path}/{version}")));

@@ -36,7 +36,7 @@ pub(crate) async fn dispatch(api: &Api, route: &Route, call: &mut Call) -> Resul
     }
     match route {
         Route::Version => Ok(discovery::version(&api.build)),
-        Route::Health(probe, check) => Ok(health::answer(api, *probe, check.as_deref(), call)),
+        Route::Health(probe, check) => Ok(health::answer(api, *probe, check.as_deref(), call).await),
         _ => {
             let account = api.fairness.account(&call.identity);
             let allowed = load::time_allowed(&call.query);

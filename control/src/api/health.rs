@@ -1,52 +1,105 @@
 //! `/healthz`, `/livez`, `/readyz`: is the process sound, and should it get traffic?
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use http::StatusCode;
+use isopod_raft_store::Store;
 use isopod_spec::registry;
 use k8s_openapi::api::core::v1::Namespace;
+use tokio::sync::Semaphore;
 
 use super::Api;
 use super::call::Call;
 use super::reply::Reply;
 use super::route::Probe;
 
+/// A member that takes longer to have all that is committed is behind.
+const CATCH_UP: Duration = Duration::from_secs(1);
+
 /// One thing that may be wrong.
-pub(crate) struct Check {
-    name: &'static str,
-    is_sound: Box<dyn Fn(&Api) -> bool + Send + Sync>,
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Check {
+    Ping,
+    /// The member knows a leader.
+    Quorum,
+    /// It has applied what the cluster has committed.
+    Applied,
+    /// Its disk takes writes.
+    Storage,
+    /// What it decides about access by has reached its state.
+    Informers,
+    Bootstrap,
+    Shutdown,
+}
+
+/// Whether the member keeps up with the leader. Strangers may ask, and so one question at a time goes to the store:
+/// who comes meanwhile hears the last answer.
+pub(crate) struct KeepsUp {
+    asking: Semaphore,
+    last: AtomicBool,
 }
 
 impl Check {
-    /// A check by this name.
-    pub(crate) fn new(name: &'static str, is_sound: impl Fn(&Api) -> bool + Send + Sync + 'static) -> Check {
-        Check { name, is_sound: Box::new(is_sound) }
+    /// Those of `/readyz` fail while requests should go elsewhere, the others when only a restart can help.
+    pub(crate) fn of(probe: Probe) -> &'static [Check] {
+        use Check::{Applied, Bootstrap, Informers, Ping, Quorum, Shutdown, Storage};
+        match probe {
+            Probe::Readyz => &[Ping, Quorum, Applied, Storage, Informers, Bootstrap, Shutdown],
+            Probe::Healthz | Probe::Livez => &[Ping],
+        }
     }
 
     /// What it is called.
-    pub(crate) fn name(&self) -> &'static str {
-        self.name
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Check::Ping => "ping",
+            Check::Quorum => "raft-quorum",
+            Check::Applied => "raft-applied",
+            Check::Storage => "storage",
+            Check::Informers => "informer-sync",
+            Check::Bootstrap => "bootstrap",
+            Check::Shutdown => "shutdown",
+        }
     }
 
-    /// Whether there is nothing wrong.
-    pub(crate) fn is_sound(&self, api: &Api) -> bool {
-        (self.is_sound)(api)
+    /// Whether there is nothing wrong. Waits a second at most.
+    pub(crate) async fn is_sound(self, api: &Api) -> bool {
+        let store = api.objects.store();
+        let has_leader = || store.leadership().borrow().leader.is_some();
+        match self {
+            Check::Ping => true,
+            Check::Quorum => has_leader(),
+            Check::Applied => has_leader() && api.keeps_up.ask(store).await,
+            Check::Storage => !store.status().disk_full,
+            Check::Informers => api.access.caught_up().await,
+            Check::Bootstrap => has_default_namespace(api),
+            Check::Shutdown => !api.shutdown.is_cancelled(),
+        }
+    }
+}
+
+impl KeepsUp {
+    pub(crate) fn new() -> KeepsUp {
+        KeepsUp { asking: Semaphore::new(1), last: AtomicBool::new(false) }
     }
 
-    /// Fails when only a restart can help.
-    pub(crate) fn live() -> Vec<Check> {
-        vec![Check::new("ping", |_| true)]
+    async fn ask(&self, store: &Store) -> bool {
+        if let Ok(_turn) = self.asking.try_acquire() {
+            let read = tokio::time::timeout(CATCH_UP, store.linearizable()).await;
+            self.last.store(matches!(read, Ok(Ok(_))), Ordering::Relaxed);
+        }
+        self.last.load(Ordering::Relaxed)
     }
+}
 
-    /// Fail while requests should go elsewhere.
-    pub(crate) fn ready() -> Vec<Check> {
-        vec![
-            Check::new("ping", |_| true),
-            Check::new("raft-quorum", |api| api.objects.store().leadership().borrow().leader.is_some()),
-            Check::new("bootstrap", has_default_namespace),
-            Check::new("shutdown", |api| !api.shutdown.is_cancelled()),
-        ]
-    }
+/// The paths of all probes and their checks.
+pub(crate) fn paths() -> impl Iterator<Item = String> {
+    [Probe::Healthz, Probe::Livez, Probe::Readyz].into_iter().flat_map(|probe| {
+        let checks = Check::of(probe).iter().map(move |check| format!("/{}/{}", probe.name(), check.name()));
+        checks.chain([format!("/{}", probe.name())])
+    })
 }
 
 /// A new cluster takes no work before it has a namespace to put it in.
@@ -98,24 +151,21 @@ impl fmt::Display for Report<'_> {
 }
 
 /// Answers a probe, or one check of it.
-pub(crate) fn answer(api: &Api, probe: Probe, only: Option<&str>, call: &Call) -> Reply {
-    let checks = match probe {
-        Probe::Readyz => &api.ready,
-        Probe::Healthz | Probe::Livez => &api.live,
-    };
+pub(crate) async fn answer(api: &Api, probe: Probe, only: Option<&str>, call: &Call) -> Reply {
+    let checks = Check::of(probe);
     let excluded: Vec<&str> = call.query.all("exclude").collect();
-    let asked = checks.iter().filter(|check| only.is_none_or(|only| only == check.name));
-    let results = asked.map(|check| {
+    let mut results = Vec::new();
+    for check in checks.iter().filter(|check| only.is_none_or(|only| only == check.name())) {
         let result = match () {
-            () if excluded.contains(&check.name) => Result::Excluded,
-            () if check.is_sound(api) => Result::Sound,
+            () if excluded.contains(&check.name()) => Result::Excluded,
+            () if check.is_sound(api).await => Result::Sound,
             () => Result::Failed,
         };
-        (check.name, result)
-    });
-    let is_unknown = |name: &&str| checks.iter().all(|check| check.name != *name);
+        results.push((check.name(), result));
+    }
+    let is_unknown = |name: &&str| checks.iter().all(|check| check.name() != *name);
     let unknown = excluded.iter().copied().filter(is_unknown).collect();
-    let report = Report { probe, results: results.collect(), unknown };
+    let report = Report { probe, results, unknown };
     match () {
         () if report.results.is_empty() => Reply::text(StatusCode::NOT_FOUND, "404 page not found\n"),
         () if report.has_failed() => Reply::text(StatusCode::INTERNAL_SERVER_ERROR, report.to_string()),

@@ -127,15 +127,15 @@ impl Access {
         self.shared.decide(identity, attributes) == Decision::Allow
     }
 
-    /// Waits for what this member has applied.
-    async fn caught_up(&self) {
+    /// Waits for what this member has applied; false if the index has not reached it in time.
+    pub(crate) async fn caught_up(&self) -> bool {
         let newest = self.shared.store.snapshot().revision();
         let mut seen = self.shared.seen.subscribe();
         if *seen.borrow() >= newest {
-            return;
+            return true;
         }
         let reached = seen.wait_for(|seen| *seen >= newest);
-        let _ = tokio::time::timeout(CATCH_UP, reached).await;
+        tokio::time::timeout(CATCH_UP, reached).await.is_ok()
     }
 }
 

@@ -132,7 +132,8 @@ async fn health_is_told_in_upstreams_form() {
     assert_eq!(ready.header("x-content-type-options"), "nosniff");
     let verbose = member.get("/readyz?verbose").await.text();
     assert!(
-        verbose.contains("[+]raft-quorum ok\n") && verbose.ends_with("readyz check passed\n"),
+        verbose.contains("[+]raft-quorum ok\n[+]raft-applied ok\n[+]storage ok\n[+]informer-sync ok\n")
+            && verbose.ends_with("readyz check passed\n"),
         "{verbose}"
     );
     assert_eq!(member.get("/livez/ping").await.code, 200);
@@ -143,7 +144,7 @@ async fn health_is_told_in_upstreams_form() {
     assert!(draining.text().contains("[-]shutdown failed: reason withheld"), "{}", draining.text());
     assert_eq!(member.get("/livez").await.code, 200);
     // Whoever leaves out what has failed hears of the rest. The store ends with the member.
-    let failed = "exclude=shutdown&exclude=raft-quorum";
+    let failed = "exclude=shutdown&exclude=raft-quorum&exclude=raft-applied";
     let rest = member.get(&format!("/readyz?{failed}&exclude=gone")).await;
     assert_eq!((rest.code, rest.text().as_str()), (200, "ok"));
     let verbose = member.get(&format!("/readyz?{failed}&exclude=gone&verbose")).await.text();
