@@ -29,6 +29,11 @@ const TIME: Duration = Duration::from_secs(5);
 /// What is left of the peak should be at least this part of it.
 const KEPT: f64 = 0.8;
 
+/// Seats for as many requests of these callers as the peak has, so that half of the flood finds the queues full.
+const FEW_SEATS: [&str; 2] = ["--max-requests-inflight=256", "--max-mutating-requests-inflight=256"];
+/// What `Retry-After` says, and what client libraries wait.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
 /// What the flood does.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum What {
@@ -45,19 +50,32 @@ struct Outcome {
     health: Vec<Duration>,
 }
 
-/// Measures one member with a new folder.
+/// Measures a member that has room for the flood to wait, then one that turns much of it away.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
-    let server = Server::member(bench).await?;
+    let mut figures = Vec::new();
+    for (case, flags, pause) in [
+        ("", &[][..], Duration::ZERO),
+        (", few seats", &FEW_SEATS, RETRY_AFTER),
+        (", few seats, Retry-After ignored", &FEW_SEATS, Duration::ZERO),
+    ] {
+        figures.extend(measure(Server::member_with(bench, flags).await?, case, pause).await?);
+    }
+    Ok(figures)
+}
+
+/// `pause` is how long those wait who were turned away.
+async fn measure(server: Server, case: &str, pause: Duration) -> anyhow::Result<Vec<Figure>> {
     let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
     let mut connection = Connection::open(&endpoint).await?;
     prepare(&mut connection).await?;
     let mut figures = Vec::new();
     for (what, name) in [(What::Creates, "creates"), (What::Lists, "lists of 100")] {
-        let peak = load(&endpoint, what, PEAK).await.with_context(|| format!("{name} at the peak"))?;
-        let flood = load(&endpoint, what, FLOOD).await.with_context(|| format!("{name} in the flood"))?;
+        let peak = load(&endpoint, what, PEAK, pause).await.with_context(|| format!("{name} at the peak"))?;
+        let flood =
+            load(&endpoint, what, FLOOD, pause).await.with_context(|| format!("{name} in the flood"))?;
         let rate = |outcome: &Outcome| outcome.done.len() as f64 / TIME.as_secs_f64();
         figures.push(
-            Figure::new(format!("{name}, {FLOOD} connections"), rate(&flood), Unit::PerSecond)
+            Figure::new(format!("{name}, {FLOOD} connections{case}"), rate(&flood), Unit::PerSecond)
                 .beside("64 connections", rate(&peak))
                 .goal(KEPT * rate(&peak)),
         );
@@ -106,7 +124,12 @@ async fn prepare(connection: &mut Connection) -> anyhow::Result<()> {
 }
 
 /// So many connections of [`CALLERS`] callers who ask again at once, one of another caller, and one of a health check.
-async fn load(endpoint: &Endpoint, what: What, connections: usize) -> anyhow::Result<Outcome> {
+async fn load(
+    endpoint: &Endpoint,
+    what: What,
+    connections: usize,
+    pause: Duration,
+) -> anyhow::Result<Outcome> {
     let stop = Arc::new(AtomicBool::new(false));
     let mut open = Vec::with_capacity(connections);
     for _ in 0..connections {
@@ -127,11 +150,11 @@ async fn load(endpoint: &Endpoint, what: What, connections: usize) -> anyhow::Re
             }
             What::Lists => get(&format!("/api/v1/namespaces/{NAMESPACE}/secrets")),
         };
-        flood.spawn(ask(connection, caller, Arc::clone(&stop), make));
+        flood.spawn(ask(connection, caller, Arc::clone(&stop), pause, make));
     }
     let path = format!("/api/v1/namespaces/{NAMESPACE}/secrets/read-1");
-    let other = tokio::spawn(ask(other, "other".to_owned(), Arc::clone(&stop), move |_| get(&path)));
-    let health = tokio::spawn(ask(health, "other".to_owned(), Arc::clone(&stop), |_| get("/readyz")));
+    let other = tokio::spawn(ask(other, "other".to_owned(), Arc::clone(&stop), pause, move |_| get(&path)));
+    let health = tokio::spawn(ask(health, "other".to_owned(), Arc::clone(&stop), pause, |_| get("/readyz")));
     tokio::time::sleep(TIME).await;
     stop.store(true, Ordering::Relaxed);
     let mut outcome = Outcome::default();
@@ -150,6 +173,7 @@ async fn ask(
     mut connection: Connection,
     caller: String,
     stop: Arc<AtomicBool>,
+    pause: Duration,
     make: impl Fn(usize) -> ApiRequest,
 ) -> anyhow::Result<(Vec<Duration>, usize)> {
     let user = HeaderValue::from_str(&format!("system:serviceaccount:{NAMESPACE}:{caller}"))?;
@@ -163,7 +187,12 @@ async fn ask(
         let sent = Instant::now();
         let (status, body) = connection.answer(request).await?;
         match status {
-            StatusCode::TOO_MANY_REQUESTS => turned_away += 1,
+            StatusCode::TOO_MANY_REQUESTS => {
+                turned_away += 1;
+                if !pause.is_zero() {
+                    tokio::time::sleep(pause).await;
+                }
+            }
             status if status.is_success() => done.push(sent.elapsed()),
             status => anyhow::bail!("{status}: {}", String::from_utf8_lossy(&body).trim()),
         }

@@ -87,7 +87,12 @@ impl Server {
 
     /// `isopod server` on a free port: a member of the control plane without a node.
     pub(crate) async fn member(bench: &Bench) -> anyhow::Result<Server> {
-        Server::start(bench, command(&bench.isopod, Cores::All), &MEMBER).await
+        Server::member_with(bench, &[]).await
+    }
+
+    /// The same with further flags.
+    pub(crate) async fn member_with(bench: &Bench, flags: &[&str]) -> anyhow::Result<Server> {
+        Server::start(bench, command(&bench.isopod, Cores::All), &[&MEMBER, flags].concat()).await
     }
 
     /// Kills a member, and starts it again with the folder that it has.

@@ -2,4 +2,5 @@
 
 mod behavior;
 pub mod horizontal_pod_autoscaler;
+mod metric;
 pub(crate) mod v1;

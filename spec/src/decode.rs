@@ -3,6 +3,7 @@
 //! All decoders take bytes from the network. None panics, recurses without limit, or allocates more than a small
 //! multiple of its input. Errors speak as upstream's Go decoders do, since clients' users know those words.
 
+pub mod canonical;
 pub mod cursor;
 pub mod protobuf;
 pub mod strict;

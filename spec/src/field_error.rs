@@ -3,6 +3,7 @@
 //! Wording and cause reasons follow `k8s.io/apimachinery/pkg/util/validation/field`. A [`Path`] borrows its
 //! parent and is only written out when an error is found, so that a valid object costs no allocation.
 
+use std::collections::HashSet;
 use std::fmt;
 
 use serde::Serialize;
@@ -206,6 +207,12 @@ impl FieldErrors {
     /// The errors in the order found.
     pub fn iter(&self) -> impl Iterator<Item = &FieldError> {
         self.0.iter()
+    }
+
+    /// Drops those that are among the others too.
+    pub fn remove(&mut self, others: &FieldErrors) {
+        let others: HashSet<_> = others.iter().map(|error| (&error.field, &error.body)).collect();
+        self.0.retain(|error| !others.contains(&(&error.field, &error.body)));
     }
 
     fn push(&mut self, path: &Path<'_>, problem: Problem, value: Option<Shown>, detail: &str) {

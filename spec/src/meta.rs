@@ -13,7 +13,7 @@ mod syntax;
 
 pub use syntax::{
     dns_1035_label_faults, dns_1123_label_faults, dns_1123_subdomain_faults, env_name_faults, is_config_key,
-    label_value_faults, port_name_faults, qualified_name_faults,
+    label_value_faults, path_segment_faults, port_name_faults, qualified_name_faults,
 };
 
 /// Text of the error of a field that may not change.
@@ -59,7 +59,7 @@ pub fn name_faults(rule: NameRule, name: &str) -> Vec<String> {
         NameRule::Dns1123Subdomain => dns_1123_subdomain_faults(name),
         NameRule::Dns1123Label => dns_1123_label_faults(name),
         NameRule::Dns1035Label => dns_1035_label_faults(name),
-        NameRule::PathSegment => syntax::path_segment_faults(name),
+        NameRule::PathSegment => path_segment_faults(name),
     }
 }
 
@@ -211,20 +211,30 @@ fn validate_owner(owner: &OwnerReference, path: &Path<'_>, errors: &mut FieldErr
 
 fn validate_finalizers(finalizers: &[String], errors: &mut FieldErrors) {
     let path = METADATA.child("finalizers");
-    for (index, finalizer) in finalizers.iter().enumerate() {
+    for finalizer in finalizers {
         for fault in qualified_name_faults(finalizer) {
             errors.invalid(&path, finalizer, &fault);
-        }
-        let standard = ["kubernetes", ORPHAN_FINALIZER, FOREGROUND_FINALIZER].contains(&finalizer.as_str());
-        if !finalizer.contains('/') && !standard {
-            let detail = "name is neither a standard finalizer name nor is it fully qualified";
-            errors.invalid(&path.index(index), finalizer, detail);
         }
     }
     let has = |name: &str| finalizers.iter().any(|finalizer| finalizer == name);
     if has(ORPHAN_FINALIZER) && has(FOREGROUND_FINALIZER) {
         let detail = format!("finalizer {ORPHAN_FINALIZER} and {FOREGROUND_FINALIZER} cannot be both set");
         errors.invalid(&path, Shown::json(finalizers), &detail);
+    }
+}
+
+/// Finalizers of built-in kinds say whose they are. Those of custom kinds need not, and many operators' do not.
+pub(crate) fn qualified_finalizers(
+    finalizers: Option<&Vec<String>>,
+    list: &Path<'_>,
+    errors: &mut FieldErrors,
+) {
+    for (index, finalizer) in finalizers.into_iter().flatten().enumerate() {
+        let standard = ["kubernetes", ORPHAN_FINALIZER, FOREGROUND_FINALIZER].contains(&finalizer.as_str());
+        if !finalizer.contains('/') && !standard {
+            let detail = "name is neither a standard finalizer name nor is it fully qualified";
+            errors.invalid(&list.index(index), finalizer, detail);
+        }
     }
 }
 

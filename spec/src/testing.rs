@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 use crate::field_error::FieldErrors;
 use crate::registry::kind_of;
 use crate::resource::write::{self, NewObject};
-use crate::resource::{Object, Resource, Target};
+use crate::resource::{Kind, Object, Resource, Target};
 use crate::status::Status;
 
 /// The moment all tests happen at: 2026-01-01T00:00:00Z.
@@ -29,8 +29,12 @@ pub(crate) fn decoded<T: Resource>(yaml: &str) -> Box<dyn Object> {
 
 /// What a client gets that creates this.
 pub(crate) fn create<T: Resource>(yaml: &str) -> Result<Box<dyn Object>, Status> {
-    let kind = kind_of::<T>();
-    let mut object = decoded::<T>(yaml);
+    create_of(kind_of::<T>(), yaml)
+}
+
+/// The same for a kind of any type.
+pub(crate) fn create_of(kind: &Kind, yaml: &str) -> Result<Box<dyn Object>, Status> {
+    let mut object = kind.decode(&body(yaml))?;
     let namespace = if kind.namespaced() { "default" } else { "" };
     let new = NewObject { namespace, uid: "uid-1".to_owned(), now: now(), name_seed: 1 };
     write::prepare_create(kind, object.as_mut(), new)?;

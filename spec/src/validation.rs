@@ -2,6 +2,7 @@
 //!
 //! Wording follows `k8s.io/apimachinery/pkg/util/validation`.
 
+use std::collections::HashSet;
 use std::net::IpAddr;
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -94,6 +95,78 @@ pub(crate) fn syntax(
 ) {
     for fault in faults(value) {
         errors.invalid(path, value, &fault);
+    }
+}
+
+/// The same for a text that must be there.
+pub(crate) fn required_syntax(
+    path: &Path<'_>,
+    value: &str,
+    faults: fn(&str) -> Vec<String>,
+    errors: &mut FieldErrors,
+) {
+    match value {
+        "" => errors.required(path, ""),
+        value => syntax(path, value, faults, errors),
+    }
+}
+
+/// The same for one that may be absent or empty.
+pub(crate) fn optional_syntax(
+    path: &Path<'_>,
+    value: Option<&String>,
+    faults: fn(&str) -> Vec<String>,
+    errors: &mut FieldErrors,
+) {
+    if let Some(value) = value.filter(|value| !value.is_empty()) {
+        syntax(path, value, faults, errors);
+    }
+}
+
+/// The name of a controller, such as `acme.io/foo`.
+pub(crate) fn domain_prefixed_path(path: &Path<'_>, value: &str, bytes_max: usize, errors: &mut FieldErrors) {
+    if value.len() > bytes_max {
+        errors.too_long(path, bytes_max);
+    }
+    match value.split_once('/').filter(|(domain, rest)| !domain.is_empty() && !rest.is_empty()) {
+        Some((domain, _)) => syntax(path, domain, meta::dns_1123_subdomain_faults, errors),
+        None if value.is_empty() => errors.required(path, ""),
+        None => errors.invalid(path, value, "must be a domain-prefixed path (such as \"acme.io/foo\")"),
+    }
+}
+
+/// The `apiGroup`, `kind` and `name` by which an object refers to another.
+pub(crate) fn reference(
+    path: &Path<'_>,
+    group: Option<&String>,
+    kind: &str,
+    name: &str,
+    errors: &mut FieldErrors,
+) {
+    optional_syntax(&path.child("apiGroup"), group, meta::dns_1123_subdomain_faults, errors);
+    required_syntax(&path.child("kind"), kind, meta::path_segment_faults, errors);
+    required_syntax(&path.child("name"), name, meta::path_segment_faults, errors);
+}
+
+/// Names of which a list may have each once.
+#[derive(Default)]
+pub(crate) struct Unique<'a>(HashSet<&'a str>);
+
+impl<'a> Unique<'a> {
+    /// Says so when the name has been seen before.
+    pub(crate) fn note(&mut self, path: &Path<'_>, name: &'a str, errors: &mut FieldErrors) {
+        if !name.is_empty() && !self.0.insert(name) {
+            errors.duplicate(path, name);
+        }
+    }
+}
+
+/// Says so when a percentage is more than all.
+pub(crate) fn at_most_all(path: &Path<'_>, value: &IntOrString, errors: &mut FieldErrors) {
+    if let IntOrString::String(text) = value
+        && percent(text).is_some_and(|percent| percent > 100)
+    {
+        errors.invalid(path, text, "must not be greater than 100%");
     }
 }
 

@@ -16,6 +16,7 @@ mod options;
 mod patch;
 mod pods;
 mod services;
+mod spelling;
 mod tokens;
 mod traces;
 mod update;

@@ -116,7 +116,11 @@ impl Objects {
     ) -> Result<Decided, Status> {
         let (kind, target) = (&**change.kind, change.target);
         let resource::Split { managed, plain } = resource::split(&entry.value);
-        let old = kind.decode_stored(&plain, entry.modified.0).map_err(|error| corrupt(&error))?;
+        let old = match target {
+            Target::Main => kind.decode_to_compare(&plain, entry.modified.0),
+            _ => kind.decode_stored(&plain, entry.modified.0),
+        };
+        let old = old.map_err(|error| corrupt(&error))?;
         let Made { mut object, ownership } =
             make(&Current { entry, plain: &plain, managed, object: old.as_ref() })?;
         let given = object.meta_mut().managed_fields.take();

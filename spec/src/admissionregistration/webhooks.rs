@@ -6,12 +6,13 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::admissionregistration::v1::{
-    MutatingWebhookConfiguration, RuleWithOperations, ValidatingWebhookConfiguration, WebhookClientConfig,
+    MatchCondition, MutatingWebhookConfiguration, RuleWithOperations, ValidatingWebhookConfiguration,
+    WebhookClientConfig,
 };
 use k8s_openapi::jiff::Timestamp;
 
 use super::API_EXTENSIONS;
-use crate::field_error::{FieldErrors, Path};
+use crate::field_error::{FieldErrors, Path, Shown};
 use crate::resource::{Declaration, Resource};
 use crate::table::{Cell, Column, age};
 use crate::{defaults, meta, validation};
@@ -42,6 +43,9 @@ struct Webhook<'a> {
     side_effects: &'a str,
     failure_policy: Option<&'a String>,
     timeout: Option<i32>,
+    match_policy: Option<&'a String>,
+    rules: &'a [RuleWithOperations],
+    conditions: &'a [MatchCondition],
 }
 
 fn validate<'a>(webhooks: impl Iterator<Item = Webhook<'a>>, errors: &mut FieldErrors) {
@@ -57,13 +61,17 @@ fn validate<'a>(webhooks: impl Iterator<Item = Webhook<'a>>, errors: &mut FieldE
         } else {
             validation::syntax(&path.child("name"), webhook.name, meta::dns_1123_subdomain_faults, errors);
         }
-        let client = path.child("clientConfig");
-        if webhook.client.url.is_some() == webhook.client.service.is_some() {
-            errors.required(&client, "exactly one of url or service is required");
-        }
+        validate_client(webhook.client, &path.child("clientConfig"), errors);
+        validate_matching(&webhook, &path, errors);
         if webhook.versions.is_empty() {
             let detail = "must specify one of v1, v1beta1";
             errors.required(&path.child("admissionReviewVersions"), detail);
+        } else if !webhook.versions.iter().any(|version| matches!(version.as_str(), "v1" | "v1beta1")) {
+            errors.invalid(
+                &path.child("admissionReviewVersions"),
+                Shown::json(webhook.versions),
+                "must include at least one of v1, v1beta1",
+            );
         }
         let effects = webhook.side_effects.to_owned();
         let known = &["None", "NoneOnDryRun"];
@@ -73,6 +81,76 @@ fn validate<'a>(webhooks: impl Iterator<Item = Webhook<'a>>, errors: &mut FieldE
         if let Some(seconds) = webhook.timeout.filter(|seconds| !(1..=30).contains(seconds)) {
             let detail = "the timeout value must be between 1 and 30 seconds";
             errors.invalid(&path.child("timeoutSeconds"), seconds, detail);
+        }
+    }
+}
+
+fn validate_client(client: &WebhookClientConfig, path: &Path<'_>, errors: &mut FieldErrors) {
+    match (&client.url, &client.service) {
+        (Some(url), None) if url.starts_with("https://") => {}
+        (Some(url), None) => {
+            errors.invalid(&path.child("url"), url, "'https' is the only allowed URL scheme")
+        }
+        (None, Some(service)) => {
+            let path = path.child("service");
+            for (field, name) in [("name", &service.name), ("namespace", &service.namespace)] {
+                if name.is_empty() {
+                    errors.required(&path.child(field), "");
+                }
+            }
+            validation::port(&path.child("port"), service.port.unwrap_or_default(), errors);
+            if let Some(own) = service.path.as_ref().filter(|own| !own.is_empty() && !own.starts_with('/')) {
+                errors.invalid(&path.child("path"), own, "must start with a '/'");
+            }
+        }
+        _ => errors.required(path, "exactly one of url or service is required"),
+    }
+}
+
+/// Which requests it is asked about.
+fn validate_matching(webhook: &Webhook<'_>, path: &Path<'_>, errors: &mut FieldErrors) {
+    validation::optional_word(
+        &path.child("matchPolicy"),
+        webhook.match_policy,
+        &["Equivalent", "Exact"],
+        errors,
+    );
+    let list = path.child("rules");
+    for (index, rule) in webhook.rules.iter().enumerate() {
+        let path = list.index(index);
+        for (field, words) in [
+            ("operations", &rule.operations),
+            ("apiGroups", &rule.api_groups),
+            ("apiVersions", &rule.api_versions),
+            ("resources", &rule.resources),
+        ] {
+            if words.is_none() {
+                errors.required(&path.child(field), "");
+            }
+        }
+        for (index, operation) in rule.operations.iter().flatten().enumerate() {
+            let known = &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
+            validation::required_word(&path.child("operations").index(index), Some(operation), known, errors);
+        }
+        validation::optional_word(
+            &path.child("scope"),
+            rule.scope.as_ref(),
+            &["*", "Cluster", "Namespaced"],
+            errors,
+        );
+    }
+    let (list, mut names) = (path.child("matchConditions"), validation::Unique::default());
+    for (index, condition) in webhook.conditions.iter().enumerate() {
+        let path = list.index(index);
+        validation::required_syntax(
+            &path.child("name"),
+            &condition.name,
+            meta::qualified_name_faults,
+            errors,
+        );
+        names.note(&path.child("name"), &condition.name, errors);
+        if condition.expression.trim().is_empty() {
+            errors.required(&path.child("expression"), "");
         }
     }
 }
@@ -122,6 +200,9 @@ macro_rules! webhook_configuration {
                     side_effects: &own.side_effects,
                     failure_policy: own.failure_policy.as_ref(),
                     timeout: own.timeout_seconds,
+                    match_policy: own.match_policy.as_ref(),
+                    rules: own.rules.as_deref().unwrap_or_default(),
+                    conditions: own.match_conditions.as_deref().unwrap_or_default(),
                 });
                 validate(webhooks, errors);
             }

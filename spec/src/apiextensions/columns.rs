@@ -14,16 +14,17 @@ use crate::table::{Cell, Column, ColumnType, age};
 #[derive(Clone, Debug)]
 pub(super) struct PrinterColumn {
     column: Column,
-    path: Path,
+    /// Kubernetes takes any text that begins with a dot; one that is not understood leaves its cells empty.
+    path: Option<Path>,
 }
 
 /// The columns of a version: those it declares, or the age.
 pub(super) fn of(declared: Option<&[CustomResourceColumnDefinition]>) -> Vec<PrinterColumn> {
-    let declared: Vec<PrinterColumn> = declared.into_iter().flatten().filter_map(column).collect();
+    let declared: Vec<PrinterColumn> = declared.into_iter().flatten().map(column).collect();
     if !declared.is_empty() {
         return declared;
     }
-    let path = Path::parse(".metadata.creationTimestamp").expect("the path is well formed");
+    let path = Path::parse(".metadata.creationTimestamp");
     let description = "When the object was created.";
     let column = Column { cell_type: ColumnType::Date, description: description.into(), ..Column::AGE };
     vec![PrinterColumn { column, path }]
@@ -34,7 +35,7 @@ pub(super) fn headings(columns: &[PrinterColumn]) -> Vec<Column> {
     std::iter::once(Column::NAME).chain(columns.iter().map(|own| own.column.clone())).collect()
 }
 
-fn column(declared: &CustomResourceColumnDefinition) -> Option<PrinterColumn> {
+fn column(declared: &CustomResourceColumnDefinition) -> PrinterColumn {
     let cell_type = match declared.type_.as_str() {
         "integer" => ColumnType::Integer,
         "number" => ColumnType::Number,
@@ -55,23 +56,20 @@ fn column(declared: &CustomResourceColumnDefinition) -> Option<PrinterColumn> {
         description: description.into(),
         priority: declared.priority.unwrap_or(0),
     };
-    Some(PrinterColumn { column, path: Path::parse(&declared.json_path)? })
+    PrinterColumn { column, path: Path::parse(&declared.json_path) }
 }
 
 impl PrinterColumn {
     /// The cell of an object.
     pub(super) fn cell(&self, object: &Value, now: Timestamp) -> Cell {
-        let found = self.path.find(object);
+        let found = self.path.as_ref().map(|path| path.find(object)).unwrap_or_default();
         let Some(first) = found.first() else { return Cell::Null };
         match self.column.cell_type {
             ColumnType::Integer => integer(first).map_or(Cell::Null, Cell::Integer),
             ColumnType::Number => first.as_f64().map_or(Cell::Null, Cell::Number),
             ColumnType::Boolean => first.as_bool().map_or(Cell::Null, Cell::Boolean),
             ColumnType::Date => date(first, now),
-            ColumnType::String => {
-                let texts: Vec<String> = found.into_iter().map(text).collect();
-                Cell::Text(texts.join(" "))
-            }
+            ColumnType::String => Cell::Text(text(first)),
         }
     }
 }

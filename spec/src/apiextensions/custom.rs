@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::borrow::Cow;
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use k8s_openapi::api::autoscaling::v1::{Scale, ScaleSpec, ScaleStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -18,6 +18,7 @@ use super::structural::check::Checker;
 use super::structural::prune::{fill_fields, prune_fields};
 use super::{cel, merge, publish};
 use crate::decode::DecodeError;
+use crate::decode::canonical::canonical;
 use crate::decode::strict::{Finding, Findings, duplicate_check};
 use crate::field_error::FieldErrors;
 use crate::resource::{Codec, CustomSchema, Object, Target, encode_parts};
@@ -88,11 +89,20 @@ impl Version {
         }
         let meta = match fields.remove("metadata") {
             None | Some(Value::Null) => ObjectMeta::default(),
-            Some(meta) => serde_json::from_value(meta)
+            Some(meta) => read_metadata(&meta)
                 .map_err(|error| serde_json::Error::custom(format!("metadata: {error}")))?,
         };
         Ok(Custom { version: Arc::clone(self), meta, fields })
     }
+}
+
+/// Metadata is of a built-in type, and has its one spelling.
+fn read_metadata(metadata: &Value) -> Result<ObjectMeta, serde_json::Error> {
+    static MESSAGE: LazyLock<MessageRef<'static>> = LazyLock::new(|| {
+        let mut all = schema::built_in().messages();
+        all.find(|message| message.name().ends_with(".meta.v1.ObjectMeta")).expect("the table has it")
+    });
+    serde_json::from_slice(&canonical(&serde_json::to_vec(metadata)?, *MESSAGE))
 }
 
 /// The codec of a version.

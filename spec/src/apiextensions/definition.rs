@@ -13,6 +13,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use super::cel;
+use super::path::Path as JsonPath;
 use crate::defaults;
 use crate::field_error::FieldErrors;
 use crate::resource::{Declaration, Resource, Subresource, Target};
@@ -28,6 +29,7 @@ impl Resource for CustomResourceDefinition {
     fn declaration() -> Declaration {
         Declaration {
             has_generation: true,
+            qualified_finalizers: false,
             unconditional_update: false,
             categories: vec!["api-extensions".to_owned()],
             ..Declaration::of::<Self>("customresourcedefinition")
@@ -121,6 +123,14 @@ impl Resource for CustomResourceDefinition {
                     .to_owned(),
             );
         }
+        let columns =
+            self.spec.versions.iter().flat_map(|own| own.additional_printer_columns.iter().flatten());
+        warnings.extend(columns.filter(|own| JsonPath::parse(&own.json_path).is_none()).map(|own| {
+            format!(
+                "additionalPrinterColumns: {:?} stays empty, since its jsonPath is not understood",
+                own.name
+            )
+        }));
         let schemas =
             self.spec.versions.iter().filter_map(|own| own.schema.as_ref()?.open_api_v3_schema.as_ref());
         for (rule, function) in schemas.into_iter().flat_map(cel::not_evaluated) {

@@ -105,6 +105,7 @@ fn declaration(
         subresources,
         name_rule: NameRule::Dns1123Subdomain,
         has_generation: true,
+        qualified_finalizers: false,
         unconditional_update: false,
         create_on_update: false,
         delete_returns_object: false,

@@ -1,5 +1,7 @@
-//! The JSONPath of printer columns, the scale subresource and selectable fields: fields, indices, `[*]`, and filters
+//! The JSONPath of printer columns, the scale subresource and selectable fields: fields, indices, slices, `[*]`, and filters
 //! that compare a field with a text, as in `.status.conditions[?(@.type=="Ready")].status`.
+
+use std::cmp::Ordering;
 
 use serde_json::Value;
 
@@ -18,9 +20,24 @@ enum Step {
     Index(i64),
     /// All items or values.
     All,
-    /// The items of which a field is, or is not, this value.
-    Where { field: Vec<String>, value: Value, equal: bool },
+    /// The items from one index to before another.
+    Slice(i64, i64),
+    /// The items that have a field, and whose field compares in one of these ways with a value, if there is one.
+    Where { field: Vec<String>, comparison: Option<(&'static [Ordering], Value)> },
 }
+
+/// The longer ones first.
+const COMPARISONS: [(&str, &[Ordering]); 6] = {
+    use Ordering::{Equal, Greater, Less};
+    [
+        ("==", &[Equal]),
+        ("!=", &[Less, Greater]),
+        ("<=", &[Less, Equal]),
+        (">=", &[Greater, Equal]),
+        ("<", &[Less]),
+        (">", &[Greater]),
+    ]
+};
 
 impl Path {
     /// Understands a path that begins with a dot or a bracket, in braces or not; `None` when it is none.
@@ -110,17 +127,37 @@ impl Step {
                 let index = if *index < 0 { index + length } else { *index };
                 usize::try_from(index).ok().and_then(|index| items.get(index)).into_iter().collect()
             }
+            (Step::Slice(from, to), Value::Array(items)) => {
+                let length = items.len() as i64;
+                let [from, to] =
+                    [from, to].map(|at| (if *at < 0 { at + length } else { *at }).clamp(0, length) as usize);
+                items.iter().take(to).skip(from).collect()
+            }
             (Step::All, Value::Array(items)) => items.iter().collect(),
             (Step::All, Value::Object(fields)) => fields.values().collect(),
-            (Step::Where { field, value, equal }, Value::Array(items)) => {
+            (Step::Where { field, comparison }, Value::Array(items)) => {
                 let selected = |item: &&Value| {
                     let found = field.iter().try_fold(*item, |at, name| at.get(name));
-                    found.is_some_and(|found| (found == value) == *equal)
+                    found.is_some_and(|found| {
+                        comparison.as_ref().is_none_or(|(ways, value)| ways.contains(&compare(found, value)))
+                    })
                 };
                 items.iter().filter(selected).collect()
             }
             _ => Vec::new(),
         }
+    }
+}
+
+/// Values of different types are unequal.
+fn compare(one: &Value, other: &Value) -> Ordering {
+    match (one, other) {
+        (Value::String(one), Value::String(other)) => one.cmp(other),
+        (Value::Number(one), Value::Number(other)) => {
+            one.as_f64().partial_cmp(&other.as_f64()).unwrap_or(Ordering::Less)
+        }
+        _ if one == other => Ordering::Equal,
+        _ => Ordering::Less,
     }
 }
 
@@ -149,22 +186,23 @@ fn bracket(text: &str) -> Option<(Step, &str)> {
         return Some((filter(condition)?, rest));
     }
     if let Some((name, rest)) = quoted(text) {
-        return Some((Step::Field(name), rest.strip_prefix(']')?));
+        return Some((Step::Field(name.replace("\\.", ".")), rest.strip_prefix(']')?));
     }
     let (inside, rest) = text.split_once(']')?;
-    match inside.trim() {
-        "*" => Some((Step::All, rest)),
-        index => Some((Step::Index(index.parse().ok()?), rest)),
-    }
+    let index =
+        |text: &str, unsaid| if text.trim().is_empty() { Some(unsaid) } else { text.trim().parse().ok() };
+    let step = match inside.split_once(':') {
+        _ if inside.trim() == "*" => Step::All,
+        Some((from, to)) => Step::Slice(index(from, 0)?, index(to, i64::MAX)?),
+        None => Step::Index(index(inside, 0)?),
+    };
+    Some((step, rest))
 }
 
-/// `@.a.b=="text"`, with `==` or `!=` and a text, a number or a truth value.
+/// `@.a.b=="text"`, with any comparison and a text, a number or a truth value; or `@.a.b` alone.
 fn filter(condition: &str) -> Option<Step> {
-    let (left, right, equal) = match (condition.split_once("=="), condition.split_once("!=")) {
-        (Some((left, right)), _) => (left, right, true),
-        (None, Some((left, right))) => (left, right, false),
-        (None, None) => return None,
-    };
+    let (left, compared) =
+        condition.split_at(condition.find(['=', '!', '<', '>']).unwrap_or(condition.len()));
     let mut rest = left.trim().strip_prefix('@')?;
     let mut names = Vec::new();
     while let Some(after) = rest.strip_prefix('.') {
@@ -172,11 +210,17 @@ fn filter(condition: &str) -> Option<Step> {
         names.push(name);
         rest = after;
     }
-    let value = match quoted(right.trim()) {
-        Some((text, "")) => Value::String(text),
-        _ => serde_json::from_str(right.trim()).ok()?,
-    };
-    (rest.is_empty() && !names.is_empty()).then_some(Step::Where { field: names, value, equal })
+    let comparison = if compared.is_empty() { None } else { Some(comparison(compared)?) };
+    rest.is_empty().then_some(Step::Where { field: names, comparison })
+}
+
+fn comparison(text: &str) -> Option<(&'static [Ordering], Value)> {
+    let (ways, value) =
+        COMPARISONS.iter().find_map(|(sign, ways)| Some((*ways, text.strip_prefix(sign)?.trim())))?;
+    match quoted(value) {
+        Some((text, "")) => Some((ways, Value::String(text))),
+        _ => Some((ways, serde_json::from_str(value).ok()?)),
+    }
 }
 
 /// A text in single or double quotes, and what follows it.
@@ -207,6 +251,12 @@ mod tests {
             (r#".spec.list[?(@.t=="y")].v"#, json!([2])),
             (r".spec.list[?(@.t!='y')].v", json!([1])),
             (".spec.list[?(@.v==2)].t", json!(["y"])),
+            (".spec.list[?(@.v > 1)].t", json!(["y"])),
+            (".spec.list[?(@.v)].t", json!(["x", "y"])),
+            (".spec.list[-1:].v", json!([2])),
+            (".spec.list[:1].v", json!([1])),
+            (".spec.list[].v", json!([1])),
+            (r".spec['a\.b']", json!([1])),
             (".spec.absent.m", json!([])),
             (".spec.list[9].v", json!([])),
             (".spec.n.m.o", json!([])),
@@ -219,7 +269,7 @@ mod tests {
     #[test]
     fn what_is_no_path_is_refused() {
         for text in
-            ["spec", ".spec.[", ".a..b", ".a[", ".a[x]", ".a[?(@.b)]", ".a[?(b=='c')]", ".a b", ".a['b"]
+            ["spec", ".spec.[", ".a..b", ".a[", ".a[x]", ".a[?(@.b=1)]", ".a[?(b=='c')]", ".a b", ".a['b"]
         {
             assert_eq!(Path::parse(text), None, "{text}");
         }

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::cel::Rule;
+use super::path::Path as JsonPath;
 use super::pattern::Pattern;
 
 pub(super) use compile::{compile, inner};
@@ -154,6 +155,11 @@ impl Node {
             Additional::Of(values) => Some(values),
             Additional::Any | Additional::Unsaid => None,
         })
+    }
+
+    /// The schema that a path such as `.a['b']` leads to.
+    pub(super) fn below(&self, path: &str) -> Option<&Node> {
+        JsonPath::parse(path).filter(JsonPath::is_plain)?.fields().try_fold(self, Node::field)
     }
 
     /// The format of its texts.

@@ -12,6 +12,7 @@ use crate::testing::{body, check_invalid, check_stored, create, now, stored, upd
 
 /// A definition of one version with this schema of `spec`.
 pub(super) fn definition(spec: &str) -> String {
+    let selectable = if spec.contains("color") { "{jsonPath: .spec.color}" } else { "" };
     format!(
         "{{metadata: {{name: widgets.example.com, generation: 1}}, spec: {{group: example.com, scope: Namespaced, \
          names: {{plural: widgets, kind: Widget, shortNames: [wd]}}, versions: [{{name: v1, served: true, \
@@ -19,7 +20,7 @@ pub(super) fn definition(spec: &str) -> String {
          statusReplicasPath: .status.replicas, labelSelectorPath: .status.selector}}}}, \
          additionalPrinterColumns: [{{name: Size, type: integer, jsonPath: .spec.size}}, {{name: Ready, type: string, \
          jsonPath: '.status.conditions[?(@.type==\"Ready\")].status'}}, {{name: Born, type: date, priority: 1, \
-         jsonPath: .metadata.creationTimestamp}}], selectableFields: [{{jsonPath: .spec.color}}], \
+         jsonPath: .metadata.creationTimestamp}}], selectableFields: [{selectable}], \
          schema: {{openAPIV3Schema: {{type: object, properties: {{spec: {spec}, status: {{type: object, \
          x-kubernetes-preserve-unknown-fields: true}}}}}}}}}}]}}}}"
     )
@@ -136,12 +137,12 @@ fn a_broken_definition_is_told_what_is_wrong() {
             spec.preserveUnknownFields: Invalid value: true: cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead
             spec.versions: Invalid value: ["v1","v1"]: must contain unique version names
             spec.versions: Invalid value: ["v1","v1"]: must have exactly one version marked as storage version
-            spec.versions[0].schema.openAPIV3Schema: Required value: schemas are required
             spec.versions[0].subresources.scale.specReplicasPath: Invalid value: ".status.a": should be a json path under .spec.
             spec.versions[0].subresources.scale.statusReplicasPath: Required value
             spec.versions[0].additionalPrinterColumns[0].name: Required value
             spec.versions[0].additionalPrinterColumns[0].type: Unsupported value: "text": supported values: "boolean", "date", "integer", "number", "string"
-            spec.versions[0].additionalPrinterColumns[0].jsonPath: Invalid value: "x[": is an invalid path
+            spec.versions[0].additionalPrinterColumns[0].jsonPath: Invalid value: "x[": must be a simple json path starting with .
+            spec.versions[0].schema.openAPIV3Schema: Required value: schemas are required
             spec.versions[1].schema.openAPIV3Schema.type: Invalid value: "string": must be object at the root"#]],
     );
 }

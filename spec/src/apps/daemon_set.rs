@@ -146,8 +146,10 @@ fn validate_strategy(strategy: &DaemonSetUpdateStrategy, errors: &mut FieldError
     let zero = IntOrString::Int(0);
     let unavailable = rolling.max_unavailable.as_ref().unwrap_or(&zero);
     let surge = rolling.max_surge.as_ref().unwrap_or(&zero);
-    validation::nonnegative_or_percent(&unavailable_path, unavailable, errors);
-    validation::nonnegative_or_percent(&surge_path, surge, errors);
+    for (path, share) in [(&unavailable_path, unavailable), (&surge_path, surge)] {
+        validation::nonnegative_or_percent(path, share, errors);
+        validation::at_most_all(path, share, errors);
+    }
     match (validation::count_or_percent(unavailable) > 0, validation::count_or_percent(surge) > 0) {
         (true, true) => {
             let detail = "may not be set when maxUnavailable is non-zero";

@@ -150,11 +150,7 @@ fn validate_rolling(rolling: &RollingUpdateDeployment, path: &Path<'_>, errors: 
         let shown = validation::shown_port(unavailable);
         errors.invalid(&unavailable_path, shown, "may not be 0 when `maxSurge` is 0");
     }
-    if let IntOrString::String(text) = unavailable
-        && validation::percent(text).is_some_and(|percent| percent > 100)
-    {
-        errors.invalid(&unavailable_path, text, "must not be greater than 100%");
-    }
+    validation::at_most_all(&unavailable_path, unavailable, errors);
 }
 
 fn validate_deadline(spec: &DeploymentSpec, errors: &mut FieldErrors) {

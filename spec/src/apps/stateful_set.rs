@@ -13,12 +13,13 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::scale;
 use super::workload::{self, Counts, SPEC, STATUS};
+use crate::core::persistent_volume_claim;
 use crate::core::pod::default_template;
 use crate::defaults;
 use crate::field_error::FieldErrors;
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
-use crate::validation;
+use crate::{meta, validation};
 
 /// What may change in a set that exists, as the refusal words it.
 const UPDATABLE: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', \
@@ -40,14 +41,12 @@ impl Resource for StatefulSet {
         defaults::text(&mut retention.when_deleted, "Retain");
         defaults::text(&mut retention.when_scaled, "Retain");
         default_template(&mut spec.template);
-        for claim in spec.volume_claim_templates.iter_mut().flatten() {
-            defaults::text(&mut claim.spec.get_or_insert_default().volume_mode, "Filesystem");
-        }
+        spec.volume_claim_templates.iter_mut().flatten().for_each(Resource::set_defaults);
         self.status.get_or_insert_default();
     }
 
     fn prepare_create(&mut self) {
-        self.status = Some(StatefulSetStatus::default());
+        self.status = Some(StatefulSetStatus { available_replicas: Some(0), ..StatefulSetStatus::default() });
     }
 
     fn prepare_update(&mut self, old: &Self, target: Target) {
@@ -75,6 +74,13 @@ impl Resource for StatefulSet {
         if let Some(strategy) = &spec.update_strategy {
             validate_strategy(strategy, errors);
         }
+        validation::optional_syntax(
+            &SPEC.child("serviceName"),
+            spec.service_name.as_ref(),
+            meta::dns_1123_label_faults,
+            errors,
+        );
+        validate_claims(spec, errors);
         workload::selector_and_template(&spec.selector, Some(&with_claims(spec)), errors);
     }
 
@@ -129,7 +135,7 @@ fn with_claims(spec: &StatefulSetSpec) -> PodTemplateSpec {
         .volume_claim_templates
         .iter()
         .flatten()
-        .filter_map(|claim| claim.metadata.name.as_deref())
+        .map(|claim| claim.metadata.name.as_deref().unwrap_or_default())
         .collect();
     if !claims.is_empty() {
         let volumes = template.spec.get_or_insert_default().volumes.get_or_insert_default();
@@ -161,6 +167,23 @@ fn fixed(spec: &StatefulSetSpec) -> StatefulSetSpec {
         pod_management_policy: spec.pod_management_policy.clone(),
         volume_claim_templates: spec.volume_claim_templates.clone(),
         ..StatefulSetSpec::default()
+    }
+}
+
+fn validate_claims(spec: &StatefulSetSpec, errors: &mut FieldErrors) {
+    if let Some(retention) = &spec.persistent_volume_claim_retention_policy {
+        let path = SPEC.child("persistentVolumeClaimRetentionPolicy");
+        for (field, word) in
+            [("whenDeleted", &retention.when_deleted), ("whenScaled", &retention.when_scaled)]
+        {
+            validation::optional_word(&path.child(field), word.as_ref(), &["Retain", "Delete"], errors);
+        }
+    }
+    let list = SPEC.child("volumeClaimTemplates");
+    for (index, claim) in spec.volume_claim_templates.iter().flatten().enumerate() {
+        if let Some(claim) = &claim.spec {
+            persistent_volume_claim::validate_spec(claim, &list.index(index).child("spec"), errors);
+        }
     }
 }
 

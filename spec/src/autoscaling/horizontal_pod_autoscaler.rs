@@ -9,12 +9,11 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::jiff::Timestamp;
 
-use super::behavior;
+use super::{behavior, metric};
 use crate::apps::workload::{SPEC, keep_unwritten};
-use crate::field_error::{FieldErrors, Path};
+use crate::field_error::FieldErrors;
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age, first_and_more};
-use crate::validation;
 
 /// The share of the cpu they ask for that pods should use when nothing else is said.
 const CPU_PERCENT: i32 = 80;
@@ -64,15 +63,10 @@ impl Resource for HorizontalPodAutoscaler {
             let detail = "must be greater than or equal to `minReplicas`";
             errors.invalid(&SPEC.child("maxReplicas"), spec.max_replicas, detail);
         }
-        let path = SPEC.child("scaleTargetRef");
-        for (field, value) in [("kind", &spec.scale_target_ref.kind), ("name", &spec.scale_target_ref.name)] {
-            if value.is_empty() {
-                errors.required(&path.child(field), "");
-            }
-        }
+        metric::reference(&spec.scale_target_ref, &SPEC.child("scaleTargetRef"), errors);
         let list = SPEC.child("metrics");
         for (index, metric) in spec.metrics.iter().flatten().enumerate() {
-            validate_metric(metric, &list.index(index), errors);
+            metric::validate(metric, &list.index(index), errors);
         }
         if let Some(behavior) = &spec.behavior {
             behavior::validate(behavior, &SPEC.child("behavior"), errors);
@@ -117,43 +111,6 @@ pub(super) fn cpu(percent: i32) -> MetricSpec {
         type_: "Resource".to_owned(),
         resource: Some(ResourceMetricSource { name: "cpu".to_owned(), target }),
         ..MetricSpec::default()
-    }
-}
-
-fn validate_metric(metric: &MetricSpec, path: &Path<'_>, errors: &mut FieldErrors) {
-    let known = &["ContainerResource", "External", "Object", "Pods", "Resource"];
-    validation::required_word(&path.child("type"), Some(&metric.type_), known, errors);
-    let (field, is_there) = match metric.type_.as_str() {
-        "ContainerResource" => ("containerResource", metric.container_resource.is_some()),
-        "External" => ("external", metric.external.is_some()),
-        "Object" => ("object", metric.object.is_some()),
-        "Pods" => ("pods", metric.pods.is_some()),
-        "Resource" => ("resource", metric.resource.is_some()),
-        _ => return,
-    };
-    if !is_there {
-        errors.required(&path.child(field), "must populate information for the given metric source");
-    }
-    let target = match (&metric.resource, &metric.container_resource) {
-        (Some(own), _) => &own.target,
-        (None, Some(own)) => &own.target,
-        _ => return,
-    };
-    let path = path.child(field);
-    let path = path.child("target");
-    match (target.average_utilization, &target.average_value) {
-        (None, None) => {
-            let detail = "must set either a target raw value or a target utilization";
-            errors.required(&path.child("averageUtilization"), detail);
-        }
-        (Some(_), Some(_)) => {
-            let detail = "may not set both a target raw value and a target utilization";
-            errors.forbidden(&path.child("averageValue"), detail);
-        }
-        (Some(percent), None) if percent < 1 => {
-            errors.invalid(&path.child("averageUtilization"), percent, "must be greater than 0");
-        }
-        _ => {}
     }
 }
 
@@ -220,7 +177,6 @@ mod tests {
                 spec.metrics[0].resource.target.averageUtilization: Required value: must set either a target raw value or a target utilization
                 spec.behavior.scaleUp.stabilizationWindowSeconds: Invalid value: 4000: must be less than or equal to 3600
                 spec.behavior.scaleUp.selectPolicy: Unsupported value: "Most": supported values: "Disabled", "Max", "Min"
-                spec.behavior.scaleUp.policies: Required value: must specify at least one Policy
                 spec.behavior.scaleDown.policies[0].value: Invalid value: 0: must be greater than zero
                 spec.behavior.scaleDown.policies[0].periodSeconds: Invalid value: 1801: must be less than or equal to 1800"#]],
         );

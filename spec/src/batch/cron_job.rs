@@ -10,7 +10,7 @@ use super::job;
 use super::schedule::Schedule;
 use crate::apps::workload::{self, SPEC};
 use crate::defaults;
-use crate::field_error::{FieldErrors, Path};
+use crate::field_error::{FieldErrors, Path, Shown};
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
 use crate::validation;
@@ -29,7 +29,7 @@ impl Resource for CronJob {
         spec.suspend.get_or_insert(false);
         spec.successful_jobs_history_limit.get_or_insert(3);
         spec.failed_jobs_history_limit.get_or_insert(1);
-        job::default_spec(spec.job_template.spec.get_or_insert_default());
+        job::default_pods(spec.job_template.spec.get_or_insert_default());
         self.status.get_or_insert_default();
     }
 
@@ -122,6 +122,13 @@ fn validate_spec(spec: &CronJobSpec, errors: &mut FieldErrors) {
     if job.manual_selector == Some(true) {
         let detail = "`manualSelector` is not supported in a CronJob's template";
         errors.forbidden(&template.child("manualSelector"), detail);
+    }
+    if let Some(selector) = &job.selector {
+        errors.invalid(
+            &template.child("selector"),
+            Shown::json(selector),
+            "`selector` will be auto-generated",
+        );
     }
     job::validate_spec(job, &template, errors);
 }

@@ -66,6 +66,8 @@ impl Resource for Job {
             && spec.manual_selector != Some(true)
         {
             select_own_pods(spec, &self.metadata);
+            // A Job without labels has those of its pods.
+            self.set_defaults();
         }
     }
 
@@ -106,8 +108,7 @@ impl Resource for Job {
     }
 }
 
-/// Fills the spec of a Job, or of the Jobs that a CronJob makes.
-pub(super) fn default_spec(spec: &mut JobSpec) {
+fn default_spec(spec: &mut JobSpec) {
     if spec.completions.is_none() && spec.parallelism.is_none() {
         spec.completions = Some(1);
     }
@@ -115,9 +116,15 @@ pub(super) fn default_spec(spec: &mut JobSpec) {
     // Where each number has a limit of its own, all together have none.
     spec.backoff_limit.get_or_insert(if spec.backoff_limit_per_index.is_some() { i32::MAX } else { 6 });
     spec.suspend.get_or_insert(false);
+    spec.manual_selector.get_or_insert(false);
     defaults::text(&mut spec.completion_mode, "NonIndexed");
     let replaced = if spec.pod_failure_policy.is_some() { "Failed" } else { "TerminatingOrFailed" };
     defaults::text(&mut spec.pod_replacement_policy, replaced);
+    default_pods(spec);
+}
+
+/// What is filled in the template of a CronJob too. The rest is left to each Job: it depends on fields that may change.
+pub(super) fn default_pods(spec: &mut JobSpec) {
     for rule in spec.pod_failure_policy.iter_mut().flat_map(|policy| policy.rules.iter_mut()) {
         for pattern in rule.on_pod_conditions.iter_mut().flatten() {
             defaults::text(&mut pattern.status, "True");

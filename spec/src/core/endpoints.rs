@@ -62,10 +62,19 @@ fn validate_subset(subset: &EndpointSubset, path: &Path<'_>, errors: &mut FieldE
         let list = path.child(field);
         for (index, address) in addresses.iter().enumerate() {
             validation::ip_address(&list.index(index).child("ip"), &address.ip, errors);
-            if let Some(hostname) = address.hostname.as_deref().filter(|name| !name.is_empty()) {
-                let path = list.index(index);
-                validation::syntax(&path.child("hostname"), hostname, meta::dns_1123_label_faults, errors);
-            }
+            let path = list.index(index);
+            validation::optional_syntax(
+                &path.child("hostname"),
+                address.hostname.as_ref(),
+                meta::dns_1123_label_faults,
+                errors,
+            );
+            validation::optional_syntax(
+                &path.child("nodeName"),
+                address.node_name.as_ref(),
+                meta::dns_1123_subdomain_faults,
+                errors,
+            );
         }
     }
     let ports = subset.ports.as_deref().unwrap_or_default();
@@ -83,6 +92,12 @@ fn validate_port(port: &EndpointPort, named: bool, path: &Path<'_>, errors: &mut
     }
     validation::port(&path.child("port"), port.port, errors);
     validation::required_word(&path.child("protocol"), port.protocol.as_ref(), validation::PROTOCOLS, errors);
+    validation::optional_syntax(
+        &path.child("appProtocol"),
+        port.app_protocol.as_ref(),
+        meta::qualified_name_faults,
+        errors,
+    );
 }
 
 fn addresses(subsets: &[EndpointSubset]) -> String {

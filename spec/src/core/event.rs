@@ -11,6 +11,7 @@ use k8s_openapi::jiff::Timestamp;
 use crate::field_error::{FieldErrors, Path};
 use crate::resource::{Declaration, Resource};
 use crate::table::{Cell, Column, age};
+use crate::{meta, validation};
 
 impl Resource for Event {
     const SELECTABLE: &'static [&'static str] = &[
@@ -31,11 +32,25 @@ impl Resource for Event {
         Declaration { create_on_update: true, ..Declaration::of::<Self>("event").short_names(&["ev"]) }
     }
 
+    fn set_defaults(&mut self) {
+        self.reporting_component.get_or_insert_default();
+        self.reporting_instance.get_or_insert_default();
+        self.source.get_or_insert_default();
+    }
+
     /// An event lives where its object does; events of cluster-scoped objects live in `default`.
     fn validate(&self, errors: &mut FieldErrors) {
         let about = self.involved_object.namespace.as_deref().unwrap_or_default();
         let own = self.metadata.namespace.as_deref().unwrap_or_default();
-        let fits = if about.is_empty() { matches!(own, "" | "default") } else { own == about };
+        let fits = match (about, &self.event_time) {
+            ("", None) => matches!(own, "" | "default"),
+            (_, None) => own == about,
+            // Those of the newer form, which have a time, are freer in that, and have to say more.
+            (_, Some(_)) => {
+                validate_newer(self, errors);
+                !about.is_empty() || matches!(own, "default" | "kube-system")
+            }
+        };
         if !fits {
             let path = Path::new("involvedObject");
             errors.invalid(&path.child("namespace"), about, "does not match event.namespace");
@@ -97,6 +112,27 @@ impl Resource for Event {
             _ => &self.type_,
         };
         value.as_deref().unwrap_or_default().into()
+    }
+}
+
+fn validate_newer(event: &Event, errors: &mut FieldErrors) {
+    let controller = event.reporting_component.as_deref().unwrap_or_default();
+    validation::required_syntax(
+        &Path::new("reportingController"),
+        controller,
+        meta::qualified_name_faults,
+        errors,
+    );
+    for (field, text) in [
+        ("reportingInstance", &event.reporting_instance),
+        ("action", &event.action),
+        ("reason", &event.reason),
+    ] {
+        match text.as_ref().map_or(0, String::len) {
+            0 => errors.required(&Path::new(field), ""),
+            129.. => errors.invalid(&Path::new(field), "", "can have at most 128 characters"),
+            _ => {}
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem};
 use k8s_openapi::jiff::Timestamp;
 
+use super::pod::validate_amounts;
 use crate::apps::workload::SPEC;
 use crate::field_error::{FieldErrors, Path};
 use crate::quantity::{self, Amount};
@@ -25,9 +26,10 @@ impl Resource for LimitRange {
     }
 
     fn validate(&self, errors: &mut FieldErrors) {
-        let list = SPEC.child("limits");
+        let (list, mut types) = (SPEC.child("limits"), validation::Unique::default());
         for (index, item) in self.spec.iter().flat_map(|spec| &spec.limits).enumerate() {
             validate_item(item, &list.index(index), errors);
+            types.note(&list.index(index).child("type"), &item.type_, errors);
         }
     }
 
@@ -76,18 +78,40 @@ fn validate_item(item: &LimitRangeItem, path: &Path<'_>, errors: &mut FieldError
             }
         }
     }
-    let value = |map: &Option<_>, name: &String| -> Option<Amount> {
-        let map: &std::collections::BTreeMap<String, _> = map.as_ref()?;
-        let amount: &k8s_openapi::apimachinery::pkg::api::resource::Quantity = map.get(name)?;
-        Amount::parse(&amount.0).ok()
-    };
-    for (name, least) in item.min.iter().flatten() {
-        let (low, high) = (value(&item.min, name), value(&item.max, name));
-        if let (Some(low), Some(high)) = (low, high)
-            && low.value() > high.value()
-        {
-            let detail = format!("min value {} is greater than max value {}", least.0, high.value());
-            errors.invalid(&path.child("min").key(name), &least.0, &detail);
+    // From the least to the greatest.
+    let bounds = [
+        ("min", "min", &item.min),
+        ("defaultRequest", "default request", &item.default_request),
+        ("default", "default", &item.default),
+        ("max", "max", &item.max),
+    ];
+    for (position, (field, what, amounts)) in bounds.into_iter().enumerate() {
+        let (path, Some(amounts)) = (path.child(field), amounts) else { continue };
+        if item.type_ != "PersistentVolumeClaim" {
+            validate_amounts(amounts, &path, errors);
+        }
+        for (name, own) in amounts {
+            let mut greater = bounds[position + 1..]
+                .iter()
+                .filter_map(|(_, what, all)| Some((what, all.as_ref()?.get(name)?)));
+            if let Some((other, limit)) =
+                greater.rfind(|(_, limit)| Amount::try_from(own).ok() > Amount::try_from(*limit).ok())
+            {
+                errors.invalid(
+                    &path.key(name),
+                    &own.0,
+                    &format!("{what} value {} is greater than {other} value {}", own.0, limit.0),
+                );
+            }
+        }
+    }
+    for (name, ratio) in item.max_limit_request_ratio.iter().flatten() {
+        if Amount::try_from(ratio).is_ok_and(|ratio| ratio < Amount::units(1)) {
+            errors.invalid(
+                &path.child("maxLimitRequestRatio").key(name),
+                &ratio.0,
+                &format!("ratio {} is less than 1", ratio.0),
+            );
         }
     }
 }

@@ -75,6 +75,11 @@ impl Resource for Namespace {
         finalizers.is_some_and(|own| !own.is_empty())
     }
 
+    fn validate(&self, errors: &mut FieldErrors) {
+        let finalizers = self.spec.as_ref().and_then(|spec| spec.finalizers.as_ref());
+        meta::qualified_finalizers(finalizers, &Path::new("spec.finalizers"), errors);
+    }
+
     fn validate_update(&self, old: &Self, target: Target, errors: &mut FieldErrors) {
         let phase = self.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
         let terminating = self.metadata.deletion_timestamp.is_some();

@@ -31,7 +31,13 @@ impl Resource for Node {
     }
 
     fn set_defaults(&mut self) {
-        self.spec.get_or_insert_default();
+        let spec = self.spec.get_or_insert_default();
+        // The one range is the first of the list; where they differ it counts, as older clients know no other.
+        let first = spec.pod_cidrs.iter().flatten().next();
+        match &spec.pod_cidr {
+            Some(range) if first != Some(range) => spec.pod_cidrs = Some(vec![range.clone()]),
+            _ => spec.pod_cidr = first.cloned(),
+        }
         let status = self.status.get_or_insert_default();
         if status.allocatable.is_none() {
             status.allocatable.clone_from(&status.capacity);
@@ -50,6 +56,9 @@ impl Resource for Node {
 
     fn validate(&self, errors: &mut FieldErrors) {
         let spec = Path::new("spec");
+        for (index, range) in self.spec.iter().flat_map(|own| own.pod_cidrs.iter().flatten()).enumerate() {
+            validation::cidr(&spec.child("podCIDRs").index(index), range, errors);
+        }
         let taints = self.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
         let list = spec.child("taints");
         for (index, taint) in taints.iter().enumerate() {

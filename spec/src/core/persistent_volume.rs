@@ -6,11 +6,13 @@
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeSpec, PersistentVolumeStatus};
 use k8s_openapi::jiff::Timestamp;
 
-use super::persistent_volume_claim::{access_modes, check_modes, protect};
+use super::persistent_volume_claim::{access_modes, check_modes, check_size, protect};
+use super::pod::{validate_host_path, validate_machine_path, validate_node_selector};
 use crate::apps::workload::{SPEC, keep_unwritten};
 use crate::defaults;
 use crate::field_error::{FieldErrors, Shown};
-use crate::quantity;
+use crate::meta;
+use crate::quantity::{self, Amount};
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
 use crate::validation;
@@ -51,18 +53,23 @@ impl Resource for PersistentVolume {
 
     fn validate(&self, errors: &mut FieldErrors) {
         let Some(spec) = &self.spec else { return };
-        check_modes(spec.access_modes.as_deref(), errors);
-        if spec.capacity.as_ref().is_none_or(|capacity| !capacity.contains_key("storage")) {
-            errors.required(&SPEC.child("capacity"), "");
+        check_modes(spec.access_modes.as_deref(), &SPEC, errors);
+        match spec.capacity.as_ref().and_then(|capacity| capacity.get("storage")) {
+            None => errors.required(&SPEC.child("capacity"), ""),
+            Some(size) => check_size(Amount::try_from(size).ok(), &SPEC.child("capacity"), errors),
         }
+        validation::optional_syntax(
+            &SPEC.child("storageClassName"),
+            spec.storage_class_name.as_ref(),
+            meta::dns_1123_subdomain_faults,
+            errors,
+        );
         let policy = SPEC.child("persistentVolumeReclaimPolicy");
         let known = &["Delete", "Recycle", "Retain"];
         validation::required_word(&policy, spec.persistent_volume_reclaim_policy.as_ref(), known, errors);
         let mode = SPEC.child("volumeMode");
         validation::required_word(&mode, spec.volume_mode.as_ref(), &["Block", "Filesystem"], errors);
-        if spec.local.is_some() && spec.node_affinity.is_none() {
-            errors.required(&SPEC.child("nodeAffinity"), "Local volume requires node affinity");
-        }
+        validate_place(spec, errors);
     }
 
     fn validate_update(&self, old: &Self, target: Target, errors: &mut FieldErrors) {
@@ -117,6 +124,26 @@ impl Resource for PersistentVolume {
             Cell::from(age(self.metadata.creation_timestamp.as_ref(), now)),
             Cell::from(spec.volume_mode.as_deref().unwrap_or("<unset>")),
         ]
+    }
+}
+
+/// Where the data is.
+fn validate_place(spec: &PersistentVolumeSpec, errors: &mut FieldErrors) {
+    if source(spec) == PersistentVolumeSpec::default() {
+        errors.required(&SPEC, "must specify a volume type");
+    }
+    if let Some(host) = &spec.host_path {
+        validate_host_path(host, &SPEC.child("hostPath"), errors);
+    }
+    if let Some(local) = &spec.local {
+        validate_machine_path(&local.path, &SPEC.child("local").child("path"), errors);
+    }
+    let path = SPEC.child("nodeAffinity");
+    match spec.node_affinity.as_ref().map(|affinity| &affinity.required) {
+        Some(Some(nodes)) => validate_node_selector(nodes, &path.child("required"), errors),
+        Some(None) => errors.required(&path.child("required"), "must specify required node constraints"),
+        None if spec.local.is_some() => errors.required(&path, "Local volume requires node affinity"),
+        None => {}
     }
 }
 

@@ -10,11 +10,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::apps::workload::{SPEC, keep_unwritten};
-use crate::field_error::FieldErrors;
+use crate::field_error::{FieldErrors, Path};
 use crate::quantity::{self, Amount};
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
-use crate::{defaults, selector, validation};
+use crate::{defaults, meta, selector, validation};
 
 /// The ways to use a volume, and how tables write them.
 const MODES: [(&str, &str); 4] = [
@@ -32,8 +32,8 @@ pub(super) fn access_modes(modes: Option<&[String]>) -> String {
 }
 
 /// There must be at least one access mode, and all must be known.
-pub(super) fn check_modes(modes: Option<&[String]>, errors: &mut FieldErrors) {
-    let path = SPEC.child("accessModes");
+pub(super) fn check_modes(modes: Option<&[String]>, spec: &Path<'_>, errors: &mut FieldErrors) {
+    let path = spec.child("accessModes");
     let modes = modes.unwrap_or_default();
     if modes.is_empty() {
         errors.required(&path, "at least 1 access mode is required");
@@ -41,6 +41,11 @@ pub(super) fn check_modes(modes: Option<&[String]>, errors: &mut FieldErrors) {
     let known = MODES.map(|(mode, _)| mode);
     for mode in modes.iter().filter(|mode| !known.contains(&mode.as_str())) {
         errors.not_supported(&path, mode, &known);
+    }
+    if modes.iter().any(|mode| mode == "ReadWriteOncePod")
+        && modes.iter().any(|mode| mode != "ReadWriteOncePod")
+    {
+        errors.forbidden(&path, "may not use ReadWriteOncePod with other access modes");
     }
 }
 
@@ -66,11 +71,7 @@ impl Resource for PersistentVolumeClaim {
     }
 
     fn set_defaults(&mut self) {
-        let spec = self.spec.get_or_insert_default();
-        defaults::text(&mut spec.volume_mode, "Filesystem");
-        let resources = spec.resources.iter_mut();
-        let amounts = resources.flat_map(|own| own.requests.iter_mut().chain(own.limits.iter_mut()));
-        amounts.flatten().for_each(|(_, amount)| quantity::canonicalize(amount));
+        default_spec(self.spec.get_or_insert_default());
         let status = self.status.get_or_insert_default();
         defaults::text(&mut status.phase, "Pending");
     }
@@ -86,22 +87,8 @@ impl Resource for PersistentVolumeClaim {
     }
 
     fn validate(&self, errors: &mut FieldErrors) {
-        let Some(spec) = &self.spec else { return };
-        check_modes(spec.access_modes.as_deref(), errors);
-        if let Some(chosen) = &spec.selector {
-            selector::validate(chosen, &SPEC.child("selector"), errors);
-        }
-        let mode = SPEC.child("volumeMode");
-        validation::required_word(&mode, spec.volume_mode.as_ref(), &["Block", "Filesystem"], errors);
-        let requests = spec.resources.as_ref().and_then(|own| own.requests.as_ref());
-        let (resources, storage) = (SPEC.child("resources"), requests.and_then(|own| own.get("storage")));
-        match storage {
-            None => errors.required(&resources.child("requests").key("storage"), ""),
-            Some(amount) if Amount::parse(&amount.0).is_ok_and(|amount| amount.value() <= 0) => {
-                let path = resources.child("requests");
-                errors.invalid(&path.key("storage"), &amount.0, "must be greater than zero");
-            }
-            Some(_) => {}
+        if let Some(spec) = &self.spec {
+            validate_spec(spec, &SPEC, errors);
         }
     }
 
@@ -159,6 +146,60 @@ impl Resource for PersistentVolumeClaim {
     }
 }
 
+/// Fills the spec of a claim, or of those that are made from a template.
+pub(super) fn default_spec(spec: &mut PersistentVolumeClaimSpec) {
+    defaults::text(&mut spec.volume_mode, "Filesystem");
+    let resources = spec.resources.iter_mut();
+    let amounts = resources.flat_map(|own| own.requests.iter_mut().chain(own.limits.iter_mut()));
+    amounts.flatten().for_each(|(_, amount)| quantity::canonicalize(amount));
+}
+
+/// Checks the same.
+pub(crate) fn validate_spec(spec: &PersistentVolumeClaimSpec, path: &Path<'_>, errors: &mut FieldErrors) {
+    check_modes(spec.access_modes.as_deref(), path, errors);
+    if let Some(chosen) = &spec.selector {
+        selector::validate(chosen, &path.child("selector"), errors);
+    }
+    validation::required_word(
+        &path.child("volumeMode"),
+        spec.volume_mode.as_ref(),
+        &["Block", "Filesystem"],
+        errors,
+    );
+    check_size(requested(spec), &path.child("resources"), errors);
+    for (field, class) in [
+        ("storageClassName", &spec.storage_class_name),
+        ("volumeAttributesClassName", &spec.volume_attributes_class_name),
+    ] {
+        validation::optional_syntax(
+            &path.child(field),
+            class.as_ref(),
+            meta::dns_1123_subdomain_faults,
+            errors,
+        );
+    }
+    if let Some(own) = &spec.data_source_ref {
+        validation::reference(
+            &path.child("dataSourceRef"),
+            own.api_group.as_ref(),
+            &own.kind,
+            &own.name,
+            errors,
+        );
+    }
+}
+
+/// The storage of a list of resources, which must have some.
+pub(super) fn check_size(size: Option<Amount>, list: &Path<'_>, errors: &mut FieldErrors) {
+    match size {
+        None => errors.required(&list.key("storage"), ""),
+        Some(size) if size.is_negative() || size.is_zero() => {
+            errors.invalid(&list.key("storage"), &size.to_string(), "must be greater than zero")
+        }
+        Some(_) => {}
+    }
+}
+
 /// The old spec with what may be chosen once, by whoever binds the claim or gives it its class.
 fn with_choices(
     was: &PersistentVolumeClaimSpec,
@@ -197,15 +238,15 @@ mod tests {
         check_invalid::<PersistentVolumeClaim>(
             "{metadata: {name: a}}",
             expect![[r#"
-            spec.accessModes: Required value: at least 1 access mode is required
-            spec.resources.requests[storage]: Required value"#]],
+                spec.accessModes: Required value: at least 1 access mode is required
+                spec.resources[storage]: Required value"#]],
         );
         check_invalid::<PersistentVolumeClaim>(
             "{metadata: {name: a}, spec: {accessModes: [Sometimes], volumeMode: Air, resources: {requests: {storage: 0}}}}",
             expect![[r#"
                 spec.accessModes: Unsupported value: "Sometimes": supported values: "ReadWriteOnce", "ReadOnlyMany", "ReadWriteMany", "ReadWriteOncePod"
                 spec.volumeMode: Unsupported value: "Air": supported values: "Block", "Filesystem"
-                spec.resources.requests[storage]: Invalid value: "0": must be greater than zero"#]],
+                spec.resources[storage]: Invalid value: "0": must be greater than zero"#]],
         );
         let other = CLAIM.replace("ReadWriteOnce", "ReadWriteMany");
         check_update::<PersistentVolumeClaim>(

@@ -23,6 +23,7 @@ pub mod host_ports;
 mod probes;
 pub mod qos;
 mod scheduling;
+mod security;
 mod table;
 mod template;
 mod update;
@@ -30,8 +31,11 @@ mod validate;
 mod volumes;
 mod warnings;
 
+pub(crate) use containers::amounts as validate_amounts;
+pub(crate) use scheduling::{node_selector as validate_node_selector, tolerations as validate_tolerations};
 pub(crate) use table::{container_names, images};
 pub(crate) use template::{default_template, template_warnings, validate_template};
+pub(super) use volumes::{host_path as validate_host_path, machine_path as validate_machine_path};
 
 /// How long a pod has to end when nothing else is said.
 pub const DEFAULT_GRACE_SECONDS: i64 = 30;

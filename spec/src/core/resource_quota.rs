@@ -3,15 +3,47 @@
 //! Rules: `pkg/apis/core/v1/defaults.go`, `pkg/apis/core/validation` (ValidateResourceQuota); columns:
 //! `pkg/printers/internalversion`.
 
-use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaStatus};
+use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaSpec, ResourceQuotaStatus};
 use k8s_openapi::jiff::Timestamp;
 
 use crate::apps::workload::{SPEC, keep_unwritten};
-use crate::field_error::FieldErrors;
+use crate::field_error::{FieldErrors, Shown};
 use crate::meta;
 use crate::quantity::{self, Amount};
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
+
+/// What is counted under a name without a domain, besides huge pages.
+const COUNTED: [&str; 19] = [
+    "configmaps",
+    "cpu",
+    "ephemeral-storage",
+    "limits.cpu",
+    "limits.ephemeral-storage",
+    "limits.memory",
+    "memory",
+    "persistentvolumeclaims",
+    "pods",
+    "replicationcontrollers",
+    "requests.cpu",
+    "requests.ephemeral-storage",
+    "requests.memory",
+    "requests.storage",
+    "resourcequotas",
+    "secrets",
+    "services",
+    "services.loadbalancers",
+    "services.nodeports",
+];
+const SCOPES: [&str; 7] = [
+    "BestEffort",
+    "CrossNamespacePodAffinity",
+    "NotBestEffort",
+    "NotTerminating",
+    "PriorityClass",
+    "Terminating",
+    "VolumeAttributesClass",
+];
 
 impl Resource for ResourceQuota {
     fn declaration() -> Declaration {
@@ -42,10 +74,14 @@ impl Resource for ResourceQuota {
 
     fn validate(&self, errors: &mut FieldErrors) {
         let Some(spec) = &self.spec else { return };
+        validate_scopes(spec, errors);
         let path = SPEC.child("hard");
         for (name, amount) in spec.hard.iter().flatten() {
             for fault in meta::qualified_name_faults(name) {
                 errors.invalid(&path, name, &fault);
+            }
+            if !name.contains('/') && !name.contains("hugepages-") && !COUNTED.contains(&name.as_str()) {
+                errors.invalid(&path.key(name), name, "must be a standard resource for quota");
             }
             if Amount::parse(&amount.0).is_ok_and(|amount| amount.value() < 0) {
                 errors.invalid(&path.key(name), &amount.0, "must be greater than or equal to 0");
@@ -89,6 +125,32 @@ impl Resource for ResourceQuota {
     }
 }
 
+fn validate_scopes(spec: &ResourceQuotaSpec, errors: &mut FieldErrors) {
+    if spec.scopes.iter().flatten().any(|scope| !SCOPES.contains(&scope.as_str())) {
+        errors.invalid(&SPEC.child("scopes"), Shown::json(&spec.scopes), "unsupported scope");
+    }
+    let path = SPEC.child("scopeSelector.matchExpressions");
+    for own in spec.scope_selector.iter().flat_map(|selector| selector.match_expressions.iter().flatten()) {
+        if !SCOPES.contains(&own.scope_name.as_str()) {
+            errors.invalid(&path.child("scopeName"), &own.scope_name, "unsupported scope");
+        }
+        match (own.operator.as_str(), &own.values) {
+            ("In" | "NotIn", Some(_)) | ("Exists" | "DoesNotExist", None) => {}
+            ("In" | "NotIn", None) => {
+                let detail =
+                    "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
+                errors.required(&path.child("values"), detail);
+            }
+            ("Exists" | "DoesNotExist", Some(values)) => {
+                let detail =
+                    "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
+                errors.invalid(&path.child("values"), Shown::json(values), detail);
+            }
+            (other, _) => errors.invalid(&path.child("operator"), other, "not a valid selector operator"),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
@@ -102,6 +164,7 @@ mod tests {
             "{metadata: {name: a}, spec: {hard: {pods: -1, 'a b': 1}}}",
             expect![[r#"
                 spec.hard: Invalid value: "a b": name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')
+                spec.hard[a b]: Invalid value: "a b": must be a standard resource for quota
                 spec.hard[pods]: Invalid value: "-1": must be greater than or equal to 0"#]],
         );
         let quota = "{metadata: {name: a}, spec: {hard: {pods: '10', limits.cpu: 2000m}}}";

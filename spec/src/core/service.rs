@@ -72,6 +72,21 @@ pub fn wants_node_ports(spec: &ServiceSpec) -> bool {
     }
 }
 
+/// True when clients outside the cluster reach it.
+fn is_external(spec: &ServiceSpec) -> bool {
+    match service_type(spec) {
+        ServiceType::NodePort | ServiceType::LoadBalancer => true,
+        ServiceType::ClusterIp => spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty()),
+        ServiceType::ExternalName => false,
+    }
+}
+
+/// True when a load balancer has to find out which nodes have its pods.
+fn is_checked_by_balancer(spec: &ServiceSpec) -> bool {
+    service_type(spec) == ServiceType::LoadBalancer
+        && spec.external_traffic_policy.as_deref() == Some("Local")
+}
+
 impl Resource for Service {
     const SELECTABLE: &'static [&'static str] = &["spec.clusterIP", "spec.type"];
 
@@ -93,10 +108,7 @@ impl Resource for Service {
         default_affinity(spec);
         spec.ports.iter_mut().flatten().for_each(default_port);
         let kind = service_type(spec);
-        let external = matches!(kind, ServiceType::NodePort | ServiceType::LoadBalancer)
-            || (kind == ServiceType::ClusterIp
-                && spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty()));
-        if external {
+        if is_external(spec) {
             defaults::text(&mut spec.external_traffic_policy, "Cluster");
         }
         if kind == ServiceType::LoadBalancer {

@@ -108,6 +108,12 @@ fn validate_endpoint(endpoint: &Endpoint, address_type: &str, path: &Path<'_>, e
             _ => {}
         }
     }
+    validation::optional_syntax(
+        &path.child("nodeName"),
+        endpoint.node_name.as_ref(),
+        meta::dns_1123_subdomain_faults,
+        errors,
+    );
     if let Some(hostname) = &endpoint.hostname {
         validation::syntax(&path.child("hostname"), hostname, meta::dns_1123_label_faults, errors);
     }
@@ -130,6 +136,12 @@ fn validate_ports(ports: &[EndpointPort], errors: &mut FieldErrors) {
         }
         let protocol = port.protocol.as_ref();
         validation::required_word(&path.child("protocol"), protocol, validation::PROTOCOLS, errors);
+        validation::optional_syntax(
+            &path.child("appProtocol"),
+            port.app_protocol.as_ref(),
+            meta::qualified_name_faults,
+            errors,
+        );
         if let Some(number) = port.port {
             validation::port(&path.child("port"), number, errors);
         }

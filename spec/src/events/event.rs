@@ -121,8 +121,9 @@ mod tests {
         assert!(new.is_view() && !old.is_view());
         let stored = old.decode(&body(OLD)).unwrap().to_stored();
         let served = String::from_utf8(new.object_json(&stored, 7)).unwrap();
-        expect![[r#"{"kind":"Event","apiVersion":"events.k8s.io/v1","metadata":{"resourceVersion":"7","name":"a.1","namespace":"default"},"deprecatedCount":2,"deprecatedFirstTimestamp":"2026-01-01T00:00:00Z","deprecatedSource":{"component":"c"},"eventTime":"2026-01-01T00:00:00.000000Z","note":"m","reason":"r","regarding":{"kind":"Pod","name":"a"},"reportingController":"","series":{"count":3,"lastObservedTime":"2026-01-01T00:00:01.000000Z"},"type":"Normal"}"#]].assert_eq(&served);
-        let again = new.decode(served.as_bytes()).unwrap();
+        expect![[r#"{"kind":"Event","apiVersion":"events.k8s.io/v1","metadata":{"resourceVersion":"7","name":"a.1","namespace":"default"},"deprecatedCount":2,"deprecatedFirstTimestamp":"2026-01-01T00:00:00Z","deprecatedSource":{"component":"c"},"eventTime":"2026-01-01T00:00:00.000000Z","note":"m","reason":"r","regarding":{"kind":"Pod","name":"a"},"reportingController":"","reportingInstance":"","series":{"count":3,"lastObservedTime":"2026-01-01T00:00:01.000000Z"},"type":"Normal"}"#]].assert_eq(&served);
+        let mut again = new.decode(served.as_bytes()).unwrap();
+        again.set_defaults();
         assert_eq!(again.to_stored(), stored, "nothing is lost on the way to the newer form and back");
         let mut item = Vec::new();
         new.append_list_item(&mut item, &stored, 7);

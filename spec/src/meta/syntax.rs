@@ -83,7 +83,7 @@ pub fn dns_1035_label_faults(text: &str) -> Vec<String> {
 }
 
 /// What could not stand between two slashes of a path.
-pub(super) fn path_segment_faults(text: &str) -> Vec<String> {
+pub fn path_segment_faults(text: &str) -> Vec<String> {
     if matches!(text, "." | "..") {
         return vec![format!("may not be '{text}'")];
     }

@@ -128,9 +128,9 @@ fn finalizers_are_qualified_and_none_is_added_while_terminating() {
         Some(["mine", "example.com/x", "orphan", "foregroundDeletion"].map(String::from).to_vec());
     check(
         &meta,
-        expect![[r#"
-        metadata.finalizers[0]: Invalid value: "mine": name is neither a standard finalizer name nor is it fully qualified
-        metadata.finalizers: Invalid value: ["mine","example.com/x","orphan","foregroundDeletion"]: finalizer orphan and foregroundDeletion cannot be both set"#]],
+        expect![[
+            r#"metadata.finalizers: Invalid value: ["mine","example.com/x","orphan","foregroundDeletion"]: finalizer orphan and foregroundDeletion cannot be both set"#
+        ]],
     );
 
     let mut old = named("a");

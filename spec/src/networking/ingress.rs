@@ -31,7 +31,7 @@ impl Resource for Ingress {
     }
 
     fn prepare_create(&mut self) {
-        self.status = Some(IngressStatus::default());
+        self.status = Some(IngressStatus { load_balancer: Some(Default::default()) });
     }
 
     fn prepare_update(&mut self, old: &Self, target: Target) {
@@ -91,6 +91,19 @@ fn validate_spec(spec: &IngressSpec, errors: &mut FieldErrors) {
         let path = SPEC.child("ingressClassName");
         validation::syntax(&path, class, meta::dns_1123_subdomain_faults, errors);
     }
+    let list = SPEC.child("tls");
+    for (index, tls) in spec.tls.iter().flatten().enumerate() {
+        let path = list.index(index);
+        for (index, host) in tls.hosts.iter().flatten().enumerate() {
+            validation::syntax(&path.child("hosts").index(index), host, host_faults, errors);
+        }
+        validation::optional_syntax(
+            &path.child("secretName"),
+            tls.secret_name.as_ref(),
+            meta::dns_1123_subdomain_faults,
+            errors,
+        );
+    }
     let list = SPEC.child("rules");
     for (index, rule) in rules.iter().enumerate() {
         let path = list.index(index);
@@ -113,11 +126,12 @@ fn validate_host(host: &str, path: &Path<'_>, errors: &mut FieldErrors) {
     if host.parse::<std::net::IpAddr>().is_ok() {
         errors.invalid(path, host, "must be a DNS name, not an IP address");
     } else {
-        let name = host.strip_prefix("*.").unwrap_or(host);
-        for fault in meta::dns_1123_subdomain_faults(name) {
-            errors.invalid(path, host, &fault);
-        }
+        validation::syntax(path, host, host_faults, errors);
     }
+}
+
+fn host_faults(host: &str) -> Vec<String> {
+    meta::dns_1123_subdomain_faults(host.strip_prefix("*.").unwrap_or(host))
 }
 
 fn validate_path(item: &HTTPIngressPath, path: &Path<'_>, errors: &mut FieldErrors) {
@@ -135,11 +149,13 @@ fn validate_backend(backend: &IngressBackend, path: &Path<'_>, errors: &mut Fiel
     match (&backend.service, &backend.resource) {
         (Some(_), Some(_)) => errors.invalid(path, "", "cannot set both resource and service backends"),
         (None, None) => errors.required(path, "resource or service backend is required"),
-        (None, Some(resource)) if resource.name.is_empty() => {
-            let resource = path.child("resource");
-            errors.required(&resource.child("name"), "");
-        }
-        (None, Some(_)) => {}
+        (None, Some(own)) => validation::reference(
+            &path.child("resource"),
+            own.api_group.as_ref(),
+            &own.kind,
+            &own.name,
+            errors,
+        ),
         (Some(service), None) => {
             let path = path.child("service");
             if service.name.is_empty() {

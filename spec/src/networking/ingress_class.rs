@@ -7,9 +7,9 @@ use k8s_openapi::jiff::Timestamp;
 
 use crate::apps::workload::SPEC;
 use crate::field_error::FieldErrors;
-use crate::meta;
 use crate::resource::{Declaration, Resource, Target};
 use crate::table::{Cell, Column, age};
+use crate::{defaults, meta, validation};
 
 /// Annotation of the class of Ingresses that name none.
 pub const DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
@@ -23,18 +23,33 @@ impl Resource for IngressClass {
         }
     }
 
+    fn set_defaults(&mut self) {
+        if let Some(parameters) = &mut self.spec.get_or_insert_default().parameters {
+            defaults::text(&mut parameters.scope, "Cluster");
+        }
+    }
+
     fn generation_moves(&self, old: &Self) -> bool {
         self.spec != old.spec
     }
 
     fn validate(&self, errors: &mut FieldErrors) {
         let controller = self.spec.as_ref().and_then(|spec| spec.controller.as_deref()).unwrap_or_default();
-        let path = SPEC.child("controller");
-        if controller.len() > 250 {
-            errors.too_long(&path, 250);
-        }
-        if !controller.is_empty() && !controller.contains('/') {
-            errors.invalid(&path, controller, "must be a domain-prefixed path (such as \"acme.io/foo\")");
+        validation::domain_prefixed_path(&SPEC.child("controller"), controller, 250, errors);
+        let Some(own) = self.spec.as_ref().and_then(|spec| spec.parameters.as_ref()) else { return };
+        let path = SPEC.child("parameters");
+        validation::reference(&path, own.api_group.as_ref(), &own.kind, &own.name, errors);
+        validation::required_word(
+            &path.child("scope"),
+            own.scope.as_ref(),
+            &["Cluster", "Namespace"],
+            errors,
+        );
+        let path = path.child("namespace");
+        match (own.scope.as_deref(), &own.namespace) {
+            (Some("Cluster"), Some(_)) => errors.forbidden(&path, "`parameters.scope` is set to 'Cluster'"),
+            (Some("Namespace"), None) => errors.required(&path, "`parameters.scope` is set to 'Namespace'"),
+            _ => {}
         }
     }
 

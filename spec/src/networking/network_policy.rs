@@ -4,6 +4,7 @@
 //! `pkg/printers/internalversion`.
 
 use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::apps::workload::SPEC;
@@ -90,12 +91,19 @@ fn ports(ports: Option<&[NetworkPolicyPort]>, path: &Path<'_>, errors: &mut Fiel
             validation::PROTOCOLS,
             errors,
         );
-        match (&port.port, port.end_port) {
-            (Some(number), _) => validation::port_or_name(&path.child("port"), number, errors),
-            (None, Some(_)) => {
-                errors.required(&path.child("port"), "must be specified when `endPort` is specified");
+        if let Some(first) = &port.port {
+            validation::port_or_name(&path.child("port"), first, errors);
+        }
+        let (Some(last), end) = (port.end_port, path.child("endPort")) else { continue };
+        match &port.port {
+            None => errors.required(&path.child("port"), "must be specified when `endPort` is specified"),
+            Some(IntOrString::String(_)) => {
+                errors.invalid(&end, last, "may not be specified when `port` is non-numeric")
             }
-            (None, None) => {}
+            Some(IntOrString::Int(first)) if last < *first => {
+                errors.invalid(&end, last, "must be greater than or equal to `port`")
+            }
+            Some(_) => validation::port(&end, last, errors),
         }
     }
 }

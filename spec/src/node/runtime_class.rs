@@ -7,11 +7,13 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 
+use crate::core::pod::{validate_amounts, validate_tolerations};
 use crate::field_error::{FieldErrors, Path};
 use crate::meta;
 use crate::quantity;
 use crate::resource::{Declaration, Resource, Target};
 use crate::table::{Cell, Column, age};
+use crate::validation;
 
 const HANDLER: Path<'_> = Path::new("handler");
 
@@ -58,11 +60,15 @@ impl Resource for RuntimeClass {
     }
 
     fn validate(&self, errors: &mut FieldErrors) {
-        if self.handler.is_empty() {
-            errors.required(&HANDLER, "");
-        } else {
-            crate::validation::syntax(&HANDLER, &self.handler, meta::dns_1123_label_faults, errors);
+        validation::required_syntax(&HANDLER, &self.handler, meta::dns_1123_label_faults, errors);
+        if let Some(amounts) = self.overhead.as_ref().and_then(|overhead| overhead.pod_fixed.as_ref()) {
+            validate_amounts(amounts, &Path::new("overhead.podFixed"), errors);
         }
+        let Some(scheduling) = &self.scheduling else { return };
+        if let Some(labels) = &scheduling.node_selector {
+            meta::validate_labels(labels, &Path::new("scheduling.nodeSelector"), errors);
+        }
+        validate_tolerations(scheduling.tolerations.as_deref(), &Path::new("scheduling.tolerations"), errors);
     }
 
     fn validate_update(&self, old: &Self, _target: Target, errors: &mut FieldErrors) {

@@ -1,6 +1,7 @@
 //! JSON patch (RFC 6902), one operation at a time, with bounds on what the operations together may cost.
 
-use json_patch::{PatchOperation, jsonptr::Pointer};
+use json_patch::jsonptr::{Pointer, PointerBuf};
+use json_patch::{AddOperation, PatchOperation, ReplaceOperation};
 use serde_json::Value;
 
 use super::PatchError;
@@ -31,6 +32,7 @@ pub(super) fn apply(current: Value, patch: Value) -> Result<Value, PatchError> {
     let mut costs = Costs { depth: depth(&current, &mut 0), ..Costs::default() };
     let mut patched = current;
     for operation in operations.0 {
+        let operation = as_meant(&patched, operation);
         costs.add(&patched, &operation)?;
         if is_absent_as_tested(&patched, &operation) {
             continue;
@@ -39,6 +41,36 @@ pub(super) fn apply(current: Value, patch: Value) -> Result<Value, PatchError> {
             .map_err(|error| PatchError::Rejected(describe(&operation, &error.kind)))?;
     }
     Ok(patched)
+}
+
+/// Kubernetes is more lenient than the RFC, and scripts rely on it: `replace` sets a field that is not there, and the
+/// last index of a path may count from the end.
+fn as_meant(object: &Value, mut operation: PatchOperation) -> PatchOperation {
+    let parent = operation.path().parent().and_then(|parent| object.pointer(parent.as_str()));
+    match (&mut operation, parent) {
+        (PatchOperation::Replace(ReplaceOperation { path, value }), Some(Value::Object(_))) => {
+            return PatchOperation::Add(AddOperation { path: std::mem::take(path), value: value.take() });
+        }
+        (PatchOperation::Add(add), Some(Value::Array(items))) => {
+            count_from_end(&mut add.path, items.len() + 1)
+        }
+        (PatchOperation::Remove(remove), Some(Value::Array(items))) => {
+            count_from_end(&mut remove.path, items.len())
+        }
+        (PatchOperation::Replace(replace), Some(Value::Array(items))) => {
+            count_from_end(&mut replace.path, items.len())
+        }
+        _ => {}
+    }
+    operation
+}
+
+fn count_from_end(path: &mut PointerBuf, places: usize) {
+    let back = path.last().and_then(|last| last.encoded().strip_prefix('-')?.parse().ok());
+    if let Some(index) = back.and_then(|back| places.checked_sub(back)) {
+        path.pop_back();
+        path.push_back(index);
+    }
 }
 
 /// Whether the operation tests for null and the field is not there, which is the same to Kubernetes: clients so make
@@ -147,4 +179,23 @@ fn describe(operation: &PatchOperation, error: &json_patch::PatchErrorKind) -> S
         PatchOperation::Copy(_) => "copy",
     };
     format!("{name} operation does not apply: {path}: {error}")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn absent_fields_are_replaced_and_indices_count_from_the_end() {
+        let patch = json!([
+            {"op": "replace", "path": "/paused", "value": true},
+            {"op": "add", "path": "/list/-1", "value": 3},
+            {"op": "remove", "path": "/list/-3"},
+            {"op": "replace", "path": "/list/-2", "value": 0},
+        ]);
+        assert_eq!(
+            super::apply(json!({"list": [1, 2]}), patch).unwrap(),
+            json!({"paused": true, "list": [0, 3]})
+        );
+    }
 }

@@ -72,8 +72,8 @@ fn json_patches_that_do_not_fit_are_rejected_with_the_path() {
         ),
         (json!({"op": "remove", "path": "/a/c"}), "remove operation does not apply: /a/c: path is invalid"),
         (
-            json!({"op": "replace", "path": "/x", "value": 1}),
-            "replace operation does not apply: /x: path is invalid",
+            json!({"op": "replace", "path": "/x/y", "value": 1}),
+            "replace operation does not apply: /x/y: path is invalid",
         ),
         (
             json!({"op": "add", "path": "/x/y", "value": 1}),

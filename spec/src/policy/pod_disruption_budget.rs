@@ -30,7 +30,13 @@ impl Resource for PodDisruptionBudget {
     }
 
     fn prepare_create(&mut self) {
-        self.status = Some(PodDisruptionBudgetStatus::default());
+        self.status = Some(PodDisruptionBudgetStatus {
+            current_healthy: Some(0),
+            desired_healthy: Some(0),
+            disruptions_allowed: Some(0),
+            expected_pods: Some(0),
+            ..PodDisruptionBudgetStatus::default()
+        });
     }
 
     fn prepare_update(&mut self, old: &Self, target: Target) {

@@ -212,6 +212,8 @@ pub struct Declaration {
     pub name_rule: NameRule,
     /// `metadata.generation` counts changes of the desired state.
     pub has_generation: bool,
+    /// Finalizers must have a domain and a slash before their names.
+    pub qualified_finalizers: bool,
     /// PUT without resourceVersion overwrites whatever is stored.
     pub unconditional_update: bool,
     /// PUT creates when nothing is stored.
@@ -276,6 +278,7 @@ impl Declaration {
             subresources: Vec::new(),
             name_rule: NameRule::Dns1123Subdomain,
             has_generation: false,
+            qualified_finalizers: true,
             unconditional_update: true,
             create_on_update: false,
             delete_returns_object: false,

@@ -1,5 +1,6 @@
 //! A registered kind: its declaration and the functions generic code calls.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
 use std::ops::Deref;
@@ -10,6 +11,7 @@ use serde::Deserialize;
 
 use super::{Declaration, Object, Origin, Resource, STORED_PREFIX, Scope, Split, Typed, join, locate, split};
 use crate::decode::DecodeError;
+use crate::decode::canonical::canonical;
 use crate::decode::strict::{Findings, strict_check};
 use crate::schema::{self, MessageRef};
 use crate::status::{GroupKind, GroupResource, Status};
@@ -251,7 +253,13 @@ impl Kind {
     ///
     /// A body that is another kind, is not JSON or holds a wrong type is a BadRequest that says where.
     pub fn decode(&self, json: &[u8]) -> Result<Box<dyn Object>, Status> {
-        self.codec.decode(json).map_err(|error| self.explain(json, &error))
+        let json = self.canonical(json);
+        self.codec.decode(&json).map_err(|error| self.explain(&json, &error))
+    }
+
+    /// The JSON of an object in [its one spelling](crate::decode::canonical). Custom kinds keep what they are given.
+    pub fn canonical<'j>(&self, json: &'j [u8]) -> Cow<'j, [u8]> {
+        self.strategic().map_or(Cow::Borrowed(json), |message| canonical(json, message))
     }
 
     /// Reads a patched tree, as [`Kind::decode`] reads bytes.
@@ -265,6 +273,21 @@ impl Kind {
     pub fn decode_stored(&self, stored: &[u8], revision: u64) -> Result<Box<dyn Object>, serde_json::Error> {
         let mut object = self.codec.decode_stored(&split(stored).plain)?;
         object.meta_mut().resource_version = Some(revision.to_string());
+        Ok(object)
+    }
+
+    /// The same as this release would have stored it, so that what an earlier one spelled otherwise, or gave no default,
+    /// does not look changed beside a new object.
+    pub fn decode_to_compare(
+        &self,
+        stored: &[u8],
+        revision: u64,
+    ) -> Result<Box<dyn Object>, serde_json::Error> {
+        if !self.is_served_as_stored() {
+            return self.decode_stored(stored, revision);
+        }
+        let mut object = self.decode_stored(&self.canonical(&split(stored).plain), revision)?;
+        object.set_defaults();
         Ok(object)
     }
 

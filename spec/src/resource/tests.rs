@@ -1,5 +1,7 @@
 //! The stored form, the steps of a write, and what must hold for every kind.
 
+mod refusals;
+
 use std::collections::BTreeMap;
 
 use expect_test::expect;
@@ -257,6 +259,7 @@ fn drop_empty(tree: &mut Value) {
             fields.values_mut().for_each(drop_empty);
             fields.retain(|_, value| match value {
                 Value::Object(fields) => !fields.is_empty(),
+                Value::Array(items) => !items.is_empty(),
                 Value::String(text) => !text.is_empty(),
                 Value::Number(number) => number.as_i64() != Some(0),
                 Value::Bool(truth) => *truth,

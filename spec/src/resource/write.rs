@@ -42,6 +42,7 @@ pub fn prepare_create(kind: &Kind, object: &mut dyn Object, new: NewObject<'_>) 
     meta.generation = kind.has_generation.then_some(1);
     meta.self_link = None;
     meta.managed_fields = None;
+    drop_empty(meta);
     if let (None | Some(""), Some(base)) = (meta.name.as_deref(), meta.generate_name.as_deref())
         && !base.is_empty()
     {
@@ -56,6 +57,7 @@ pub fn prepare_create(kind: &Kind, object: &mut dyn Object, new: NewObject<'_>) 
 pub fn validate_create(kind: &Kind, object: &dyn Object) -> Result<(), Status> {
     let mut errors = FieldErrors::new();
     meta::validate(object.meta(), kind.scope, kind.name_rule, &mut errors);
+    finalizers(kind, object, &mut errors);
     object.validate(&mut errors);
     to_result(kind, object, &errors)
 }
@@ -90,10 +92,11 @@ pub fn prepare_update(
     meta.generation = stored.generation;
     meta.self_link = None;
     meta.managed_fields.clone_from(&stored.managed_fields);
+    drop_empty(meta);
     object.set_defaults();
     object.prepare_update(old, target);
-    // Where a pod runs is not what its author wants of it.
-    let wanted = target != Target::Binding;
+    // Neither where a pod runs nor what is noted with a status is what an author wants.
+    let wanted = !matches!(target, Target::Binding | Target::Status);
     if kind.has_generation && wanted && object.generation_moves(old) {
         object.meta_mut().generation = Some(old.meta().generation.unwrap_or(0) + 1);
     }
@@ -109,8 +112,32 @@ pub fn validate_update(
 ) -> Result<(), Status> {
     let mut errors = FieldErrors::new();
     meta::validate_update(object.meta(), old.meta(), &mut errors);
+    finalizers(kind, object, &mut errors);
     object.validate_change(old, target, &mut errors);
+    if !errors.is_empty() && kind.defined_by.is_none() {
+        // What was taken before there was a rule against it may stay. Custom kinds see to that value by value.
+        let mut known = FieldErrors::new();
+        old.validate(&mut known);
+        errors.remove(&known);
+    }
     to_result(kind, object, &errors)
+}
+
+/// Controllers hand in objects that were never [spelled as Go does](crate::decode::canonical), with the last finalizer
+/// or owner taken out.
+fn drop_empty(meta: &mut ObjectMeta) {
+    meta.finalizers.take_if(|all| all.is_empty());
+    meta.owner_references.take_if(|all| all.is_empty());
+}
+
+fn finalizers(kind: &Kind, object: &dyn Object, errors: &mut FieldErrors) {
+    if kind.qualified_finalizers {
+        meta::qualified_finalizers(
+            object.meta().finalizers.as_ref(),
+            &Path::new("metadata.finalizers"),
+            errors,
+        );
+    }
 }
 
 /// Times in metadata have no fraction; cutting it here makes an object equal to itself read back.

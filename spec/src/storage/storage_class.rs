@@ -3,13 +3,14 @@
 //! Rules: `pkg/apis/storage/v1/defaults.go`, `pkg/apis/storage/validation` (ValidateStorageClass); columns:
 //! `pkg/printers/internalversion`.
 
+use k8s_openapi::api::core::v1::TopologySelectorTerm;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::resource::{Declaration, Resource, Target};
 use crate::table::{Cell, Column, ColumnType, age};
-use crate::{defaults, validation};
+use crate::{defaults, meta, validation};
 
 /// Annotation of the class of claims that name none.
 pub const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
@@ -28,8 +29,10 @@ impl Resource for StorageClass {
     }
 
     fn validate(&self, errors: &mut FieldErrors) {
-        if self.provisioner.is_empty() {
-            errors.required(&Path::new("provisioner"), "");
+        let faults = |name: &str| meta::qualified_name_faults(&name.to_lowercase());
+        validation::required_syntax(&Path::new("provisioner"), &self.provisioner, faults, errors);
+        for (index, term) in self.allowed_topologies.iter().flatten().enumerate() {
+            validate_topology(term, &Path::new("allowedTopologies").index(index), errors);
         }
         let policy = Path::new("reclaimPolicy");
         validation::required_word(&policy, self.reclaim_policy.as_ref(), &["Delete", "Retain"], errors);
@@ -80,6 +83,18 @@ impl Resource for StorageClass {
             Cell::Boolean(self.allow_volume_expansion.unwrap_or(false)),
             Cell::from(age(self.metadata.creation_timestamp.as_ref(), now)),
         ]
+    }
+}
+
+fn validate_topology(term: &TopologySelectorTerm, path: &Path<'_>, errors: &mut FieldErrors) {
+    let (list, mut keys) = (path.child("matchLabelExpressions"), validation::Unique::default());
+    for (index, label) in term.match_label_expressions.iter().flatten().enumerate() {
+        let path = list.index(index);
+        validation::syntax(&path.child("key"), &label.key, meta::qualified_name_faults, errors);
+        keys.note(&path.child("key"), &label.key, errors);
+        if label.values.is_empty() {
+            errors.required(&path.child("values"), "");
+        }
     }
 }
 

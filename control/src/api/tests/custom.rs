@@ -209,3 +209,14 @@ async fn a_version_that_is_not_served_is_hidden_but_not_its_objects() {
     assert_eq!(answer.code, 200, "{}", answer.text());
     is_alone("v1beta1", "v1").await;
 }
+
+#[tokio::test]
+async fn metadata_is_taken_as_operators_and_charts_write_it() {
+    let member = Member::start().await;
+    declare(&member, &definition()).await;
+    let mut widget = widget("a");
+    widget["metadata"] =
+        json!({"name": "a", "finalizers": ["clean.example.com"], "labels": {"a": null}, "annotations": {}});
+    let meta = member.created(WIDGETS, &widget).await["metadata"].take();
+    assert_eq!((&meta["labels"], &meta["annotations"]), (&json!({"a": ""}), &Value::Null));
+}

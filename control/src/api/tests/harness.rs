@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Method, Request};
 use http_body_util::{BodyExt as _, Full};
-use isopod_raft_store::Store;
+use isopod_raft_store::{Op, Store, Txn};
 use k8s_openapi::api::core::v1::Node;
 use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
@@ -214,6 +214,12 @@ impl Member {
         let answer = self.post(path, body).await;
         assert_eq!(answer.code, 201, "{path}: {}", answer.text());
         answer.json()
+    }
+
+    /// Puts an object into the store as it is, past the API.
+    pub(super) async fn plant(&self, key: impl Into<Bytes>, object: &Value) {
+        let put = Op::Put(key.into(), object.to_string().into());
+        self.objects.store().propose(Txn::of(vec![put])).await.expect("a leader");
     }
 
     pub(super) async fn config_map(&self, name: &str, labels: Value) -> Value {

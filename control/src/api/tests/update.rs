@@ -1,6 +1,5 @@
 //! PUT.
 
-use isopod_raft_store::{Op, Txn};
 use isopod_spec::registry;
 use isopod_spec::resource::Kind;
 use serde_json::json;
@@ -113,8 +112,7 @@ async fn an_update_that_names_no_version_is_refused_by_the_kinds_that_declare_it
     // What else an object must have is not looked at before its version.
     let object = json!({"metadata": {"name": "a"}});
     for kind in registry::builtin().iter().filter(|kind| !kind.unconditional_update) {
-        let put = Op::Put(kind.key("default", "a").into(), object.to_string().into());
-        member.objects.store().propose(Txn::of(vec![put])).await.expect("a leader");
+        member.plant(kind.key("default", "a"), &object).await;
         let refused = member.put(&path(kind, "a"), &object).await.status();
         let why = "metadata.resourceVersion: Invalid value: 0: must be specified for an update";
         assert!(refused.starts_with("422 Invalid: ") && refused.ends_with(why), "{}: {refused}", kind.kind);

@@ -130,7 +130,8 @@ async fn carry_out(shell: &Shell, deployment: &mut Deployment, action: Action) -
         }
         Action::SetRevision { revision: number } => {
             revision::annotate(&mut deployment.metadata, revision::REVISION, number);
-            *deployment = shell.objects.update(deployment).await?;
+            // With the status, as upstream: otherwise a new annotation is a new generation.
+            *deployment = shell.objects.update_status(deployment).await?;
         }
     }
     Ok(())

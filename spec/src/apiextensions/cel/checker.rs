@@ -71,12 +71,11 @@ impl<'e, 'n> Checker<'e, 'n> {
     }
 
     fn variable(&mut self, name: &str) -> Checked<'n> {
+        let Some((_, shape)) = self.variables.iter().rfind(|(own, _)| *own == name).cloned() else {
+            return if library::is_type(name) { Ok(Shape::plain("type")) } else { Err(undeclared(name)) };
+        };
         self.count(1);
-        match self.variables.iter().rfind(|(own, _)| *own == name) {
-            Some((_, shape)) => Ok(shape.clone()),
-            None if library::is_type(name) => Ok(Shape::plain("type")),
-            None => Err(undeclared(name)),
-        }
+        Ok(shape)
     }
 
     fn list(&mut self, list: &'e ListExpr) -> Checked<'n> {

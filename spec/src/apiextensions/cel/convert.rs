@@ -10,6 +10,7 @@ use cel::common::types::{
 use cel::common::value::{CowVal, Val};
 use serde_json::{Map, Value};
 
+use super::super::structural::format::duration_nanos;
 use super::super::structural::{Kind, List, Node};
 use super::library;
 use super::shared::Shared;
@@ -91,7 +92,7 @@ fn formatted(text: &str, node: &Node) -> Option<Box<dyn Val>> {
         "byte" => return Some(Box::new(CelBytes::from(STANDARD.decode(text).ok()?))),
         "date-time" => ("timestamp", text.to_owned()),
         "date" => ("timestamp", format!("{text}T00:00:00Z")),
-        "duration" => ("duration", text.to_owned()),
+        "duration" => ("duration", format!("{}ns", duration_nanos(text)?)),
         _ => return None,
     };
     let args = vec![CowVal::owned(CelString::from(text))];

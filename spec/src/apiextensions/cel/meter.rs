@@ -69,6 +69,7 @@ impl Program {
         let mut patterns = Vec::new();
         patterns::extract(&mut expression, known, &mut patterns)?;
         tolls::put(&mut expression);
+        let expression = syntax::call(tolls::READ, vec![expression]);
         Ok(Program { steps: tolls::steps(&expression), expression, patterns, reads_old })
     }
 }
@@ -113,9 +114,7 @@ impl Machine {
         for (name, pattern) in &program.patterns {
             scope.add_variable_as_val(name, Box::new(Own(Arc::clone(pattern))));
         }
-        let result = CelValue::resolve_val(&program.expression, &scope)?;
-        self.budget.take(price::reading(&*result))?;
-        result.as_ref().try_into()
+        CelValue::resolve(&program.expression, &scope)
     }
 }
 

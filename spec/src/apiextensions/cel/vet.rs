@@ -5,7 +5,6 @@
 
 use std::cmp::Reverse;
 
-use super::super::path::Path as JsonPath;
 use super::super::structural::{Additional, List, Node};
 use super::shape::{DYN, OPTIONAL, REQUEST_BYTES, Shape};
 use super::{RULES, Rule, checker, evaluate, syntax};
@@ -132,11 +131,8 @@ fn declaration(rule: &Rule, node: &Node, path: &Path<'_>, place: Place<'_>, erro
         text if has_breaks(text) => errors.invalid(&field, text, "must not contain line breaks"),
         _ => {}
     }
-    if let Some(text) = declared.field_path.as_deref().filter(|text| !text.is_empty()) {
-        let below = JsonPath::parse(text).filter(JsonPath::is_plain);
-        if below.and_then(|below| below.fields().try_fold(node, Node::field)).is_none() {
-            errors.invalid(&path.child("fieldPath"), text, "must be a valid path");
-        }
+    if let Some(text) = declared.field_path.as_deref().filter(|text| node.below(text).is_none()) {
+        errors.invalid(&path.child("fieldPath"), text, "must be a valid path");
     }
     match (rule.is_transition(), place.unkeyed_list, declared.optional_old_self) {
         (true, Some(list), _) => {

@@ -7,7 +7,8 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
 
 use super::super::path::Path as JsonPath;
 use super::super::pattern::Patterns;
-use super::super::{cel, names, structural};
+use super::super::structural::{self, Node};
+use super::super::{cel, names};
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::meta;
 use crate::resource::Target;
@@ -138,6 +139,7 @@ fn schemas(
             continue;
         };
         let root = structural::compile(schema, &path, &mut patterns, errors);
+        selectable_fields(own, &root, &SPEC.child("versions").index(index), errors);
         // Rules that were taken once do not stand in the way of other changes, such as the end of the definition.
         if errors.is_empty() && !stored.iter().any(|old| old.name == own.name && old.schema == own.schema) {
             cel::vet(&root, &path, errors);
@@ -160,15 +162,30 @@ fn version(path: &Path<'_>, own: &CustomResourceDefinitionVersion, errors: &mut 
     for (index, column) in own.additional_printer_columns.iter().flatten().enumerate() {
         printer_column(&columns.index(index), column, errors);
     }
-    let fields = path.child("selectableFields");
-    let selectable: Vec<_> = own.selectable_fields.iter().flatten().collect();
-    if selectable.len() > SELECTABLE_FIELDS_MAX {
-        errors.too_many(&fields, selectable.len(), SELECTABLE_FIELDS_MAX);
+}
+
+fn selectable_fields(
+    version: &CustomResourceDefinitionVersion,
+    root: &Node,
+    path: &Path<'_>,
+    errors: &mut FieldErrors,
+) {
+    let (list, fields) =
+        (path.child("selectableFields"), version.selectable_fields.as_deref().unwrap_or_default());
+    if fields.len() > SELECTABLE_FIELDS_MAX {
+        errors.too_many(&list, fields.len(), SELECTABLE_FIELDS_MAX);
     }
-    for (index, field) in selectable.into_iter().enumerate() {
-        let path = fields.index(index);
-        if !JsonPath::parse(&field.json_path).is_some_and(|path| path.is_plain()) {
-            errors.invalid(&path.child("jsonPath"), &field.json_path, "is an invalid path");
+    let mut known = validation::Unique::default();
+    for (index, field) in fields.iter().enumerate() {
+        let item = list.index(index);
+        let (path, text) = (item.child("jsonPath"), &field.json_path);
+        known.note(&path, text, errors);
+        match root.below(text).map(Node::word) {
+            Some("string" | "boolean" | "integer") => {}
+            Some(_) => {
+                errors.invalid(&path, text, "must point to a field of type string, boolean or integer")
+            }
+            None => errors.invalid(&path, text, "is an invalid path: does not refer to a valid field"),
         }
     }
 }
@@ -202,8 +219,12 @@ fn printer_column(path: &Path<'_>, column: &CustomResourceColumnDefinition, erro
     validation::optional_word(&path.child("format"), column.format.as_ref(), formats, errors);
     if column.json_path.is_empty() {
         errors.required(&path.child("jsonPath"), "");
-    } else if JsonPath::parse(&column.json_path).is_none() {
-        errors.invalid(&path.child("jsonPath"), &column.json_path, "is an invalid path");
+    } else if !column.json_path.starts_with('.') {
+        errors.invalid(
+            &path.child("jsonPath"),
+            &column.json_path,
+            "must be a simple json path starting with .",
+        );
     }
 }
 

@@ -29,7 +29,7 @@ pub(in super::super) fn matches(format: &str, text: &str) -> bool {
         "uri" | "url" => is_uri(text),
         "email" => is_email(text),
         "hostname" => meta::dns_1123_subdomain_faults(&text.to_lowercase()).is_empty(),
-        "duration" => is_duration(text),
+        "duration" => duration_nanos(text).is_some(),
         "hexcolor" => is_hex_color(text),
         "k8s-short-name" => meta::dns_1123_label_faults(text).is_empty(),
         "k8s-long-name" => meta::dns_1123_subdomain_faults(text).is_empty(),
@@ -64,22 +64,18 @@ fn is_email(text: &str) -> bool {
     !user.is_empty() && !user.contains(char::is_whitespace) && !host.is_empty() && !host.contains([' ', '@'])
 }
 
-/// As Go writes durations: `1h30m`, `1.5s`, `-3ms`.
-fn is_duration(text: &str) -> bool {
-    go_duration_nanos(text).is_some()
-}
-
-/// The nanoseconds of a duration as Go writes it; `None` when it is none.
-pub(in super::super) fn go_duration_nanos(text: &str) -> Option<i64> {
-    const UNITS: [(&str, f64); 8] = [
-        ("ns", 1.0),
-        ("us", 1e3),
-        ("µs", 1e3),
-        ("μs", 1e3),
-        ("ms", 1e6),
-        ("h", 3.6e12),
-        ("m", 6e10),
-        ("s", 1e9),
+/// The nanoseconds of a duration such as `1h30m`, `-1.5s`, `2d` or `3 weeks`; `None` when it is none.
+pub(in super::super) fn duration_nanos(text: &str) -> Option<i64> {
+    // Each by how it is written in short and in full.
+    const UNITS: [(&str, &str, f64); 8] = [
+        ("ns", "nano", 1.0),
+        ("us µs μs", "micro", 1e3),
+        ("ms", "milli", 1e6),
+        ("s", "sec", 1e9),
+        ("m", "min", 6e10),
+        ("h hr", "hour", 3.6e12),
+        ("d", "day", 8.64e13),
+        ("w wk", "week", 6.048e14),
     ];
     let (sign, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (-1.0, rest),
@@ -92,9 +88,14 @@ pub(in super::super) fn go_duration_nanos(text: &str) -> Option<i64> {
     while !rest.is_empty() {
         let end = rest.find(|char: char| !char.is_ascii_digit() && char != '.')?;
         let number: f64 = rest[..end].parse().ok()?;
-        let (unit, size) = UNITS.iter().find(|(unit, _)| rest[end..].starts_with(unit))?;
+        let after = rest[end..].trim_start();
+        let (unit, after) =
+            after.split_at(after.find(|char: char| !char.is_alphabetic()).unwrap_or(after.len()));
+        let (_, _, size) = UNITS
+            .iter()
+            .find(|(short, long, _)| short.split(' ').any(|own| own == unit) || unit.starts_with(long))?;
         nanos += number * size;
-        rest = &rest[end + unit.len()..];
+        rest = after.trim_start();
     }
     let is_empty = text.trim_start_matches(['-', '+']).is_empty();
     (!is_empty && nanos < i64::MAX as f64).then_some((sign * nanos) as i64)
@@ -124,7 +125,8 @@ mod tests {
             ("uri", "https://example.com/a", "example com"),
             ("email", "a@example.com", "example.com"),
             ("hostname", "a.example.com", "a_b"),
-            ("duration", "1h30m0.5s", "1 hour"),
+            ("duration", "1h30m0.5s", "1 year"),
+            ("duration", "3 weeks 2d", "d"),
             ("hexcolor", "#a0b1c2", "#a0b1c"),
             ("k8s-short-name", "a-b", "a.b"),
         ] {
@@ -132,10 +134,10 @@ mod tests {
             assert!(!matches(format, bad), "{format}: {bad}");
         }
         assert!(matches("password", "anything"));
-        assert_eq!(go_duration_nanos("1h30m"), Some(5_400_000_000_000));
-        assert_eq!(go_duration_nanos("-1.5ms"), Some(-1_500_000));
+        assert_eq!(duration_nanos("1h30m"), Some(5_400_000_000_000));
+        assert_eq!(duration_nanos("-1.5ms"), Some(-1_500_000));
         for text in ["", "-", "1", "h", "1h2"] {
-            assert_eq!(go_duration_nanos(text), None, "{text}");
+            assert_eq!(duration_nanos(text), None, "{text}");
         }
     }
 }

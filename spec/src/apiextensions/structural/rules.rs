@@ -23,7 +23,9 @@ pub(super) fn check(schema: &JSONSchemaProps, path: &Path<'_>, place: Place, err
     }
     fields(schema, path, errors);
     list(schema, path, errors);
-    complete(schema, schema, path, errors);
+    if place != Place::Checks {
+        complete(schema, schema, path, errors);
+    }
 }
 
 /// Parts of JSON schema that structural schemas do not have.
@@ -80,9 +82,7 @@ fn types(schema: &JSONSchemaProps, path: &Path<'_>, place: Place, errors: &mut F
     match place {
         Place::Root if word.is_empty() => errors.required(&field, "must not be empty at the root"),
         Place::Root if word != "object" => errors.invalid(&field, word, "must be object at the root"),
-        _ if is(schema.x_kubernetes_int_or_string) && !word.is_empty() => {
-            errors.forbidden(&field, "must be empty if x-kubernetes-int-or-string is true");
-        }
+
         _ if word.is_empty()
             && !is(schema.x_kubernetes_int_or_string)
             && !is(schema.x_kubernetes_preserve_unknown_fields) =>
@@ -94,6 +94,15 @@ fn types(schema: &JSONSchemaProps, path: &Path<'_>, place: Place, errors: &mut F
     if is(schema.x_kubernetes_embedded_resource) && word != "object" {
         errors.invalid(&field, word, "must be object if x-kubernetes-embedded-resource is true");
     }
+    if schema.x_kubernetes_map_type.is_some() && word != "object" {
+        errors.invalid(&field, word, "must be object if x-kubernetes-map-type is specified");
+    }
+    crate::validation::optional_word(
+        &path.child("x-kubernetes-map-type"),
+        schema.x_kubernetes_map_type.as_ref(),
+        &["atomic", "granular"],
+        errors,
+    );
     if word == "array" && schema.items.is_none() {
         errors.required(&path.child("items"), "must be specified");
     }

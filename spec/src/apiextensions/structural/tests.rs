@@ -70,3 +70,13 @@ fn values_end_at_their_limits() {
         assert_eq!(error, format!(r#"Widget.example.com "a" is invalid: spec.v: {words}"#));
     }
 }
+
+#[test]
+fn a_junction_in_a_junction_speaks_of_the_fields_that_are_declared_outside_both() {
+    let long = "{required: [a], properties: {a: {minLength: 2}}}";
+    let kind = kind(&format!(
+        "{{type: object, properties: {{a: {{type: string}}}}, oneOf: [{{not: {{anyOf: [{long}]}}}}]}}"
+    ));
+    assert!(made(&kind, "{metadata: {name: a}, spec: {a: x}}").is_ok());
+    assert!(made(&kind, "{metadata: {name: a}, spec: {a: xx}}").is_err());
+}

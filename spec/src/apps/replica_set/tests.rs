@@ -64,7 +64,8 @@ fn broken_replica_sets_are_told_what_is_wrong() {
             spec.replicas: Invalid value: -1: must be greater than or equal to 0
             spec.minReadySeconds: Invalid value: -1: must be greater than or equal to 0
             spec.selector: Required value
-            spec.template: Required value"#]],
+            spec.template.metadata.labels: Invalid value: null: `selector` does not match template `labels`
+            spec.template.spec.containers: Required value"#]],
     );
     let moved = MINIMAL.replace("app: web", "app: other");
     check_update::<ReplicaSet>(

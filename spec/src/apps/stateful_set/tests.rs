@@ -109,6 +109,7 @@ fn a_set_is_a_row_and_has_a_scale() {
 fn a_claim_is_a_volume_that_containers_may_mount() {
     let mounting = MINIMAL.replace("db:v1", "db:v1, volumeMounts: [{name: data, mountPath: /data}]");
     assert!(create::<StatefulSet>(&mounting).is_err(), "{mounting}");
-    let claims = "serviceName: db\n  volumeClaimTemplates: [{metadata: {name: data}}]";
+    let claims = "serviceName: db\n  volumeClaimTemplates: [{metadata: {name: data}, \
+        spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]";
     create::<StatefulSet>(&mounting.replace("serviceName: db", claims)).unwrap();
 }

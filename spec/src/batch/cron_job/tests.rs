@@ -19,7 +19,11 @@ fn a_minimal_cron_job_allows_overlap_and_keeps_a_short_history() {
     assert_eq!(spec.concurrency_policy.as_deref(), Some("Allow"));
     assert_eq!((spec.successful_jobs_history_limit, spec.failed_jobs_history_limit), (Some(3), Some(1)));
     let job = spec.job_template.spec.unwrap();
-    assert_eq!((job.completions, job.backoff_limit, job.selector), (Some(1), Some(6), None));
+    assert_eq!(
+        (job.completions, job.backoff_limit, job.selector),
+        (None, None, None),
+        "each Job gets its own"
+    );
 }
 
 #[test]

@@ -20,11 +20,17 @@ fn a_minimal_job_runs_one_pod_and_finds_it_by_its_uid() {
         expect![[r#"
             metadata:
               generation: 1
+              labels:
+                batch.kubernetes.io/controller-uid: uid-1
+                batch.kubernetes.io/job-name: pi
+                controller-uid: uid-1
+                job-name: pi
               name: pi
             spec:
               backoffLimit: 6
               completionMode: NonIndexed
               completions: 1
+              manualSelector: false
               parallelism: 1
               podReplacementPolicy: TerminatingOrFailed
               selector:

@@ -3,6 +3,7 @@
 //! Follows `pkg/apis/batch/validation` (ValidateJobUpdate).
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
+use k8s_openapi::api::core::v1::PodSpec;
 
 use super::is_indexed;
 use crate::apps::workload::{SPEC, STATUS};
@@ -41,15 +42,20 @@ fn main(new: &JobSpec, old: &JobSpec, stored: &Job, errors: &mut FieldErrors) {
     let started = stored.status.as_ref().is_some_and(|status| status.start_time.is_some());
     let waits = old.suspend == Some(true) && !started;
     if waits {
-        let images = |spec: &JobSpec| {
-            let pod = spec.template.spec.clone().unwrap_or_default();
-            pod.containers.iter().map(|container| container.image.clone()).collect::<Vec<_>>()
-        };
-        // Who queues Jobs may still say where they run.
-        meta::immutable(&path.child("template"), &images(new), &images(old), errors);
+        meta::immutable(&path.child("template"), &unplaced(new), &unplaced(old), errors);
     } else {
         meta::immutable(&path.child("template"), &new.template, &old.template, errors);
     }
+}
+
+/// The pods of a Job without what those who queue Jobs may still say of them: where they run, and with how much.
+fn unplaced(spec: &JobSpec) -> PodSpec {
+    let mut pod = spec.template.spec.clone().unwrap_or_default();
+    pod.containers
+        .iter_mut()
+        .chain(pod.init_containers.iter_mut().flatten())
+        .for_each(|own| own.resources = None);
+    PodSpec { affinity: None, node_selector: None, tolerations: None, scheduling_gates: None, ..pod }
 }
 
 fn counts(status: &JobStatus, errors: &mut FieldErrors) {

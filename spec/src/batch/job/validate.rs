@@ -38,6 +38,9 @@ pub(in crate::batch) fn spec(spec: &JobSpec, path: &Path<'_>, errors: &mut Field
         indexed(spec, path, errors);
     }
     by_index(spec, path, errors);
+    if let Some(controller) = &spec.managed_by {
+        validation::domain_prefixed_path(&path.child("managedBy"), controller, 63, errors);
+    }
     template(spec, path, errors);
     if let Some(policy) = &spec.pod_failure_policy {
         failure_policy(policy, spec, &path.child("podFailurePolicy"), errors);

@@ -51,6 +51,8 @@ involvedObject: {kind: Node, name: n1}
 eventTime: '2025-12-31T23:59:00.000000Z'
 reportingComponent: node-controller
 reportingInstance: m1
+action: Watch
+reason: Seen
 series: {count: 3, lastObservedTime: '2025-12-31T23:59:50.000000Z'}
 ",
     )
@@ -58,16 +60,16 @@ series: {count: 3, lastObservedTime: '2025-12-31T23:59:50.000000Z'}
     check_row::<Event>(
         new.as_ref(),
         expect![[r#"
-        Last Seen: "10s"
-        Type: ""
-        Reason: ""
-        Object: "node/n1"
-        Subobject*: ""
-        Source*: "node-controller, m1"
-        Message: ""
-        First Seen*: "60s"
-        Count*: 3
-        Name*: "web.2""#]],
+            Last Seen: "10s"
+            Type: ""
+            Reason: "Seen"
+            Object: "node/n1"
+            Subobject*: ""
+            Source*: "node-controller, m1"
+            Message: ""
+            First Seen*: "60s"
+            Count*: 3
+            Name*: "web.2""#]],
     );
     for (label, value) in [
         ("involvedObject.name", "web"),

@@ -75,15 +75,14 @@ fn finalizers_change_through_finalize_only() {
         none,
         Target::Finalize,
         expect![[r#"
-        metadata:
-          labels:
-            kubernetes.io/metadata.name: team
-          name: team
-        spec:
-          finalizers: []
-        status:
-          phase: Active
-    "#]],
+            metadata:
+              labels:
+                kubernetes.io/metadata.name: team
+              name: team
+            spec: {}
+            status:
+              phase: Active
+        "#]],
     );
     let terminating = "{metadata: {name: team}, status: {phase: Terminating}}";
     check_update::<Namespace>(

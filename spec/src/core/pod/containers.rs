@@ -5,12 +5,11 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    Container, ContainerPort, EnvFromSource, EnvVar, EnvVarSource, ResourceRequirements, SecurityContext,
-    Volume, VolumeMount,
+    Container, ContainerPort, EnvFromSource, EnvVar, EnvVarSource, ResourceRequirements, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use super::{probes, volumes};
+use super::{probes, security, volumes};
 use crate::field_error::{FieldErrors, Path};
 use crate::quantity::Amount;
 use crate::{meta, validation};
@@ -35,7 +34,8 @@ pub(super) fn one(container: &Container, volumes: &[Volume], path: &Path<'_>, er
     validation::required_word(&path.child("terminationMessagePolicy"), policy, MESSAGE_POLICIES, errors);
     ports(container.ports.as_deref().unwrap_or_default(), &path.child("ports"), errors);
     environment(container, path, errors);
-    mounts(container.volume_mounts.as_deref().unwrap_or_default(), volumes, path, errors);
+    mounts(container, volumes, path, errors);
+    resize_policy(container, &path.child("resizePolicy"), errors);
     probes::all(container, path, errors);
     let policy = container.image_pull_policy.as_ref();
     validation::required_word(&path.child("imagePullPolicy"), policy, PULL_POLICIES, errors);
@@ -46,7 +46,7 @@ pub(super) fn one(container: &Container, volumes: &[Volume], path: &Path<'_>, er
         resources(requirements, &path.child("resources"), errors);
     }
     if let Some(context) = &container.security_context {
-        security(context, &path.child("securityContext"), errors);
+        security::of_container(context, &path.child("securityContext"), errors);
     }
 }
 
@@ -96,13 +96,11 @@ fn value_source(variable: &EnvVar, source: &EnvVarSource, path: &Path<'_>, error
     let mut sources = 0;
     if let Some(field) = &source.field_ref {
         sources += 1;
-        volumes::field_reference(&field.field_path, volumes::ENV_FIELDS, &path.child("fieldRef"), errors);
+        volumes::field_reference(field, volumes::ENV_FIELDS, &path.child("fieldRef"), errors);
     }
     if let Some(resource) = &source.resource_field_ref {
         sources += 1;
-        if resource.resource.is_empty() {
-            errors.required(&path.child("resourceFieldRef").child("resource"), "");
-        }
+        volumes::resource_reference(resource, &path.child("resourceFieldRef"), errors);
     }
     if let Some(reference) = &source.config_map_key_ref {
         sources += 1;
@@ -126,9 +124,7 @@ fn value_source(variable: &EnvVar, source: &EnvVarSource, path: &Path<'_>, error
 }
 
 fn key_reference(name: &str, key: &str, path: &Path<'_>, errors: &mut FieldErrors) {
-    if name.is_empty() {
-        errors.required(&path.child("name"), "");
-    }
+    validation::required_syntax(&path.child("name"), name, meta::dns_1123_subdomain_faults, errors);
     match key {
         "" => errors.required(&path.child("key"), ""),
         key => {
@@ -146,9 +142,12 @@ fn environment_source(source: &EnvFromSource, path: &Path<'_>, errors: &mut Fiel
     let config = source.config_map_ref.as_ref().map(|reference| ("configMapRef", &reference.name));
     let secret = source.secret_ref.as_ref().map(|reference| ("secretRef", &reference.name));
     for (field, name) in config.into_iter().chain(secret) {
-        if name.is_empty() {
-            errors.required(&path.child(field).child("name"), "");
-        }
+        validation::required_syntax(
+            &path.child(field).child("name"),
+            name,
+            meta::dns_1123_subdomain_faults,
+            errors,
+        );
     }
     match (config, secret) {
         (None, None) => errors.invalid(path, "", "must specify one of: `configMapRef` or `secretRef`"),
@@ -159,7 +158,8 @@ fn environment_source(source: &EnvFromSource, path: &Path<'_>, errors: &mut Fiel
     }
 }
 
-fn mounts(mounts: &[VolumeMount], volumes: &[Volume], path: &Path<'_>, errors: &mut FieldErrors) {
+fn mounts(container: &Container, volumes: &[Volume], path: &Path<'_>, errors: &mut FieldErrors) {
+    let mounts = container.volume_mounts.as_deref().unwrap_or_default();
     let list = path.child("volumeMounts");
     for (index, mount) in mounts.iter().enumerate() {
         let path = list.index(index);
@@ -185,8 +185,42 @@ fn mounts(mounts: &[VolumeMount], volumes: &[Volume], path: &Path<'_>, errors: &
             let detail = "subPathExpr and subPath are mutually exclusive";
             errors.invalid(&path.child("subPathExpr"), expression, detail);
         }
-        let propagation = mount.mount_propagation.as_ref();
-        validation::optional_word(&path.child("mountPropagation"), propagation, PROPAGATIONS, errors);
+        mount_options(mount, container, &path, errors);
+    }
+    let list = path.child("volumeDevices");
+    for (index, device) in container.volume_devices.iter().flatten().enumerate() {
+        volumes::machine_path(&device.device_path, &list.index(index).child("devicePath"), errors);
+    }
+}
+
+fn mount_options(mount: &VolumeMount, container: &Container, path: &Path<'_>, errors: &mut FieldErrors) {
+    let field = path.child("mountPropagation");
+    validation::optional_word(&field, mount.mount_propagation.as_ref(), PROPAGATIONS, errors);
+    let is_privileged = container.security_context.as_ref().is_some_and(|own| own.privileged == Some(true));
+    if mount.mount_propagation.as_deref() == Some("Bidirectional") && !is_privileged {
+        errors
+            .forbidden(&field, "Bidirectional mount propagation is available only to privileged containers");
+    }
+    let recursive = mount.recursive_read_only.as_ref();
+    validation::optional_word(
+        &path.child("recursiveReadOnly"),
+        recursive,
+        &["Disabled", "Enabled", "IfPossible"],
+        errors,
+    );
+}
+
+fn resize_policy(container: &Container, path: &Path<'_>, errors: &mut FieldErrors) {
+    let mut resources = validation::Unique::default();
+    for (index, policy) in container.resize_policy.iter().flatten().enumerate() {
+        resources.note(&path.index(index), &policy.resource_name, errors);
+        validation::required_word(path, Some(&policy.resource_name), &["cpu", "memory"], errors);
+        validation::required_word(
+            path,
+            Some(&policy.restart_policy),
+            &["NotRequired", "RestartContainer"],
+            errors,
+        );
     }
 }
 
@@ -223,7 +257,7 @@ fn may_overcommit(name: &str) -> bool {
 }
 
 /// Checks the names and amounts of a resource list.
-pub(super) fn amounts(list: &BTreeMap<String, Quantity>, path: &Path<'_>, errors: &mut FieldErrors) {
+pub(crate) fn amounts(list: &BTreeMap<String, Quantity>, path: &Path<'_>, errors: &mut FieldErrors) {
     for (name, quantity) in list {
         let path = path.key(name);
         resource_name(name, &path, errors);
@@ -250,17 +284,5 @@ fn resource_name(name: &str, path: &Path<'_>, errors: &mut FieldErrors) {
     if well_formed && !name.contains('/') && !standard {
         errors.invalid(path, name, "must be a standard resource type or fully qualified");
         errors.invalid(path, name, "must be a standard resource for containers");
-    }
-}
-
-fn security(context: &SecurityContext, path: &Path<'_>, errors: &mut FieldErrors) {
-    for (field, id) in [("runAsUser", context.run_as_user), ("runAsGroup", context.run_as_group)] {
-        if let Some(id) = id {
-            validation::within(&path.child(field), id, 0, i32::MAX.into(), errors);
-        }
-    }
-    if context.allow_privilege_escalation == Some(false) && context.privileged == Some(true) {
-        let detail = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
-        errors.invalid(path, crate::field_error::Shown::json(context), detail);
     }
 }

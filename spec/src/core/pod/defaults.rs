@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::{DEFAULT_GRACE_SECONDS, volumes};
+use crate::core::persistent_volume_claim;
 use crate::defaults::{nonzero, text};
 use crate::quantity;
 
@@ -29,6 +30,9 @@ pub(super) fn pod(pod: &mut Pod) {
         requests_from_limits(container.resources.get_or_insert_default());
     }
     spec.enable_service_links.get_or_insert(true);
+    if let Some(seconds @ ..0) = &mut spec.termination_grace_period_seconds {
+        *seconds = 1;
+    }
     if spec.host_network == Some(true) {
         let containers = spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten());
         containers.flat_map(|container| container.ports.iter_mut().flatten()).for_each(
@@ -174,7 +178,7 @@ fn volume(volume: &mut Volume) {
     }
     let claim = volume.ephemeral.as_mut().and_then(|ephemeral| ephemeral.volume_claim_template.as_mut());
     if let Some(claim) = claim {
-        text(&mut claim.spec.volume_mode, "Filesystem");
+        persistent_volume_claim::default_spec(&mut claim.spec);
     }
 }
 

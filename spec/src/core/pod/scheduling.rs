@@ -3,8 +3,8 @@
 //! Follows `pkg/apis/core/validation` (validateAffinity, ValidateTolerations, validateTopologySpreadConstraints).
 
 use k8s_openapi::api::core::v1::{
-    Affinity, NodeAffinity, NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm, PodCondition,
-    PodSpec, Toleration, TopologySpreadConstraint, WeightedPodAffinityTerm,
+    Affinity, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm,
+    PodCondition, PodSpec, Toleration, TopologySpreadConstraint, WeightedPodAffinityTerm,
 };
 
 use crate::core::node::TAINT_EFFECTS;
@@ -27,10 +27,7 @@ pub(super) fn all(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     if let Some(wishes) = &spec.affinity {
         affinity(wishes, &path.child("affinity"), errors);
     }
-    let tolerations = path.child("tolerations");
-    for (index, item) in spec.tolerations.iter().flatten().enumerate() {
-        toleration(item, &tolerations.index(index), errors);
-    }
+    tolerations(spec.tolerations.as_deref(), &path.child("tolerations"), errors);
     spread(spec.topology_spread_constraints.as_deref().unwrap_or_default(), path, errors);
     let gates = spec.scheduling_gates.as_deref().unwrap_or_default();
     let list = path.child("schedulingGates");
@@ -76,13 +73,7 @@ fn affinity(affinity: &Affinity, path: &Path<'_>, errors: &mut FieldErrors) {
 fn node_affinity(affinity: &NodeAffinity, path: &Path<'_>, errors: &mut FieldErrors) {
     if let Some(required) = &affinity.required_during_scheduling_ignored_during_execution {
         let path = path.child("requiredDuringSchedulingIgnoredDuringExecution");
-        let list = path.child("nodeSelectorTerms");
-        if required.node_selector_terms.is_empty() {
-            errors.required(&list, "must have at least one node selector term");
-        }
-        for (index, term) in required.node_selector_terms.iter().enumerate() {
-            node_term(term, &list.index(index), errors);
-        }
+        node_selector(required, &path, errors);
     }
     let list = path.child("preferredDuringSchedulingIgnoredDuringExecution");
     let preferred = affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten();
@@ -90,6 +81,17 @@ fn node_affinity(affinity: &NodeAffinity, path: &Path<'_>, errors: &mut FieldErr
         let path = list.index(index);
         weight(term.weight, &path, errors);
         node_term(&term.preference, &path.child("preference"), errors);
+    }
+}
+
+/// The nodes that a pod or a volume insists on.
+pub(crate) fn node_selector(selector: &NodeSelector, path: &Path<'_>, errors: &mut FieldErrors) {
+    let list = path.child("nodeSelectorTerms");
+    if selector.node_selector_terms.is_empty() {
+        errors.required(&list, "must have at least one node selector term");
+    }
+    for (index, term) in selector.node_selector_terms.iter().enumerate() {
+        node_term(term, &list.index(index), errors);
     }
 }
 
@@ -109,7 +111,20 @@ fn node_term(term: &NodeSelectorTerm, path: &Path<'_>, errors: &mut FieldErrors)
     let list = path.child("matchFields");
     for (index, requirement) in term.match_fields.iter().flatten().enumerate() {
         let path = list.index(index);
-        node_requirement(requirement, &path, errors);
+        match (requirement.operator.as_str(), requirement.values.as_deref()) {
+            ("In" | "NotIn", Some([name])) => validation::syntax(
+                &path.child("values").index(0),
+                name,
+                meta::dns_1123_subdomain_faults,
+                errors,
+            ),
+            ("In" | "NotIn", _) => {
+                let detail =
+                    "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
+                errors.required(&path.child("values"), detail);
+            }
+            (other, _) => errors.invalid(&path.child("operator"), other, "not a valid selector operator"),
+        }
         if requirement.key != "metadata.name" {
             errors.invalid(&path.child("key"), &requirement.key, "not a valid field selector key");
         }
@@ -192,6 +207,13 @@ fn topology_key(key: &str, path: &Path<'_>, errors: &mut FieldErrors) {
     match key {
         "" => errors.required(&path, "can not be empty"),
         key => validation::syntax(&path, key, meta::qualified_name_faults, errors),
+    }
+}
+
+/// Those of a pod or of a RuntimeClass.
+pub(crate) fn tolerations(tolerations: Option<&[Toleration]>, list: &Path<'_>, errors: &mut FieldErrors) {
+    for (index, item) in tolerations.unwrap_or_default().iter().enumerate() {
+        toleration(item, &list.index(index), errors);
     }
 }
 

@@ -5,8 +5,8 @@
 
 use k8s_openapi::api::core::v1::{Container, HostAlias, PodSpec};
 
-use super::{containers, ephemeral, scheduling, volumes};
-use crate::field_error::{FieldErrors, Path};
+use super::{containers, ephemeral, scheduling, security, volumes};
+use crate::field_error::{FieldErrors, Path, Shown};
 use crate::{meta, validation};
 
 const RESTART_POLICIES: &[&str] = &["Always", "OnFailure", "Never"];
@@ -35,16 +35,57 @@ pub(super) fn spec(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     if let Some(overhead) = &spec.overhead {
         containers::amounts(overhead, &path.child("overhead"), errors);
     }
-    if let Some(context) = &spec.security_context {
-        let path = path.child("securityContext");
-        for (field, id) in [
-            ("runAsUser", context.run_as_user),
-            ("runAsGroup", context.run_as_group),
-            ("fsGroup", context.fs_group),
-        ] {
-            if let Some(id) = id {
-                validation::within(&path.child(field), id, 0, i32::MAX.into(), errors);
-            }
+    security::of_pod(spec, path, errors);
+    dns(spec, &path.child("dnsConfig"), errors);
+    if let Some(os) = &spec.os {
+        validation::required_word(
+            &path.child("os").child("name"),
+            Some(&os.name),
+            &["linux", "windows"],
+            errors,
+        );
+    }
+    for (index, claim) in spec.resource_claims.iter().flatten().enumerate() {
+        let list = path.child("resourceClaims");
+        validation::required_syntax(
+            &list.index(index).child("name"),
+            &claim.name,
+            meta::dns_1123_label_faults,
+            errors,
+        );
+    }
+}
+
+/// All of it is written into the pod's `resolv.conf`.
+fn dns(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
+    let is_own = spec.dns_policy.as_deref() == Some("None");
+    let Some(config) = &spec.dns_config else {
+        if is_own {
+            errors.required(path, "must provide `dnsConfig` when `dnsPolicy` is None");
+        }
+        return;
+    };
+    let (list, servers) = (path.child("nameservers"), config.nameservers.as_deref().unwrap_or_default());
+    match servers.len() {
+        0 if is_own => {
+            errors.required(&list, "must provide at least one DNS nameserver when `dnsPolicy` is None")
+        }
+        4.. => errors.invalid(&list, Shown::json(servers), "must not have more than 3 nameservers"),
+        _ => {}
+    }
+    for (index, server) in servers.iter().enumerate() {
+        validation::ip_address(&list.index(index), server, errors);
+    }
+    for (index, domain) in config.searches.iter().flatten().enumerate().filter(|(_, domain)| *domain != ".") {
+        // These may have underscores, and a dot at the end.
+        let faults = |domain: &str| {
+            meta::dns_1123_subdomain_faults(&domain.strip_suffix('.').unwrap_or(domain).replace('_', "a"))
+        };
+        validation::syntax(&path.child("searches").index(index), domain, faults, errors);
+    }
+    for (index, option) in config.options.iter().flatten().enumerate() {
+        if option.name.is_none() {
+            errors.required(&path.child("options").index(index), "must not be empty");
         }
     }
 }
@@ -142,9 +183,7 @@ fn names(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
         ("priorityClassName", &spec.priority_class_name, subdomain),
         ("runtimeClassName", &spec.runtime_class_name, subdomain),
     ] {
-        if let Some(value) = value.as_deref().filter(|value| !value.is_empty()) {
-            validation::syntax(&path.child(field), value, faults, errors);
-        }
+        validation::optional_syntax(&path.child(field), value.as_ref(), faults, errors);
     }
     let policies: &[&str] = &["PreemptLowerPriority", "Never"];
     let policy = spec.preemption_policy.as_ref();

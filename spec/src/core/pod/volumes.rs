@@ -2,11 +2,14 @@
 //!
 //! Follows `pkg/apis/core/validation` (ValidateVolumes).
 
+use std::collections::HashSet;
+
 use k8s_openapi::api::core::v1::{
-    DownwardAPIVolumeFile, EmptyDirVolumeSource, HostPathVolumeSource, KeyToPath, ProjectedVolumeSource,
-    Volume, VolumeProjection,
+    DownwardAPIVolumeFile, EmptyDirVolumeSource, HostPathVolumeSource, KeyToPath, ObjectFieldSelector,
+    ProjectedVolumeSource, ResourceFieldSelector, Volume, VolumeProjection,
 };
 
+use crate::core::persistent_volume_claim;
 use crate::field_error::{FieldErrors, Path};
 use crate::quantity::Amount;
 use crate::{meta, validation};
@@ -27,6 +30,15 @@ pub(super) const ENV_FIELDS: &[&str] = &[
 /// Fields of the pod that a file may hold.
 const FILE_FIELDS: &[&str] =
     &["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
+
+const RESOURCE_FIELDS: &[&str] = &[
+    "limits.cpu",
+    "limits.ephemeral-storage",
+    "limits.memory",
+    "requests.cpu",
+    "requests.ephemeral-storage",
+    "requests.memory",
+];
 
 const HOST_PATH_TYPES: &[&str] =
     &["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
@@ -126,6 +138,23 @@ fn source(volume: &Volume, path: &Path<'_>, errors: &mut FieldErrors) {
     if let Some(sources) = &volume.projected {
         projected(sources, &path.child("projected"), errors);
     }
+    if let Some(ephemeral) = &volume.ephemeral {
+        let path = path.child("ephemeral.volumeClaimTemplate");
+        match &ephemeral.volume_claim_template {
+            Some(claim) => persistent_volume_claim::validate_spec(&claim.spec, &path.child("spec"), errors),
+            None => errors.required(&path, ""),
+        }
+    }
+    if let Some(nfs) = &volume.nfs {
+        required(Some(&nfs.server), &path.child("nfs").child("server"), errors);
+        if !nfs.path.starts_with('/') {
+            errors.invalid(&path.child("nfs").child("path"), &nfs.path, "must be an absolute path");
+        }
+    }
+    if let Some(csi) = &volume.csi {
+        let faults = |driver: &str| meta::dns_1123_subdomain_faults(&driver.to_lowercase());
+        validation::required_syntax(&path.child("csi").child("driver"), &csi.driver, faults, errors);
+    }
     if let Some(image) = &volume.image {
         required(image.reference.as_deref(), &path.child("image").child("reference"), errors);
     }
@@ -150,9 +179,15 @@ fn empty_dir(dir: &EmptyDirVolumeSource, path: &Path<'_>, errors: &mut FieldErro
     }
 }
 
-fn host_path(host: &HostPathVolumeSource, path: &Path<'_>, errors: &mut FieldErrors) {
-    required(Some(&host.path), &path.child("path"), errors);
-    no_way_up(&host.path, &path.child("path"), errors);
+/// A path that must be there, and must not lead up.
+pub(crate) fn machine_path(value: &str, path: &Path<'_>, errors: &mut FieldErrors) {
+    required(Some(value), path, errors);
+    no_way_up(value, path, errors);
+}
+
+/// A file or folder of the node.
+pub(crate) fn host_path(host: &HostPathVolumeSource, path: &Path<'_>, errors: &mut FieldErrors) {
+    machine_path(&host.path, &path.child("path"), errors);
     validation::optional_word(&path.child("type"), host.type_.as_ref(), HOST_PATH_TYPES, errors);
 }
 
@@ -176,12 +211,12 @@ fn downward_files(files: Option<&[DownwardAPIVolumeFile]>, path: &Path<'_>, erro
                 errors.invalid(path, "resource", detail);
             }
             (Some(field), None) => {
-                field_reference(&field.field_path, FILE_FIELDS, &path.child("fieldRef"), errors);
+                field_reference(field, FILE_FIELDS, &path.child("fieldRef"), errors);
             }
             (None, Some(resource)) => {
                 let path = path.child("resourceFieldRef");
                 required(resource.container_name.as_deref(), &path.child("containerName"), errors);
-                required(Some(&resource.resource), &path.child("resource"), errors);
+                resource_reference(resource, &path, errors);
             }
             (None, None) => {
                 errors.required(&path.child("fieldRef"), "one of fieldRef and resourceFieldRef is required")
@@ -194,8 +229,16 @@ fn downward_files(files: Option<&[DownwardAPIVolumeFile]>, path: &Path<'_>, erro
 fn projected(projected: &ProjectedVolumeSource, path: &Path<'_>, errors: &mut FieldErrors) {
     mode(projected.default_mode, &path.child("defaultMode"), errors);
     let list = path.child("sources");
+    let mut taken = HashSet::new();
     for (index, source) in projected.sources.iter().flatten().enumerate() {
         projection(source, &list.index(index), errors);
+        let keys =
+            source.secret.iter().map(|own| &own.items).chain(source.config_map.iter().map(|own| &own.items));
+        let fields = source.downward_api.iter().flat_map(|own| own.items.iter().flatten());
+        let files = keys.flatten().flatten().map(|own| &own.path).chain(fields.map(|own| &own.path));
+        for file in files.filter(|file| !file.is_empty() && !taken.insert(*file)) {
+            errors.invalid(path, file, "conflicting duplicate paths");
+        }
     }
 }
 
@@ -227,16 +270,26 @@ fn projection(source: &VolumeProjection, path: &Path<'_>, errors: &mut FieldErro
     }
     given += usize::from(source.cluster_trust_bundle.is_some());
     given += usize::from(source.pod_certificate.is_some());
-    match given {
-        1 => {}
-        0 => errors.required(path, "must specify exactly one source"),
-        _ => errors.forbidden(path, "may not specify more than 1 volume type per source"),
+    if given > 1 {
+        errors.forbidden(path, "may not specify more than 1 volume type per source");
     }
 }
 
 /// A field of the pod, one of `known` or an entry of its labels or annotations.
-pub(super) fn field_reference(field: &str, known: &[&str], path: &Path<'_>, errors: &mut FieldErrors) {
-    let path = path.child("fieldPath");
+pub(super) fn field_reference(
+    selector: &ObjectFieldSelector,
+    known: &[&str],
+    path: &Path<'_>,
+    errors: &mut FieldErrors,
+) {
+    let (path, field) = (path.child("fieldPath"), selector.field_path.as_str());
+    if let Some(version) = selector.api_version.as_ref().filter(|version| *version != "v1") {
+        return errors.invalid(
+            &path,
+            field,
+            &format!("error converting fieldPath: unsupported pod version: {version}"),
+        );
+    }
     let entry = ["metadata.labels['", "metadata.annotations['"]
         .into_iter()
         .find_map(|map| field.strip_prefix(map).and_then(|rest| rest.strip_suffix("']")));
@@ -249,6 +302,28 @@ pub(super) fn field_reference(field: &str, known: &[&str], path: &Path<'_>, erro
         }
         (field, None) if !known.contains(&field) => errors.not_supported(&path, field, known),
         _ => {}
+    }
+}
+
+/// A request or limit of a container, and the unit in which it is told.
+pub(super) fn resource_reference(
+    selector: &ResourceFieldSelector,
+    path: &Path<'_>,
+    errors: &mut FieldErrors,
+) {
+    let resource = selector.resource.split_once('.').map_or("", |(_, resource)| resource);
+    if !resource.starts_with("hugepages-") {
+        validation::required_word(&path.child("resource"), Some(&selector.resource), RESOURCE_FIELDS, errors);
+    }
+    let units = if resource == "cpu" {
+        "1m and 1"
+    } else {
+        "1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei"
+    };
+    let divisor = selector.divisor.as_ref().map_or("0", |divisor| &divisor.0);
+    if divisor != "0" && !units.split([',', ' ']).any(|unit| unit == divisor) {
+        let detail = format!("only divisor's values {units} are supported with the {resource} resource");
+        errors.invalid(&path.child("divisor"), &selector.resource, &detail);
     }
 }
 

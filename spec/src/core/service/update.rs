@@ -5,7 +5,7 @@
 
 use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
 
-use super::{ServiceType, service_type, wants_node_ports};
+use super::{ServiceType, is_checked_by_balancer, is_external, service_type, wants_node_ports};
 
 /// Fills `new` with what the server gave `old`, and drops what the new type does not have.
 pub(super) fn carry_over(new: &mut ServiceSpec, old: &ServiceSpec) {
@@ -27,9 +27,11 @@ pub(super) fn carry_over(new: &mut ServiceSpec, old: &ServiceSpec) {
         (true, false) => drop_node_ports(new, old),
         _ => {}
     }
-    let external = matches!(service_type(new), ServiceType::NodePort | ServiceType::LoadBalancer);
-    if !external && new.external_traffic_policy == old.external_traffic_policy {
+    if !is_external(new) && new.external_traffic_policy == old.external_traffic_policy {
         new.external_traffic_policy = None;
+    }
+    if !is_checked_by_balancer(new) && new.health_check_node_port == old.health_check_node_port {
+        new.health_check_node_port = None;
     }
     if service_type(new) != ServiceType::LoadBalancer {
         let unchanged = new.allocate_load_balancer_node_ports == old.allocate_load_balancer_node_ports;
@@ -92,7 +94,10 @@ fn same_port(a: &ServicePort, b: &ServicePort) -> bool {
 fn keep_node_ports(new: &mut ServiceSpec, old: &ServiceSpec) {
     let mut used: Vec<i32> = new.ports.iter().flatten().filter_map(|port| port.node_port).collect();
     for port in new.ports.iter_mut().flatten().filter(|port| port.node_port.unwrap_or(0) == 0) {
-        let given = old.ports.iter().flatten().find(|known| same_port(known, port));
+        let known = || old.ports.iter().flatten();
+        let given = known()
+            .find(|known| known.name == port.name)
+            .or_else(|| known().find(|known| same_port(known, port)));
         let given = given.and_then(|known| known.node_port).filter(|number| !used.contains(number));
         if let Some(number) = given {
             port.node_port = Some(number);

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::json;
 
-use super::{HEADLESS, ServiceType, is_headless, service_type};
+use super::{HEADLESS, ServiceType, is_checked_by_balancer, is_external, is_headless, service_type};
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::{meta, validation};
 
@@ -24,6 +24,7 @@ pub(super) fn spec(spec: &ServiceSpec, errors: &mut FieldErrors) {
     }
     affinity(spec, errors);
     policies(spec, errors);
+    load_balancer(spec, errors);
 }
 
 fn ports(spec: &ServiceSpec, errors: &mut FieldErrors) {
@@ -98,8 +99,14 @@ fn by_type(spec: &ServiceSpec, errors: &mut FieldErrors) {
             errors.invalid(&path.index(0), first, "may not be set to 'None' for NodePort services");
         }
         ServiceType::ExternalName => {
-            if !first.is_empty() {
-                errors.forbidden(&path, "may not be set for ExternalName services");
+            for (field, is_set) in [
+                ("clusterIPs", !first.is_empty()),
+                ("ipFamilies", spec.ip_families.is_some()),
+                ("ipFamilyPolicy", spec.ip_family_policy.is_some()),
+            ] {
+                if is_set {
+                    errors.forbidden(&SPEC.child(field), "may not be set for ExternalName services");
+                }
             }
             let name = spec.external_name.as_deref().unwrap_or_default();
             match name.strip_suffix('.').unwrap_or(name) {
@@ -138,6 +145,20 @@ fn addresses(spec: &ServiceSpec, errors: &mut FieldErrors) {
     let policies: &[&str] = &["PreferDualStack", "RequireDualStack", "SingleStack"];
     let policy = spec.ip_family_policy.as_ref();
     validation::optional_word(&SPEC.child("ipFamilyPolicy"), policy, policies, errors);
+    // One that has neither an address nor pods can be of any family.
+    if service_type(spec) == ServiceType::ExternalName || is_headless(spec) && spec.selector.is_none() {
+        return;
+    }
+    if let Some(policy) = policy.filter(|policy| *policy == "RequireDualStack") {
+        errors.invalid(
+            &SPEC.child("ipFamilyPolicy"),
+            policy,
+            "this cluster is not configured for dual-stack services",
+        );
+    }
+    if let Some(index) = spec.ip_families.iter().flatten().position(|family| family == "IPv6") {
+        errors.invalid(&families.index(index), "IPv6", "not configured on this cluster");
+    }
 }
 
 fn affinity(spec: &ServiceSpec, errors: &mut FieldErrors) {
@@ -157,22 +178,62 @@ fn affinity(spec: &ServiceSpec, errors: &mut FieldErrors) {
 }
 
 fn policies(spec: &ServiceSpec, errors: &mut FieldErrors) {
+    let distributions = &["PreferClose", "PreferSameZone", "PreferSameNode"];
+    validation::optional_word(
+        &SPEC.child("trafficDistribution"),
+        spec.traffic_distribution.as_ref(),
+        distributions,
+        errors,
+    );
     let internal = spec.internal_traffic_policy.as_ref();
     validation::optional_word(&SPEC.child("internalTrafficPolicy"), internal, TRAFFIC_POLICIES, errors);
     let path = SPEC.child("externalTrafficPolicy");
     let external = spec.external_traffic_policy.as_ref();
-    let reachable = matches!(service_type(spec), ServiceType::NodePort | ServiceType::LoadBalancer)
-        || spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty());
+
     match external.filter(|policy| !policy.is_empty()) {
-        Some(policy) if !reachable => {
+        Some(policy) if !is_external(spec) => {
             errors.invalid(&path, policy, "may only be set for externally-accessible services");
         }
         policy => validation::optional_word(&path, policy, TRAFFIC_POLICIES, errors),
     }
 }
 
+fn load_balancer(spec: &ServiceSpec, errors: &mut FieldErrors) {
+    let (ranges, class) = (SPEC.child("LoadBalancerSourceRanges"), SPEC.child("loadBalancerClass"));
+    for (path, is_set) in [
+        (&ranges, spec.load_balancer_source_ranges.is_some()),
+        (&class, spec.load_balancer_class.is_some()),
+        (&SPEC.child("allocateLoadBalancerNodePorts"), spec.allocate_load_balancer_node_ports.is_some()),
+    ] {
+        if is_set && service_type(spec) != ServiceType::LoadBalancer {
+            errors.forbidden(path, "may only be used when `type` is 'LoadBalancer'");
+        }
+    }
+    for (index, range) in spec.load_balancer_source_ranges.iter().flatten().enumerate() {
+        validation::cidr(&ranges.index(index), range.trim(), errors);
+    }
+    validation::optional_syntax(
+        &class,
+        spec.load_balancer_class.as_ref(),
+        meta::qualified_name_faults,
+        errors,
+    );
+    if let Some(port) = spec.health_check_node_port.filter(|_| !is_checked_by_balancer(spec)) {
+        let detail = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
+        errors.invalid(&SPEC.child("healthCheckNodePort"), port, detail);
+    }
+}
+
 /// An address once given stays, as long as the type has one.
 pub(super) fn step(new: &ServiceSpec, old: &ServiceSpec, errors: &mut FieldErrors) {
+    let stays_balanced = [new, old].iter().all(|spec| service_type(spec) == ServiceType::LoadBalancer);
+    if stays_balanced && new.load_balancer_class != old.load_balancer_class {
+        errors.invalid(
+            &SPEC.child("loadBalancerClass"),
+            Shown::json(&new.load_balancer_class),
+            "may not change once set",
+        );
+    }
     let has_ip = |spec: &ServiceSpec| service_type(spec) != ServiceType::ExternalName;
     let old_ip = old.cluster_ip.as_deref().unwrap_or_default();
     if has_ip(new) && has_ip(old) && !old_ip.is_empty() && new.cluster_ip.as_deref() != Some(old_ip) {

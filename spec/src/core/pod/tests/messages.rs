@@ -4,7 +4,7 @@ use expect_test::{Expect, expect};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::MINIMAL;
-use crate::testing::{check_invalid, create};
+use crate::testing::{check_invalid, create, decoded};
 
 #[test]
 fn broken_pods_are_told_what_is_wrong() {
@@ -179,7 +179,6 @@ fn broken_volumes_are_told_what_is_wrong() {
             spec.volumes[5].configMap.items[1].mode: Invalid value: -1: must be a number between 0 and 0777 (octal), both inclusive
             spec.volumes[6].downwardAPI.fieldRef.fieldPath: Unsupported value: "spec.nodeName": supported values: "metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"
             spec.volumes[6].downwardAPI.fieldRef: Required value: one of fieldRef and resourceFieldRef is required
-            spec.volumes[7].projected.sources[0]: Required value: must specify exactly one source
             spec.volumes[7].projected.sources[1].secret.name: Required value
             spec.volumes[7].projected.sources[1].serviceAccountToken.expirationSeconds: Invalid value: 1: may not specify a duration less than 10 minutes
             spec.volumes[7].projected.sources[1]: Forbidden: may not specify more than 1 volume type per source
@@ -269,14 +268,14 @@ fn ports_of_the_host_are_had_once() {
 
 #[test]
 fn risky_pods_are_warned_of() {
-    let pod = create::<Pod>(
+    let pod = decoded::<Pod>(
         "{metadata: {name: web}, spec: {terminationGracePeriodSeconds: -1, containers: [{name: web, image: hello, \
          ports: [{containerPort: 80}, {name: again, containerPort: 80}], env: [{name: A}, {name: A}]}]}}",
-    )
-    .unwrap();
+    );
     expect![[r#"
         spec.containers[0].ports[1]: duplicate port definition with spec.containers[0].ports[0]
         spec.containers[0].env[1]: hides previous definition of "A", which may be dropped when using apply
-        spec.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1 (-1)"#]].assert_eq(&pod.warnings().join("\n"));
+        spec.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1 (-1)"#]]
+    .assert_eq(&pod.warnings().join("\n"));
     assert_eq!(create::<Pod>(MINIMAL).unwrap().warnings(), Vec::<String>::new());
 }
