@@ -109,6 +109,8 @@ pub(crate) struct Member {
     begun_anew: u64,
     /// When something last came from each member.
     heard_at: BTreeMap<MemberId, Duration>,
+    /// When the term or its leader last changed.
+    leadership_changed_at: Duration,
     /// Empty members that this one let in as the leader, and which run of them.
     let_in: BTreeMap<MemberId, u64>,
     sums: Sums,
@@ -181,6 +183,7 @@ impl Member {
             run,
             joining: if is_joining { Joining::Knocking(Duration::ZERO) } else { Joining::Joined },
             heard_at: BTreeMap::new(),
+            leadership_changed_at: Duration::ZERO,
             is_marked: is_joining,
             was_let_in: false,
             begun_anew: 0,

@@ -121,6 +121,8 @@ pub struct Progress {
     pub behind: u64,
     /// Whether it answered lately.
     pub is_active: bool,
+    /// Whether it did not, but the leader is so new that its first answer may be on the way. That lasts 600 ms at most.
+    pub is_awaited: bool,
     /// Whether it is being sent the whole state.
     pub is_receiving_snapshot: bool,
 }

@@ -145,6 +145,7 @@ mod tests {
             matched: 0,
             behind,
             is_active: true,
+            is_awaited: false,
             is_receiving_snapshot: false,
         }
     }

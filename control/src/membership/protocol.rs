@@ -220,7 +220,7 @@ pub enum MemberState {
     Joining,
     /// It is being taken out.
     Leaving,
-    /// Only the leader knows, and the leader cannot be asked.
+    /// Only the leader knows, and the leader cannot be asked or was elected a moment ago.
     Unknown,
 }
 

@@ -119,6 +119,7 @@ impl Membership {
             None => MemberState::Unknown,
             Some(progress) if progress.is_receiving_snapshot => MemberState::Syncing,
             Some(progress) if progress.is_active => MemberState::Healthy,
+            Some(progress) if progress.is_awaited => MemberState::Unknown,
             Some(_) => MemberState::Silent,
         };
         MemberView {

@@ -2,7 +2,7 @@
 //! their message.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
@@ -26,6 +26,9 @@ const BODY_BYTES_MAX: usize = 16 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a member that is taken out may take to be out.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a new leader may take to know who answers.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// Whether anybody may ask this: the token is then what counts.
 pub(crate) fn is_open(method: &Method, path: &str) -> bool {
@@ -85,7 +88,7 @@ impl Membership {
         let (roll, state) = (Roll::of(&self.store), self.newest().await?);
         let records = roll.all(&state);
         let member = record::find(&records, word).ok_or_else(|| no_member(word))?;
-        check_removal(&self.list().await, member.0).map_err(conflict)?;
+        check_removal(&self.settled_list().await, member.0).map_err(conflict)?;
         let (mut record, at) = roll.get(&state, member).ok_or_else(|| no_member(word))?;
         record.standing = Standing::Leaves;
         let mut txn = roll.replace(member, &record, at);
@@ -99,6 +102,19 @@ impl Membership {
         Ok(Done { member: member.0, name: record.name, warning })
     }
 
+    /// All members, once a leader that was just elected knows who answers.
+    async fn settled_list(&self) -> MemberList {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        loop {
+            let list = self.list().await;
+            let is_settled = list.members.iter().all(|member| member.state != MemberState::Unknown);
+            if is_settled || Instant::now() >= deadline {
+                return list;
+            }
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    }
+
     async fn wait_until_gone(&self, member: MemberId) -> Result<(), Status> {
         let roll = Roll::of(&self.store);
         let gone = async {
@@ -109,7 +125,7 @@ impl Membership {
                 }
                 match self.store.watch(roll.range(), state.revision()) {
                     Ok(mut changes) => drop(changes.next().await),
-                    Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
+                    Err(_) => tokio::time::sleep(LOOK_AGAIN).await,
                 }
             }
         };

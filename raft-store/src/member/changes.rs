@@ -109,7 +109,12 @@ impl Member {
         let mut after = self.conf_state.clone();
         change.apply_to(&mut after);
         let answering = after.voters.iter().filter(|id| self.is_active(**id)).count();
-        (answering <= after.voters.len() / 2).then_some(Reply::QuorumAtRisk)
+        let may_change = after.voters.iter().any(|id| self.is_awaited(*id));
+        (answering <= after.voters.len() / 2).then_some(if may_change {
+            Reply::NotNow
+        } else {
+            Reply::QuorumAtRisk
+        })
     }
 
     /// Remembers that something came from a member; strangers are not counted.
@@ -125,6 +130,12 @@ impl Member {
     fn is_active(&self, member: u64) -> bool {
         let heard = self.heard_at.get(&MemberId(member));
         member == self.node.raft.id || heard.is_some_and(|at| self.now <= *at + SILENT_AFTER)
+    }
+
+    /// Whether it is too early to call it silent: followers do not hear of each other, so a new leader knows only of those whose
+    /// votes made it one.
+    fn is_awaited(&self, member: u64) -> bool {
+        !self.is_active(member) && self.now <= self.leadership_changed_at + SILENT_AFTER
     }
 
     /// Whether it is known to have the log up to some place, and is not being sent a snapshot.
@@ -215,6 +226,7 @@ impl Member {
                     matched: known.matched,
                     behind: last.saturating_sub(known.matched),
                     is_active: self.is_active(*id),
+                    is_awaited: self.is_awaited(*id),
                     is_receiving_snapshot: known.state == ProgressState::Snapshot,
                 })
             })

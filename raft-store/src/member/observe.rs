@@ -41,7 +41,9 @@ impl Member {
             *before = now;
             changed
         });
-        self.told_progress_at.take_if(|_| changed);
+        if changed {
+            (self.leadership_changed_at, self.told_progress_at) = (self.now, None);
+        }
     }
 
     pub(super) fn count(&self) {

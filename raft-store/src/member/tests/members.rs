@@ -41,6 +41,28 @@ fn a_removal_that_would_leave_no_majority_is_refused() {
 }
 
 #[test]
+fn a_new_leader_gives_the_others_time_to_answer_before_it_calls_them_silent() {
+    for comes_back in [true, false] {
+        let mut cluster = Cluster::new();
+        let old = cluster.leader();
+        let (new, late) = ((old + 1) % 3, (old + 2) % 3);
+        let [old_id, new_id, late_id] = [old, new, late].map(|at| cluster.nodes[at].id());
+        cluster.nodes[late].cut_off = true;
+        (0..30).for_each(|_| cluster.tick());
+        cluster.ask(old, Request::Transfer(Some(new_id))).unwrap();
+        cluster.until("the new one leads", |cluster| cluster.nodes[new].leads().then_some(()));
+        let awaited = cluster.nodes[new].member.progress().into_iter().filter(|known| known.is_awaited);
+        assert_eq!(awaited.map(|known| known.member).collect::<Vec<_>>(), [late_id]);
+
+        let mut removal = cluster.nodes[new].hand_in(Request::Change(MembershipChange::Remove(old_id)));
+        cluster.tick();
+        cluster.nodes[late].cut_off = !comes_back;
+        let expected = if comes_back { Reply::Done } else { Reply::QuorumAtRisk };
+        assert_eq!(cluster.until("an answer", |_| removal.poll()), Ok(expected));
+    }
+}
+
+#[test]
 fn a_leader_that_is_removed_hands_over_first() {
     let mut cluster = Cluster::new();
     let old = cluster.leader();
