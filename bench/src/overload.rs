@@ -25,7 +25,9 @@ const FLOOD: usize = 10 * PEAK;
 /// Callers who flood.
 const CALLERS: usize = 10;
 /// How long each load lasts.
-const TIME: Duration = Duration::from_secs(5);
+const TIME: Duration = Duration::from_secs(3);
+/// The loads in their order, in which a store that grows and a machine that slows down favour neither.
+const TURNS: [usize; 4] = [PEAK, FLOOD, FLOOD, PEAK];
 /// What is left of the peak should be at least this part of it.
 const KEPT: f64 = 0.8;
 
@@ -41,10 +43,11 @@ enum What {
     Lists,
 }
 
-/// What a load came to.
+/// What the loads of one size came to.
 #[derive(Default)]
 struct Outcome {
-    done: Vec<Duration>,
+    time: Duration,
+    done: usize,
     turned_away: usize,
     other: Vec<Duration>,
     health: Vec<Duration>,
@@ -70,16 +73,20 @@ async fn measure(server: Server, case: &str, pause: Duration) -> anyhow::Result<
     prepare(&mut connection).await?;
     let mut figures = Vec::new();
     for (what, name) in [(What::Creates, "creates"), (What::Lists, "lists of 100")] {
-        let peak = load(&endpoint, what, PEAK, pause).await.with_context(|| format!("{name} at the peak"))?;
-        let flood =
-            load(&endpoint, what, FLOOD, pause).await.with_context(|| format!("{name} in the flood"))?;
-        let rate = |outcome: &Outcome| outcome.done.len() as f64 / TIME.as_secs_f64();
+        let (mut peak, mut flood) = (Outcome::default(), Outcome::default());
+        for connections in TURNS {
+            let outcome = if connections == PEAK { &mut peak } else { &mut flood };
+            load(&endpoint, what, connections, pause, outcome)
+                .await
+                .with_context(|| format!("{name} over {connections} connections"))?;
+        }
+        let rate = |outcome: &Outcome| outcome.done as f64 / outcome.time.as_secs_f64();
         figures.push(
             Figure::new(format!("{name}, {FLOOD} connections{case}"), rate(&flood), Unit::PerSecond)
                 .beside("64 connections", rate(&peak))
                 .goal(KEPT * rate(&peak)),
         );
-        let turned_away = flood.turned_away as f64 / TIME.as_secs_f64();
+        let turned_away = flood.turned_away as f64 / flood.time.as_secs_f64();
         figures.push(Figure::new(format!("{name}, turned away meanwhile"), turned_away, Unit::PerSecond));
         for (whose, flood, peak) in
             [("another caller's get", flood.other, peak.other), ("/readyz", flood.health, peak.health)]
@@ -129,7 +136,8 @@ async fn load(
     what: What,
     connections: usize,
     pause: Duration,
-) -> anyhow::Result<Outcome> {
+    outcome: &mut Outcome,
+) -> anyhow::Result<()> {
     let stop = Arc::new(AtomicBool::new(false));
     let mut open = Vec::with_capacity(connections);
     for _ in 0..connections {
@@ -157,15 +165,17 @@ async fn load(
     let health = tokio::spawn(ask(health, "other".to_owned(), Arc::clone(&stop), pause, |_| get("/readyz")));
     tokio::time::sleep(TIME).await;
     stop.store(true, Ordering::Relaxed);
-    let mut outcome = Outcome::default();
+    outcome.time += TIME;
     while let Some(worker) = flood.join_next().await {
         let (done, turned_away) = worker??;
-        outcome.done.extend(done);
+        outcome.done += done.len();
         outcome.turned_away += turned_away;
     }
     let ((other, refused), (health, _)) = (other.await??, health.await??);
     ensure!(refused == 0, "a caller who asks one thing at a time was turned away {refused} times");
-    Ok(Outcome { other, health, ..outcome })
+    outcome.other.extend(other);
+    outcome.health.extend(health);
+    Ok(())
 }
 
 /// Asks until it is told to stop; how long the answers took, and how often it was turned away.

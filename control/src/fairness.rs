@@ -23,12 +23,15 @@ use isopod_spec::status::Status;
 pub(crate) use self::account::{Account, Held, Lasting};
 use self::account::{Accounts, Bounds};
 pub(crate) use self::metrics::FlowControl;
-use self::pool::{Pool, Rejected};
+use self::pool::{Pool, Rejected, Seat};
 use crate::security::Identity;
 use crate::security::identity::{ANONYMOUS, MASTERS, MEMBERS, NODES, SERVICE_ACCOUNTS};
 
 /// How long a request waits for its turn before it is turned away.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a request that found the queues full waits for its refusal. A client that ignores `Retry-After` would else ask
+/// as fast as it is refused, and refusing it would take the processor from the work that is accepted.
+const REFUSAL_DELAY: Duration = Duration::from_millis(500);
 /// Requests that wait, for each seat there is.
 const WAITING_PER_SEAT: usize = 4;
 /// After so many seconds a client that was turned away should come again: upstream's.
@@ -151,17 +154,25 @@ impl Fairness {
         allowed: Duration,
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        if !account.has_room() {
-            self.pool(account.level(), share).reject(Rejected::Memory);
-            return Err(turned_away("the answers to earlier requests of yours were not taken yet"));
-        }
-        let pool = self.pool(account.level(), share);
-        let seat = pool.seat(account.key(), self.queue_timeout).await;
-        let _seat = seat.map_err(|why| turned_away(why.words()))?;
+        let _seat = self.seat(account, share).await?;
         match tokio::time::timeout(allowed, work).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Status::timeout("request did not complete within the allotted timeout", 1)),
         }
+    }
+
+    /// The caller's turn, or its refusal.
+    async fn seat(&self, account: &Account, share: Share) -> Result<Seat, Status> {
+        let pool = self.pool(account.level(), share);
+        if !account.has_room() {
+            pool.reject(Rejected::Memory);
+            return Err(turned_away("the answers to earlier requests of yours were not taken yet"));
+        }
+        let seat = pool.seat(account.key(), self.queue_timeout).await;
+        if matches!(seat, Err(Rejected::Full)) {
+            tokio::time::sleep(REFUSAL_DELAY).await;
+        }
+        seat.map_err(|why| turned_away(why.words()))
     }
 
     fn pool(&self, level: Level, share: Share) -> &Arc<Pool> {

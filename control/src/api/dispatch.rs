@@ -1,5 +1,6 @@
 //! From a route to the verb that answers it: may the caller do this, is there such a kind, does it know the verb?
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use http::Method;
@@ -75,7 +76,7 @@ async fn in_turn(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) ->
         _ => None,
     };
     let allowed = load::time_allowed(&call.query);
-    let reply = api.fairness.run(&account, share, allowed, resource(api, path, verb, call)).await?;
+    let reply = api.fairness.run(&account, share, allowed, pin!(resource(api, path, verb, call))).await?;
     match (lasting, &reply.content) {
         (None, Content::Live(_)) => Ok(reply.during(begin_lasting(&account)?)),
         (Some(lasting), _) => Ok(reply.during(lasting)),

@@ -1,5 +1,6 @@
 //! Turns, places in full queues, and what is held for each caller.
 
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -208,4 +209,19 @@ async fn a_flood_of_writes_leaves_reads_and_other_levels_alone() {
     assert_eq!(run(&user, Share::Read).await.expect_err("too much is held").code, 429);
     drop(held);
     assert_eq!(run(&user, Share::Read).await, Ok(1));
+}
+
+#[tokio::test]
+async fn who_finds_the_queues_full_is_not_told_at_once_and_holds_no_place_meanwhile() {
+    let fairness = Fairness::new(Limits { reads: 1, writes: 1 });
+    let user = fairness.account(&Identity::named("jane", &[AUTHENTICATED]));
+    let pool = fairness.pool(Level::Users, Share::Write);
+    let _seat = pool.seat(user.key(), PATIENCE).await.expect("free");
+    for _ in 0..WAITING_PER_SEAT {
+        queued(pool, user.key()).await;
+    }
+    let mut refused = std::pin::pin!(fairness.run(&user, Share::Write, PATIENCE, async { Ok(()) }));
+    assert!(refused.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    assert_eq!((pool.picture().counts.full, pool.picture().waiting), (1, WAITING_PER_SEAT));
+    assert_eq!(refused.await.expect_err("full").code, 429);
 }
