@@ -41,8 +41,33 @@ const RATES: [Rate; 3] = [
     Rate { per_second: 1_000, count: 5_000, goals: None },
 ];
 
-/// Measures pods one after the other, then at rates. Each is deleted once it is ready.
+/// More than two cores manage, which shows how many they do.
+const SATURATION: Rate = Rate { per_second: 3_000, count: 20_000, goals: None };
+
+/// From an empty node to a full one.
+const FILLING: Rate = Rate { per_second: 1_000, count: 10_000, goals: None };
+
+/// What becomes of a pod that is ready.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Then {
+    Deleted,
+    Stays,
+}
+
+/// Measures pods that come and go, and pods that stay.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
+    let mut figures = churn(bench).await?;
+    let (server, endpoint, mut readies) = warm_cluster(bench).await?;
+    let (durations, kept_up) = paced(&endpoint, &mut readies, &FILLING, Then::Stays).await?;
+    let how = format!("{} a second that stay", FILLING.per_second);
+    figures.extend(latencies(&how, durations, FILLING.goals));
+    figures.push(Figure::new(format!("pods ready, asked for {how}"), kept_up, Unit::PerSecond));
+    server.stop().await?;
+    Ok(figures)
+}
+
+/// A new cluster whose node has compiled the component.
+async fn warm_cluster(bench: &Bench) -> anyhow::Result<(Server, Endpoint, Readies)> {
     let server = Server::dev(bench, Cores::All).await?;
     let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
     push(bench, &server.banner.kubeconfig).await?;
@@ -50,7 +75,13 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     namespace(&mut connection).await?;
     let mut readies = Readies::watch(&endpoint, &mut connection).await?;
     start(&mut connection, &mut readies, "first", pod("first")).await?;
+    Ok((server, endpoint, readies))
+}
 
+/// Pods one after the other, then at rates. Each is deleted once it is ready.
+async fn churn(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
+    let (server, endpoint, mut readies) = warm_cluster(bench).await?;
+    let mut connection = Connection::open(&endpoint).await?;
     let mut one_by_one = Vec::with_capacity(COUNT);
     for index in 0..COUNT {
         let name = format!("single-{index}");
@@ -58,11 +89,14 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     }
     let mut figures = latencies("one after the other", one_by_one, None);
     for rate in &RATES {
-        let (durations, kept_up) = paced(&endpoint, &mut readies, rate).await?;
+        let (durations, kept_up) = paced(&endpoint, &mut readies, rate, Then::Deleted).await?;
         let how = format!("{} a second", rate.per_second);
         figures.extend(latencies(&how, durations, rate.goals));
         figures.push(Figure::new(format!("pods ready, asked for {how}"), kept_up, Unit::PerSecond));
     }
+    let (_, most) = paced(&endpoint, &mut readies, &SATURATION, Then::Deleted).await?;
+    figures
+        .push(Figure::new("pods created, ready and deleted, at most", most, Unit::PerSecond).goal(1_000.0));
     server.stop().await?;
     Ok(figures)
 }
@@ -97,12 +131,13 @@ pub(crate) async fn start(
     }
 }
 
-/// Creates pods at a rate, over a few connections in turn, and deletes each once it is ready. Returns how long each took,
+/// Creates pods at a rate, over a few connections in turn. Returns how long each took,
 /// and how many became ready per second from the first to the last.
 async fn paced(
     endpoint: &Endpoint,
     readies: &mut Readies,
     rate: &Rate,
+    then: Then,
 ) -> anyhow::Result<(Vec<Duration>, f64)> {
     let mut creators = JoinSet::new();
     let began = tokio::time::Instant::now();
@@ -123,7 +158,9 @@ async fn paced(
     let mut ready = Vec::with_capacity(rate.count as usize);
     while ready.len() < rate.count as usize {
         let (name, at) = readies.next().await?;
-        ended[ready.len() % ended.len()].send(name.clone()).context("pods are no longer deleted")?;
+        if then == Then::Deleted {
+            ended[ready.len() % ended.len()].send(name.clone()).context("pods are no longer deleted")?;
+        }
         ready.push((name, at));
     }
     drop(ended);
