@@ -88,3 +88,25 @@ async fn a_full_range_is_told() {
         "500 InternalError: Internal error occurred: failed to allocate a serviceIP: range is full"
     );
 }
+
+#[tokio::test]
+async fn a_port_that_keeps_its_name_keeps_its_node_port() {
+    let member = Member::start().await;
+    let on = |port: u16| service("a", json!({"type": "NodePort", "ports": [{"name": "web", "port": port}]}));
+    let made = member.created(SERVICES, &on(80)).await;
+    let moved = member.put(&format!("{SERVICES}/a"), &on(81)).await.json();
+    assert!(made["spec"]["ports"][0]["nodePort"].is_u64());
+    assert_eq!(moved["spec"]["ports"][0]["nodePort"], made["spec"]["ports"][0]["nodePort"]);
+}
+
+#[tokio::test]
+async fn the_policy_for_external_traffic_stays_as_long_as_the_external_addresses() {
+    let (member, path) = (Member::start().await, format!("{SERVICES}/a"));
+    let external = service("a", json!({"externalIPs": ["192.0.2.1"], "externalTrafficPolicy": "Local"}));
+    member.created(SERVICES, &external).await;
+    let mut kept = member.put(&path, &external).await.json();
+    assert_eq!(kept["spec"]["externalTrafficPolicy"], "Local");
+    kept["spec"]["externalIPs"].take();
+    let internal = member.put(&path, &kept).await;
+    assert_eq!((internal.code, &internal.json()["spec"]["externalTrafficPolicy"]), (200, &Value::Null));
+}

@@ -118,3 +118,36 @@ async fn an_update_that_names_no_version_is_refused_by_the_kinds_that_declare_it
         assert!(refused.starts_with("422 Invalid: ") && refused.ends_with(why), "{}: {refused}", kind.kind);
     }
 }
+
+#[tokio::test]
+async fn a_job_that_has_not_started_may_be_placed_anew_but_not_told_to_do_something_else() {
+    let (member, jobs) = (Member::start().await, "/apis/batch/v1/namespaces/default/jobs");
+    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "a"}]});
+    let job = json!({"metadata": {"name": "a"}, "spec": {"suspend": true, "template": {"spec": pod}}});
+    let job = member.created(jobs, &job).await;
+    for (field, value, code) in [
+        ("containers", json!([{"name": "c", "image": "a", "args": ["x"]}]), 422),
+        ("nodeSelector", json!({"zone": "a"}), 200),
+    ] {
+        let mut changed = job.clone();
+        changed["spec"]["template"]["spec"][field] = value;
+        let answer = member.put(&format!("{jobs}/a"), &changed).await;
+        assert_eq!(answer.code, code, "{}", answer.text());
+    }
+}
+
+#[tokio::test]
+async fn an_annotation_that_comes_with_the_status_of_a_deployment_begins_no_generation() {
+    let (member, deployments) = (Member::start().await, "/apis/apps/v1/namespaces/default/deployments");
+    let template =
+        json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "a"}]}});
+    let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template});
+    let mut deployment = member.created(deployments, &json!({"metadata": {"name": "a"}, "spec": spec})).await;
+    for (part, revision, generation) in [("/status", "1", 1), ("", "2", 2)] {
+        let annotations = json!({"deployment.kubernetes.io/revision": revision});
+        deployment["metadata"]["annotations"] = annotations.clone();
+        deployment = member.put(&format!("{deployments}/a{part}"), &deployment).await.json();
+        assert_eq!(deployment["metadata"]["annotations"], annotations);
+        assert_eq!(deployment["metadata"]["generation"], generation);
+    }
+}
