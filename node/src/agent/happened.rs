@@ -101,7 +101,9 @@ impl Agent {
             (Cause::NodeShutdown, "Pod was rejected as the node is shutting down.".to_owned())
         } else if health.is_too_short_for(spec(&entry.state.pod)) {
             (Cause::Evicted, format!("The node had condition: [{}]. ", health.pressures().join(" ")))
-        } else if self.pods.outlines().any(|other| other.keeps_port_from(entry)) {
+        } else if !entry.host_ports.is_empty()
+            && self.pods.outlines().any(|other| other.keeps_port_from(entry))
+        {
             // Only who names the node itself gets here: the scheduler knows the ports.
             (Cause::NodePorts, PORT_TAKEN.to_owned())
         } else {
