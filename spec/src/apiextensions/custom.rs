@@ -20,7 +20,7 @@ use super::{cel, merge, publish};
 use crate::decode::DecodeError;
 use crate::decode::canonical::canonical;
 use crate::decode::strict::{Finding, Findings, duplicate_check};
-use crate::field_error::FieldErrors;
+use crate::field_error::{FieldErrors, Path, Shown};
 use crate::resource::{Codec, CustomSchema, Object, Target, encode_parts};
 use crate::schema::{self, MessageRef, Schema};
 use crate::table::{Cell, RowCondition};
@@ -47,6 +47,30 @@ pub(super) struct ScalePaths {
     pub(super) replicas: JsonPath,
     pub(super) status_replicas: JsonPath,
     pub(super) selector: Option<JsonPath>,
+}
+
+impl ScalePaths {
+    /// What stands at these paths must fit into a Scale, whatever the schema allows. A value that is left as it was may stay.
+    fn check(&self, object: &Custom, old: Option<&Custom>, errors: &mut FieldErrors) {
+        let mut check = |path: &JsonPath, fault: fn(&Value) -> Option<&'static str>| {
+            if let Some(value) = path.first_in(&object.fields)
+                && let Some(detail) = fault(value)
+                && old.and_then(|old| path.first_in(&old.fields)) != Some(value)
+            {
+                errors.invalid(&Path::new(&format!(".{}", path.dotted())), Shown::json(value), detail);
+            }
+        };
+        for path in [&self.replicas, &self.status_replicas] {
+            check(path, |value| match value.as_u64().map(i32::try_from) {
+                None => Some("should be a non-negative integer"),
+                Some(Err(_)) => Some("should be less than or equal to 2147483647"),
+                Some(Ok(_)) => None,
+            });
+        }
+        if let Some(path) = &self.selector {
+            check(path, |value| (!value.is_string()).then_some("should be a string"));
+        }
+    }
 }
 
 impl fmt::Debug for Version {
@@ -192,6 +216,9 @@ impl Custom {
     }
 
     fn check(&self, old: Option<&Custom>, errors: &mut FieldErrors) {
+        if let Some(paths) = &self.version.scale {
+            paths.check(self, old, errors);
+        }
         let (object, old) = (self.tree(), old.map(Custom::tree));
         let before = errors.len();
         Checker::new(errors).root(&object, old.as_ref(), &self.version.root);

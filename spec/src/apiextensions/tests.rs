@@ -391,6 +391,28 @@ fn status_scale_and_generation_are_parts_of_their_own() {
 }
 
 #[test]
+fn what_the_scale_shows_must_fit_into_one() {
+    let kind = kind(SPEC);
+    let negative = "{metadata: {name: a}, spec: {size: 3, replicas: -1}}";
+    check(
+        made(&kind, negative),
+        expect![[
+            r#"Widget.example.com "a" is invalid: .spec.replicas: Invalid value: -1: should be a non-negative integer"#
+        ]],
+    );
+    let status = "{metadata: {name: a}, status: {replicas: 3000000000, selector: 1}}";
+    check(
+        changed(&kind, "{metadata: {name: a}, spec: {size: 3}}", status, Target::Status),
+        expect![[
+            r#"Widget.example.com "a" is invalid: [.status.replicas: Invalid value: 3000000000: should be less than or equal to 2147483647, .status.selector: Invalid value: 1: should be a string]"#
+        ]],
+    );
+    let earlier = established(&definition(SPEC).replace("Path: .spec.replicas", "Path: .spec.size"));
+    let stored = made(&super::kinds(&earlier)[0], negative).unwrap();
+    rewritten(&kind, stored.as_ref(), &negative.replace("size: 3", "size: 4"), Target::Main).unwrap();
+}
+
+#[test]
 fn what_was_invalid_before_may_stay() {
     let loose = kind(&SPEC.replace("maximum: 9", "maximum: 99"));
     let strict = kind(SPEC);
