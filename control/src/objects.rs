@@ -30,7 +30,7 @@ pub use self::bind::Binding;
 pub(crate) use self::delete::Deleted;
 pub use self::delete::{DeleteOptions, Propagation};
 pub(crate) use self::error::{corrupt, propose_failed, read_failed};
-pub(crate) use self::update::{Change, Current};
+pub(crate) use self::update::{Change, Current, Reach};
 pub use crate::admission::Policy;
 use crate::custom::{Definitions, ServedKinds};
 

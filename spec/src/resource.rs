@@ -30,7 +30,9 @@ pub mod write;
 pub use declaration::{Declaration, KnownScope, NameRule, Origin, Scope, Subresource, VERBS};
 pub use kind::{Codec, CustomSchema, Kind};
 pub use part::Part;
-pub use stored::{STORED_PREFIX, Split, join, metadata, plain_metadata, split, visit_labels};
+pub use stored::{
+    STORED_PREFIX, Split, join, metadata, plain_metadata, same_but_for_metadata, split, visit_labels,
+};
 pub(crate) use stored::{encode as encode_stored, encode_parts};
 
 /// Which part of an object an update writes; everything else is kept as stored.

@@ -14,7 +14,7 @@ use super::call::{Call, FieldValidation};
 use super::create::{view, written_reply};
 use super::reply::Reply;
 use super::{Addressed, Api, apply};
-use crate::objects::{Change, Current};
+use crate::objects::{Change, Current, Reach};
 
 const JSON_PATCH: &str = "application/json-patch+json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -45,12 +45,13 @@ pub(crate) async fn patch(
     let change = Change { kind: on.kind, namespace: on.namespace, name: on.name, target, commit };
     let (caller, mut warnings) = (api.caller(call), Vec::new());
     let objects = api.objects.managed_by(&call.field_manager()?);
+    let reach = patch.reach(on.kind);
     let written = objects
-        .update_object(&change, |current| {
-            let Decoded { object, warnings: found } = patch.object(on.kind, current, validation)?;
+        .update_owned(&change, reach, |current| {
+            let Decoded { object, warnings: found } = patch.object(on.kind, current, reach, validation)?;
             caller.may_replace((on.kind, target), current.object, object.as_ref())?;
             warnings = found;
-            Ok(object)
+            Ok(object.into())
         })
         .await?;
     Ok(written_reply(api, &view, &written)?.warn(warnings))
@@ -83,11 +84,19 @@ fn content_type(call: &Call) -> &str {
 }
 
 impl Patch {
+    fn reach(&self, kind: &Kind) -> Reach {
+        match kind.is_served_as_stored() && patch::is_about_metadata(self.kind, &self.bytes) {
+            true => Reach::Metadata,
+            false => Reach::Whole,
+        }
+    }
+
     /// The patched object.
     fn object(
         &self,
         kind: &Kind,
         current: &Current<'_>,
+        reach: Reach,
         validation: FieldValidation,
     ) -> Result<Decoded, Status> {
         let mut warnings = body::check_patch(&self.bytes, validation)?;
@@ -101,7 +110,7 @@ impl Patch {
             warnings.extend(checked.warnings);
             kind.decode(&checked.json)
         };
-        let object = if kind.is_served_as_stored() && patch::is_about_metadata(self.kind, &self.bytes) {
+        let object = if reach == Reach::Metadata {
             // Labels, annotations, finalizers: what most patches change. The rest stands as it was decoded, and whoever
             // wrote it was told what is to be said of it.
             let metadata = [b"{\"metadata\":", resource::metadata(stored), b"}"].concat();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use isopod_raft_store::{Entry, Event, KeyRange, ReadError, Snapshot, Watch, WatchEnd};
 use isopod_spec::registry::{self, Kinds};
-use isopod_spec::resource::Kind;
+use isopod_spec::resource::{self, Kind};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -114,7 +114,7 @@ impl Feed {
 #[derive(Clone, Copy)]
 pub(crate) struct Source {
     kind: &'static Arc<Kind>,
-    apply: fn(&mut View, &ObjectKey, Option<&Entry>) -> Option<Change>,
+    apply: fn(&mut View, &ObjectKey, &Event) -> Option<Change>,
     resync: fn(&mut View, &KeyRange, usize, &Snapshot, &mut Vec<Change>),
 }
 
@@ -178,15 +178,33 @@ impl Follower {
         let kind = Arc::clone(kind);
         let key = ObjectKey::from_store(rest)?;
         let change = match self.sources.iter().find(|source| Arc::ptr_eq(source.kind, &kind)) {
-            Some(source) => (source.apply)(&mut self.view, &key, event.entry.as_deref()),
+            Some(source) => (source.apply)(&mut self.view, &key, event),
             None => Some(Change::Other { kind: kind.clone(), key: key.clone() }),
         };
         Some((Located { kind, key, entry: event.entry.clone() }, change))
     }
 }
 
-fn apply<T: Cached>(view: &mut View, key: &ObjectKey, entry: Option<&Entry>) -> Option<Change> {
-    let new = entry.and_then(|entry| decode::<T>(key, entry)).map(Arc::new);
+fn apply<T: Cached>(view: &mut View, key: &ObjectKey, event: &Event) -> Option<Change> {
+    let new = T::shelf(view).get(key).and_then(|known| with_new_metadata::<T>(known, event));
+    set(view, key, new.or_else(|| decode(key, event.entry.as_deref()?)))
+}
+
+/// What an event makes of an object, if it changes only labels, finalizers and the like: the rest is not decoded again.
+fn with_new_metadata<T: Cached>(known: &T, event: &Event) -> Option<T> {
+    let (previous, entry) = (event.previous.as_ref()?, event.entry.as_ref()?);
+    if !resource::same_but_for_metadata(&previous.value, &entry.value) {
+        return None;
+    }
+    let mut object = known.clone();
+    *object.metadata_mut() = serde_json::from_slice(&resource::plain_metadata(&entry.value)).ok()?;
+    object.metadata_mut().resource_version = Some(entry.modified.to_string());
+    object.slim();
+    Some(object)
+}
+
+fn set<T: Cached>(view: &mut View, key: &ObjectKey, new: Option<T>) -> Option<Change> {
+    let new = new.map(Arc::new);
     let old = T::shelf_mut(view).set(key, new.clone());
     (old.is_some() || new.is_some()).then(|| T::change(Delta { key: key.clone(), old, new }))
 }
@@ -205,11 +223,11 @@ fn resync<T: Cached>(
         gone.remove(&key);
         let known = T::shelf(view).get(&key).and_then(|object| object.metadata().resource_version.clone());
         if known != Some(entry.modified.to_string()) {
-            changes.extend(apply::<T>(view, &key, Some(entry)));
+            changes.extend(set(view, &key, decode::<T>(&key, entry)));
         }
     }
     for key in gone {
-        changes.extend(apply::<T>(view, &key, None));
+        changes.extend(set::<T>(view, &key, None));
     }
 }
 

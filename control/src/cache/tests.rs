@@ -152,7 +152,9 @@ async fn a_subscriber_sees_the_state_then_every_change_and_the_view_after_it() {
     }
     // The finalizer holds the deleted namespace, so that it only changes.
     assert_eq!(told, ["a created", "b created", "b changed", "a changed"]);
-    assert_eq!(view.namespaces.get(&ObjectKey::new("", "b")).unwrap().metadata, b.metadata);
+    assert_eq!(**view.namespaces.get(&ObjectKey::new("", "b")).unwrap(), b, "only its metadata changed");
+    let a = objects.get::<Namespace>("", "a").await.unwrap().unwrap();
+    assert_eq!(**view.namespaces.get(&ObjectKey::new("", "a")).unwrap(), a, "its phase changed too");
     assert_eq!((first.view.namespaces.len(), view.namespaces.len()), (1, 3));
     running.stop().await;
     feed.await.unwrap().unwrap();

@@ -7,7 +7,7 @@ use isopod_spec::resource::{Kind, Object, Target};
 use isopod_spec::status::Status;
 
 use super::update::Made;
-use super::{Change, Commit, Objects, Ownership, Written};
+use super::{Change, Commit, Objects, Ownership, Reach, Written};
 
 /// A configuration to be applied, checked against the schema of its kind.
 pub(crate) struct Configuration {
@@ -26,7 +26,7 @@ impl Objects {
         config: &Configuration,
         mut may: impl FnMut(&dyn Object, &dyn Object) -> Result<(), Status>,
     ) -> Result<Written, Status> {
-        self.update_owned(change, |current| {
+        self.update_owned(change, Reach::Whole, |current| {
             let shown = change.kind.object_json(current.plain, current.entry.modified.0);
             let shown = String::from_utf8(shown).expect("stored objects are JSON");
             let live = Live { object: &shown, managed: current.managed };

@@ -54,6 +54,15 @@ impl From<Box<dyn Object>> for Made {
     }
 }
 
+/// How much of the new object its maker writes anew.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Anything: the stored one is brought to today's spelling to be compared with it.
+    Whole,
+    /// Its metadata; the rest is a copy of [`Current::object`].
+    Metadata,
+}
+
 /// What one try decided.
 enum Decided {
     /// Nothing differs: the stored object stands.
@@ -72,13 +81,14 @@ impl Objects {
         change: &Change<'_>,
         mut make: impl FnMut(&Current<'_>) -> Result<Box<dyn Object>, Status>,
     ) -> Result<Written, Status> {
-        self.update_owned(change, |current| make(current).map(Made::from)).await
+        self.update_owned(change, Reach::Whole, |current| make(current).map(Made::from)).await
     }
 
-    /// The same for a `make` that may decide about ownership itself.
+    /// The same for a `make` that may decide about ownership itself, or that leaves most of the object alone.
     pub(crate) async fn update_owned(
         &self,
         change: &Change<'_>,
+        reach: Reach,
         mut make: impl FnMut(&Current<'_>) -> Result<Made, Status>,
     ) -> Result<Written, Status> {
         let key = change.kind.key(change.namespace, change.name);
@@ -91,7 +101,7 @@ impl Objects {
                 (snapshot, is_current) = (self.linearizable().await?, true);
                 continue;
             };
-            let decided = match self.decide(change, entry, &snapshot, &mut make) {
+            let decided = match self.decide(change, reach, entry, &snapshot, &mut make) {
                 Ok(decided) => decided,
                 Err(status) if is_current => return Err(status),
                 Err(_) => {
@@ -110,6 +120,7 @@ impl Objects {
     fn decide(
         &self,
         change: &Change<'_>,
+        reach: Reach,
         entry: &Entry,
         snapshot: &Snapshot,
         make: &mut impl FnMut(&Current<'_>) -> Result<Made, Status>,
@@ -117,10 +128,14 @@ impl Objects {
         let (kind, target) = (&**change.kind, change.target);
         let resource::Split { managed, plain } = resource::split(&entry.value);
         let old = match target {
-            Target::Main => kind.decode_to_compare(&plain, entry.modified.0),
+            Target::Main if reach == Reach::Whole => kind.decode_to_compare(&plain, entry.modified.0),
             _ => kind.decode_stored(&plain, entry.modified.0),
         };
-        let old = old.map_err(|error| corrupt(&error))?;
+        let mut old = old.map_err(|error| corrupt(&error))?;
+        if reach == Reach::Metadata {
+            // Its copy gets them too, and must not look changed for that.
+            old.set_defaults();
+        }
         let Made { mut object, ownership } =
             make(&Current { entry, plain: &plain, managed, object: old.as_ref() })?;
         let given = object.meta_mut().managed_fields.take();

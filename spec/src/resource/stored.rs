@@ -70,6 +70,12 @@ pub fn plain_metadata(stored: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned([b"{", own.unwrap_or_default()].concat())
 }
 
+/// Whether two stored objects are the same in all but their metadata.
+pub fn same_but_for_metadata(one: &[u8], other: &[u8]) -> bool {
+    let Some(rest) = end_of_metadata(one).map(|end| &one[end..]) else { return false };
+    other.ends_with(rest) && end_of_metadata(other) == Some(other.len() - rest.len())
+}
+
 fn end_of_metadata(stored: &[u8]) -> Option<usize> {
     let (mut cursor, mut inside, begin) = in_metadata(stored)?;
     while cursor.key(&mut inside).ok()?.is_some() {

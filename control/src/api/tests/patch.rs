@@ -1,6 +1,9 @@
 //! PATCH, and the subresources that are written through it.
 
 use http::Method;
+use isopod_raft_store::{Op, Txn};
+use isopod_spec::registry::kind_of;
+use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::{Value, json};
 
 use super::harness::{Answer, Member};
@@ -24,6 +27,22 @@ fn deployment() -> Value {
 async fn patch(member: &Member, path: &str, kind: &str, patch: &Value) -> Answer {
     let content_type = format!("application/{kind}+json");
     member.send(Method::PATCH, path, &[("content-type", &content_type)], patch.to_string().as_bytes()).await
+}
+
+#[tokio::test]
+async fn what_an_earlier_release_spelled_otherwise_is_no_change_of_the_spec() {
+    let member = Member::start().await;
+    member.created(DEPLOYMENTS, &deployment()).await;
+    let (store, key) = (member.objects.store(), kind_of::<Deployment>().key("default", "web"));
+    let stored = String::from_utf8(store.snapshot().get(&key).unwrap().value.to_vec()).unwrap();
+    let earlier = stored.replace(r#""dnsPolicy":"ClusterFirst""#, r#""hostPID":false"#);
+    assert_ne!(earlier, stored);
+    for change in [json!({"metadata": {"labels": {"a": "b"}}}), json!({"spec": {"replicas": 2}})] {
+        let put = Op::Put(key.clone().into(), earlier.clone().into());
+        store.propose(Txn { compares: Vec::new(), ops: vec![put] }).await.unwrap();
+        let answer = patch(&member, &format!("{DEPLOYMENTS}/web"), "merge-patch", &change).await;
+        assert_eq!(answer.json()["metadata"]["generation"], 1, "{change}: {}", answer.text());
+    }
 }
 
 #[tokio::test]
