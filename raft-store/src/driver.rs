@@ -33,6 +33,9 @@ const SLOW_SYNC: Duration = Duration::from_micros(400);
 const GATHER_PART: u32 = 8;
 const GATHER_MAX: Duration = Duration::from_millis(5);
 
+/// So many inputs in one round are a crowd, which is expected to stay for so many rounds.
+const CROWD: usize = 4;
+const CROWD_ROUNDS: u32 = 4;
 /// Jobs that wait; the member has few of a kind.
 const JOBS_MAX: usize = 16;
 
@@ -128,12 +131,19 @@ impl Driver {
         let shared = self.shared.0.clone();
         let clock = shared.clock();
         let mut inputs = Vec::new();
+        let mut crowded_for = 0_u32;
         let mut ticked = Duration::ZERO;
         // The first round is for what the member has to do by itself.
         let mut wait = Duration::ZERO;
         while !self.member.is_stopping() || self.member.wants_more() {
             turns.until_filled(&shared.inbox, wait);
+            if crowded_for > 0 && !self.member.needs_ticks() {
+                // The first writer of a crowd wakes this thread, which takes the processor from those who prepare the next
+                // writes, for a sync of very few. They go first. With other members, the round trip gathers as many.
+                std::thread::yield_now();
+            }
             shared.inbox.take(&mut inputs);
+            crowded_for = if inputs.len() >= CROWD { CROWD_ROUNDS } else { crowded_for.saturating_sub(1) };
             let now = clock.elapsed();
             if inputs.is_empty() {
                 shared.history.expire(now);
