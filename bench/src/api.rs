@@ -22,6 +22,10 @@ use crate::workload::{namespace, pods};
 const READ_TIME: Duration = Duration::from_secs(4);
 /// How often a member and a plain server are watched in turn.
 const FLOOR_TURNS: usize = 3;
+/// How often a member and Kubernetes are written to in turn.
+const WRITE_TURNS: usize = 5;
+/// What one of them has left to do after its turn is not to slow the other.
+const REST: Duration = Duration::from_secs(1);
 
 /// Measures everything on one member with a new folder, and on Kubernetes if its programs are given.
 pub(crate) async fn run(bench: &Bench, kubernetes: &Kubernetes) -> anyhow::Result<Vec<Figure>> {
@@ -34,6 +38,9 @@ pub(crate) async fn run(bench: &Bench, kubernetes: &Kubernetes) -> anyhow::Resul
         figures = both.map(|(ours, theirs)| ours.measured_beside(KUBERNETES, theirs)).collect();
     }
     figures.push(floor);
+    if let Some(theirs) = Plane::kubernetes(bench, kubernetes).await? {
+        figures.extend(in_turns([Plane::member(bench).await?, theirs]).await.context("in turns")?);
+    }
     Ok(figures)
 }
 
@@ -82,6 +89,38 @@ async fn floor(bench: &Bench) -> anyhow::Result<Figure> {
         .beside("a plain server", theirs))
 }
 
+/// Creates and patches once more, both planes in turn: a member is done with one such load in half a second, which says as much of
+/// that moment as of the member.
+async fn in_turns(planes: [Plane; 2]) -> anyhow::Result<[Figure; 2]> {
+    let Load { connections, count, .. } = reference::PATCHES;
+    let [mut creates, mut patches] = [const { [const { Vec::new() }; 2] }; 2];
+    for plane in &planes {
+        namespace(&mut Connection::open(&plane.endpoint).await?).await?;
+    }
+    for turn in 0..WRITE_TURNS {
+        for (at, Plane { endpoint, .. }) in planes.iter().enumerate() {
+            tokio::time::sleep(REST).await;
+            let create = move |index| post(&pods(), minimal_pod(&format!("t{turn}-{index}")));
+            creates[at].push(drive(endpoint, connections, Until::Count(count), create).await?.per_second);
+            let patch = move |index| label(&format!("{}/t{turn}-{index}", pods()), index);
+            patches[at].push(drive(endpoint, connections, Until::Count(count), patch).await?.per_second);
+        }
+    }
+    for plane in planes {
+        plane.stop().await?;
+    }
+    Ok([("creates", creates, 6.0), ("patches", patches, 10.0)].map(|(what, rates, times)| {
+        let [ours, theirs] = rates.map(median);
+        let what = format!("{what}, {connections} connections, median of {WRITE_TURNS} turns");
+        Figure::new(what, ours, Unit::PerSecond).beside(KUBERNETES, theirs).goal(times * theirs)
+    }))
+}
+
+/// A merge patch of one label.
+fn label(path: &str, value: usize) -> ApiRequest {
+    merge(path, format!(r#"{{"metadata":{{"labels":{{"r":"{value}"}}}}}}"#))
+}
+
 async fn creates(plane: &Plane) -> anyhow::Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for load in &reference::CREATES {
@@ -113,7 +152,7 @@ async fn others(plane: &Plane) -> anyhow::Result<Vec<Figure>> {
 
     let load = &reference::PATCHES;
     let name = path(load);
-    let patch = move |index| merge(&name(index), format!(r#"{{"metadata":{{"labels":{{"r":"{index}"}}}}}}"#));
+    let patch = move |index| label(&name(index), index);
     let patches = measured(plane, ("patches", load), Until::Count(load.count), patch).await;
 
     let load = &reference::DELETES;
