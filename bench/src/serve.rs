@@ -170,11 +170,9 @@ impl Contender {
 async fn plain_host(args: &[&str]) -> anyhow::Result<(Child, SocketAddr)> {
     let own = std::env::current_exe().context("cannot find this program")?;
     let mut command = command(&own, Cores::First);
-    // As `isopod` has it for itself.
     let mut child = command
         .arg("plain-host")
         .args(args)
-        .env("RUST_LIB_BACKTRACE", "0")
         .stdin(Stdio::piped())
         .spawn()
         .context("cannot start the plain host")?;

@@ -91,7 +91,6 @@ enum Verb {
 
 fn main() -> ExitCode {
     without_huge_pages();
-    without_backtraces_of_errors();
     let cli = Cli::parse();
     let outcome = match cli.verb {
         Verb::Demo(args) => block_on(demo::run(args)),
@@ -125,21 +124,6 @@ fn without_huge_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         // A kernel without them, which is what was wanted.
         tracing::debug!(%error, "huge pages cannot be refused");
-    }
-}
-
-/// Nobody is shown the backtrace of an error, yet with `RUST_BACKTRACE` set each error has one: wasmtime makes an error
-/// whenever an instance ends, and a seventh of a short request's time would go there. Panics have theirs as before.
-#[expect(
-    unsafe_code,
-    clippy::disallowed_methods,
-    reason = "it may be changed while there is one thread only"
-)]
-fn without_backtraces_of_errors() {
-    const FOR_ERRORS: &str = "RUST_LIB_BACKTRACE";
-    if std::env::var_os(FOR_ERRORS).is_none() {
-        // SAFETY: no other thread has been started yet.
-        unsafe { std::env::set_var(FOR_ERRORS, "0") };
     }
 }
 
