@@ -90,7 +90,9 @@ pub use error::{
     BackupError, DriverError, MembershipError, OpenError, ProposeError, ReadError, TransferError,
 };
 pub use index::Terms;
-pub use membership::{ClusterId, Founding, Leadership, MemberId, Members, MembershipChange, Progress};
+pub use membership::{
+    ClusterId, Contact, Founding, Leadership, MemberId, Members, MembershipChange, Progress,
+};
 pub use state::{Entry, KeyRange, Revision, Snapshot};
 pub use store::{Status, Store};
 pub use watch::{Event, EventKind, Watch, WatchEnd};

@@ -119,12 +119,22 @@ pub struct Progress {
     pub matched: u64,
     /// How many entries it lacks.
     pub behind: u64,
-    /// Whether it answered lately.
-    pub is_active: bool,
-    /// Whether it did not, but the leader is so new that its first answer may be on the way. That lasts 600 ms at most.
-    pub is_awaited: bool,
+    /// Whether it answers.
+    pub contact: Contact,
     /// Whether it is being sent the whole state.
     pub is_receiving_snapshot: bool,
+}
+
+/// What the leader hears of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Contact {
+    /// It answered within the last 600 ms, or is the leader itself.
+    Active,
+    /// It did not, but the leader is so new that its first answer may be on the way: followers do not hear of each other.
+    /// That lasts 600 ms at most.
+    Awaited,
+    /// It had time to answer and did not.
+    Silent,
 }
 
 /// Who leads, as this member knows it.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use isopod_raft_store::{
-    Compare, MemberId, Members, MembershipChange, MembershipError, Progress, Store, WatchEnd,
+    Compare, Contact, MemberId, Members, MembershipChange, MembershipError, Progress, Store, WatchEnd,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -35,7 +35,9 @@ pub(crate) fn plan(
 ) -> Option<Step> {
     let caught_up = |member: MemberId| {
         let known = progress.iter().find(|progress| progress.member == member);
-        known.is_some_and(|p| p.is_active && !p.is_receiving_snapshot && p.behind <= CAUGHT_UP)
+        known.is_some_and(|p| {
+            p.contact == Contact::Active && !p.is_receiving_snapshot && p.behind <= CAUGHT_UP
+        })
     };
     let step = |(&member, record): (&MemberId, &Record)| match record.standing {
         Standing::Leaves if !members.contains(member) => Some(Step::Forget(member)),
@@ -144,8 +146,7 @@ mod tests {
             is_voter: false,
             matched: 0,
             behind,
-            is_active: true,
-            is_awaited: false,
+            contact: Contact::Active,
             is_receiving_snapshot: false,
         }
     }
@@ -166,7 +167,7 @@ mod tests {
         let learning = members(&[1], &[2]);
         for lagging in [
             progress(CAUGHT_UP + 1),
-            Progress { is_active: false, ..progress(0) },
+            Progress { contact: Contact::Silent, ..progress(0) },
             Progress { is_receiving_snapshot: true, ..progress(0) },
             Progress { member: MemberId(3), ..progress(0) },
         ] {

@@ -11,7 +11,7 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
-use isopod_raft_store::{Leadership, MemberId, Members, Progress};
+use isopod_raft_store::{Contact, Leadership, MemberId, Members, Progress};
 
 use super::protocol::{self, Link, MEMBERS, MemberList, MemberRole, MemberState, MemberView};
 use super::record::{Record, Roll, Standing};
@@ -118,9 +118,11 @@ impl Membership {
             _ if member == self.own => MemberState::Healthy,
             None => MemberState::Unknown,
             Some(progress) if progress.is_receiving_snapshot => MemberState::Syncing,
-            Some(progress) if progress.is_active => MemberState::Healthy,
-            Some(progress) if progress.is_awaited => MemberState::Unknown,
-            Some(_) => MemberState::Silent,
+            Some(progress) => match progress.contact {
+                Contact::Active => MemberState::Healthy,
+                Contact::Awaited => MemberState::Unknown,
+                Contact::Silent => MemberState::Silent,
+            },
         };
         MemberView {
             id: member.0,

@@ -7,7 +7,7 @@ use raft::{ProgressState, StateRole};
 
 use super::{Member, raft_failed};
 use crate::error::DriverError;
-use crate::membership::{MemberId, Members, MembershipChange, Progress};
+use crate::membership::{Contact, MemberId, Members, MembershipChange, Progress};
 use crate::transport::letter::{self, Note, Origin, Reply, Request};
 use crate::wire::Reader;
 
@@ -108,8 +108,8 @@ impl Member {
     pub(super) fn risk_of(&self, change: MembershipChange) -> Option<Reply> {
         let mut after = self.conf_state.clone();
         change.apply_to(&mut after);
-        let answering = after.voters.iter().filter(|id| self.is_active(**id)).count();
-        let may_change = after.voters.iter().any(|id| self.is_awaited(*id));
+        let answering = after.voters.iter().filter(|id| self.contact(**id) == Contact::Active).count();
+        let may_change = after.voters.iter().any(|id| self.contact(*id) == Contact::Awaited);
         (answering <= after.voters.len() / 2).then_some(if may_change {
             Reply::NotNow
         } else {
@@ -125,17 +125,17 @@ impl Member {
         }
     }
 
-    /// Whether it was heard of lately. Raft's own mark of that is taken away once in an election timeout, until the next
-    /// heartbeat is answered.
-    fn is_active(&self, member: u64) -> bool {
+    /// Raft's own mark of activity does not serve here: it is taken away once in an election timeout, until the next heartbeat
+    /// is answered.
+    fn contact(&self, member: u64) -> Contact {
         let heard = self.heard_at.get(&MemberId(member));
-        member == self.node.raft.id || heard.is_some_and(|at| self.now <= *at + SILENT_AFTER)
-    }
-
-    /// Whether it is too early to call it silent: followers do not hear of each other, so a new leader knows only of those whose
-    /// votes made it one.
-    fn is_awaited(&self, member: u64) -> bool {
-        !self.is_active(member) && self.now <= self.leadership_changed_at + SILENT_AFTER
+        if member == self.node.raft.id || heard.is_some_and(|at| self.now <= *at + SILENT_AFTER) {
+            Contact::Active
+        } else if self.now <= self.leadership_changed_at + SILENT_AFTER {
+            Contact::Awaited
+        } else {
+            Contact::Silent
+        }
     }
 
     /// Whether it is known to have the log up to some place, and is not being sent a snapshot.
@@ -171,7 +171,7 @@ impl Member {
         let answering = others.filter_map(|id| {
             let progress = raft.prs().get(*id)?;
             let heard_at = self.heard_at.get(&MemberId(*id))?;
-            self.is_active(*id).then_some((progress.matched, heard_at, *id))
+            (self.contact(*id) == Contact::Active).then_some((progress.matched, heard_at, *id))
         });
         answering.max().map(|(.., id)| MemberId(id))
     }
@@ -225,8 +225,7 @@ impl Member {
                     is_voter: self.conf_state.voters.contains(id),
                     matched: known.matched,
                     behind: last.saturating_sub(known.matched),
-                    is_active: self.is_active(*id),
-                    is_awaited: self.is_awaited(*id),
+                    contact: self.contact(*id),
                     is_receiving_snapshot: known.state == ProgressState::Snapshot,
                 })
             })

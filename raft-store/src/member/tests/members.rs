@@ -2,7 +2,7 @@
 
 use super::harness::{Cluster, Node};
 use super::*;
-use crate::membership::{Leadership, MembershipChange};
+use crate::membership::{Contact, Leadership, MembershipChange};
 use crate::shared::NoFate;
 use crate::transport::letter::{Reply, Request};
 
@@ -51,7 +51,8 @@ fn a_new_leader_gives_the_others_time_to_answer_before_it_calls_them_silent() {
         (0..30).for_each(|_| cluster.tick());
         cluster.ask(old, Request::Transfer(Some(new_id))).unwrap();
         cluster.until("the new one leads", |cluster| cluster.nodes[new].leads().then_some(()));
-        let awaited = cluster.nodes[new].member.progress().into_iter().filter(|known| known.is_awaited);
+        let progress = cluster.nodes[new].member.progress();
+        let awaited = progress.iter().filter(|known| known.contact == Contact::Awaited);
         assert_eq!(awaited.map(|known| known.member).collect::<Vec<_>>(), [late_id]);
 
         let mut removal = cluster.nodes[new].hand_in(Request::Change(MembershipChange::Remove(old_id)));
