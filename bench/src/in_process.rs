@@ -28,6 +28,8 @@ const REUSE: Reuse = Reuse { requests: 1000, at_a_time: 1, idle: Duration::from_
 /// What a call may cost of what it does in a plain host.
 const CALL: f64 = 1.5;
 const PLAIN: &str = "plain wasmtime host";
+const FRESH: &str = "fresh for each request";
+const REUSED: &str = "the same, instances reused";
 
 /// Measures all on one thread.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
@@ -105,36 +107,40 @@ fn with_backend(env: &[(String, String)]) -> Vec<(String, String)> {
 async fn measure(folder: &Path) -> anyhow::Result<Vec<Figure>> {
     let env: Vec<_> = (0..ENV).map(|i| (format!("VARIABLE_{i}"), format!("value {i}"))).collect();
     let node = Node { runtime: Runtime::new(Config::new(folder.join("code")))?, folder };
-    let (fresh, reused) = (Instances::Fresh, Instances::Reused(REUSE));
     let hello = async |name, instances| {
         let pod = node.start(name, workload::COMPONENT, &env, instances, Neighbour::nobody()).await?;
         anyhow::Ok(Contender::Node(pod))
     };
-    let plain_back = PlainHost::new(workload::GREETER, env.clone(), None)?;
-    let plain_front = PlainHost::new(workload::GREETER, with_backend(&env), Some(plain_back.clone()))?;
-    let [back, front] = node.pair(&env, fresh).await?;
-    let [kept_back, kept_front] = node.pair(&env, reused).await?;
-    let [plain, fresh, reused, plain_back, plain_front, back, front, kept_back, kept_front] = medians([
+    let [plain, fresh, reused] = medians([
         Contender::Plain(PlainHost::new(workload::COMPONENT, env.clone(), None)?),
-        hello("fresh", fresh).await?,
-        hello("reused", reused).await?,
-        Contender::Plain(plain_back),
-        Contender::Plain(plain_front),
-        back,
-        front,
-        kept_back,
-        kept_front,
+        hello("fresh", Instances::Fresh).await?,
+        hello("reused", Instances::Reused(REUSE)).await?,
     ])
     .await?;
-    let figure = |what: &str, measured| Figure::new(what, measured, Unit::Microseconds);
+    let mut figures = vec![
+        Figure::new("hello, a request in process", fresh, Unit::Microseconds).beside(PLAIN, plain),
+        Figure::new(REUSED, reused, Unit::Microseconds).beside(FRESH, fresh),
+    ];
+    figures.extend(call(&node, &[]).await?);
+    figures.extend(call(&node, &env).await?);
+    Ok(figures)
+}
+
+/// How much longer a component takes that asks another one first. That includes all that the other does: a fresh instance reads
+/// its whole environment, for which the host calls its allocator twice for each variable.
+async fn call(node: &Node<'_>, env: &[(String, String)]) -> anyhow::Result<[Figure; 2]> {
+    let plain_back = PlainHost::new(workload::GREETER, env.to_vec(), None)?;
+    let plain_front = PlainHost::new(workload::GREETER, with_backend(env), Some(plain_back.clone()))?;
+    let [plain_back, plain_front] = [plain_back, plain_front].map(Contender::Plain);
+    let [back, front] = node.pair(env, Instances::Fresh).await?;
+    let [kept_back, kept_front] = node.pair(env, Instances::Reused(REUSE)).await?;
+    let [plain_back, plain_front, back, front, kept_back, kept_front] =
+        medians([plain_back, plain_front, back, front, kept_back, kept_front]).await?;
     let (call, plain_call) = (front - back, plain_front - plain_back);
-    Ok(vec![
-        figure("hello, a request in process", fresh).beside(PLAIN, plain),
-        figure("the same, instances reused", reused).beside("fresh for each request", fresh),
-        figure("a component that asks another one first, more than that one", call)
-            .beside(PLAIN, plain_call)
-            .goal(CALL * plain_call),
-        figure("the same, instances reused", kept_front - kept_back).beside("fresh for each request", call),
+    let what = format!("a call of a component that reads {} variables", env.len());
+    Ok([
+        Figure::new(what, call, Unit::Microseconds).beside(PLAIN, plain_call).goal(CALL * plain_call),
+        Figure::new(REUSED, kept_front - kept_back, Unit::Microseconds).beside(FRESH, call),
     ])
 }
 

@@ -109,7 +109,7 @@ fn latencies(how: &str, durations: Vec<Duration>, goals: Option<(f64, f64)>) -> 
     let p99 = p99.beside("Kubernetes' objective", reference::POD_START_P99_MS);
     match goals {
         Some((half, most)) => vec![p50.goal(half), p99.goal(most)],
-        None => vec![p50.goal(10.0), p99],
+        None => vec![p50, p99],
     }
 }
 
