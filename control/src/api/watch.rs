@@ -4,6 +4,7 @@
 //! and one that falls behind the history is cut off, to begin again from the last revision that it saw.
 
 use std::ops::ControlFlow;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ use isopod_spec::resource::Kind;
 use isopod_spec::status::Status;
 use k8s_openapi::jiff::Timestamp;
 use prometheus_client::metrics::counter::Counter;
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, Sleep};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::Api;
 use super::call::Call;
@@ -71,6 +72,7 @@ pub(crate) async fn watch(
         component: "apiserver",
         ..Subject::default()
     };
+    let ends_at = now + lifetime(options.timeout, rand::random());
     let watching = Watching {
         view: View::new(Arc::clone(kind), form, include),
         selection,
@@ -79,15 +81,16 @@ pub(crate) async fn watch(
         events,
         bookmark_every: api.times.bookmark,
         bookmark_at: options.bookmarks.then(|| now + api.times.bookmark),
-        ends_at: now + lifetime(options.timeout, rand::random()),
+        ends_at,
+        alarm: Box::pin(tokio::time::sleep_until(ends_at)),
         columns: Columns::Shown,
         recent: Arc::clone(&api.recent),
-        shutdown: api.shutdown.clone(),
+        shutdown: Box::pin(api.shutdown.child_token().cancelled_owned()),
         has_ended: false,
         sent: api.metrics.events_of(&kind.group, &kind.version, &kind.plural),
         _open: api.metrics.begin_longrunning(&subject),
     };
-    let events = stream::unfold(watching, |mut watching| async {
+    let events = stream::unfold(Box::new(watching), |mut watching| async {
         let chunk = watching.next_chunk().await?;
         Some((chunk, watching))
     });
@@ -133,9 +136,12 @@ struct Watching {
     bookmark_every: Duration,
     bookmark_at: Option<Instant>,
     ends_at: Instant,
+    /// Rings at the earlier of the two. It and `shutdown` are kept from event to event: to set them anew takes locks for which
+    /// all watchers of an event would queue.
+    alarm: Pin<Box<Sleep>>,
+    shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
     columns: Columns,
     recent: Arc<Recent>,
-    shutdown: CancellationToken,
     has_ended: bool,
     sent: Counter,
     _open: Open,
@@ -239,14 +245,17 @@ impl Watching {
     /// Waits for the next thing to do.
     async fn wake(&mut self) -> Woken {
         let until = self.bookmark_at.map_or(self.ends_at, |at| at.min(self.ends_at));
-        // Cancel-safe: a store's watch hands out nothing before it returns, a sleep and a token hold nothing.
+        if self.alarm.deadline() != until {
+            self.alarm.as_mut().reset(until);
+        }
+        // Cancel-safe: a store's watch hands out nothing before it returns, and the other two are kept.
         tokio::select! {
             events = self.events.next() => Woken::Events(events),
-            () = tokio::time::sleep_until(until) => match until == self.ends_at {
+            () = &mut self.alarm => match until == self.ends_at {
                 true => Woken::End,
                 false => Woken::Bookmark,
             },
-            () = self.shutdown.cancelled() => Woken::End,
+            () = &mut self.shutdown => Woken::End,
         }
     }
 
