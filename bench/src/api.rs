@@ -30,14 +30,17 @@ const REST: Duration = Duration::from_secs(1);
 /// Measures everything on one member with a new folder, and on Kubernetes if its programs are given.
 pub(crate) async fn run(bench: &Bench, kubernetes: &Kubernetes) -> anyhow::Result<Vec<Figure>> {
     let mut figures = measure(Plane::member(bench).await?).await?;
-    let floor = floor(bench).await.context("a plain server")?;
+    let mut floors = Vec::new();
+    for watchers in [1, watching::MANY] {
+        floors.push(floor(bench, watchers).await.context("a plain server")?);
+    }
     if let Some(plane) = Plane::kubernetes(bench, kubernetes).await? {
         eprintln!("  the same of Kubernetes …");
         let theirs = measure(plane).await.context("Kubernetes")?;
         let both = figures.into_iter().zip(&theirs);
         figures = both.map(|(ours, theirs)| ours.measured_beside(KUBERNETES, theirs)).collect();
     }
-    figures.push(floor);
+    figures.extend(floors);
     if let Some(theirs) = Plane::kubernetes(bench, kubernetes).await? {
         figures.extend(in_turns([Plane::member(bench).await?, theirs]).await.context("in turns")?);
     }
@@ -73,20 +76,20 @@ async fn measure(plane: Plane) -> anyhow::Result<Vec<Figure>> {
 }
 
 /// The part of a watch's latency that is not ours: what a server takes that only writes down and passes on.
-async fn floor(bench: &Bench) -> anyhow::Result<Figure> {
+async fn floor(bench: &Bench, watchers: usize) -> anyhow::Result<Figure> {
     // Side by side, each after the other went: a machine's disk and its clocks have moods.
     let (plane, plain) = (Plane::member(bench).await?, PlainServer::start(bench).await?);
     namespace(&mut Connection::open(&plane.endpoint).await?).await?;
     let mut p50 = [const { Vec::new() }; 2];
     for _ in 0..FLOOR_TURNS {
         for (times, endpoint) in p50.iter_mut().zip([&plane.endpoint, &plain.endpoint]) {
-            times.push(watching::alone(endpoint).await?.p50_ms());
+            times.push(watching::events(endpoint, watchers).await?.p50_ms());
         }
     }
     plane.stop().await?;
     let [ours, theirs] = p50.map(median);
-    Ok(Figure::new("watch, create to event, p50 of 3 turns", ours, Unit::Milliseconds)
-        .beside("a plain server", theirs))
+    let what = format!("watch, create to event, {watchers} watching, p50 of {FLOOR_TURNS} turns");
+    Ok(Figure::new(what, ours, Unit::Milliseconds).beside("a plain server", theirs))
 }
 
 /// Creates and patches once more, both planes in turn: a member is done with one such load in half a second, which says as much of

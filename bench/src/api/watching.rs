@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use memchr::memmem::Finder;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
@@ -12,11 +13,11 @@ use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit};
 use crate::latency::Latencies;
 use crate::reference::{self, KUBERNETES};
-use crate::watch::{Event, Watch, version_of};
+use crate::watch::{Watch, version_of};
 use crate::workload::pods;
 
 /// Watchers, each with a connection of its own.
-const MANY: usize = 100;
+pub(super) const MANY: usize = 100;
 /// Pods that are created.
 const COUNT: usize = 300;
 /// Time from one create to the next.
@@ -24,14 +25,9 @@ const PACE: Duration = Duration::from_millis(20);
 /// The events must come within this time after the last create.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long each event took to the only watcher.
-pub(super) async fn alone(endpoint: &Endpoint) -> anyhow::Result<Latencies> {
-    events(endpoint, 1).await
-}
-
 /// Measures both, and removes the pods.
 pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
-    let alone = alone(endpoint).await?;
+    let alone = events(endpoint, 1).await?;
     let many = events(endpoint, MANY).await.context("many watchers")?;
     let figure = |what: &str, measured, other, goal| {
         Figure::new(format!("watch, create to event, {what}"), measured, Unit::Milliseconds)
@@ -47,7 +43,7 @@ pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
 }
 
 /// How long each event took to each watcher.
-async fn events(endpoint: &Endpoint, watchers: usize) -> anyhow::Result<Latencies> {
+pub(super) async fn events(endpoint: &Endpoint, watchers: usize) -> anyhow::Result<Latencies> {
     let mut connection = Connection::open(endpoint).await?;
     let version = version_of(&mut connection, &pods()).await?;
     let path = format!("{}?watch=true&resourceVersion={version}", pods());
@@ -77,17 +73,22 @@ async fn events(endpoint: &Endpoint, watchers: usize) -> anyhow::Result<Latencie
     Ok(Latencies::new(durations))
 }
 
-/// When each of the created pods was seen.
+/// When each of the created pods was seen. Events are not decoded: the watchers share the server's cores, and each would wait for
+/// the decoding of all before it.
 async fn seen(mut watch: Watch) -> anyhow::Result<Vec<(usize, Instant)>> {
+    let name = Finder::new(br#""name":"w-"#);
     let mut seen = Vec::with_capacity(COUNT);
     while seen.len() < COUNT {
         let line = watch.next().await?.context("the watch ended")?;
         let at = Instant::now();
-        let event: Event = serde_json::from_slice(&line)?;
-        let index = event.object.metadata.name.strip_prefix("w-").and_then(|index| index.parse().ok());
-        if let (Some(index), "ADDED") = (index, event.kind.as_str()) {
-            seen.push((index, at));
-        }
+        seen.extend(added(&line, &name).map(|index| (index, at)));
     }
     Ok(seen)
+}
+
+/// The number that follows `name` in an event, if that tells of a new object.
+fn added(event: &[u8], name: &Finder<'_>) -> Option<usize> {
+    let object = event.strip_prefix(br#"{"type":"ADDED""#)?;
+    let rest = &object[name.find(object)? + name.needle().len()..];
+    str::from_utf8(&rest[..memchr::memchr(b'"', rest)?]).ok()?.parse().ok()
 }
