@@ -24,11 +24,13 @@ use tokio_util::task::AbortOnDropHandle;
 pub(super) use self::guided::Guided;
 use self::guided::{Away, Stay, Work};
 use self::turns::{Payer, Turn, Turns};
-use super::cpu::Stopwatch;
+use super::cpu::{Allowance, Stopwatch};
 use super::meter::{Call, Meter};
 
 /// Calls of one container that are looked after by the threads that serve; more are a storm, and wait here.
 const CALLS: usize = 64;
+/// Thousandths of each core that the threads which serve spend on lone requests to containers that compute.
+const LONE_MILLIS: u64 = 250;
 /// What the threads' priority is lower by, as `nice` has it: a tenth of the time if somebody else wants all of it.
 const NICE: i32 = 10;
 /// What the kernel is asked to let these threads do in one go. Threads with less, as all others have it, need not wait for
@@ -44,6 +46,8 @@ pub(super) struct Background {
     shared: Arc<Shared>,
     /// Where the tasks run that serve.
     serving: Handle,
+    /// What is left there for lone requests, of all containers together.
+    lone: Allowance,
     /// Made with the threads: where the tasks run that guests start here, and their timers and sockets are looked after.
     tasks: OnceLock<Option<Runtime>>,
 }
@@ -58,7 +62,8 @@ struct Shared {
 impl Background {
     /// No thread runs before the first guest comes.
     pub(super) fn new(serving: Handle) -> Self {
-        Self { shared: Arc::default(), serving, tasks: OnceLock::new() }
+        let lone = Allowance::new(LONE_MILLIS * cores() as u64);
+        Self { shared: Arc::default(), serving, lone, tasks: OnceLock::new() }
     }
 
     /// The runtime of what is done here. The first call starts the threads.
@@ -120,8 +125,7 @@ impl Background {
     }
 
     fn start(&self, tasks: &Handle) {
-        let cores = thread::available_parallelism().map_or(1, usize::from);
-        for pressed in [false, true].into_iter().cycle().take(2 * cores) {
+        for pressed in [false, true].into_iter().cycle().take(2 * cores()) {
             let (shared, tasks) = (self.shared.clone(), tasks.clone());
             let started = thread::Builder::new().name("isopod-guests".into()).spawn(move || {
                 let _runtime = tasks.enter();
@@ -137,6 +141,10 @@ impl Background {
             }
         }
     }
+}
+
+fn cores() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
 }
 
 fn yield_to_others(nice: i32) {
@@ -265,9 +273,8 @@ mod tests {
         let counts = [0; 2].map(|_| Arc::new(AtomicU64::new(0)));
         let meters = [1000, 250].map(|millis| Arc::new(Meter::new(None, Some(millis))));
         let payer = |of: usize| Payer::new(meters[of].clone(), false);
-        let cores = thread::available_parallelism().map_or(1, usize::from);
         // Enough of each that every core always has a choice.
-        let tasks: Vec<_> = (0..4 * cores)
+        let tasks: Vec<_> = (0..4 * cores())
             .map(|index| index % 2)
             .map(|of| background.take(Box::pin(spin(stop.clone(), counts[of].clone())), payer(of)))
             .collect();

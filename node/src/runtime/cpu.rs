@@ -25,6 +25,8 @@ const USUAL_MAX: Duration = Duration::from_millis(1);
 /// A container whose guests take longer as a rule is one that computes: eight of them at a time would keep others waiting as
 /// one long turn does. It is one until they take half of that.
 const QUICK: Duration = Duration::from_micros(200);
+/// One guest alone that takes less than this keeps nobody waiting for a long turn.
+const BEARABLE: Duration = Duration::from_micros(750);
 
 thread_local! {
     /// Whether others often run in this thread's place, so that only the kernel knows how long it worked.
@@ -43,6 +45,11 @@ impl Stopwatch {
     /// Has the kernel asked from now on, on this thread.
     pub(super) fn this_thread_yields() {
         YIELDS.set(true);
+    }
+
+    /// Whether that was said of this thread.
+    pub(super) fn does_this_thread_yield() -> bool {
+        YIELDS.get()
     }
 
     /// Begins now.
@@ -90,6 +97,35 @@ struct Limit {
     paid_until_ns: AtomicU64,
 }
 
+/// Processor time that many draw on. Nobody waits for it: who finds it spent does without.
+pub(super) struct Allowance {
+    opened: Instant,
+    limit: Limit,
+}
+
+impl Allowance {
+    /// So many thousandths of a core, at least one.
+    pub(super) fn new(millis: u64) -> Self {
+        Self { opened: Instant::now(), limit: Limit { millis, paid_until_ns: AtomicU64::new(0) } }
+    }
+
+    pub(super) fn is_spent(&self) -> bool {
+        self.limit.wait(self.now_ns()).is_some()
+    }
+
+    /// Nothing is added to a debt: one who goes on for minutes must not use up what comes after.
+    pub(super) fn charge(&self, used: Duration) {
+        if !self.is_spent() {
+            self.limit.charge(self.now_ns(), ns(used));
+        }
+    }
+
+    /// As if it had been unused for a period when it was opened.
+    fn now_ns(&self) -> u64 {
+        ns(self.opened.elapsed() + PERIOD)
+    }
+}
+
 impl Default for Cpu {
     fn default() -> Self {
         Self::new(None, None)
@@ -127,6 +163,11 @@ impl Cpu {
     /// Whether its guests take long as a rule.
     pub(super) fn computes(&self) -> bool {
         self.computes.load(Ordering::Relaxed)
+    }
+
+    /// Whether they take so little that only many of them keep others waiting.
+    pub(super) fn is_bearable(&self) -> bool {
+        self.usual_ns.load(Ordering::Relaxed) < ns(BEARABLE)
     }
 
     /// Times a turn of one of them. Who is not surely quick is timed exactly: a thread that serves may be kept from running,

@@ -171,7 +171,7 @@ impl HttpContainer {
         };
         let (sender, receiver) = oneshot::channel();
         let (container, meter) = (self.clone(), self.grants.meter.clone());
-        let work = Guided::request(meter, caller.addr, async move {
+        let work = Guided::request(&container.host.background, meter, caller.addr, async move {
             let (result, store) = self.run(request, sender).await;
             Ended { result, left: Left { _store: store, _instance: instance, _admitted: admitted } }
         });

@@ -22,6 +22,7 @@ pub struct Meter {
     pub(super) cpu: Cpu,
     pub(super) memory: Memory,
     calls: AtomicUsize,
+    computing: AtomicUsize,
     /// Made with the first request: most pods are idle.
     requests: OnceLock<Box<Requests>>,
 }
@@ -40,6 +41,23 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         self.0.calls.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A request to a container that computes, until it is answered.
+pub(super) struct Computing(Arc<Meter>);
+
+impl Computing {
+    /// Returns how many others the container works on, too.
+    pub(super) fn begin(meter: &Arc<Meter>) -> (Self, usize) {
+        let others = meter.computing.fetch_add(1, Ordering::Relaxed);
+        (Self(meter.clone()), others)
+    }
+}
+
+impl Drop for Computing {
+    fn drop(&mut self) {
+        self.0.computing.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -1,4 +1,8 @@
 //! A guest's work, which moves to the background when its turns are long, and back when they are short.
+//!
+//! The guests of a container that computes begin there, but for a *lone* request: the only one that such a container works on,
+//! if that takes well under a long turn as a rule. It harms nobody where it is, and in the background it would wait for the
+//! turns of every neighbour that loops.
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -12,7 +16,7 @@ use futures::future::BoxFuture;
 use super::Background;
 use super::turns::Payer;
 use crate::runtime::cpu::Stopwatch;
-use crate::runtime::meter::Meter;
+use crate::runtime::meter::{Computing, Meter};
 
 /// A turn that takes longer keeps others waiting. Half of what a guest may have in one go.
 pub(super) const LONG: Duration = Duration::from_millis(1);
@@ -79,6 +83,8 @@ pub(in crate::runtime) struct Guided<T: Send + 'static> {
     longest: Duration,
     long_turns: u32,
     was_away: bool,
+    /// Of a request to a container that computes, until it is answered.
+    computing: Option<Computing>,
     /// Whether it is one request, from which follows what the next will take.
     is_request: bool,
 }
@@ -102,17 +108,28 @@ impl<T: Send + 'static> Guided<T> {
             longest: Duration::ZERO,
             long_turns,
             was_away: false,
+            computing: None,
             is_request: true,
         }
     }
 
     /// The work on one request, which takes turns with those of other callers.
     pub(in crate::runtime) fn request(
+        background: &Background,
         meter: Arc<Meter>,
         caller: IpAddr,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Self {
-        Self { caller: Some(caller), ..Self::new(meter, work) }
+        let mut guided = Self { caller: Some(caller), ..Self::new(meter, work) };
+        // What is asked from the background is part of a storm, and must not take other callers there with it.
+        if guided.meter.cpu.computes() && !Stopwatch::does_this_thread_yield() {
+            let (computing, others) = Computing::begin(&guided.meter);
+            guided.computing = Some(computing);
+            if others == 0 && guided.meter.cpu.is_bearable() && !background.lone.is_spent() {
+                guided.long_turns = 0;
+            }
+        }
+        guided
     }
 
     /// The work of an instance that answers many requests: all of them together say nothing of one.
@@ -140,6 +157,9 @@ impl<T: Send + 'static> Guided<T> {
                     let watch = self.meter.cpu.stopwatch();
                     let polled = work.as_mut().poll(cx);
                     let turn = watch.worked();
+                    if self.computing.is_some() {
+                        background.lone.charge(turn);
+                    }
                     if let Poll::Ready(done) = polled {
                         return self.done(done, turn);
                     }
@@ -162,6 +182,7 @@ impl<T: Send + 'static> Guided<T> {
 
     fn done(&mut self, done: T, last: Duration) -> Poll<T> {
         self.place = Place::Nowhere;
+        self.computing = None;
         self.count(last);
         if self.is_request {
             // Whoever waits in between, as for an answer, lets others have their turn; but not if it waits all the time.
@@ -175,9 +196,9 @@ impl<T: Send + 'static> Guided<T> {
         self.longest = self.longest.max(turn);
     }
 
-    /// Whether it was in the background, or those of its container take long as a rule.
+    /// Whether it was in the background.
     pub(in crate::runtime) fn is_long(&self) -> bool {
-        self.was_away || self.meter.cpu.computes()
+        self.was_away
     }
 
     /// The same as a future.
@@ -249,6 +270,58 @@ mod tests {
             }
             assert_eq!(meter.cpu.computes(), computes, "{count} turns");
         }
+    }
+
+    const CALLER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
+    /// Of a container whose guests have taken so long each.
+    fn used_to(micros: u64) -> Arc<Meter> {
+        let meter = Arc::new(Meter::default());
+        (0..200).for_each(|_| meter.cpu.note_work(Duration::from_micros(micros)));
+        assert!(meter.cpu.computes());
+        meter
+    }
+
+    async fn is_answered_here(background: &Background, meter: &Arc<Meter>) -> bool {
+        let request = Guided::request(background, meter.clone(), CALLER, async { thread::current().id() });
+        request.run(background).await == thread::current().id()
+    }
+
+    #[tokio::test]
+    async fn a_lone_request_that_is_not_long_does_not_wait_among_those_that_compute() {
+        let (background, meter) = (Background::new(Handle::current()), used_to(400));
+        assert!(is_answered_here(&background, &meter).await);
+        let other = Guided::request(&background, meter.clone(), CALLER, async {});
+        assert!(!is_answered_here(&background, &meter).await, "it is not alone");
+        drop(other);
+        assert!(is_answered_here(&background, &meter).await);
+        assert!(!is_answered_here(&background, &used_to(1000)).await, "it is long");
+    }
+
+    #[tokio::test]
+    async fn lone_requests_of_all_containers_have_one_bound() {
+        let mut background = Background::new(Handle::current());
+        background.lone = crate::runtime::cpu::Allowance::new(1);
+        // A thousandth of a core takes a minute to pay for it.
+        let one_turn = async {
+            let watch = Stopwatch::start();
+            while watch.worked() < 60 * LONG {
+                std::hint::spin_loop();
+            }
+        };
+        Guided::request(&background, used_to(400), CALLER, one_turn).run(&background).await;
+        assert!(!is_answered_here(&background, &used_to(400)).await);
+    }
+
+    #[tokio::test]
+    async fn a_storm_does_not_take_other_callers_to_the_background() {
+        let (background, meter) = (Background::new(Handle::current()), used_to(400));
+        let from_there = || {
+            Stopwatch::this_thread_yields();
+            Guided::request(&background, meter.clone(), CALLER, async {})
+        };
+        let _waits = thread::scope(|scope| scope.spawn(from_there).join()).expect("no panic");
+        assert!(is_answered_here(&background, &meter).await);
     }
 
     #[tokio::test]
