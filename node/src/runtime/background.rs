@@ -36,6 +36,9 @@ const NICE: i32 = 10;
 /// What the kernel is asked to let these threads do in one go. Threads with less, as all others have it, need not wait for
 /// the end of that when they wake up.
 const SLICE: Duration = Duration::from_millis(20);
+/// The same for the thread of their tasks, just above what others have: it has no stand-in while the machine is pressed, and
+/// then waits the longer the more it asks for.
+const TASKS_SLICE: Duration = Duration::from_millis(4);
 /// A turn that lasts so long, of which less than a quarter was work: others want the whole machine. Then threads of an
 /// ordinary priority do the work for a while, or it would hardly be done.
 const KEPT_WAITING: Duration = Duration::from_millis(8);
@@ -59,6 +62,15 @@ struct Shared {
     came: [Condvar; 2],
 }
 
+/// The two sets of threads, of which one works at a time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Crew {
+    /// Of a lower priority.
+    Modest,
+    /// Of an ordinary one, while others want the whole machine.
+    Pressed,
+}
+
 impl Background {
     /// No thread runs before the first guest comes.
     pub(super) fn new(serving: Handle) -> Self {
@@ -72,7 +84,7 @@ impl Background {
             let tasks = runtime::Builder::new_multi_thread()
                 .worker_threads(1)
                 .thread_name("isopod-guests-io")
-                .on_thread_start(|| yield_to_others(0))
+                .on_thread_start(|| yield_to_others(NICE, TASKS_SLICE))
                 .enable_all()
                 .build()
                 .inspect_err(|error| tracing::error!(%error, "tasks of guests that compute for long run among all others"))
@@ -125,15 +137,15 @@ impl Background {
     }
 
     fn start(&self, tasks: &Handle) {
-        for pressed in [false, true].into_iter().cycle().take(2 * cores()) {
+        for crew in [Crew::Modest, Crew::Pressed].into_iter().cycle().take(2 * cores()) {
             let (shared, tasks) = (self.shared.clone(), tasks.clone());
             let started = thread::Builder::new().name("isopod-guests".into()).spawn(move || {
                 let _runtime = tasks.enter();
                 Stopwatch::this_thread_yields();
-                yield_to_others(if pressed { 0 } else { NICE });
+                yield_to_others(if crew == Crew::Modest { NICE } else { 0 }, SLICE);
                 let mut doubt = false;
-                while let Some(next) = shared.next(pressed) {
-                    doubt = shared.give(next, doubt);
+                while let Some(next) = shared.next(crew) {
+                    doubt = shared.give(crew, next, doubt);
                 }
             });
             if let Err(error) = started {
@@ -147,8 +159,8 @@ fn cores() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-fn yield_to_others(nice: i32) {
-    if let Err(error) = give_way(nice) {
+fn yield_to_others(nice: i32, slice: Duration) {
+    if let Err(error) = give_way(nice, slice) {
         tracing::debug!(%error, "guests that compute for long keep others waiting");
     }
 }
@@ -157,14 +169,14 @@ fn yield_to_others(nice: i32) {
 /// millisecond or two, since the kernel avoids to change threads. Linux does so from 6.12 on; earlier ones take the priority
 /// only.
 #[expect(unsafe_code, reason = "no library has this system call for threads without a deadline")]
-fn give_way(nice: i32) -> io::Result<()> {
+fn give_way(nice: i32, slice: Duration) -> io::Result<()> {
     let wanted = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,
         sched_policy: libc::SCHED_OTHER as u32,
         sched_flags: 0,
         sched_nice: nice,
         sched_priority: 0,
-        sched_runtime: SLICE.as_nanos() as u64,
+        sched_runtime: slice.as_nanos() as u64,
         sched_deadline: 0,
         sched_period: 0,
     };
@@ -205,9 +217,9 @@ impl Shared {
         self.came[usize::from(pressed)].notify_one();
     }
 
-    /// Waits for the next turn for a thread that works while the machine is pressed, or one that works while it is not.
-    /// `None`: there will be no more.
-    fn next(&self, pressed: bool) -> Option<(u64, Turn)> {
+    /// Waits for the next turn for a thread of this crew. `None`: there will be no more.
+    fn next(&self, crew: Crew) -> Option<(u64, Turn)> {
+        let pressed = crew == Crew::Pressed;
         let mut turns = self.turns();
         while !turns.stopped {
             if !turns.is_empty() {
@@ -224,13 +236,18 @@ impl Shared {
     /// Lets a guest run until it waits, or is interrupted, and charges its container for the time. Returns whether it was kept
     /// waiting: for a processor, or for memory that the kernel had to find. Only after such a turn, for which `doubt` stands, is
     /// the kernel asked which of them it was.
-    fn give(&self, (at, turn): (u64, Turn), doubt: bool) -> bool {
+    fn give(&self, crew: Crew, (at, turn): (u64, Turn), doubt: bool) -> bool {
         let delayed = if doubt { delay() } else { None };
         turn.metadata().has_begun.store(true, Ordering::Relaxed);
         let (meter, begin, watch) = (turn.metadata().meter.clone(), Instant::now(), Stopwatch::start());
         turn.run();
-        let (took, worked) = (begin.elapsed(), watch.worked());
+        let worked = watch.worked();
         meter.cpu.share.charge(at, worked);
+        if crew == Crew::Modest {
+            // When a thread that serves was interrupted, the kernel may go on with this one instead, until its next tick.
+            thread::yield_now();
+        }
+        let took = begin.elapsed();
         let was_kept = took >= KEPT_WAITING && worked < took / 4;
         if was_kept && doubt {
             let for_processors = delayed.zip(delay()).map(|(before, after)| after.saturating_sub(before));
@@ -292,12 +309,15 @@ mod tests {
     #[tokio::test]
     async fn tasks_that_a_guest_starts_do_not_run_among_those_that_serve() {
         let background = Background::new(Handle::current());
-        let work = async { tokio::spawn(async { thread::current().id() }).await };
+        let nice = || rustix::process::getpriority_process(None).expect("of this thread");
+        let work = async move { tokio::spawn(async move { (thread::current().id(), nice()) }).await };
         let Stay::Done(ran, _) = background.take(Box::pin(work), Payer::new(Arc::default(), false)).await
         else {
             panic!("it takes one turn");
         };
-        assert_ne!(ran.expect("it ends"), thread::current().id());
+        let (thread, nice) = ran.expect("it ends");
+        assert_ne!(thread, thread::current().id());
+        assert!(nice >= NICE, "{nice}");
     }
 
     #[test]
@@ -313,7 +333,7 @@ mod tests {
                     .metadata(Payer::new(Arc::default(), false))
                     .spawn(|_| async { thread::sleep(4 * KEPT_WAITING) }, move |turn| queue.push(turn));
                 turn.schedule();
-                doubt = shared.give(shared.next(false).expect("there is one"), doubt);
+                doubt = shared.give(Crew::Modest, shared.next(Crew::Modest).expect("there is one"), doubt);
                 assert!(doubt && task.is_finished());
             }
             shared.turns().is_pressed(Instant::now())
@@ -333,7 +353,7 @@ mod tests {
         shared.turns().pressed_until = Some(now + PRESSED);
         assert_eq!([now, now + PRESSED].map(|at| shared.turns().is_pressed(at)), pressed);
         turn.schedule();
-        assert!(!shared.give(shared.next(true).expect("there is one"), false));
+        assert!(!shared.give(Crew::Pressed, shared.next(Crew::Pressed).expect("there is one"), false));
         assert!(task.is_finished());
     }
 }
