@@ -20,6 +20,7 @@ mod failure;
 mod filling;
 mod guest;
 mod held;
+mod host;
 mod http;
 mod limits;
 mod lookup;
@@ -51,8 +52,9 @@ use self::cache::CodeCache;
 use self::command::{Command, Report};
 use self::console::Input;
 use self::container::Kind;
-use self::engine::Host;
+use self::engine::Engines;
 use self::guest::Grants;
+use self::host::Host;
 use self::http::HttpContainer;
 use self::limits::HostLimits;
 use self::ticker::Ticker;
@@ -152,8 +154,8 @@ impl Runtime {
         if live_instances < config.live_instances {
             tracing::warn!(live_instances, wanted = config.live_instances, "this host limits live instances");
         }
-        let engine = engine::engine(live_instances).map_err(engine_error)?;
-        let cache = CodeCache::open(&config.cache_dir, &engine)
+        let engines = Arc::new(Engines::new(live_instances).map_err(engine_error)?);
+        let cache = CodeCache::open(&config.cache_dir, &engines)
             .inspect_err(|error| {
                 let path = config.cache_dir.display();
                 tracing::warn!(%path, %error, "compiled code is not kept");
@@ -165,10 +167,9 @@ impl Runtime {
             time: config.compile_time,
             compiler: config.compiler,
         };
-        let artifacts = Artifacts::new(engine.clone(), cache, how).map_err(engine_error)?;
+        let artifacts = Artifacts::new(engines.clone(), cache, how);
         let host = Host {
-            ticker: Ticker::start(engine.clone()).map_err(RuntimeError::Ticker)?,
-            engine,
+            ticker: Ticker::start(move || engines.increment_epoch()).map_err(RuntimeError::Ticker)?,
             instances: Arc::new(Semaphore::new(live_instances as usize)),
             waiting: AtomicUsize::new(0),
             wanted: Notify::new(),

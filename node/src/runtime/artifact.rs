@@ -11,20 +11,20 @@ use isopod_spec::component::{
 };
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
-use wasmtime::Engine;
-use wasmtime::component::{Component, InstancePre, Linker};
+use wasmtime::component::{Component, InstancePre};
 use wasmtime_wasi::p2::bindings::CommandPre;
 use wasmtime_wasi::p3::bindings as p3;
 use wasmtime_wasi_http::p2::bindings::ProxyPre;
 use wasmtime_wasi_http::p3::bindings::ServicePre;
 
+use super::adapt;
 use super::cache::{self, CodeCache};
 use super::command::Process;
 use super::compiler::{self, Compiler};
 use super::digest::Digest;
+use super::engine::{self, Engines};
 use super::guest::Guest;
 use super::http::Linked;
-use super::{adapt, offer};
 
 /// Artifacts kept although no container runs them now, because the next one is likely to be soon.
 const KEPT: usize = 32;
@@ -142,8 +142,7 @@ pub(super) struct Artifacts {
 }
 
 struct Inner {
-    engine: Engine,
-    linker: Linker<Guest>,
+    engines: Arc<Engines>,
     cache: Option<CodeCache>,
     how: Compiling,
     compiling: Arc<Semaphore>,
@@ -160,11 +159,10 @@ struct Known {
 type Slot = tokio::sync::Mutex<Weak<Artifact>>;
 
 impl Artifacts {
-    pub(super) fn new(engine: Engine, cache: Option<CodeCache>, how: Compiling) -> wasmtime::Result<Self> {
-        let linker = offer::linker(&engine)?;
+    pub(super) fn new(engines: Arc<Engines>, cache: Option<CodeCache>, how: Compiling) -> Self {
         let compiling = Arc::new(Semaphore::new(how.parallel));
-        let inner = Inner { engine, linker, cache, how, compiling, known: Mutex::default() };
-        Ok(Self { inner: Arc::new(inner) })
+        let inner = Inner { engines, cache, how, compiling, known: Mutex::default() };
+        Self { inner: Arc::new(inner) }
     }
 
     /// The artifact if it is at hand in memory.
@@ -211,7 +209,7 @@ impl Artifacts {
         let (inner, digest) = (self.inner.clone(), digest.clone());
         // Hashing a large file would hold up a serving thread.
         let loaded = tokio::task::spawn_blocking(move || {
-            let component = inner.cache.as_ref()?.load(&inner.engine, &digest)?;
+            let component = inner.cache.as_ref()?.load(&inner.engines, &digest)?;
             inner.link(digest, &component).ok()
         });
         loaded.await.ok().flatten()
@@ -261,17 +259,17 @@ impl Inner {
         let bytes = roomy.as_deref().unwrap_or(bytes);
         let code = match &self.how.compiler {
             Some(compiler) => self.compile_apart(compiler, bytes)?,
-            None => self.engine.precompile_component(bytes).map_err(invalid)?,
+            None => engine::precompile(bytes).map_err(invalid)?,
         };
         let kept = self.cache.as_ref().and_then(|cache| {
             let stored = cache.store(&digest, &code).inspect_err(|error| {
                 tracing::warn!(digest = digest.as_str(), %error, "cannot keep compiled code");
             });
-            stored.ok().and_then(|()| cache.load(&self.engine, &digest))
+            stored.ok().and_then(|()| cache.load(&self.engines, &digest))
         });
         let component = match kept {
             Some(component) => component,
-            None => cache::load_fresh(&self.engine, &code).map_err(invalid)?,
+            None => cache::load_fresh(&self.engines, &code).map_err(invalid)?,
         };
         self.link(digest, &component)
     }
@@ -285,9 +283,9 @@ impl Inner {
 
     fn link(&self, digest: Digest, component: &Component) -> Result<Artifact, PrepareError> {
         let exports: Vec<String> =
-            component.component_type().exports(&self.engine).map(|(name, _)| name.to_owned()).collect();
+            component.component_type().exports(component.engine()).map(|(name, _)| name.to_owned()).collect();
         // Functions of an interface that is offered may still be newer than it.
-        let linked = self.linker.instantiate_pre(component).map_err(invalid)?;
+        let linked = self.engines.link(component).map_err(invalid)?;
         let Some((world, preview)) = component::of_exports(exports.iter().map(String::as_str)) else {
             return Err(PrepareError::NoEntryPoint { exports });
         };

@@ -11,21 +11,21 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
-use wasmtime::Engine;
 use wasmtime::component::Component;
 
 use super::digest::{Digest, hex};
+use super::engine::Engines;
 
-/// The folder of this engine's code.
+/// The folder of these engines' code.
 pub(super) struct CodeCache {
     folder: PathBuf,
 }
 
 impl CodeCache {
     /// Opens or creates the folder, and removes those of other engines: nothing will read them again.
-    pub(super) fn open(cache_dir: &Path, engine: &Engine) -> io::Result<Self> {
+    pub(super) fn open(cache_dir: &Path, engines: &Engines) -> io::Result<Self> {
         let mut hasher = DefaultHasher::new();
-        engine.precompile_compatibility_hash().hash(&mut hasher);
+        engines.compatibility().hash(&mut hasher);
         let name = format!("{:016x}", hasher.finish());
         let folder = cache_dir.join(&name);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
@@ -45,7 +45,7 @@ impl CodeCache {
     }
 
     /// The component compiled earlier, if it is there and sound. What is not sound is removed. Blocks on the disk.
-    pub(super) fn load(&self, engine: &Engine, digest: &Digest) -> Option<Component> {
+    pub(super) fn load(&self, engines: &Engines, digest: &Digest) -> Option<Component> {
         let path = self.path(digest, "cwasm");
         let sum = fs::read_to_string(self.path(digest, "sum")).ok()?;
         let code = fs::read(&path).ok()?;
@@ -61,7 +61,7 @@ impl CodeCache {
                       nobody else can write, from an engine of the same compatibility hash, and is whole"
         )]
         // SAFETY: see the reason above; wasmtime itself checks its version, settings and processor features again.
-        let component = unsafe { Component::deserialize_file(engine, &path) };
+        let component = engines.load(|engine| unsafe { Component::deserialize_file(engine, &path) });
         match component {
             Ok(component) => Some(component),
             Err(error) => {
@@ -123,15 +123,13 @@ impl CodeCache {
 }
 
 /// The component whose code was compiled just now, where it cannot be kept on the disk.
-pub(super) fn load_fresh(engine: &Engine, code: &[u8]) -> wasmtime::Result<Component> {
+pub(super) fn load_fresh(engines: &Engines, code: &[u8]) -> wasmtime::Result<Component> {
     #[allow(
         unsafe_code,
         reason = "loading native code cannot be checked: this comes from the compiler that this node started"
     )]
     // SAFETY: see the reason above; wasmtime itself checks its version, settings and processor features again.
-    unsafe {
-        Component::deserialize(engine, code)
-    }
+    engines.load(|engine| unsafe { Component::deserialize(engine, code) })
 }
 
 fn checksum(code: &[u8]) -> String {
@@ -152,10 +150,15 @@ fn owned_by_us_alone(dir: &Path) -> io::Result<()> {
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
+    use super::super::engine::precompile;
     use super::*;
 
     /// `(component)`, the smallest there is.
     const EMPTY: &[u8] = b"\0asm\x0d\0\x01\0";
+
+    fn engines() -> Engines {
+        Engines::new(1).unwrap()
+    }
 
     fn digest() -> Digest {
         Digest::of(EMPTY)
@@ -165,19 +168,19 @@ mod tests {
     fn code_is_loaded_as_stored_and_only_while_it_is_sound() {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o700)).unwrap();
-        let engine = Engine::default();
-        let cache = CodeCache::open(dir.path(), &engine).unwrap();
-        assert!(cache.load(&engine, &digest()).is_none());
+        let engines = engines();
+        let cache = CodeCache::open(dir.path(), &engines).unwrap();
+        assert!(cache.load(&engines, &digest()).is_none());
 
-        let code = Component::new(&engine, EMPTY).unwrap().serialize().unwrap();
+        let code = precompile(EMPTY).unwrap();
         cache.store(&digest(), &code).unwrap();
-        assert!(cache.load(&engine, &digest()).is_some());
+        assert!(cache.load(&engines, &digest()).is_some());
 
         let path = cache.path(&digest(), "cwasm");
         let mut damaged = code.clone();
         damaged[code.len() / 2] ^= 1;
         fs::write(&path, &damaged).unwrap();
-        assert!(cache.load(&engine, &digest()).is_none());
+        assert!(cache.load(&engines, &digest()).is_none());
         assert!(!path.exists());
     }
 
@@ -185,7 +188,7 @@ mod tests {
     fn code_that_nobody_uses_makes_room() {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o700)).unwrap();
-        let cache = CodeCache::open(dir.path(), &Engine::default()).unwrap();
+        let cache = CodeCache::open(dir.path(), &engines()).unwrap();
         let other = Digest::of(b"other");
         cache.store(&digest(), b"used").unwrap();
         cache.store(&other, b"unused").unwrap();
@@ -202,7 +205,7 @@ mod tests {
         let foreign = dir.path().join("notes");
         fs::create_dir(&old).unwrap();
         fs::create_dir(&foreign).unwrap();
-        CodeCache::open(dir.path(), &Engine::default()).unwrap();
+        CodeCache::open(dir.path(), &engines()).unwrap();
         assert!(!old.exists());
         assert!(foreign.exists());
     }
@@ -211,7 +214,7 @@ mod tests {
     fn a_folder_that_others_can_write_is_not_used() {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
-        let opened = CodeCache::open(dir.path(), &Engine::default());
+        let opened = CodeCache::open(dir.path(), &engines());
         assert_eq!(opened.err().map(|error| error.kind()), Some(io::ErrorKind::PermissionDenied));
     }
 }

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio_util::sync::CancellationToken;
-use wasmtime::Store;
+use wasmtime::{Engine, Store};
 use wasmtime_wasi::I32Exit;
 use wasmtime_wasi::p2::bindings::CommandPre;
 use wasmtime_wasi::p3::bindings as p3;
 
 use super::background::Guided;
 use super::container::{Reason, State};
-use super::engine::Host;
 use super::failure::Failure;
 use super::guest::{Grants, Guest};
+use super::host::Host;
 use super::memory::MemoryLimit;
 use super::traps::TrapLog;
 use crate::logs::LogSink;
@@ -40,6 +40,13 @@ pub(super) enum Process {
 }
 
 impl Process {
+    fn engine(&self) -> &Engine {
+        match self {
+            Self::P2(linked) => linked.engine(),
+            Self::P3(linked) => linked.engine(),
+        }
+    }
+
     async fn run(&self, store: &mut Store<Guest>) -> wasmtime::Result<Result<(), ()>> {
         match self {
             Self::P2(linked) => {
@@ -157,7 +164,7 @@ async fn execute(host: &Host, component: &Process, grants: Arc<Grants>) -> End {
         return End::NotBegun(format!("{error:#}"));
     }
     let meter = grants.meter.clone();
-    let mut store = Guest::store(&host.engine, grants);
+    let mut store = Guest::store(component.engine(), grants);
     let result = meter.cpu.run(&host.ticker, component.run(&mut store)).await;
     End::new(result, &store.data().memory)
 }

@@ -83,8 +83,7 @@ pub fn work(memory: u64) -> io::Result<()> {
     let compiling = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(|| {
         let mut component = Vec::new();
         io::stdin().lock().read_to_end(&mut component)?;
-        let code = engine::engine(1).and_then(|engine| engine.precompile_component(&component));
-        let code = code.map_err(|error| match error.is::<OutOfMemory>() {
+        let code = engine::precompile(&component).map_err(|error| match error.is::<OutOfMemory>() {
             true => io::Error::other(OUT_OF_MEMORY),
             // One line.
             false => io::Error::other(format!("{error:#}").replace('\n', " ")),

@@ -1,17 +1,21 @@
-//! The engine, one per process, and what all guests share of this host.
+//! The engines of this process, and which of them a component runs in.
+//!
+//! An engine that can run WASI 0.3 keeps a task for every call into a guest and out of it, whichever guest that is. So
+//! components that need no such thing have an engine without it (`docs/decisions/0009-two-engines.md`).
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::hash::Hash;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
-use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore};
+use isopod_spec::component::{Outline, inspect};
+use wasmtime::component::{Component, InstancePre, Linker};
+use wasmtime::error::Context as _;
 use wasmtime::{
-    Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAllocationConfig, Strategy,
+    Config, Enabled, Engine, InstanceAllocationStrategy, OutOfMemory, PoolingAllocationConfig, Strategy,
     WasmBacktraceDetails,
 };
 
-use super::background::Background;
-use super::ticker::Ticker;
+use super::guest::Guest;
+use super::offer;
 
 /// Memory of a slot that is cleared and kept instead of given back to the kernel when its instance ends: most of
 /// what a small guest touches, and what makes a fresh instance per request half as expensive.
@@ -35,27 +39,100 @@ const MEMORY_BYTES: usize = 4 << 30;
 /// The host's record of one instance at most.
 const INSTANCE_BYTES: usize = 1 << 20;
 
-/// What the guests of this process share.
-pub(super) struct Host {
-    pub(super) engine: Engine,
-    pub(super) ticker: Ticker,
-    /// One permit for each instance that may live.
-    pub(super) instances: Arc<Semaphore>,
-    /// Requests that wait for one.
-    pub(super) waiting: AtomicUsize,
-    /// Told when one is wanted and none is free: an instance that is kept without a request then goes.
-    pub(super) wanted: Notify,
-    /// Requests that failed by a trap, and those that failed for want of memory.
-    pub(super) trapped: AtomicU64,
-    pub(super) out_of_memory: AtomicU64,
-    /// Where guests go that compute for long.
-    pub(super) background: Arc<Background>,
-    /// Where tasks of containers run.
-    pub(super) handle: Handle,
+/// How many engines a process may come to have, each with pools of its own.
+pub(super) const ENGINES: u64 = 2;
+
+/// Which canonical ABI of the component model an engine runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Abi {
+    /// The synchronous one alone, which is all that WASI 0.2 has.
+    Sync,
+    /// Tasks, streams and futures too, as WASI 0.3 has them.
+    Async,
+}
+
+impl Abi {
+    pub(super) fn of(engine: &Engine) -> Self {
+        if engine.get_concurrency_support() { Self::Async } else { Self::Sync }
+    }
+}
+
+/// The engines of this process, each within the linker of what it offers.
+pub(super) struct Engines {
+    live_instances: u32,
+    synchronous: Linker<Guest>,
+    /// Made for the first component that needs it.
+    asynchronous: OnceLock<Linker<Guest>>,
+    /// Held meanwhile: there may be no room for its pools twice.
+    making: Mutex<()>,
+}
+
+impl Engines {
+    /// Each has room for so many live instances.
+    pub(super) fn new(live_instances: u32) -> wasmtime::Result<Self> {
+        let synchronous = offer::linker(&engine(Abi::Sync, live_instances)?)?;
+        Ok(Self { live_instances, synchronous, asynchronous: OnceLock::new(), making: Mutex::default() })
+    }
+
+    /// Differs between processes that cannot run each other's compiled code.
+    pub(super) fn compatibility(&self) -> impl Hash {
+        self.synchronous.engine().precompile_compatibility_hash()
+    }
+
+    /// Loads compiled code into the engine that it was compiled for; the other one refuses it by its header. May block for
+    /// some milliseconds.
+    pub(super) fn load(
+        &self,
+        deserialize: impl Fn(&Engine) -> wasmtime::Result<Component>,
+    ) -> wasmtime::Result<Component> {
+        deserialize(self.synchronous.engine()).or_else(|_| deserialize(self.linker(Abi::Async)?.engine()))
+    }
+
+    /// Links a loaded component to everything but an instance.
+    pub(super) fn link(&self, component: &Component) -> wasmtime::Result<InstancePre<Guest>> {
+        self.linker(Abi::of(component.engine()))?.instantiate_pre(component)
+    }
+
+    /// Makes every guest that runs give way.
+    pub(super) fn increment_epoch(&self) {
+        let made = std::iter::once(&self.synchronous).chain(self.asynchronous.get());
+        made.for_each(|linker| linker.engine().increment_epoch());
+    }
+
+    fn linker(&self, abi: Abi) -> wasmtime::Result<&Linker<Guest>> {
+        if abi == Abi::Sync {
+            return Ok(&self.synchronous);
+        }
+        let _making = self.making.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(made) = self.asynchronous.get() {
+            return Ok(made);
+        }
+        let engine = engine(abi, self.live_instances);
+        let linker = offer::linker(&engine.context("the engine for WASI 0.3 cannot start")?)?;
+        Ok(self.asynchronous.get_or_init(|| linker))
+    }
+}
+
+/// Native code of a component, for the synchronous engine if that can run it. Blocks for as long as it takes.
+pub(super) fn precompile(component: &[u8]) -> wasmtime::Result<Vec<u8>> {
+    let compile = |abi| engine(abi, 1)?.precompile_component(component);
+    if names_wasi_3(&inspect(component)?) {
+        return compile(Abi::Async);
+    }
+    // Its parts may still call each other asynchronously, which only their validation finds.
+    match compile(Abi::Sync) {
+        Err(error) if !error.is::<OutOfMemory>() => compile(Abi::Async),
+        compiled => compiled,
+    }
+}
+
+fn names_wasi_3(outline: &Outline) -> bool {
+    let mut names = outline.imports.iter().map(|import| &import.module).chain(&outline.exports);
+    names.any(|name| name.starts_with("wasi:") && name.contains("@0.3."))
 }
 
 /// An engine with room for so many live instances.
-pub(super) fn engine(live_instances: u32) -> wasmtime::Result<Engine> {
+fn engine(abi: Abi, live_instances: u32) -> wasmtime::Result<Engine> {
     let mut pool = PoolingAllocationConfig::new();
     pool.total_component_instances(live_instances)
         .total_core_instances(live_instances.saturating_mul(CORE_INSTANCES))
@@ -79,7 +156,33 @@ pub(super) fn engine(live_instances: u32) -> wasmtime::Result<Engine> {
         .strategy(Strategy::Cranelift)
         .allocation_strategy(InstanceAllocationStrategy::Pooling(pool))
         .epoch_interruption(true)
+        .concurrency_support(abi == Abi::Async)
         // Source lines in backtraces, where a component brings them.
         .wasm_backtrace_details(WasmBacktraceDetails::Enable);
     Engine::new(&config)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::cache::load_fresh;
+    use super::*;
+
+    #[test]
+    fn a_component_has_the_engine_that_it_needs_and_no_other_is_made() {
+        let engines = Engines::new(1).unwrap();
+        let abi = |text: &str| {
+            let code = precompile(&wat::parse_str(text).unwrap()).unwrap();
+            let component = load_fresh(&engines, &code).unwrap();
+            engines.link(&component).unwrap();
+            Abi::of(component.engine())
+        };
+        let clock = |version: &str| {
+            let now = r#"(instance (export "now" (func (result u64))))"#;
+            format!(r#"(component (import "wasi:clocks/monotonic-clock@{version}" {now}))"#)
+        };
+        assert_eq!(abi(&clock("0.2.0")), Abi::Sync);
+        assert!(engines.asynchronous.get().is_none());
+        assert_eq!(abi(&clock("0.3.0")), Abi::Async, "though the function is synchronous");
+        assert_eq!(abi("(component (component (core func (canon waitable-set.new))))"), Abi::Async);
+    }
 }

@@ -38,9 +38,9 @@ pub(super) use self::call::Linked;
 use self::call::ResponseSender;
 use self::reuse::{Asking, End, Pool};
 use super::background::Guided;
-use super::engine::Host;
 use super::failure::Failure;
 use super::guest::{Grants, Guest};
+use super::host::Host;
 use super::traps::TrapLog;
 use crate::local::{Body, BoxError, CallError, Caller, HttpHandler, full_body};
 
@@ -184,7 +184,7 @@ impl HttpContainer {
         sender: ResponseSender,
     ) -> (Result<(), Failure>, Store<Guest>) {
         let asked = Asked(request.method().clone(), request.uri().clone());
-        let mut store = Guest::store(&self.host.engine, self.grants.clone());
+        let mut store = Guest::store(self.component.engine(), self.grants.clone());
         let answer = self.component.answer_once(&mut store, request, sender);
         let answered = self.grants.meter.cpu.run(&self.host.ticker, answer).await;
         let failure = match answered {

@@ -1,8 +1,10 @@
 //! What the host allows: how many instances can live at once.
 //!
 //! Each live instance costs memory maps and address space, and both run out before memory does. The cap is
-//! derived at start and every pool of the engine is sized by it, so that the limit is met as a refused request
+//! derived at start and every pool of the engines is sized by it, so that the limit is met as a refused request
 //! instead of a failed `mmap` somewhere else in the process.
+
+use super::engine::ENGINES;
 
 /// Memory maps of one live pooled instance, measured: linear memory, tables and fiber stack, each with guards.
 const MAPS_PER_INSTANCE: u64 = 6;
@@ -39,7 +41,8 @@ impl HostLimits {
         let by_maps = usable_maps / MAPS_PER_INSTANCE;
         // Half of a limited address space is for the rest of the process.
         let by_space = self.address_space_bytes.map_or(u64::MAX, |b| b / 2 / ADDRESS_SPACE_PER_INSTANCE);
-        u32::try_from(by_maps.min(by_space)).unwrap_or(u32::MAX).min(wanted)
+        // All of them may be in one engine now, and in the other later: a slot keeps what it took.
+        u32::try_from(by_maps.min(by_space) / ENGINES).unwrap_or(u32::MAX).min(wanted)
     }
 }
 
@@ -51,9 +54,9 @@ mod tests {
     fn live_instances_follow_the_scarcest_limit() {
         let cases = [
             (65_530, None, 2_000, 2_000),
-            (65_530, None, 1_000_000, 9_101),
-            (262_144, None, 1_000_000, 36_409),
-            (65_530, Some(64 << 30), 2_000, 7),
+            (65_530, None, 1_000_000, 4_550),
+            (262_144, None, 1_000_000, 18_204),
+            (65_530, Some(64 << 30), 2_000, 3),
             (65_530, Some(1 << 30), 2_000, 0),
         ];
         for (max_maps, address_space_bytes, wanted, expected) in cases {

@@ -8,29 +8,42 @@ use wasmtime_wasi::p2::bindings::sockets::ip_name_lookup;
 use wasmtime_wasi::p3::bindings as p3;
 use wasmtime_wasi_config::WasiConfig;
 
+use super::engine::Abi;
 use super::guest::{Guest, HasGuest};
 use super::sockets;
 
-/// The linker behind [`OFFERS`].
+/// The linker behind [`OFFERS`], with WASI 0.3 if the engine can run that.
 pub(super) fn linker(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
     let mut linker = Linker::new(engine);
-    wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
-    wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker)?;
-    wasmtime_wasi::p3::add_to_linker(&mut linker)?;
-    wasmtime_wasi_http::p3::add_to_linker(&mut linker)?;
+    // Some functions are ours, in the place of wasmtime's.
+    linker.allow_shadowing(true);
+    add_preview_2(&mut linker)?;
+    if Abi::of(engine) == Abi::Async {
+        add_preview_3(&mut linker)?;
+    }
+    linker.allow_shadowing(false);
     wasmtime_wasi_config::add_to_linker(&mut linker, |guest: &mut Guest| {
         WasiConfig::new(&guest.grants.config)
     })?;
-    linker.allow_shadowing(true);
-    environment::add_to_linker::<Guest, HasGuest>(&mut linker, |guest| guest)?;
-    preopens::add_to_linker::<Guest, HasGuest>(&mut linker, |guest| guest)?;
-    ip_name_lookup::add_to_linker::<Guest, HasGuest>(&mut linker, |guest| guest)?;
-    p3::cli::environment::add_to_linker::<Guest, HasGuest>(&mut linker, |guest| guest)?;
-    p3::filesystem::preopens::add_to_linker::<Guest, HasGuest>(&mut linker, |guest| guest)?;
-    p3::sockets::ip_name_lookup::add_to_linker::<Guest, HasGuest>(&mut linker, |guest| guest)?;
-    sockets::add_to_linker(&mut linker)?;
-    linker.allow_shadowing(false);
     Ok(linker)
+}
+
+fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+    wasmtime_wasi::p2::add_to_linker_async(linker)?;
+    wasmtime_wasi_http::p2::add_only_http_to_linker_async(linker)?;
+    environment::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
+    preopens::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
+    ip_name_lookup::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
+    sockets::add_preview_2(linker)
+}
+
+fn add_preview_3(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+    wasmtime_wasi::p3::add_to_linker(linker)?;
+    wasmtime_wasi_http::p3::add_to_linker(linker)?;
+    p3::cli::environment::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
+    p3::filesystem::preopens::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
+    p3::sockets::ip_name_lookup::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
+    sockets::add_preview_3(linker)
 }
 
 #[cfg(test)]

@@ -253,9 +253,13 @@ impl Guest {
 }
 
 /// Puts the functions that differ in the place of wasmtime's own, which must be there and be allowed to be shadowed.
-pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+pub(super) fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     tcp::add_to_linker(linker)?;
-    udp::add_to_linker(linker)?;
+    udp::add_to_linker(linker)
+}
+
+/// The same for WASI 0.3.
+pub(super) fn add_preview_3(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     preview3::add_to_linker(linker)
 }
 

@@ -1,4 +1,4 @@
-//! The clock of epoch interruption: a thread that moves the engine's epoch, by which every running guest yields
+//! The clock of epoch interruption: a thread that moves the engines' epoch, by which every running guest yields
 //! to the others, however little it cares.
 //!
 //! While no guest runs the thread ticks once a second only, so that an idle node stays idle.
@@ -7,8 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
-
-use wasmtime::Engine;
 
 /// How long a guest may run before the others get their turn. Short, because a request waits for one turn of
 /// every busy guest before it; yet a thousand times the cost of a turn's change.
@@ -33,7 +31,8 @@ struct Shared {
 }
 
 impl Ticker {
-    pub(super) fn start(engine: Engine) -> std::io::Result<Self> {
+    /// `tick` moves the epoch.
+    pub(super) fn start(tick: impl Fn() + Send + 'static) -> std::io::Result<Self> {
         let shared = Arc::new(Shared {
             busy: AtomicBool::new(false),
             slow: AtomicBool::new(false),
@@ -41,7 +40,7 @@ impl Ticker {
         });
         let thread = std::thread::Builder::new().name("isopod-epoch".into()).spawn({
             let shared = shared.clone();
-            move || shared.run(&engine)
+            move || shared.run(tick)
         })?;
         let handle = thread.thread().clone();
         Ok(Self { shared, thread: Some(thread), handle })
@@ -59,13 +58,13 @@ impl Ticker {
 }
 
 impl Shared {
-    fn run(&self, engine: &Engine) {
+    fn run(&self, tick: impl Fn()) {
         let mut idle = 0;
         while !self.stop.load(Ordering::Acquire) {
             idle = if self.busy.swap(false, Ordering::AcqRel) { 0 } else { idle + 1 };
             self.slow.store(idle >= IDLE_TICKS, Ordering::Release);
             std::thread::park_timeout(if idle >= IDLE_TICKS { IDLE_TICK } else { TICK });
-            engine.increment_epoch();
+            tick();
         }
     }
 }
@@ -89,7 +88,7 @@ mod tests {
 
     #[test]
     fn slows_down_without_guests_and_wakes_for_one() {
-        let ticker = Ticker::start(Engine::default()).unwrap();
+        let ticker = Ticker::start(|| ()).unwrap();
         let deadline = Instant::now() + Duration::from_secs(60);
         let wait = |slow: bool| {
             while ticker.shared.slow.load(Ordering::Acquire) != slow {

@@ -6,8 +6,8 @@ use std::pin::Pin;
 use http::{Request, Response, Uri, header, uri};
 use http_body_util::BodyExt as _;
 use tokio::sync::oneshot;
-use wasmtime::Store;
 use wasmtime::component::Accessor;
+use wasmtime::{Engine, Store};
 use wasmtime_wasi_http::p2::bindings::http::types::{ErrorCode, Scheme};
 use wasmtime_wasi_http::p2::bindings::{Proxy, ProxyPre};
 use wasmtime_wasi_http::p3::bindings::{Service, ServicePre};
@@ -29,18 +29,12 @@ pub(in crate::runtime) enum Linked {
     P3(ServicePre<Guest>),
 }
 
-/// An instance of one.
-pub(super) enum Instance {
-    P2(Proxy),
-    P3(Service),
-}
-
 impl Linked {
-    pub(super) async fn instantiate(&self, store: &mut Store<Guest>) -> wasmtime::Result<Instance> {
-        Ok(match self {
-            Self::P2(linked) => Instance::P2(linked.instantiate_async(store).await?),
-            Self::P3(linked) => Instance::P3(linked.instantiate_async(store).await?),
-        })
+    pub(super) fn engine(&self) -> &Engine {
+        match self {
+            Self::P2(linked) => linked.engine(),
+            Self::P3(linked) => linked.engine(),
+        }
     }
 
     /// Has a fresh instance answer one request, and do what it still wants to do afterwards.
@@ -50,60 +44,57 @@ impl Linked {
         request: Request<Body>,
         sender: ResponseSender,
     ) -> wasmtime::Result<()> {
-        let instance = self.instantiate(store).await?;
-        let Instance::P2(proxy) = &instance else {
-            let work = store.run_concurrent(async |guests| {
-                instance.answer(guests, request, sender).await?;
-                poll_fn(|cx| guests.poll_no_interesting_tasks(cx)).await;
-                Ok(())
-            });
-            return work.await?;
-        };
-        // Alone in its store: the short way, without the event loop.
-        let scheme = scheme(&request);
-        let mut http = store.data_mut().http();
-        let request = http.new_incoming_request(scheme, request.map(incoming))?;
-        let out = http.new_response_outparam(sender)?;
-        proxy.wasi_http_incoming_handler().call_handle(store, request, out).await
-    }
-}
-
-impl Instance {
-    /// Has the instance answer a request beside others. With 0.2 it is done with it on return; with 0.3 it may
-    /// still be writing the body.
-    pub(super) async fn answer(
-        &self,
-        guests: &Accessor<Guest>,
-        request: Request<Body>,
-        sender: ResponseSender,
-    ) -> wasmtime::Result<()> {
         match self {
-            Self::P2(proxy) => {
-                let scheme = scheme(&request);
-                let (request, out) = guests.with(|mut guest| {
-                    let mut http = guest.get().http();
-                    let request = http.new_incoming_request(scheme, request.map(incoming))?;
-                    wasmtime::error::Ok((request, http.new_response_outparam(sender)?))
-                })?;
-                let handle = proxy.wasi_http_incoming_handler().func_handle();
-                handle.call_concurrent(guests, (request, out)).await
+            Self::P2(linked) => {
+                let proxy = linked.instantiate_async(&mut *store).await?;
+                answer_alone(&proxy, store, request, sender).await
             }
-            Self::P3(service) => {
-                let request = with_whole_uri(request).map(incoming);
-                let (request, sent) = guests.with(|mut guest| {
-                    let (request, sent) = p3::Request::from_http(guest.get().http().hooks, request);
-                    (request, Box::pin(sent) as Pin<Box<dyn Future<Output = _> + Send>>)
+            Self::P3(linked) => {
+                let service = linked.instantiate_async(&mut *store).await?;
+                let work = store.run_concurrent(async |guests| {
+                    answer_beside_others(&service, guests, request, sender).await?;
+                    poll_fn(|cx| guests.poll_no_interesting_tasks(cx)).await;
+                    Ok(())
                 });
-                let response = match service.handle(guests, request).await? {
-                    Ok(response) => Ok(guests.with(|guest| response.into_http(guest, sent))?),
-                    Err(code) => Err(ErrorCode::InternalError(Some(format!("{code:?}")))),
-                };
-                // Whoever asked may have gone.
-                let _ = sender.send(response);
-                Ok(())
+                work.await?
             }
         }
     }
+}
+
+/// Has an instance of WASI 0.2 answer a request. It is done with it on return.
+pub(super) async fn answer_alone(
+    proxy: &Proxy,
+    store: &mut Store<Guest>,
+    request: Request<Body>,
+    sender: ResponseSender,
+) -> wasmtime::Result<()> {
+    let scheme = scheme(&request);
+    let mut http = store.data_mut().http();
+    let request = http.new_incoming_request(scheme, request.map(incoming))?;
+    let out = http.new_response_outparam(sender)?;
+    proxy.wasi_http_incoming_handler().call_handle(store, request, out).await
+}
+
+/// Has an instance of WASI 0.3 answer a request. On return it may still be writing the body.
+pub(super) async fn answer_beside_others(
+    service: &Service,
+    guests: &Accessor<Guest>,
+    request: Request<Body>,
+    sender: ResponseSender,
+) -> wasmtime::Result<()> {
+    let request = with_whole_uri(request).map(incoming);
+    let (request, sent) = guests.with(|mut guest| {
+        let (request, sent) = p3::Request::from_http(guest.get().http().hooks, request);
+        (request, Box::pin(sent) as Pin<Box<dyn Future<Output = _> + Send>>)
+    });
+    let response = match service.handle(guests, request).await? {
+        Ok(response) => Ok(guests.with(|guest| response.into_http(guest, sent))?),
+        Err(code) => Err(ErrorCode::InternalError(Some(format!("{code:?}")))),
+    };
+    // Whoever asked may have gone.
+    let _ = sender.send(response);
+    Ok(())
 }
 
 fn scheme(request: &Request<Body>) -> Scheme {

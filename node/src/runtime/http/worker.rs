@@ -5,17 +5,19 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::Instant;
 use wasmtime::Store;
 use wasmtime::component::Accessor;
+use wasmtime_wasi_http::p2::bindings::Proxy;
+use wasmtime_wasi_http::p3::bindings::Service;
 
 use super::HttpContainer;
-use super::call::{Instance, Linked};
+use super::call::{Linked, answer_alone, answer_beside_others};
 use super::reuse::{Job, Pool, Seated};
-use crate::runtime::engine::Host;
 use crate::runtime::failure::Failure;
 use crate::runtime::guest::Guest;
+use crate::runtime::host::Host;
 
 /// Runs an instance until it has answered all that it may, was idle for long, or failed.
 pub(super) async fn run(
@@ -25,7 +27,7 @@ pub(super) async fn run(
     _instance: OwnedSemaphorePermit,
 ) {
     let Seated { id, mut jobs, deadline, ended } = seated;
-    let mut store = Guest::store(&container.host.engine, container.grants.clone());
+    let mut store = Guest::store(container.component.engine(), container.grants.clone());
     let worker = Worker { component: &container.component, host: &container.host, pool: &pool, id };
     let work = container.grants.meter.cpu.run(&container.host.ticker, worker.work(&mut store, &mut jobs));
     let result = tokio::select! {
@@ -77,54 +79,91 @@ struct Worker<'a> {
 }
 
 impl Worker<'_> {
-    async fn work(
-        &self,
-        store: &mut Store<Guest>,
-        jobs: &mut tokio::sync::mpsc::Receiver<Job>,
-    ) -> wasmtime::Result<()> {
-        let instance = self.component.instantiate(store).await?;
-        let work = store.run_concurrent(async |guests| {
-            let mut calls = FuturesUnordered::new();
-            let mut open = true;
-            while open || !calls.is_empty() {
-                // Cancel-safe: jobs stay in the queue, calls in the set.
-                tokio::select! {
-                    biased;
-                    Some(done) = calls.next() => {
-                        let () = done?;
-                        if guests.with(|mut guest| guest.get().memory.refused()) {
-                            self.pool.retire(self.id);
-                        }
-                    }
-                    job = jobs.recv(), if open => match job {
-                        Some(job) => calls.push(call(&instance, guests, job)),
-                        None => open = false,
-                    },
-                    () = self.idle(), if open && calls.is_empty() => open = !self.pool.leave(self.id),
-                }
+    async fn work(&self, store: &mut Store<Guest>, jobs: &mut mpsc::Receiver<Job>) -> wasmtime::Result<()> {
+        match self.component {
+            Linked::P2(linked) => {
+                let proxy = linked.instantiate_async(&mut *store).await?;
+                self.one_by_one(&proxy, store, jobs).await
             }
-            poll_fn(|cx| guests.poll_no_interesting_tasks(cx)).await;
-            Ok(())
-        });
-        work.await?
+            Linked::P3(linked) => {
+                let service = linked.instantiate_async(&mut *store).await?;
+                store.run_concurrent(async |guests| self.side_by_side(&service, guests, jobs).await).await?
+            }
+        }
     }
 
-    /// Ends when the instance has been idle for as long as it may, or another wants its place.
-    async fn idle(&self) {
-        tokio::select! {
-            () = tokio::time::sleep(self.pool.reuse.idle) => {}
-            () = self.host.wanted.notified() => {}
+    /// A guest of WASI 0.2 waits inside its call, so no other can begin meanwhile.
+    async fn one_by_one(
+        &self,
+        proxy: &Proxy,
+        store: &mut Store<Guest>,
+        jobs: &mut mpsc::Receiver<Job>,
+    ) -> wasmtime::Result<()> {
+        while let Some(Job { request, sender, turn, .. }) = self.next(jobs).await {
+            answer_alone(proxy, store, request, sender).await?;
+            self.retire_if_starved(store.data());
+            turn.answered();
+        }
+        Ok(())
+    }
+
+    async fn side_by_side(
+        &self,
+        service: &Service,
+        guests: &Accessor<Guest>,
+        jobs: &mut mpsc::Receiver<Job>,
+    ) -> wasmtime::Result<()> {
+        let mut calls = FuturesUnordered::new();
+        let mut open = true;
+        while open || !calls.is_empty() {
+            let is_idle = calls.is_empty();
+            let next = async { if is_idle { self.next(jobs).await } else { jobs.recv().await } };
+            // Cancel-safe: jobs stay in the queue, calls in the set.
+            tokio::select! {
+                biased;
+                Some(done) = calls.next() => {
+                    let () = done?;
+                    guests.with(|mut guest| self.retire_if_starved(guest.get()));
+                }
+                job = next, if open => match job {
+                    Some(job) => calls.push(call(service, guests, job)),
+                    None => open = false,
+                },
+            }
+        }
+        poll_fn(|cx| guests.poll_no_interesting_tasks(cx)).await;
+        Ok(())
+    }
+
+    /// The next job of an instance that has none. `None`: there are no more, it has been idle for as long as it may, or
+    /// another wants its place. Cancel-safe.
+    async fn next(&self, jobs: &mut mpsc::Receiver<Job>) -> Option<Job> {
+        loop {
+            tokio::select! {
+                biased;
+                job = jobs.recv() => return job,
+                () = tokio::time::sleep(self.pool.reuse.idle) => {}
+                () = self.host.wanted.notified() => {}
+            }
+            if self.pool.leave(self.id) {
+                return None;
+            }
+        }
+    }
+
+    /// An instance that was refused memory gets no more requests.
+    fn retire_if_starved(&self, guest: &Guest) {
+        if guest.memory.refused() {
+            self.pool.retire(self.id);
         }
     }
 }
 
-async fn call(instance: &Instance, guests: &Accessor<Guest>, job: Job) -> wasmtime::Result<()> {
+async fn call(service: &Service, guests: &Accessor<Guest>, job: Job) -> wasmtime::Result<()> {
     let Job { request, sender, turn, gone } = job;
-    instance.answer(guests, request, sender).await?;
+    answer_beside_others(service, guests, request, sender).await?;
     turn.answered();
-    if let Instance::P3(_) = instance {
-        // It may still be writing the body, and works on the request until that has been taken.
-        let _ = gone.await;
-    }
+    // It may still be writing the body, and works on the request until that has been taken.
+    let _ = gone.await;
     Ok(())
 }
