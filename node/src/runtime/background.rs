@@ -29,6 +29,9 @@ use super::meter::{Call, Meter};
 
 /// Calls of one container that are looked after by the threads that serve; more are a storm, and wait here.
 const CALLS: usize = 64;
+/// The same if its guests send from here more often than this, beyond a first hundred. Those threads go first, so they may answer
+/// as fast as it sends: then there are never many at a time, and yet they do nothing else.
+const CALL_EVERY: Duration = Duration::from_millis(1);
 /// Thousandths of each core that the threads which serve spend on lone requests to containers that compute.
 const LONE_MILLIS: u64 = 250;
 /// What the threads' priority is lower by, as `nice` has it: a tenth of the time if somebody else wants all of it.
@@ -124,7 +127,7 @@ impl Background {
             drop(call);
             done
         };
-        if before < CALLS {
+        if before < CALLS && (!Stopwatch::does_this_thread_yield() || meter.sending.take(CALL_EVERY)) {
             return AbortOnDropHandle::new(self.serving.spawn(work));
         }
         let stay = self.take(Box::pin(work), Payer::new(meter.clone(), false));
@@ -318,6 +321,25 @@ mod tests {
         let (thread, nice) = ran.expect("it ends");
         assert_ne!(thread, thread::current().id());
         assert!(nice >= NICE, "{nice}");
+    }
+
+    #[tokio::test]
+    async fn calls_that_a_guest_sends_from_here_are_a_storm_when_they_come_fast_though_one_by_one() {
+        let (background, handle) = (Background::new(Handle::current()), Handle::current());
+        let (meter, serving) = (Arc::new(Meter::default()), thread::current().id());
+        let guest = tokio::task::spawn_blocking(move || {
+            Stopwatch::this_thread_yields();
+            let is_served = || {
+                let call = background.call(&meter, async { thread::current().id() });
+                handle.block_on(call).expect("it ends") == serving
+            };
+            assert!((0..50).all(|_| is_served()));
+            let deadline = Instant::now() + Duration::from_secs(60);
+            while is_served() {
+                assert!(Instant::now() < deadline, "all of them are served");
+            }
+        });
+        guest.await.expect("no panic");
     }
 
     #[test]

@@ -97,7 +97,7 @@ struct Limit {
     paid_until_ns: AtomicU64,
 }
 
-/// Processor time that many draw on. Nobody waits for it: who finds it spent does without.
+/// Time that many draw on. Nobody waits for it: who finds it spent does without.
 pub(super) struct Allowance {
     opened: Instant,
     limit: Limit,
@@ -114,15 +114,25 @@ impl Allowance {
     }
 
     /// Nothing is added to a debt: one who goes on for minutes must not use up what comes after.
-    pub(super) fn charge(&self, used: Duration) {
-        if !self.is_spent() {
+    /// Says whether there was any left.
+    pub(super) fn take(&self, used: Duration) -> bool {
+        let is_left = !self.is_spent();
+        if is_left {
             self.limit.charge(self.now_ns(), ns(used));
         }
+        is_left
     }
 
     /// As if it had been unused for a period when it was opened.
     fn now_ns(&self) -> u64 {
         ns(self.opened.elapsed() + PERIOD)
+    }
+}
+
+impl Default for Allowance {
+    /// As much as time passes.
+    fn default() -> Self {
+        Self::new(1000)
     }
 }
 

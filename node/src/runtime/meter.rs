@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::cpu::Cpu;
+use super::cpu::{Allowance, Cpu};
 use crate::usage::Counts;
 
 /// The upper bounds, in microseconds, by which requests are sorted after the time until their response began. A fresh
@@ -21,6 +21,8 @@ const BOUNDS_US: [u64; 14] = [
 pub struct Meter {
     pub(super) cpu: Cpu,
     pub(super) memory: Memory,
+    /// Drawn on by the calls that its guests send from the background.
+    pub(super) sending: Allowance,
     calls: AtomicUsize,
     computing: AtomicUsize,
     /// Made with the first request: most pods are idle.

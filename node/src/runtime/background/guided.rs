@@ -158,7 +158,7 @@ impl<T: Send + 'static> Guided<T> {
                     let polled = work.as_mut().poll(cx);
                     let turn = watch.worked();
                     if self.computing.is_some() {
-                        background.lone.charge(turn);
+                        background.lone.take(turn);
                     }
                     if let Poll::Ready(done) = polled {
                         return self.done(done, turn);
