@@ -54,7 +54,7 @@ async fn measure(plane: Plane) -> anyhow::Result<Vec<Figure>> {
     let mut figures = vec![
         Figure::new("member, exec to /readyz, empty", ready, Unit::Milliseconds)
             .beside(KUBERNETES, reference::READY_MS)
-            .goal(500.0),
+            .fixed_goal(500.0),
     ];
     namespace(&mut connection).await?;
     figures.extend(watching::run(&endpoint).await.context("watch")?);
@@ -69,7 +69,7 @@ async fn measure(plane: Plane) -> anyhow::Result<Vec<Figure>> {
     figures.push(
         Figure::new("member, after this load, resident memory", plane.resident_mib()?, Unit::Mebibytes)
             .beside(KUBERNETES, reference::LOADED_MIB)
-            .goal(200.0),
+            .fixed_goal(200.0),
     );
     plane.stop().await?;
     Ok(figures)
@@ -135,7 +135,7 @@ async fn creates(plane: &Plane) -> anyhow::Result<Vec<Figure>> {
             figures.push(
                 Figure::new("creates, 1 connection, p50", outcome.latencies.p50_ms(), Unit::Milliseconds)
                     .beside(KUBERNETES, reference::CREATE_P50_MS)
-                    .goal(0.4),
+                    .fixed_goal(0.4),
             );
         }
     }

@@ -50,11 +50,13 @@ pub(crate) struct Figure {
     measured: f64,
     beside: Option<(&'static str, f64)>,
     goal: Option<f64>,
+    /// Whether the goal stays what it is, however others do.
+    is_goal_fixed: bool,
 }
 
 impl Figure {
     pub(crate) fn new(what: impl Into<String>, measured: f64, unit: Unit) -> Figure {
-        Figure { what: what.into(), unit, measured, beside: None, goal: None }
+        Figure { what: what.into(), unit, measured, beside: None, goal: None, is_goal_fixed: false }
     }
 
     /// The same, as somebody else does it.
@@ -67,6 +69,11 @@ impl Figure {
         Figure { goal: Some(goal), ..self }
     }
 
+    /// The same for a goal that is no multiple of what is beside it.
+    pub(crate) fn fixed_goal(self, goal: f64) -> Figure {
+        Figure { is_goal_fixed: true, ..self.goal(goal) }
+    }
+
     /// The same beside what was measured of somebody else in the same run. A goal that was so many times another figure is as
     /// many times this one. What could not be measured leaves it as it is.
     pub(crate) fn measured_beside(self, whose: &'static str, theirs: &Figure) -> Figure {
@@ -74,7 +81,7 @@ impl Figure {
             return self;
         }
         let goal = match (self.goal, self.beside) {
-            (Some(goal), Some((_, before))) => Some(goal / before * theirs.measured),
+            (Some(goal), Some((_, before))) if !self.is_goal_fixed => Some(goal / before * theirs.measured),
             (goal, _) => goal,
         };
         Figure { goal, beside: Some((whose, theirs.measured)), ..self }
@@ -174,8 +181,9 @@ mod tests {
         assert_eq!(time.ratio(), Some(4.0));
         assert_eq!(Figure::new("alone", 1.0, Unit::Milliseconds).ratio(), None);
         let theirs = Figure::new("list", 400.0, Unit::Milliseconds);
-        let measured = time.goal(20.0).measured_beside("k", &theirs);
+        let measured = time.clone().goal(20.0).measured_beside("k", &theirs);
         assert_eq!((measured.ratio(), measured.goal), (Some(8.0), Some(40.0)));
+        assert_eq!(time.fixed_goal(20.0).measured_beside("k", &theirs).goal, Some(20.0));
     }
 
     #[test]

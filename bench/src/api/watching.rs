@@ -32,7 +32,7 @@ pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
     let figure = |what: &str, measured, other, goal| {
         Figure::new(format!("watch, create to event, {what}"), measured, Unit::Milliseconds)
             .beside(KUBERNETES, other)
-            .goal(goal)
+            .fixed_goal(goal)
     };
     Ok(vec![
         figure("p50", alone.p50_ms(), reference::WATCH_P50_MS, 1.0),
