@@ -37,10 +37,9 @@ pub(crate) mod volumes;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 use self::replica_set::shell::ReplicaSetController;
-use self::runner::{Controller, Shell};
+use self::runner::{AnyController, Controller, Shell};
 use crate::cache::feed::Feed;
 use crate::custom::controller::DefinitionController;
 use crate::leader::Config;
@@ -50,16 +49,10 @@ pub(crate) use self::cluster_roles::rules as aggregated_rules;
 pub(crate) use self::cron_job::zone::is_unknown_zone;
 pub use self::node_lifecycle::Config as NodeConfig;
 
-/// Starts every controller. **A new controller is one line here.**
-pub(crate) fn spawn_all(
-    tasks: &mut JoinSet<&'static str>,
-    shell: &Shell,
-    feed: &mut Feed,
-    config: &Config,
-    shutdown: &CancellationToken,
-) {
+/// Starts every controller; they end with the feed. **A new controller is one line here.**
+pub(crate) fn spawn_all(tasks: &mut JoinSet<&'static str>, shell: &Shell, feed: &mut Feed, config: &Config) {
     let root_ca_pem = &config.bootstrap.root_ca_pem;
-    let mut starter = Starter { tasks, shell, feed, shutdown };
+    let mut starter = Starter { tasks, shell, feed };
     starter.start(deployment::shell::DeploymentController);
     starter.start(ReplicaSetController::<ReplicaSet>::default());
     starter.start(ReplicaSetController::<ReplicationController>::default());
@@ -90,16 +83,18 @@ struct Starter<'a> {
     tasks: &'a mut JoinSet<&'static str>,
     shell: &'a Shell,
     feed: &'a mut Feed,
-    shutdown: &'a CancellationToken,
 }
 
 impl Starter<'_> {
     fn start<C: Controller>(&mut self, controller: C) {
-        let batches = self.feed.subscribe();
-        let (shell, shutdown) = (self.shell.clone(), self.shutdown.clone());
-        self.tasks.spawn(async {
-            runner::run(controller, shell, batches, shutdown).await;
-            C::NAME
+        self.spawn(Box::new(controller));
+    }
+
+    fn spawn(&mut self, controller: Box<dyn AnyController>) {
+        let (name, shell, batches) = (controller.name(), self.shell.clone(), self.feed.subscribe());
+        self.tasks.spawn(async move {
+            runner::run(controller, shell, batches).await;
+            name
         });
     }
 }

@@ -129,7 +129,7 @@ async fn lead(
         scheduler.run(batches, token).await;
         "scheduler"
     });
-    controllers::spawn_all(&mut tasks, &shell, &mut feed, config, &stop);
+    controllers::spawn_all(&mut tasks, &shell, &mut feed, config);
     let token = stop.clone();
     tasks.spawn(async {
         writer.run(token).await;

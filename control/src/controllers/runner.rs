@@ -10,13 +10,13 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use isopod_raft_store::Revision;
 use isopod_spec::status::Status;
 use jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio::task::{Id, JoinSet};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use self::queue::{Ended, Queue};
 use crate::api::NodeApi;
@@ -90,12 +90,45 @@ pub(crate) trait Controller: Send + 'static {
     fn apply(shell: Shell, plan: Self::Plan) -> impl Future<Output = Result<(), Status>> + Send + 'static;
 }
 
-/// Runs a controller until `shutdown`, or until its batches end.
-pub(crate) async fn run<C: Controller>(
-    controller: C,
+/// A controller, whatever its plans are. So the loop is in the program once and not once for each controller: every write
+/// wakes them all, and only the first has to fetch its code from memory.
+pub(crate) trait AnyController: Send {
+    /// [`Controller::NAME`]
+    fn name(&self) -> &'static str;
+    /// [`Controller::REST`]
+    fn rest(&self) -> Duration;
+    /// [`Controller::observe`]
+    fn take_over(&mut self, batch: &Batch, wake: &mut dyn FnMut(ObjectKey));
+    /// Plans for a key; the plan is the work of applying it, not yet begun.
+    fn work_on(&mut self, key: &ObjectKey, view: &View, shell: &Shell) -> Planned<Applying>;
+}
+
+type Applying = BoxFuture<'static, Result<(), Status>>;
+
+impl<C: Controller> AnyController for C {
+    fn name(&self) -> &'static str {
+        C::NAME
+    }
+
+    fn rest(&self) -> Duration {
+        C::REST
+    }
+
+    fn take_over(&mut self, batch: &Batch, wake: &mut dyn FnMut(ObjectKey)) {
+        self.observe(batch, wake);
+    }
+
+    fn work_on(&mut self, key: &ObjectKey, view: &View, shell: &Shell) -> Planned<Applying> {
+        let Planned { plan, again_after } = self.plan(key, view, Timestamp::now());
+        Planned { plan: plan.map(|plan| Box::pin(C::apply(shell.clone(), plan)) as Applying), again_after }
+    }
+}
+
+/// Runs a controller until its batches end.
+pub(crate) async fn run(
+    controller: Box<dyn AnyController>,
     shell: Shell,
     mut batches: mpsc::Receiver<Arc<Batch>>,
-    shutdown: CancellationToken,
 ) {
     let mut runner = Runner {
         controller,
@@ -113,7 +146,6 @@ pub(crate) async fn run<C: Controller>(
         let due = runner.next_due();
         // Every branch is cancel-safe: channels, the set and the timer keep what they hold.
         tokio::select! {
-            () = shutdown.cancelled() => return,
             batch = batches.recv() => match batch {
                 Some(batch) => runner.observe(&batch),
                 None => return,
@@ -140,8 +172,8 @@ async fn sleep_until(due: Option<Instant>) {
     }
 }
 
-struct Runner<C> {
-    controller: C,
+struct Runner {
+    controller: Box<dyn AnyController>,
     shell: Shell,
     view: Arc<View>,
     queue: Queue,
@@ -156,11 +188,11 @@ struct Work {
     rest: Duration,
 }
 
-impl<C: Controller> Runner<C> {
+impl Runner {
     fn observe(&mut self, batch: &Batch) {
         self.view = Arc::clone(&batch.view);
         self.queue.reach(batch.view.revision);
-        self.controller.observe(batch, &mut |key| self.queue.add(key));
+        self.controller.take_over(batch, &mut |key| self.queue.add(key));
     }
 
     /// Plans what is due, as far as there is room to apply it; true when more may be due.
@@ -171,11 +203,11 @@ impl<C: Controller> Runner<C> {
             }
             let Some(key) = self.queue.take(Instant::now()) else { return false };
             let began = Instant::now();
-            let Planned { plan, again_after } = self.controller.plan(&key, &self.view, Timestamp::now());
-            let rest = rest_after(began.elapsed()).max(C::REST);
+            let Planned { plan, again_after } = self.controller.work_on(&key, &self.view, &self.shell);
+            let rest = rest_after(began.elapsed()).max(self.controller.rest());
             match plan {
                 Some(plan) => {
-                    let task = self.running.spawn(C::apply(self.shell.clone(), plan));
+                    let task = self.running.spawn(plan);
                     self.keys.insert(task.id(), Work { key: key.clone(), rest });
                 }
                 None => self.queue.done(&key, Ended::Well, Revision::default(), Instant::now(), rest),
@@ -198,14 +230,15 @@ impl<C: Controller> Runner<C> {
             Err(error) => (error.id(), Err(error)),
         };
         let Some(Work { key, rest }) = self.keys.remove(&id) else { return };
+        let controller = self.controller.name();
         let ended = match result {
             Ok(Ok(())) => Ended::Well,
             Ok(Err(status)) => {
-                tracing::debug!(controller = C::NAME, %key, %status, "a plan was not carried out");
+                tracing::debug!(controller, %key, %status, "a plan was not carried out");
                 Ended::Badly
             }
             Err(error) => {
-                tracing::error!(controller = C::NAME, %key, %error, "a plan ended in a panic");
+                tracing::error!(controller, %key, %error, "a plan ended in a panic");
                 Ended::Badly
             }
         };
