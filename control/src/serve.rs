@@ -78,8 +78,7 @@ pub(crate) async fn run(
             }
             Err(error) => return Err(error),
         };
-        // A token of its own: it is locked whenever the connection has anything to do.
-        let (acceptor, front, shutdown) = (acceptor.clone(), Arc::clone(&front), shutdown.child_token());
+        let (acceptor, front, shutdown) = (acceptor.clone(), Arc::clone(&front), shutdown.clone());
         let stranger = strangers.enter();
         connections.spawn(async move {
             connection::run(stream, peer, &acceptor, front, stranger, shutdown).await;

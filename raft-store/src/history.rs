@@ -332,7 +332,11 @@ impl Inner {
             if revision <= self.floor {
                 return Read::End(self.lost(cursor.position));
             }
-            collect(self.events_of(revision), &cursor.range, &mut found);
+            match self.events_of(revision) {
+                // It is why the revision is listed.
+                [only] => found.push(only.clone()),
+                events => collect(events, &cursor.range, &mut found),
+            }
             cursor.position = revision;
         }
         match (found.is_empty(), self.closed) {

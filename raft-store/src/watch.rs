@@ -1,9 +1,9 @@
 //! Committed changes since a revision: every change once, in order, no gap, or an explicit end.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::sync::Notify;
 
 use crate::history::{Cursor, Read};
 use crate::shared::Shared;
@@ -65,21 +65,20 @@ pub enum WatchEnd {
 pub struct Watch {
     shared: Arc<Shared>,
     cursor: Cursor,
+    changed: Arc<Notify>,
 }
 
 impl Watch {
     pub(crate) fn new(shared: Arc<Shared>, cursor: Cursor) -> Self {
-        Self { shared, cursor }
+        Self { shared, changed: cursor.changed(), cursor }
     }
 
     /// Waits for the next non-empty batch. Cancel-safe: events are handed out only when it returns. `Err` is
     /// final.
     pub async fn next(&mut self) -> Result<Vec<Arc<Event>>, WatchEnd> {
         loop {
-            let topic = self.cursor.changed();
-            let mut changed = pin!(topic.notified());
-            // Registered before reading, so that a change between reading and waiting wakes us.
-            changed.as_mut().enable();
+            // Made before reading, so that it hears of a change between reading and waiting.
+            let changed = self.changed.notified();
             match self.shared.history.read(&mut self.cursor) {
                 Read::Batch(events) => return Ok(events),
                 Read::End(end) => return Err(end),

@@ -4,20 +4,20 @@
 //! and one that falls behind the history is cut off, to begin again from the last revision that it saw.
 
 use std::ops::ControlFlow;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::stream::{self, StreamExt as _};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use futures::stream::{self, FuturesUnordered, StreamExt as _};
 use http::StatusCode;
 use isopod_raft_store::{Entry, Event, Revision, Watch, WatchEnd};
 use isopod_spec::resource::Kind;
 use isopod_spec::status::Status;
 use k8s_openapi::jiff::Timestamp;
 use prometheus_client::metrics::counter::Counter;
-use tokio::time::{Instant, Sleep};
-use tokio_util::sync::WaitForCancellationFutureOwned;
+use tokio::time::sleep;
 
 use super::Api;
 use super::call::Call;
@@ -62,7 +62,6 @@ pub(crate) async fn watch(
         Ok(events) => events,
         Err(end) => return ended_already(end),
     };
-    let now = Instant::now();
     let subject = Subject {
         verb: "WATCH",
         group: kind.group.clone(),
@@ -72,20 +71,19 @@ pub(crate) async fn watch(
         component: "apiserver",
         ..Subject::default()
     };
-    let ends_at = now + lifetime(options.timeout, rand::random());
+    let bookmark_every = options.bookmarks.then_some(api.times.bookmark);
+    let lives = sleep(lifetime(options.timeout, rand::random()));
+    let end = api.shutdown.clone().run_until_cancelled_owned(lives).map(|_| Woken::End).boxed();
     let watching = Watching {
         view: View::new(Arc::clone(kind), form, include),
         selection,
         initial,
         initial_events_end: options.initial_events_end.then_some(from),
         events,
-        bookmark_every: api.times.bookmark,
-        bookmark_at: options.bookmarks.then(|| now + api.times.bookmark),
-        ends_at,
-        alarm: Box::pin(tokio::time::sleep_until(ends_at)),
+        bookmark_every,
+        alarms: bookmark_every.map(bookmark_after).into_iter().chain([end]).collect(),
         columns: Columns::Shown,
         recent: Arc::clone(&api.recent),
-        shutdown: Box::pin(api.shutdown.child_token().cancelled_owned()),
         has_ended: false,
         sent: api.metrics.events_of(&kind.group, &kind.version, &kind.plural),
         _open: api.metrics.begin_longrunning(&subject),
@@ -133,13 +131,9 @@ struct Watching {
     initial_events_end: Option<Revision>,
     events: Watch,
     /// How often a client that takes bookmarks learns how far the watch has come.
-    bookmark_every: Duration,
-    bookmark_at: Option<Instant>,
-    ends_at: Instant,
-    /// Rings at the earlier of the two. It and `shutdown` are kept from event to event: to set them anew takes locks for which
-    /// all watchers of an event would queue.
-    alarm: Pin<Box<Sleep>>,
-    shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
+    bookmark_every: Option<Duration>,
+    /// The end, and the next bookmark. In this set they are looked at only when they have rung, and not for each event.
+    alarms: FuturesUnordered<BoxFuture<'static, Woken>>,
     columns: Columns,
     recent: Arc<Recent>,
     has_ended: bool,
@@ -187,6 +181,10 @@ enum Woken {
     End,
 }
 
+fn bookmark_after(time: Duration) -> BoxFuture<'static, Woken> {
+    sleep(time).map(|()| Woken::Bookmark).boxed()
+}
+
 impl Watching {
     async fn next_chunk(&mut self) -> Option<Result<Bytes, BoxError>> {
         if self.has_ended {
@@ -228,11 +226,11 @@ impl Watching {
                     self.has_ended = true;
                 }
                 Woken::Bookmark => {
-                    self.bookmark_at = Some(Instant::now() + self.bookmark_every);
+                    self.alarms.extend(self.bookmark_every.map(bookmark_after));
                     self.write_bookmark(chunk.buffer(), self.events.progress(), Bookmark::Progress);
                 }
                 Woken::End => {
-                    if self.bookmark_at.is_some() {
+                    if self.bookmark_every.is_some() {
                         self.write_bookmark(chunk.buffer(), self.events.progress(), Bookmark::Progress);
                     }
                     self.has_ended = true;
@@ -244,18 +242,10 @@ impl Watching {
 
     /// Waits for the next thing to do.
     async fn wake(&mut self) -> Woken {
-        let until = self.bookmark_at.map_or(self.ends_at, |at| at.min(self.ends_at));
-        if self.alarm.deadline() != until {
-            self.alarm.as_mut().reset(until);
-        }
-        // Cancel-safe: a store's watch hands out nothing before it returns, and the other two are kept.
+        // Cancel-safe: a store's watch hands out nothing before it returns, and the set keeps what has not rung.
         tokio::select! {
             events = self.events.next() => Woken::Events(events),
-            () = &mut self.alarm => match until == self.ends_at {
-                true => Woken::End,
-                false => Woken::Bookmark,
-            },
-            () = &mut self.shutdown => Woken::End,
+            Some(alarm) = self.alarms.next() => alarm,
         }
     }
 
@@ -268,7 +258,7 @@ impl Watching {
                 return Ok(ControlFlow::Break(()));
             }
             let item = Item { value: &entry.value, revision: Some(entry.modified), object: None };
-            self.write_frame(chunk, "ADDED", item, now)?;
+            write_frame(&self.view, &mut self.columns, chunk, "ADDED", item, now)?;
             self.sent.inc();
             Ok(ControlFlow::Continue(()))
         })?;
@@ -278,10 +268,10 @@ impl Watching {
 
     /// Adds one change as this watcher sees it: what enters its selection is ADDED, what leaves it DELETED.
     fn push_event(&mut self, chunk: &mut Chunk, event: &Event) -> Result<(), Status> {
-        let (kind, recent) = (Arc::clone(self.view.kind()), Arc::clone(&self.recent));
-        let decode = |entry: &Entry| recent.object(&kind, &event.key, entry);
+        let Self { view, selection, recent, columns, .. } = self;
+        let decode = |entry: &Entry| recent.object(view.kind(), &event.key, entry);
         let selected = |entry: &Option<Arc<Entry>>| match entry {
-            Some(entry) => self.selection.matches(entry, || decode(entry)),
+            Some(entry) => selection.matches(entry, || decode(entry)),
             None => Ok(false),
         };
         let (was, is) = (selected(&event.previous)?, selected(&event.entry)?);
@@ -294,31 +284,17 @@ impl Watching {
         let Some(entry) = entry else { return Ok(()) };
         let item = Item { value: &entry.value, revision: Some(event.revision), object: None };
         self.sent.inc();
-        if self.view.needs_object() {
+        if view.needs_object() {
             // Its columns are sent once, and ages pass.
             let object = decode(entry)?;
             let item = Item { object: Some(&*object), ..item };
-            return self.write_frame(chunk.buffer(), name, item, Timestamp::now());
+            return write_frame(view, columns, chunk.buffer(), name, item, Timestamp::now());
         }
-        let id = (recent::id(&kind, &event.key, entry), self.view.form(), name, event.revision);
+        let id = (recent::id(view.kind(), &event.key, entry), view.form(), name, event.revision);
         chunk.push(recent.frame(id, || {
             let mut frame = Vec::with_capacity(entry.value.len() + 256);
-            self.write_frame(&mut frame, name, item, Timestamp::now()).map(|()| frame)
+            write_frame(view, columns, &mut frame, name, item, Timestamp::now()).map(|()| frame)
         })?);
-        Ok(())
-    }
-
-    fn write_frame(
-        &mut self,
-        chunk: &mut Vec<u8>,
-        name: &str,
-        item: Item<'_>,
-        now: Timestamp,
-    ) -> Result<(), Status> {
-        begin(chunk, name);
-        let columns = std::mem::replace(&mut self.columns, Columns::Known);
-        self.view.write_single(chunk, item, now, columns)?;
-        chunk.extend_from_slice(b"}\n");
         Ok(())
     }
 
@@ -327,6 +303,21 @@ impl Watching {
         self.view.write_bookmark(chunk, revision, mark);
         chunk.extend_from_slice(b"}\n");
     }
+}
+
+/// Writes one event. A table's columns go with the first.
+fn write_frame(
+    view: &View,
+    columns: &mut Columns,
+    chunk: &mut Vec<u8>,
+    name: &str,
+    item: Item<'_>,
+    now: Timestamp,
+) -> Result<(), Status> {
+    begin(chunk, name);
+    view.write_single(chunk, item, now, std::mem::replace(columns, Columns::Known))?;
+    chunk.extend_from_slice(b"}\n");
+    Ok(())
 }
 
 fn begin(chunk: &mut Vec<u8>, name: &str) {

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -84,28 +85,28 @@ pub(super) async fn run(
         }
     });
     let builder = builder();
-    let turns = Turns::default();
     // Over HTTP/1 there is one answer at a time, and nothing to gather.
-    let has_streams = tls.get_ref().1.alpn_protocol() == Some(HTTP2);
+    let turns = (tls.get_ref().1.alpn_protocol() == Some(HTTP2)).then(Turns::default);
     let stream = Patience::new(tls, WRITE_TIMEOUT);
-    let stream = TokioIo::new(Gather::new(stream, has_streams.then(|| turns.clone())));
+    let stream = TokioIo::new(Gather::new(stream, turns.clone()));
     let served = builder.serve_connection_with_upgrades(stream, service);
     tokio::pin!(served);
     let ended = async {
+        // In this set they are looked at only when one has come, and not whenever the connection has anything to do.
+        let mut reasons: FuturesUnordered<_> =
+            [guest.reason_to_end(&shutdown, &must_go)].into_iter().collect();
         // Cancel-safe: the connection is pinned outside and polled on after whatever ends it.
-        tokio::select! {
-            result = served.as_mut() => result,
-            () = shutdown.cancelled() => {
-                served.as_mut().graceful_shutdown();
-                served.await
-            }
-            () = guest.leaves(&must_go) => {
-                served.as_mut().graceful_shutdown();
-                tokio::time::timeout(FAREWELL_TIMEOUT, served).await.unwrap_or(Ok(()))
-            }
+        let reason = tokio::select! {
+            result = served.as_mut() => return result,
+            Some(reason) = reasons.next() => reason,
+        };
+        served.as_mut().graceful_shutdown();
+        match reason {
+            Reason::Shutdown => served.await,
+            Reason::Unwanted => tokio::time::timeout(FAREWELL_TIMEOUT, served).await.unwrap_or(Ok(())),
         }
     };
-    if let Err(error) = turns.count(ended).await {
+    if let Err(error) = Turns::count(turns.as_ref(), ended).await {
         tracing::debug!(%peer, error, "connection ended with an error");
     }
 }
@@ -145,14 +146,23 @@ impl Guest {
         }
     }
 
-    /// Returns when the connection should end: it has nothing to do, or a stranger's place is needed.
-    async fn leaves(&self, must_go: &CancellationToken) {
-        // Cancel-safe: both only look.
+    /// Returns when the connection should end.
+    async fn reason_to_end(&self, shutdown: &CancellationToken, must_go: &CancellationToken) -> Reason {
+        // Cancel-safe: all only look.
         tokio::select! {
-            () = self.activity.idle(IDLE) => {}
-            () = must_go.cancelled() => {}
+            () = shutdown.cancelled() => Reason::Shutdown,
+            () = self.activity.idle(IDLE) => Reason::Unwanted,
+            () = must_go.cancelled() => Reason::Unwanted,
         }
     }
+}
+
+/// Why this side ends a connection.
+enum Reason {
+    /// The member stops, and knows how long it waits.
+    Shutdown,
+    /// It has nothing to do, or a stranger's place is needed.
+    Unwanted,
 }
 
 /// Answers leave at once, and a machine that has vanished is noticed.

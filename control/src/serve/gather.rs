@@ -23,11 +23,13 @@ const LARGE: usize = 8 << 10;
 pub(super) struct Turns(Arc<AtomicU64>);
 
 impl Turns {
-    /// Runs `future`, which holds the stream that these turns are for.
-    pub(super) async fn count<F: Future>(&self, future: F) -> F::Output {
+    /// Runs `future`, which holds the stream that these turns are for, if it has any.
+    pub(super) async fn count<F: Future>(turns: Option<&Turns>, future: F) -> F::Output {
         let mut future = pin!(future);
         std::future::poll_fn(|cx| {
-            self.0.fetch_add(1, Ordering::Relaxed);
+            if let Some(turns) = turns {
+                turns.0.fetch_add(1, Ordering::Relaxed);
+            }
             future.as_mut().poll(cx)
         })
         .await
@@ -155,7 +157,7 @@ mod tests {
             // It was woken though nothing else happened.
             Pin::new(&mut stream).poll_flush(cx)
         });
-        turns.count(talk).await.expect("it is flushed");
+        Turns::count(Some(&turns), talk).await.expect("it is flushed");
         assert_eq!(there(&mut far).await, b"one two ");
         assert_eq!(stream.gathered.capacity(), 0);
     }
@@ -165,19 +167,18 @@ mod tests {
         let (near, mut far) = tokio::io::duplex(256 << 10);
         let turns = Turns::default();
         let mut stream = Gather::new(near, Some(turns.clone()));
-        turns
-            .count(async {
-                stream.write_all(b"small").await.expect("taken");
-                stream.write_all(&[b'x'; LARGE]).await.expect("taken");
-                assert_eq!(there(&mut far).await, [&b"small"[..], &[b'x'; LARGE]].concat());
-                for _ in 0..=GATHERED_MAX / 4096 {
-                    stream.write_all(&[b'y'; 4096]).await.expect("taken");
-                }
-                assert_eq!(there(&mut far).await, [b'y'; GATHERED_MAX]);
-                stream.shutdown().await.expect("it ends");
-                assert_eq!(there(&mut far).await, [b'y'; 4096]);
-            })
-            .await;
+        Turns::count(Some(&turns), async {
+            stream.write_all(b"small").await.expect("taken");
+            stream.write_all(&[b'x'; LARGE]).await.expect("taken");
+            assert_eq!(there(&mut far).await, [&b"small"[..], &[b'x'; LARGE]].concat());
+            for _ in 0..=GATHERED_MAX / 4096 {
+                stream.write_all(&[b'y'; 4096]).await.expect("taken");
+            }
+            assert_eq!(there(&mut far).await, [b'y'; GATHERED_MAX]);
+            stream.shutdown().await.expect("it ends");
+            assert_eq!(there(&mut far).await, [b'y'; 4096]);
+        })
+        .await;
     }
 
     #[tokio::test]
