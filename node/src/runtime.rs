@@ -168,14 +168,20 @@ impl Runtime {
             compiler: config.compiler,
         };
         let artifacts = Artifacts::new(engines.clone(), cache, how);
+        let background = Arc::new(Background::new(tokio::runtime::Handle::current()));
+        let mut lookout = background.lookout();
+        let ticker = Ticker::start(move || {
+            engines.increment_epoch();
+            lookout.tick();
+        });
         let host = Host {
-            ticker: Ticker::start(move || engines.increment_epoch()).map_err(RuntimeError::Ticker)?,
+            ticker: ticker.map_err(RuntimeError::Ticker)?,
             instances: Arc::new(Semaphore::new(live_instances as usize)),
             waiting: AtomicUsize::new(0),
             wanted: Notify::new(),
             trapped: AtomicU64::new(0),
             out_of_memory: AtomicU64::new(0),
-            background: Arc::new(Background::new(tokio::runtime::Handle::current())),
+            background,
             handle: tokio::runtime::Handle::current(),
         };
         Ok(Self { host: Arc::new(host), artifacts, live_instances })

@@ -9,10 +9,11 @@
 //! them.
 
 mod guided;
+mod lookout;
 mod turns;
 
 use std::io;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -23,6 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub(super) use self::guided::Guided;
 use self::guided::{Away, Stay, Work};
+use self::lookout::Lookout;
 use self::turns::{Payer, Turn, Turns};
 use super::cpu::{Allowance, Stopwatch};
 use super::meter::{Call, Meter};
@@ -45,7 +47,6 @@ const TASKS_SLICE: Duration = Duration::from_millis(4);
 /// A turn that lasts so long, of which less than a quarter was work: others want the whole machine. Then threads of an
 /// ordinary priority do the work for a while, or it would hardly be done.
 const KEPT_WAITING: Duration = Duration::from_millis(8);
-const PRESSED: Duration = Duration::from_secs(1);
 
 /// The threads, and the turns that wait for them.
 pub(super) struct Background {
@@ -63,6 +64,10 @@ struct Shared {
     turns: Mutex<Turns>,
     /// Told of a turn: the threads of lower priority, and those that work while the machine is pressed.
     came: [Condvar; 2],
+    /// Threads that are in the middle of a turn.
+    working: AtomicUsize,
+    /// Whether the thread of the guests' tasks is awake.
+    are_tasks_running: AtomicBool,
 }
 
 /// The two sets of threads, of which one works at a time.
@@ -81,13 +86,24 @@ impl Background {
         Self { shared: Arc::default(), serving, lone, tasks: OnceLock::new() }
     }
 
+    /// What is to be told of each tick of the epoch.
+    pub(super) fn lookout(&self) -> Lookout {
+        Lookout::new(self.shared.clone(), cores())
+    }
+
     /// The runtime of what is done here. The first call starts the threads.
     fn tasks(&self) -> &Handle {
         let tasks = self.tasks.get_or_init(|| {
+            let tell = |are_running| {
+                let shared = self.shared.clone();
+                move || shared.are_tasks_running.store(are_running, Ordering::Relaxed)
+            };
             let tasks = runtime::Builder::new_multi_thread()
                 .worker_threads(1)
                 .thread_name("isopod-guests-io")
                 .on_thread_start(|| yield_to_others(NICE, TASKS_SLICE))
+                .on_thread_park(tell(false))
+                .on_thread_unpark(tell(true))
                 .enable_all()
                 .build()
                 .inspect_err(|error| tracing::error!(%error, "tasks of guests that compute for long run among all others"))
@@ -243,22 +259,30 @@ impl Shared {
         let delayed = if doubt { delay() } else { None };
         turn.metadata().has_begun.store(true, Ordering::Relaxed);
         let (meter, begin, watch) = (turn.metadata().meter.clone(), Instant::now(), Stopwatch::start());
+        self.working.fetch_add(1, Ordering::Relaxed);
         turn.run();
-        let worked = watch.worked();
+        self.working.fetch_sub(1, Ordering::Relaxed);
+        let (worked, took) = (watch.worked(), begin.elapsed());
         meter.cpu.share.charge(at, worked);
-        if crew == Crew::Modest {
-            // When a thread that serves was interrupted, the kernel may go on with this one instead, until its next tick.
-            thread::yield_now();
-        }
-        let took = begin.elapsed();
         let was_kept = took >= KEPT_WAITING && worked < took / 4;
         if was_kept && doubt {
             let for_processors = delayed.zip(delay()).map(|(before, after)| after.saturating_sub(before));
             if for_processors.is_none_or(|waited| waited > took / 2) {
-                self.turns().pressed_until = Some(Instant::now() + PRESSED);
+                self.press(self.turns());
             }
         }
+        if crew == Crew::Modest {
+            // When a thread that serves was interrupted, the kernel may go on with this one instead, until its next tick.
+            thread::yield_now();
+        }
         was_kept
+    }
+
+    /// Has the threads of an ordinary priority do the work for a while.
+    fn press(&self, mut turns: MutexGuard<'_, Turns>) {
+        turns.press(Instant::now());
+        drop(turns);
+        self.came[usize::from(true)].notify_all();
     }
 }
 
@@ -348,7 +372,7 @@ mod tests {
         Stopwatch::this_thread_yields();
         let is_pressed = || {
             let shared = Arc::new(Shared::default());
-            let mut doubt = false;
+            let (begin, mut doubt) = (Instant::now(), false);
             for _ in 0..2 {
                 let queue = shared.clone();
                 let (turn, task) = Builder::new()
@@ -358,7 +382,7 @@ mod tests {
                 doubt = shared.give(Crew::Modest, shared.next(Crew::Modest).expect("there is one"), doubt);
                 assert!(doubt && task.is_finished());
             }
-            shared.turns().is_pressed(Instant::now())
+            shared.turns().is_pressed(begin)
         };
         // Others may really want the machine at times.
         assert!(!(0..100).all(|_| is_pressed()));
@@ -371,9 +395,8 @@ mod tests {
         let (turn, task) = Builder::new()
             .metadata(Payer::new(Arc::default(), false))
             .spawn(|_| async {}, move |turn| queue.push(turn));
-        let (now, pressed) = (Instant::now(), [true, false]);
-        shared.turns().pressed_until = Some(now + PRESSED);
-        assert_eq!([now, now + PRESSED].map(|at| shared.turns().is_pressed(at)), pressed);
+        // For longer than the test can take.
+        shared.turns().press(Instant::now() + Duration::from_secs(3600));
         turn.schedule();
         assert!(!shared.give(Crew::Pressed, shared.next(Crew::Pressed).expect("there is one"), false));
         assert!(task.is_finished());

@@ -32,7 +32,7 @@ struct Shared {
 
 impl Ticker {
     /// `tick` moves the epoch.
-    pub(super) fn start(tick: impl Fn() + Send + 'static) -> std::io::Result<Self> {
+    pub(super) fn start(tick: impl FnMut() + Send + 'static) -> std::io::Result<Self> {
         let shared = Arc::new(Shared {
             busy: AtomicBool::new(false),
             slow: AtomicBool::new(false),
@@ -58,7 +58,7 @@ impl Ticker {
 }
 
 impl Shared {
-    fn run(&self, tick: impl Fn()) {
+    fn run(&self, mut tick: impl FnMut()) {
         let mut idle = 0;
         while !self.stop.load(Ordering::Acquire) {
             idle = if self.busy.swap(false, Ordering::AcqRel) { 0 } else { idle + 1 };

@@ -4,11 +4,19 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use async_task::Runnable;
 
 use crate::runtime::meter::Meter;
+
+/// How long the machine counts as pressed: at first for a moment, since a burst of requests presses it too, and guests of an
+/// ordinary priority keep the next ones waiting ...
+const PRESSED_FIRST: Duration = Duration::from_millis(8);
+/// ... and so many times as long whenever it is found so again within this time after, up to the longest.
+const PRESSED_GROWTH: u32 = 4;
+const PRESSED_AGAIN: Duration = Duration::from_millis(100);
+const PRESSED_MAX: Duration = Duration::from_secs(1);
 
 pub(super) type Turn = Runnable<Payer>;
 
@@ -45,7 +53,10 @@ pub(super) struct Turns {
     count: u64,
     /// The relative time of the last turn that was given. Who was away for long starts here: rest is not saved up.
     now: u64,
-    pub(super) pressed_until: Option<Instant>,
+    /// How many turns were given.
+    pub(super) given: u64,
+    /// Until when others want the whole machine, as far as is known, and for how long that was said.
+    pressed: Option<(Instant, Duration)>,
     pub(super) stopped: bool,
 }
 
@@ -130,6 +141,7 @@ impl Turns {
 
     /// The next turn, and the relative time at which it is given.
     pub(super) fn pop(&mut self) -> Option<(u64, Turn)> {
+        self.given += u64::from(!self.is_empty());
         if let Some(turn) = self.first.pop_front() {
             return Some((0, turn));
         }
@@ -160,8 +172,15 @@ impl Turns {
         self.first.is_empty() && self.containers.is_empty()
     }
 
+    /// Others were found to want the whole machine.
+    pub(super) fn press(&mut self, now: Instant) {
+        let lately = self.pressed.filter(|(until, _)| now < *until + PRESSED_AGAIN);
+        let length = lately.map_or(PRESSED_FIRST, |(_, length)| (length * PRESSED_GROWTH).min(PRESSED_MAX));
+        self.pressed = Some((now + length, length));
+    }
+
     pub(super) fn is_pressed(&self, now: Instant) -> bool {
-        self.pressed_until.is_some_and(|until| now < until)
+        self.pressed.is_some_and(|(until, _)| now < until)
     }
 }
 
@@ -183,6 +202,20 @@ mod tests {
         let (turn, task) = Builder::new().metadata(payer).spawn(|_| async {}, move |turn| queue.push(turn));
         turn.schedule();
         task.detach();
+    }
+
+    #[test]
+    fn pressure_that_comes_again_at_once_counts_for_longer() {
+        let (mut turns, mut now) = (Turns::default(), Instant::now());
+        for (after_ms, lasts_ms) in [(0, 8), (12, 32), (99, 128), (0, 512), (12, 1000), (12, 1000), (100, 8)]
+        {
+            now += Duration::from_millis(after_ms);
+            turns.press(now);
+            now += Duration::from_millis(lasts_ms - 1);
+            assert!(turns.is_pressed(now), "{lasts_ms}");
+            now += Duration::from_millis(1);
+            assert!(!turns.is_pressed(now), "{lasts_ms}");
+        }
     }
 
     #[test]
