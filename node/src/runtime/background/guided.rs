@@ -87,6 +87,8 @@ pub(in crate::runtime) struct Guided<T: Send + 'static> {
     computing: Option<Computing>,
     /// Whether it is one request, from which follows what the next will take.
     is_request: bool,
+    /// Whether it has counted for what is usual in its container.
+    is_noted: bool,
 }
 
 enum Place<T> {
@@ -110,6 +112,7 @@ impl<T: Send + 'static> Guided<T> {
             was_away: false,
             computing: None,
             is_request: true,
+            is_noted: false,
         }
     }
 
@@ -132,12 +135,12 @@ impl<T: Send + 'static> Guided<T> {
         guided
     }
 
-    /// The work of an instance that answers many requests: all of them together say nothing of one.
+    /// The work of an instance that answers many requests: all of them together say nothing of one, only a long turn does.
     pub(in crate::runtime) fn kept(
         meter: Arc<Meter>,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Self {
-        Self { long_turns: 0, is_request: false, ..Self::new(meter, work) }
+        Self { is_request: false, ..Self::new(meter, work) }
     }
 
     /// Goes on with the work. Once it has ended, it stays pending.
@@ -165,6 +168,10 @@ impl<T: Send + 'static> Guided<T> {
                     }
                     self.count(turn);
                     self.long_turns = if turn < LONG { 0 } else { self.long_turns + 1 };
+                    if self.long_turns > 0 {
+                        // Now and not at its end, which may never come: hundreds like it may be about to begin.
+                        self.note(turn);
+                    }
                     if self.long_turns < LONG_TURNS {
                         return Poll::Pending;
                     }
@@ -184,11 +191,17 @@ impl<T: Send + 'static> Guided<T> {
         self.place = Place::Nowhere;
         self.computing = None;
         self.count(last);
-        if self.is_request {
-            // Whoever waits in between, as for an answer, lets others have their turn; but not if it waits all the time.
-            self.meter.cpu.note_work(self.longest.max(self.worked / TURNS_USUAL));
-        }
+        // Whoever waits in between, as for an answer, lets others have their turn; but not if it waits all the time.
+        let worked = self.longest.max(self.worked / TURNS_USUAL);
+        self.note(if self.is_request { worked } else { Duration::ZERO });
         Poll::Ready(done)
+    }
+
+    /// Tells its container what it takes, once.
+    fn note(&mut self, worked: Duration) {
+        if !std::mem::replace(&mut self.is_noted, true) {
+            self.meter.cpu.note_work(worked);
+        }
     }
 
     fn count(&mut self, turn: Duration) {
@@ -322,6 +335,35 @@ mod tests {
         };
         let _waits = thread::scope(|scope| scope.spawn(from_there).join()).expect("no panic");
         assert!(is_answered_here(&background, &meter).await);
+    }
+
+    #[tokio::test]
+    async fn of_a_crowd_of_guests_that_never_end_only_the_first_few_begin_here() {
+        let background = Background::new(Handle::current());
+        for is_kept in [false, true] {
+            let (meter, here) = (Arc::new(Meter::default()), thread::current().id());
+            let mut begun_here = 0;
+            for _ in 0..50 {
+                let (tell, told) = tokio::sync::oneshot::channel();
+                let work = async move {
+                    let watch = Stopwatch::start();
+                    while watch.worked() < LONG {
+                        std::hint::spin_loop();
+                    }
+                    tell.send(thread::current().id()).expect("it is waited for");
+                    std::future::pending::<()>().await;
+                };
+                let guest = match is_kept {
+                    true => Guided::kept(meter.clone(), work),
+                    false => Guided::new(meter.clone(), work),
+                };
+                tokio::select! {
+                    () = guest.run(&background) => panic!("it never ends"),
+                    thread = told => begun_here += u32::from(thread == Ok(here)),
+                }
+            }
+            assert!((1..10).contains(&begun_here), "{begun_here}, kept: {is_kept}");
+        }
     }
 
     #[tokio::test]
