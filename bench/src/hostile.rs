@@ -21,8 +21,9 @@ const HOSTILE: &[u8] = include_bytes!("../../tests/guests/unruly/unruly.wasm");
 /// What one does that needs instructions no compiler writes by itself.
 const TABLE_GROWER: &str = include_str!("hostile/tables.wat");
 /// What the neighbour does, and by which path it is asked for it.
-const ATTACKS: [(&str, &str); 9] = [
+const ATTACKS: [(&str, &str); 10] = [
     ("endless loops", "/spin"),
+    (CROWD, "/spin"),
     ("all the memory it gets", "/hog"),
     (TABLES, "/"),
     ("endless recursion", "/recurse"),
@@ -32,14 +33,16 @@ const ATTACKS: [(&str, &str); 9] = [
     ("a storm of requests to others", STORM),
     (STORMED, STORM),
 ];
+const CROWD: &str = "a crowd of endless loops";
 const TABLES: &str = "all the tables it gets";
 const STORM: &str = "/storm?5000";
 /// The one attack whose requests go to the pod that is looked at.
 const STORMED: &str = "a storm of requests to itself";
-/// Requests that it works on at a time.
+/// Requests that it works on at a time, and for a crowd.
 const ATTACKERS: usize = 8;
+const CROWD_ATTACKERS: usize = 400;
 /// How often each attack comes, after a calm time as long; the median counts.
-const TURNS: usize = 3;
+const TURNS: usize = 5;
 const TIME: Duration = Duration::from_secs(2);
 /// Between two requests to the pod that is looked at.
 const PAUSE: Duration = Duration::from_micros(500);
@@ -60,10 +63,11 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let (asked, other) = (handler(&quiet)?, handler(&other)?);
     let table_grower = Bytes::from(wat::parse_str(TABLE_GROWER)?);
     let mut figures = Vec::new();
-    let mut slowest_stop = Duration::ZERO;
+    let [mut slowest_stop, mut longest_wait] = [Duration::ZERO; 2];
     for (what, path) in ATTACKS {
         let target = if what == STORMED { &asked } else { &other };
         let component = if what == TABLES { table_grower.clone() } else { HOSTILE.into() };
+        let attackers = if what == CROWD { CROWD_ATTACKERS } else { ATTACKERS };
         let [mut calm, mut attacked] = [const { Vec::new() }; 2];
         for turn in 0..TURNS {
             // Each beside a calm time of its own: other programs of the machine are not the same all the time.
@@ -71,7 +75,9 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
             let logs = folder.path().join(format!("{what} {turn}"));
             let outbound = Arc::new(Neighbour(target.clone()));
             let hostile = start(&runtime, component.clone(), &logs, outbound, |_| ()).await?;
-            let (during, stop) = attack(&hostile, &asked, path).await.with_context(|| what.to_owned())?;
+            let (during, stop) =
+                attack(&hostile, &asked, (path, attackers)).await.with_context(|| what.to_owned())?;
+            longest_wait = longest_wait.max(during.max());
             attacked.push(during.p99());
             slowest_stop = slowest_stop.max(stop);
         }
@@ -82,6 +88,8 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
                 .goal(LOSS * calm_ms),
         );
     }
+    let wait_ms = longest_wait.as_secs_f64() * 1000.0;
+    figures.push(Figure::new("the longest wait beside any of them", wait_ms, Unit::Milliseconds));
     let stop_ms = slowest_stop.as_secs_f64() * 1000.0;
     figures.push(Figure::new("the slowest of them to be stopped", stop_ms, Unit::Milliseconds).goal(STOP_MS));
     Ok(figures)
@@ -91,10 +99,10 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
 async fn attack(
     hostile: &Container,
     asked: &Arc<dyn HttpHandler>,
-    path: &'static str,
+    (path, at_a_time): (&'static str, usize),
 ) -> anyhow::Result<(Latencies, Duration)> {
     let mut attackers = JoinSet::new();
-    for _ in 0..ATTACKERS {
+    for _ in 0..at_a_time {
         let handler = handler(hostile)?;
         attackers.spawn(async move {
             loop {

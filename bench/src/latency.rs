@@ -21,6 +21,11 @@ impl Latencies {
         self.percentile(99).unwrap_or_default()
     }
 
+    /// The longest.
+    pub(crate) fn max(&self) -> Duration {
+        self.0.last().copied().unwrap_or_default()
+    }
+
     /// The time that half of them took at most, in milliseconds.
     pub(crate) fn p50_ms(&self) -> f64 {
         self.percentile_ms(50)
