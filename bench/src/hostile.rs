@@ -21,10 +21,11 @@ const HOSTILE: &[u8] = include_bytes!("../../tests/guests/unruly/unruly.wasm");
 /// What one does that needs instructions no compiler writes by itself.
 const TABLE_GROWER: &str = include_str!("hostile/tables.wat");
 /// What the neighbour does, and by which path it is asked for it.
-const ATTACKS: [(&str, &str); 10] = [
+const ATTACKS: [(&str, &str); 11] = [
     ("endless loops", "/spin"),
     (CROWD, "/spin"),
     ("all the memory it gets", "/hog"),
+    (LIMITED, "/hog"),
     (TABLES, "/"),
     ("endless recursion", "/recurse"),
     ("all the handles it gets", "/handles"),
@@ -34,6 +35,9 @@ const ATTACKS: [(&str, &str); 10] = [
     (STORMED, STORM),
 ];
 const CROWD: &str = "a crowd of endless loops";
+/// The one attack of a pod with a limit of processor time, and its thousandths of a core.
+const LIMITED: &str = "all the memory it gets with half a core";
+const LIMIT_MILLIS: u32 = 500;
 const TABLES: &str = "all the tables it gets";
 const STORM: &str = "/storm?5000";
 /// The one attack whose requests go to the pod that is looked at.
@@ -63,23 +67,26 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let (asked, other) = (handler(&quiet)?, handler(&other)?);
     let table_grower = Bytes::from(wat::parse_str(TABLE_GROWER)?);
     let mut figures = Vec::new();
-    let [mut slowest_stop, mut longest_wait] = [Duration::ZERO; 2];
+    let [mut slowest_stop, mut longest_wait] = [(Duration::ZERO, ""); 2];
     for (what, path) in ATTACKS {
         let target = if what == STORMED { &asked } else { &other };
         let component = if what == TABLES { table_grower.clone() } else { HOSTILE.into() };
         let attackers = if what == CROWD { CROWD_ATTACKERS } else { ATTACKERS };
+        let limit = (what == LIMITED).then_some(LIMIT_MILLIS);
         let [mut calm, mut attacked] = [const { Vec::new() }; 2];
         for turn in 0..TURNS {
             // Each beside a calm time of its own: other programs of the machine are not the same all the time.
             calm.push(wait_times(&asked).await?.p99());
             let logs = folder.path().join(format!("{what} {turn}"));
             let outbound = Arc::new(Neighbour(target.clone()));
-            let hostile = start(&runtime, component.clone(), &logs, outbound, |_| ()).await?;
+            let hostile =
+                start(&runtime, component.clone(), &logs, outbound, |spec| spec.cpu_limit_millis = limit)
+                    .await?;
             let (during, stop) =
                 attack(&hostile, &asked, (path, attackers)).await.with_context(|| what.to_owned())?;
-            longest_wait = longest_wait.max(during.max());
+            longest_wait = longest_wait.max((during.max(), what));
             attacked.push(during.p99());
-            slowest_stop = slowest_stop.max(stop);
+            slowest_stop = slowest_stop.max((stop, what));
         }
         let [calm_ms, attacked_ms] = [calm, attacked].map(|turns| Latencies::new(turns).p50_ms());
         figures.push(
@@ -88,10 +95,11 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
                 .goal(LOSS * calm_ms),
         );
     }
-    let wait_ms = longest_wait.as_secs_f64() * 1000.0;
-    figures.push(Figure::new("the longest wait beside any of them", wait_ms, Unit::Milliseconds));
-    let stop_ms = slowest_stop.as_secs_f64() * 1000.0;
-    figures.push(Figure::new("the slowest of them to be stopped", stop_ms, Unit::Milliseconds).goal(STOP_MS));
+    let worst = |name: &str, (time, what): (Duration, &str)| {
+        Figure::new(format!("{name}: {what}"), time.as_secs_f64() * 1000.0, Unit::Milliseconds)
+    };
+    figures.push(worst("the longest wait", longest_wait));
+    figures.push(worst("the slowest to be stopped", slowest_stop).goal(STOP_MS));
     Ok(figures)
 }
 
