@@ -117,7 +117,7 @@ impl Background {
     fn take<T: Send + 'static>(&self, work: Work<T>, payer: Payer) -> Task<Stay<T>, Payer> {
         self.tasks();
         let shared = self.shared.clone();
-        let guest = Away::new(work);
+        let guest = Away::new(work, payer.meter.clone());
         let (turn, task) = Builder::new()
             .propagate_panic(true)
             .metadata(payer)

@@ -170,6 +170,11 @@ impl Cpu {
         Duration::from_nanos(self.waited_ns.load(Ordering::Relaxed))
     }
 
+    /// Whether its guests must wait now. Their turns are short then, whatever they have to do.
+    pub(super) fn is_overdrawn(&self) -> bool {
+        self.limit.as_ref().is_some_and(|limit| limit.wait(ns(self.opened.elapsed())).is_some())
+    }
+
     /// Whether its guests take long as a rule.
     pub(super) fn computes(&self) -> bool {
         self.computes.load(Ordering::Relaxed)

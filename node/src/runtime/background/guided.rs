@@ -40,13 +40,14 @@ pub(super) enum Stay<T> {
 /// A guest in the background.
 pub(super) struct Away<T> {
     work: Option<Work<T>>,
+    meter: Arc<Meter>,
     worked: Duration,
     short_turns: u32,
 }
 
 impl<T> Away<T> {
-    pub(super) fn new(work: Work<T>) -> Self {
-        Self { work: Some(work), worked: Duration::ZERO, short_turns: 0 }
+    pub(super) fn new(work: Work<T>, meter: Arc<Meter>) -> Self {
+        Self { work: Some(work), meter, worked: Duration::ZERO, short_turns: 0 }
     }
 }
 
@@ -63,7 +64,11 @@ impl<T> Future for Away<T> {
             return Poll::Ready(Stay::Done(done, self.worked));
         }
         // By the clock: a long turn in which others had the processor for a while is still a long one.
-        self.short_turns = if begin.elapsed() < LONG { self.short_turns + 1 } else { 0 };
+        if begin.elapsed() >= LONG {
+            self.short_turns = 0;
+        } else if !self.meter.cpu.is_overdrawn() {
+            self.short_turns += 1;
+        }
         let is_short_again = self.short_turns >= SHORT_TURNS;
         match self.work.take_if(|_| is_short_again) {
             Some(work) => Poll::Ready(Stay::Back(work, self.worked)),
@@ -167,10 +172,12 @@ impl<T: Send + 'static> Guided<T> {
                         return self.done(done, turn);
                     }
                     self.count(turn);
-                    self.long_turns = if turn < LONG { 0 } else { self.long_turns + 1 };
-                    if self.long_turns > 0 {
+                    if turn >= LONG {
+                        self.long_turns += 1;
                         // Now and not at its end, which may never come: hundreds like it may be about to begin.
                         self.note(turn);
+                    } else if !self.meter.cpu.is_overdrawn() {
+                        self.long_turns = 0;
                     }
                     if self.long_turns < LONG_TURNS {
                         return Poll::Pending;
@@ -227,6 +234,7 @@ mod tests {
     use tokio::runtime::Handle;
 
     use super::*;
+    use crate::runtime::ticker::Ticker;
 
     #[tokio::test]
     async fn long_work_leaves_and_comes_back_when_it_is_short_again() {
@@ -248,6 +256,33 @@ mod tests {
         let done = Guided::new(Arc::default(), work).run(&background);
         let away = tokio::time::timeout(Duration::from_secs(60), done).await.expect("it comes back");
         assert!(away >= SHORT_TURNS, "{away}");
+    }
+
+    #[tokio::test]
+    async fn guests_that_wait_for_their_limit_between_long_turns_leave_and_stay_away() {
+        let (background, ticker) =
+            (Background::new(Handle::current()), Arc::new(Ticker::start(|| ()).expect("a thread")));
+        let meter = Arc::new(Meter::new(Some(500), None));
+        let here = thread::current().id();
+        let guests = (0..8).map(|_| {
+            let (mut turns, mut turns_here) = (0, 0);
+            let guest = std::future::poll_fn(move |cx| {
+                let watch = Stopwatch::start();
+                while watch.worked() < 2 * LONG {
+                    std::hint::spin_loop();
+                }
+                turns += 1;
+                turns_here += u32::from(thread::current().id() == here);
+                cx.waker().wake_by_ref();
+                if turns == 20 { Poll::Ready(turns_here) } else { Poll::Pending }
+            });
+            let (own, ticker) = (meter.clone(), ticker.clone());
+            Guided::new(meter.clone(), async move { own.cpu.run(&ticker, guest).await }).run(&background)
+        });
+        let turns_here: u32 = futures::future::join_all(guests).await.iter().sum();
+        assert!(meter.cpu.waited() > Duration::ZERO);
+        // A debt may be paid in the moment between a turn that was refused and the look at the account.
+        assert!(turns_here <= 8 * 2 * LONG_TURNS, "{turns_here} of 160");
     }
 
     /// Takes so many turns of a tenth of a long one.
