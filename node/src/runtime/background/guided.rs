@@ -258,6 +258,14 @@ mod tests {
         assert!(away >= SHORT_TURNS, "{away}");
     }
 
+    /// Long as its container's turns are timed, whoever else has the processor meanwhile.
+    fn long_turn(meter: &Meter) {
+        let watch = meter.cpu.stopwatch();
+        while watch.worked() < 2 * LONG {
+            std::hint::spin_loop();
+        }
+    }
+
     #[tokio::test]
     async fn guests_that_wait_for_their_limit_between_long_turns_leave_and_stay_away() {
         let (background, ticker) =
@@ -266,11 +274,9 @@ mod tests {
         let here = thread::current().id();
         let guests = (0..8).map(|_| {
             let (mut turns, mut turns_here) = (0, 0);
+            let own = meter.clone();
             let guest = std::future::poll_fn(move |cx| {
-                let watch = Stopwatch::start();
-                while watch.worked() < 2 * LONG {
-                    std::hint::spin_loop();
-                }
+                long_turn(&own);
                 turns += 1;
                 turns_here += u32::from(thread::current().id() == here);
                 cx.waker().wake_by_ref();
@@ -380,11 +386,9 @@ mod tests {
             let mut begun_here = 0;
             for _ in 0..50 {
                 let (tell, told) = tokio::sync::oneshot::channel();
+                let own = meter.clone();
                 let work = async move {
-                    let watch = Stopwatch::start();
-                    while watch.worked() < LONG {
-                        std::hint::spin_loop();
-                    }
+                    long_turn(&own);
                     tell.send(thread::current().id()).expect("it is waited for");
                     std::future::pending::<()>().await;
                 };
