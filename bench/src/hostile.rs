@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use isopod_node::local::HttpHandler;
-use isopod_node::runtime::{Config, Container, Runtime};
+use isopod_node::runtime::{Config, Container, ContainerSpec, Runtime};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
@@ -18,35 +18,24 @@ use crate::process;
 use crate::workload;
 
 const HOSTILE: &[u8] = include_bytes!("../../tests/guests/unruly/unruly.wasm");
-/// What one does that needs instructions no compiler writes by itself.
-const TABLE_GROWER: &str = include_str!("hostile/tables.wat");
-/// What the neighbour does, and by which path it is asked for it.
-const ATTACKS: [(&str, &str); 11] = [
-    ("endless loops", "/spin"),
-    (CROWD, "/spin"),
-    ("all the memory it gets", "/hog"),
-    (LIMITED, "/hog"),
-    (TABLES, "/"),
-    ("endless recursion", "/recurse"),
-    ("all the handles it gets", "/handles"),
-    ("headers without end", "/host-memory?headers"),
-    ("a flood of log lines", "/flood?1000000"),
-    ("a storm of requests to others", STORM),
-    (STORMED, STORM),
+const ATTACKS: [Attack; 16] = [
+    Attack::new("endless loops", "/spin"),
+    Attack { at_a_time: 400, ..Attack::new("a crowd of endless loops", "/spin") },
+    Attack::new("loops that give way after each long turn", "/stutter?1500,1"),
+    Attack::new("loops that give way twenty times in between", "/stutter?1500,20"),
+    Attack::new("loops of turns that are not quite long", "/stutter?700,1"),
+    Attack::new("loops of short turns", "/stutter?100,1"),
+    Attack { at_a_time: 400, ..Attack::new("a crowd of loops of short turns", "/stutter?100,1") },
+    Attack::new("all the memory it gets", "/hog"),
+    Attack { cpu_limit_millis: Some(500), ..Attack::new("all the memory it gets with half a core", "/hog") },
+    Attack { wat: Some(include_str!("hostile/tables.wat")), ..Attack::new("all the tables it gets", "/") },
+    Attack::new("endless recursion", "/recurse"),
+    Attack::new("all the handles it gets", "/handles"),
+    Attack::new("headers without end", "/host-memory?headers"),
+    Attack::new("a flood of log lines", "/flood?1000000"),
+    Attack::new("a storm of requests to others", "/storm?5000"),
+    Attack { calls_the_quiet_pod: true, ..Attack::new("a storm of requests to itself", "/storm?5000") },
 ];
-const CROWD: &str = "a crowd of endless loops";
-/// The one attack of a pod with a limit of processor time, and its thousandths of a core.
-const LIMITED: &str = "all the memory it gets with half a core";
-const LIMIT_MILLIS: u32 = 500;
-const TABLES: &str = "all the tables it gets";
-const STORM: &str = "/storm?5000";
-/// The one attack whose requests go to the pod that is looked at.
-const STORMED: &str = "a storm of requests to itself";
-/// Requests that it works on at a time, and for a crowd.
-const ATTACKERS: usize = 8;
-const CROWD_ATTACKERS: usize = 400;
-/// How often each attack comes, after a calm time as long; the median counts.
-const TURNS: usize = 5;
 const TIME: Duration = Duration::from_secs(2);
 /// Between two requests to the pod that is looked at.
 const PAUSE: Duration = Duration::from_micros(500);
@@ -55,8 +44,68 @@ const LOSS: f64 = 1.2;
 /// When a container that is to end must have ended.
 const STOP_MS: f64 = 20.0;
 
+/// Which attacks, and how often.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Only the attacks with one of these in their name, as `memory` or `storm` [default: all]
+    words: Vec<String>,
+    /// How often each attack comes, after a calm time as long; the median counts
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
+    turns: u8,
+}
+
+/// What the neighbour does.
+struct Attack {
+    name: &'static str,
+    /// By which it is asked for it.
+    path: &'static str,
+    /// Its component, where it needs instructions that no compiler writes by itself.
+    wat: Option<&'static str>,
+    /// Requests that it works on at a time.
+    at_a_time: usize,
+    cpu_limit_millis: Option<u32>,
+    /// Whether its own requests go to the pod that is looked at, and not to a third one.
+    calls_the_quiet_pod: bool,
+}
+
+impl Attack {
+    const fn new(name: &'static str, path: &'static str) -> Self {
+        Self { name, path, wat: None, at_a_time: 8, cpu_limit_millis: None, calls_the_quiet_pod: false }
+    }
+
+    /// The waiting times beside it, and how long it took to stop the attacker in the middle of it.
+    async fn run(
+        &self,
+        hostile: &Container,
+        asked: &Arc<dyn HttpHandler>,
+    ) -> anyhow::Result<(Latencies, Duration)> {
+        let mut attackers = JoinSet::new();
+        for _ in 0..self.at_a_time {
+            let (handler, path) = (handler(hostile)?, self.path);
+            attackers.spawn(async move {
+                loop {
+                    // It fails, as it should.
+                    let _ = ask(&*handler, path).await;
+                    tokio::task::yield_now().await;
+                }
+            });
+        }
+        let times = wait_times(asked).await?;
+        let stopping = Instant::now();
+        hostile.stop(Duration::ZERO).await;
+        let stop = stopping.elapsed();
+        attackers.shutdown().await;
+        Ok((times, stop))
+    }
+}
+
 /// Measures both pods in this process.
-pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
+pub(crate) async fn run(bench: &Bench, Args { words, turns }: &Args) -> anyhow::Result<Vec<Figure>> {
+    let is_chosen =
+        |attack: &&Attack| words.is_empty() || words.iter().any(|word| attack.name.contains(word));
+    let attacks: Vec<_> = ATTACKS.iter().filter(is_chosen).collect();
+    let names = || ATTACKS.map(|attack| attack.name).join("; ");
+    ensure!(!attacks.is_empty(), "no attack has one of {words:?} in its name; there are: {}", names());
     let folder = process::folder(&bench.dir)?;
     let runtime = Runtime::new(Config::new(folder.path().join("code")))?;
     let hello = async |name| {
@@ -65,25 +114,20 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     };
     let (quiet, other) = (hello("quiet").await?, hello("other").await?);
     let (asked, other) = (handler(&quiet)?, handler(&other)?);
-    let table_grower = Bytes::from(wat::parse_str(TABLE_GROWER)?);
     let mut figures = Vec::new();
     let [mut slowest_stop, mut longest_wait] = [(Duration::ZERO, ""); 2];
-    for (what, path) in ATTACKS {
-        let target = if what == STORMED { &asked } else { &other };
-        let component = if what == TABLES { table_grower.clone() } else { HOSTILE.into() };
-        let attackers = if what == CROWD { CROWD_ATTACKERS } else { ATTACKERS };
-        let limit = (what == LIMITED).then_some(LIMIT_MILLIS);
+    for attack @ Attack { name: what, .. } in attacks {
+        let target = if attack.calls_the_quiet_pod { &asked } else { &other };
+        let component = attack.wat.map(wat::parse_str).transpose()?.map_or(HOSTILE.into(), Bytes::from);
+        let limit = |spec: &mut ContainerSpec| spec.cpu_limit_millis = attack.cpu_limit_millis;
         let [mut calm, mut attacked] = [const { Vec::new() }; 2];
-        for turn in 0..TURNS {
+        for turn in 0..*turns {
             // Each beside a calm time of its own: other programs of the machine are not the same all the time.
             calm.push(wait_times(&asked).await?.p99());
             let logs = folder.path().join(format!("{what} {turn}"));
             let outbound = Arc::new(Neighbour(target.clone()));
-            let hostile =
-                start(&runtime, component.clone(), &logs, outbound, |spec| spec.cpu_limit_millis = limit)
-                    .await?;
-            let (during, stop) =
-                attack(&hostile, &asked, (path, attackers)).await.with_context(|| what.to_owned())?;
+            let hostile = start(&runtime, component.clone(), &logs, outbound, limit).await?;
+            let (during, stop) = attack.run(&hostile, &asked).await.context(*what)?;
             longest_wait = longest_wait.max((during.max(), what));
             attacked.push(during.p99());
             slowest_stop = slowest_stop.max((stop, what));
@@ -101,31 +145,6 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     figures.push(worst("the longest wait", longest_wait));
     figures.push(worst("the slowest to be stopped", slowest_stop).goal(STOP_MS));
     Ok(figures)
-}
-
-/// The waiting times beside an attack, and how long it took to stop the attacker in the middle of it.
-async fn attack(
-    hostile: &Container,
-    asked: &Arc<dyn HttpHandler>,
-    (path, at_a_time): (&'static str, usize),
-) -> anyhow::Result<(Latencies, Duration)> {
-    let mut attackers = JoinSet::new();
-    for _ in 0..at_a_time {
-        let handler = handler(hostile)?;
-        attackers.spawn(async move {
-            loop {
-                // It fails, as it should.
-                let _ = ask(&*handler, path).await;
-                tokio::task::yield_now().await;
-            }
-        });
-    }
-    let times = wait_times(asked).await?;
-    let stopping = Instant::now();
-    hostile.stop(Duration::ZERO).await;
-    let stop = stopping.elapsed();
-    attackers.shutdown().await;
-    Ok((times, stop))
 }
 
 /// How long callers wait who come one after the other. They come from outside, as from a socket, so that the time counts

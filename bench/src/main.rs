@@ -84,7 +84,7 @@ enum Measurement {
     /// Ten times as many requests as a member can answer: what is left of its throughput, and how long others wait
     Overload,
     /// How long a pod's callers wait beside a neighbour that means harm
-    Hostile,
+    Hostile(hostile::Args),
     /// The replicated store alone, with one and three members, beside etcd
     Store(store::Args),
     /// All of these but the store, Docker, the overload, the soak and the hostile neighbour, one table
@@ -142,7 +142,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Measurement::Serve => serve::run(&bench).await?,
         Measurement::InProcess => in_process::run(&bench).await?,
         Measurement::Overload => overload::run(&bench).await?,
-        Measurement::Hostile => hostile::run(&bench).await?,
+        Measurement::Hostile(args) => hostile::run(&bench, &args).await?,
         Measurement::Store(args) => store::run(&bench, &args).await?,
         Measurement::All => return all(&bench).await,
         Measurement::PlainHost(_) | Measurement::PlainServer(_) | Measurement::StoreMember(_) => {

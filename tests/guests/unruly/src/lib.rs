@@ -1,6 +1,7 @@
 //! A web service that misbehaves as its path says: what tests of the runtime ask it for.
 use std::io::{Read as _, Write as _};
 
+use wasip2::clocks::monotonic_clock;
 use wasip2::exports::http::incoming_handler::Guest;
 use wasip2::http::outgoing_handler;
 use wasip2::http::types::{
@@ -36,6 +37,11 @@ impl Guest for Unruly {
             "/spin-aloud" => {
                 println!("it spins");
                 spin()
+            }
+            // Never ends: works for the query's microseconds, gives way as often as it says after a comma, and again.
+            "/stutter" => {
+                let (micros, pauses) = query.split_once(',').unwrap_or((query, "1"));
+                stutter(micros.parse().unwrap_or(0), pauses.parse().unwrap_or(0))
             }
             // Begins to answer, then never ends.
             "/spin-late" => {
@@ -291,6 +297,16 @@ fn spin() -> ! {
     let mut n = 0u64;
     loop {
         n = std::hint::black_box(n.wrapping_add(1));
+    }
+}
+
+fn stutter(micros: u64, pauses: u32) -> ! {
+    loop {
+        let end = monotonic_clock::now() + micros * 1000;
+        while monotonic_clock::now() < end {}
+        for _ in 0..pauses {
+            monotonic_clock::subscribe_duration(0).block();
+        }
     }
 }
 
