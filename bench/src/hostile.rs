@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use isopod_node::local::HttpHandler;
-use isopod_node::runtime::{Config, Container, ContainerSpec, Runtime};
+use isopod_node::runtime::{Config, Container, ContainerSpec, Instances, Reuse, Runtime};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
@@ -18,7 +18,7 @@ use crate::process;
 use crate::workload;
 
 const HOSTILE: &[u8] = include_bytes!("../../tests/guests/unruly/unruly.wasm");
-const ATTACKS: [Attack; 16] = [
+const ATTACKS: [Attack; 19] = [
     Attack::new("endless loops", "/spin"),
     Attack { at_a_time: 400, ..Attack::new("a crowd of endless loops", "/spin") },
     Attack::new("loops that give way after each long turn", "/stutter?1500,1"),
@@ -26,6 +26,13 @@ const ATTACKS: [Attack; 16] = [
     Attack::new("loops of turns that are not quite long", "/stutter?700,1"),
     Attack::new("loops of short turns", "/stutter?100,1"),
     Attack { at_a_time: 400, ..Attack::new("a crowd of loops of short turns", "/stutter?100,1") },
+    Attack {
+        at_a_time: 400,
+        instances: KEPT,
+        ..Attack::new("such loops in instances that are kept", "/stutter?100,1")
+    },
+    Attack::new("loops over 48 MiB in one instruction", "/bulk?fill"),
+    Attack::new("loops over 1 MiB of random bytes", "/bulk?random"),
     Attack::new("all the memory it gets", "/hog"),
     Attack { cpu_limit_millis: Some(500), ..Attack::new("all the memory it gets with half a core", "/hog") },
     Attack { wat: Some(include_str!("hostile/tables.wat")), ..Attack::new("all the tables it gets", "/") },
@@ -36,6 +43,8 @@ const ATTACKS: [Attack; 16] = [
     Attack::new("a storm of requests to others", "/storm?5000"),
     Attack { calls_the_quiet_pod: true, ..Attack::new("a storm of requests to itself", "/storm?5000") },
 ];
+const KEPT: Instances =
+    Instances::Reused(Reuse { requests: 1000, at_a_time: 1, idle: Duration::from_secs(60) });
 const TIME: Duration = Duration::from_secs(2);
 /// Between two requests to the pod that is looked at.
 const PAUSE: Duration = Duration::from_micros(500);
@@ -63,6 +72,7 @@ struct Attack {
     wat: Option<&'static str>,
     /// Requests that it works on at a time.
     at_a_time: usize,
+    instances: Instances,
     cpu_limit_millis: Option<u32>,
     /// Whether its own requests go to the pod that is looked at, and not to a third one.
     calls_the_quiet_pod: bool,
@@ -70,7 +80,15 @@ struct Attack {
 
 impl Attack {
     const fn new(name: &'static str, path: &'static str) -> Self {
-        Self { name, path, wat: None, at_a_time: 8, cpu_limit_millis: None, calls_the_quiet_pod: false }
+        Self {
+            name,
+            path,
+            wat: None,
+            at_a_time: 8,
+            instances: Instances::Fresh,
+            cpu_limit_millis: None,
+            calls_the_quiet_pod: false,
+        }
     }
 
     /// The waiting times beside it, and how long it took to stop the attacker in the middle of it.
@@ -119,14 +137,16 @@ pub(crate) async fn run(bench: &Bench, Args { words, turns }: &Args) -> anyhow::
     for attack @ Attack { name: what, .. } in attacks {
         let target = if attack.calls_the_quiet_pod { &asked } else { &other };
         let component = attack.wat.map(wat::parse_str).transpose()?.map_or(HOSTILE.into(), Bytes::from);
-        let limit = |spec: &mut ContainerSpec| spec.cpu_limit_millis = attack.cpu_limit_millis;
+        let change = |spec: &mut ContainerSpec| {
+            (spec.instances, spec.cpu_limit_millis) = (attack.instances, attack.cpu_limit_millis);
+        };
         let [mut calm, mut attacked] = [const { Vec::new() }; 2];
         for turn in 0..*turns {
             // Each beside a calm time of its own: other programs of the machine are not the same all the time.
             calm.push(wait_times(&asked).await?.p99());
             let logs = folder.path().join(format!("{what} {turn}"));
             let outbound = Arc::new(Neighbour(target.clone()));
-            let hostile = start(&runtime, component.clone(), &logs, outbound, limit).await?;
+            let hostile = start(&runtime, component.clone(), &logs, outbound, change).await?;
             let (during, stop) = attack.run(&hostile, &asked).await.context(*what)?;
             longest_wait = longest_wait.max((during.max(), what));
             attacked.push(during.p99());

@@ -1,8 +1,8 @@
 //! Guests that compute for long, on threads of their own.
 //!
 //! Whoever receives a request runs its guest: nothing is quicker while guests take microseconds. One that goes on for
-//! milliseconds would keep everybody else waiting, so after its second long turn it goes on here, and comes back when its
-//! turns are short again; the guests of a container that always takes long begin here. These threads have a lower
+//! milliseconds would keep everybody else waiting, so after a few such turns it goes on here, and comes back when its
+//! container takes them no more; the guests of a container that always takes long begin here. These threads have a lower
 //! priority, so that whoever answers quickly is not slowed. Among each other, containers share them by what they request,
 //! as the kernel's control groups do it (`cpu.shares`). What guests start while they are here, as a request to another pod,
 //! has a runtime of its own: one guest may start thousands of tasks at a time, and whoever answers quickly would wait behind
@@ -10,11 +10,12 @@
 
 mod guided;
 mod lookout;
+mod pace;
 mod turns;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -25,9 +26,11 @@ use tokio_util::task::AbortOnDropHandle;
 pub(super) use self::guided::Guided;
 use self::guided::{Away, Stay, Work};
 use self::lookout::Lookout;
+use self::pace::Pace;
+pub(super) use self::pace::Tally;
 use self::turns::{Payer, Turn, Turns};
 use super::cpu::{Allowance, Stopwatch};
-use super::meter::{Call, Meter};
+use super::meter::{Counted, Meter};
 
 /// Calls of one container that are looked after by the threads that serve; more are a storm, and wait here.
 const CALLS: usize = 64;
@@ -115,9 +118,12 @@ impl Background {
     }
 
     fn take<T: Send + 'static>(&self, work: Work<T>, payer: Payer) -> Task<Stay<T>, Payer> {
+        self.spawn(Away::new(work, Pace::new(payer.meter.clone(), None)), payer)
+    }
+
+    fn spawn<T: Send + 'static>(&self, guest: Away<T>, payer: Payer) -> Task<Stay<T>, Payer> {
         self.tasks();
         let shared = self.shared.clone();
-        let guest = Away::new(work, payer.meter.clone());
         let (turn, task) = Builder::new()
             .propagate_panic(true)
             .metadata(payer)
@@ -137,7 +143,7 @@ impl Background {
         meter: &Arc<Meter>,
         work: impl Future<Output = T> + Send + 'static,
     ) -> AbortOnDropHandle<T> {
-        let (call, before) = Call::begin(meter);
+        let (call, before) = Counted::begin(meter, |meter| &meter.calls);
         let work = async move {
             let done = work.await;
             drop(call);
@@ -175,7 +181,8 @@ impl Background {
 }
 
 fn cores() -> usize {
-    thread::available_parallelism().map_or(1, usize::from)
+    static CORES: LazyLock<usize> = LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from));
+    *CORES
 }
 
 fn yield_to_others(nice: i32, slice: Duration) {

@@ -101,7 +101,7 @@ impl Command {
             let interrupted = grants.input.as_ref().map(|input| input.interrupted.clone());
             let interrupted = interrupted.unwrap_or_default();
             let (executor, meter) = (host.clone(), grants.meter.clone());
-            let work = Guided::new(meter, async move {
+            let work = Guided::new(meter, None, async move {
                 let end = execute(&executor, &component, grants).await;
                 drop(instance);
                 end

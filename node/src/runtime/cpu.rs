@@ -24,7 +24,7 @@ const PERIOD: Duration = Duration::from_millis(100);
 const USUAL_MAX: Duration = Duration::from_millis(1);
 /// A container whose guests take longer as a rule is one that computes: eight of them at a time would keep others waiting as
 /// one long turn does. It is one until they take half of that.
-const QUICK: Duration = Duration::from_micros(200);
+pub(super) const QUICK: Duration = Duration::from_micros(200);
 /// One guest alone that takes less than this keeps nobody waiting for a long turn.
 const BEARABLE: Duration = Duration::from_micros(750);
 
@@ -54,7 +54,17 @@ impl Stopwatch {
 
     /// Begins now.
     pub(super) fn start() -> Self {
-        if YIELDS.get() { Self::Thread(thread_time()) } else { Self::Clock(Instant::now()) }
+        if YIELDS.get() { Self::exact() } else { Self::Clock(Instant::now()) }
+    }
+
+    /// The same, and asks the kernel on any thread.
+    pub(super) fn exact() -> Self {
+        Self::Thread(thread_time())
+    }
+
+    /// Whether the time in which others had the processor is left out.
+    pub(super) fn is_exact(&self) -> bool {
+        matches!(self, Self::Thread(_))
     }
 
     /// How long the thread has worked since.
@@ -123,16 +133,16 @@ impl Allowance {
         is_left
     }
 
+    /// Adds to a debt, too, so that it stays spent while more is used than it grants; but a period after the last use it is paid.
+    pub(super) fn owe(&self, used: Duration) {
+        let now_ns = self.now_ns();
+        self.limit.charge(now_ns, ns(used));
+        self.limit.paid_until_ns.fetch_min(now_ns + ns(PERIOD), Ordering::Relaxed);
+    }
+
     /// As if it had been unused for a period when it was opened.
     fn now_ns(&self) -> u64 {
         ns(self.opened.elapsed() + PERIOD)
-    }
-}
-
-impl Default for Allowance {
-    /// As much as time passes.
-    fn default() -> Self {
-        Self::new(1000)
     }
 }
 
@@ -189,7 +199,7 @@ impl Cpu {
     /// too, and its guest must not be taken for one that computes.
     pub(super) fn stopwatch(&self) -> Stopwatch {
         let is_quick = self.usual_ns.load(Ordering::Relaxed) < ns(QUICK / 2);
-        if is_quick { Stopwatch::start() } else { Stopwatch::Thread(thread_time()) }
+        if is_quick { Stopwatch::start() } else { Stopwatch::exact() }
     }
 
     /// Notes for how long one kept others waiting: its longest turn, or a part of all of them if it took many.

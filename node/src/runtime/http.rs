@@ -37,7 +37,7 @@ use self::body::{GuestBody, SharedBody, whole};
 pub(super) use self::call::Linked;
 use self::call::ResponseSender;
 use self::reuse::{Asking, End, Pool};
-use super::background::Guided;
+use super::background::{Guided, Tally};
 use super::failure::Failure;
 use super::guest::{Grants, Guest};
 use super::host::Host;
@@ -230,7 +230,9 @@ impl HttpContainer {
             match pool.seat(asked.0, asked.1) {
                 Ok((asking, seated)) => {
                     let (host, meter) = (self.host.clone(), self.grants.meter.clone());
-                    let work = Guided::kept(meter, worker::run(self.clone(), pool.clone(), seated, instance));
+                    let tally = Tally::default();
+                    let work = worker::run(self.clone(), pool.clone(), seated, tally.clone(), instance);
+                    let work = Guided::new(meter, Some(tally), work);
                     let work = self.guests.track_future(async move { work.run(&host.background).await });
                     self.host.handle.spawn(work);
                     break asking;

@@ -16,50 +16,42 @@ const BOUNDS_US: [u64; 14] = [
     10_000_000,
 ];
 
+/// Thousandths of a core that a container may use in turns which are only just heavy, before its guests go to the background; a
+/// tenth of that in the longest ones.
+const HEAVY_MILLIS: u64 = 100;
+
 /// The counters of one container.
-#[derive(Default)]
 pub struct Meter {
     pub(super) cpu: Cpu,
     pub(super) memory: Memory,
     /// Drawn on by the calls that its guests send from the background.
     pub(super) sending: Allowance,
-    calls: AtomicUsize,
-    computing: AtomicUsize,
+    /// Drawn on by the turns of its guests that others notice.
+    pub(super) heavy: Allowance,
+    /// Requests that its guests have sent, until they are answered.
+    pub(super) calls: AtomicUsize,
+    /// Requests to it while it computes, until they are answered.
+    pub(super) computing: AtomicUsize,
+    /// Its guests that have worked on one request for long.
+    pub(super) lasting: AtomicUsize,
     /// Made with the first request: most pods are idle.
     requests: OnceLock<Box<Requests>>,
 }
 
-/// A request that a guest has sent, until it is answered.
-pub(super) struct Call(Arc<Meter>);
+/// One in a count of a [`Meter`], until it is dropped.
+pub(super) struct Counted(Arc<Meter>, fn(&Meter) -> &AtomicUsize);
 
-impl Call {
-    /// `meter` is that of the guest's container. Returns how many it had before, too.
-    pub(super) fn begin(meter: &Arc<Meter>) -> (Self, usize) {
-        let before = meter.calls.fetch_add(1, Ordering::Relaxed);
-        (Self(meter.clone()), before)
+impl Counted {
+    /// Returns how many there were before, too.
+    pub(super) fn begin(meter: &Arc<Meter>, count: fn(&Meter) -> &AtomicUsize) -> (Self, usize) {
+        let before = count(meter).fetch_add(1, Ordering::Relaxed);
+        (Self(meter.clone(), count), before)
     }
 }
 
-impl Drop for Call {
+impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.calls.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// A request to a container that computes, until it is answered.
-pub(super) struct Computing(Arc<Meter>);
-
-impl Computing {
-    /// Returns how many others the container works on, too.
-    pub(super) fn begin(meter: &Arc<Meter>) -> (Self, usize) {
-        let others = meter.computing.fetch_add(1, Ordering::Relaxed);
-        (Self(meter.clone()), others)
-    }
-}
-
-impl Drop for Computing {
-    fn drop(&mut self) {
-        self.0.computing.fetch_sub(1, Ordering::Relaxed);
+        self.1(&self.0).fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -94,10 +86,25 @@ impl Latencies {
     }
 }
 
+impl Default for Meter {
+    fn default() -> Self {
+        Self::new(None, None)
+    }
+}
+
 impl Meter {
     /// Counters of a container that may use so many thousandths of a core, and requests so many.
     pub(super) fn new(cpu_limit_millis: Option<u32>, cpu_request_millis: Option<u32>) -> Self {
-        Self { cpu: Cpu::new(cpu_limit_millis, cpu_request_millis), ..Self::default() }
+        Self {
+            cpu: Cpu::new(cpu_limit_millis, cpu_request_millis),
+            memory: Memory::default(),
+            sending: Allowance::new(1000),
+            heavy: Allowance::new(HEAVY_MILLIS),
+            calls: AtomicUsize::new(0),
+            computing: AtomicUsize::new(0),
+            lasting: AtomicUsize::new(0),
+            requests: OnceLock::new(),
+        }
     }
 
     /// Counts a request whose response began after so long.

@@ -1,4 +1,4 @@
-//! A guest's work, which moves to the background when its turns are long, and back when they are short.
+//! A guest's work, which moves to the background when its turns are heavy, and back when they are not: see [`Pace`].
 //!
 //! The guests of a container that computes begin there, but for a *lone* request: the only one that such a container works on,
 //! if that takes well under a long turn as a rule. It harms nobody where it is, and in the background it would wait for the
@@ -8,46 +8,36 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_task::Task;
 use futures::future::BoxFuture;
 
 use super::Background;
+use super::pace::{Pace, Tally};
 use super::turns::Payer;
 use crate::runtime::cpu::Stopwatch;
-use crate::runtime::meter::{Computing, Meter};
+use crate::runtime::meter::{Counted, Meter};
 
 /// A turn that takes longer keeps others waiting. Half of what a guest may have in one go.
 pub(super) const LONG: Duration = Duration::from_millis(1);
-/// So many long turns one after the other, and a guest goes on here. One may be the machine's fault.
-const LONG_TURNS: u32 = 2;
-/// So many short ones, and it goes back.
-const SHORT_TURNS: u32 = 8;
-/// A guest that takes more turns for one request works as long as several guests do.
-const TURNS_USUAL: u32 = 4;
 
 pub(super) type Work<T> = BoxFuture<'static, T>;
 
 /// How a guest's stay in the background ended.
 pub(super) enum Stay<T> {
-    /// With its work, on which so much time was spent here.
+    /// With its work, and what [`Pace::end`] says of it.
     Done(T, Duration),
-    /// Its turns have become short.
-    Back(Work<T>, Duration),
+    /// Its turns have become light.
+    Back(Work<T>, Pace),
 }
 
 /// A guest in the background.
-pub(super) struct Away<T> {
-    work: Option<Work<T>>,
-    meter: Arc<Meter>,
-    worked: Duration,
-    short_turns: u32,
-}
+pub(super) struct Away<T>(Option<(Work<T>, Pace)>);
 
 impl<T> Away<T> {
-    pub(super) fn new(work: Work<T>, meter: Arc<Meter>) -> Self {
-        Self { work: Some(work), meter, worked: Duration::ZERO, short_turns: 0 }
+    pub(super) fn new(work: Work<T>, pace: Pace) -> Self {
+        Self(Some((work, pace)))
     }
 }
 
@@ -55,23 +45,16 @@ impl<T> Future for Away<T> {
     type Output = Stay<T>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Stay<T>> {
-        let Some(work) = &mut self.work else { return Poll::Pending };
-        let (begin, watch) = (Instant::now(), Stopwatch::start());
-        let polled = work.as_mut().poll(cx);
-        self.worked += watch.worked();
-        if let Poll::Ready(done) = polled {
-            self.work = None;
-            return Poll::Ready(Stay::Done(done, self.worked));
+        let Some((work, pace)) = &mut self.0 else { return Poll::Pending };
+        let watch = pace.stopwatch();
+        if let Poll::Ready(done) = work.as_mut().poll(cx) {
+            let weight = pace.end(watch.worked());
+            self.0 = None;
+            return Poll::Ready(Stay::Done(done, weight));
         }
-        // By the clock: a long turn in which others had the processor for a while is still a long one.
-        if begin.elapsed() >= LONG {
-            self.short_turns = 0;
-        } else if !self.meter.cpu.is_overdrawn() {
-            self.short_turns += 1;
-        }
-        let is_short_again = self.short_turns >= SHORT_TURNS;
-        match self.work.take_if(|_| is_short_again) {
-            Some(work) => Poll::Ready(Stay::Back(work, self.worked)),
+        pace.count(watch.worked(), watch.is_exact());
+        match self.0.take_if(|(_, pace)| pace.is_calm()) {
+            Some((work, pace)) => Poll::Ready(Stay::Back(work, pace)),
             None => Poll::Pending,
         }
     }
@@ -83,40 +66,36 @@ pub(in crate::runtime) struct Guided<T: Send + 'static> {
     meter: Arc<Meter>,
     caller: Option<IpAddr>,
     place: Place<T>,
-    worked: Duration,
-    /// The longest that it kept others waiting in one go.
-    longest: Duration,
-    long_turns: u32,
+    /// Its next turn is to be in the background.
+    must_leave: bool,
     was_away: bool,
     /// Of a request to a container that computes, until it is answered.
-    computing: Option<Computing>,
-    /// Whether it is one request, from which follows what the next will take.
-    is_request: bool,
+    computing: Option<Counted>,
     /// Whether it has counted for what is usual in its container.
     is_noted: bool,
 }
 
 enum Place<T> {
-    Here(Work<T>),
+    Here(Work<T>, Pace),
     Background(Task<Stay<T>, Payer>),
     /// It has ended.
     Nowhere,
 }
 
 impl<T: Send + 'static> Guided<T> {
-    /// `meter` is that of the guest's container.
-    pub(in crate::runtime) fn new(meter: Arc<Meter>, work: impl Future<Output = T> + Send + 'static) -> Self {
-        let long_turns = if meter.cpu.computes() { LONG_TURNS } else { 0 };
+    /// `meter` is that of the guest's container. An instance that answers many requests has a `tally`.
+    pub(in crate::runtime) fn new(
+        meter: Arc<Meter>,
+        tally: Option<Tally>,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Self {
         Self {
+            place: Place::Here(Box::pin(work), Pace::new(meter.clone(), tally)),
+            must_leave: meter.cpu.computes(),
             meter,
             caller: None,
-            place: Place::Here(Box::pin(work)),
-            worked: Duration::ZERO,
-            longest: Duration::ZERO,
-            long_turns,
             was_away: false,
             computing: None,
-            is_request: true,
             is_noted: false,
         }
     }
@@ -128,24 +107,16 @@ impl<T: Send + 'static> Guided<T> {
         caller: IpAddr,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Self {
-        let mut guided = Self { caller: Some(caller), ..Self::new(meter, work) };
+        let mut guided = Self { caller: Some(caller), ..Self::new(meter, None, work) };
         // What is asked from the background is part of a storm, and must not take other callers there with it.
         if guided.meter.cpu.computes() && !Stopwatch::does_this_thread_yield() {
-            let (computing, others) = Computing::begin(&guided.meter);
+            let (computing, others) = Counted::begin(&guided.meter, |meter| &meter.computing);
             guided.computing = Some(computing);
             if others == 0 && guided.meter.cpu.is_bearable() && !background.lone.is_spent() {
-                guided.long_turns = 0;
+                guided.must_leave = false;
             }
         }
         guided
-    }
-
-    /// The work of an instance that answers many requests: all of them together say nothing of one, only a long turn does.
-    pub(in crate::runtime) fn kept(
-        meter: Arc<Meter>,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> Self {
-        Self { is_request: false, ..Self::new(meter, work) }
     }
 
     /// Goes on with the work. Once it has ended, it stays pending.
@@ -154,53 +125,44 @@ impl<T: Send + 'static> Guided<T> {
             match &mut self.place {
                 Place::Nowhere => return Poll::Pending,
                 Place::Background(task) => match std::task::ready!(Pin::new(task).poll(cx)) {
-                    Stay::Done(done, worked) => return self.done(done, worked),
-                    Stay::Back(work, worked) => {
-                        self.count(worked);
-                        self.long_turns = 0;
-                        self.place = Place::Here(work);
-                    }
+                    Stay::Done(done, weight) => return self.done(done, weight),
+                    Stay::Back(work, pace) => self.place = Place::Here(work, pace),
                 },
-                Place::Here(work) if self.long_turns < LONG_TURNS => {
-                    let watch = self.meter.cpu.stopwatch();
+                Place::Here(work, pace) if !self.must_leave => {
+                    let watch = pace.stopwatch();
                     let polled = work.as_mut().poll(cx);
                     let turn = watch.worked();
                     if self.computing.is_some() {
                         background.lone.take(turn);
                     }
                     if let Poll::Ready(done) = polled {
-                        return self.done(done, turn);
+                        let weight = pace.end(turn);
+                        return self.done(done, weight);
                     }
-                    self.count(turn);
-                    if turn >= LONG {
-                        self.long_turns += 1;
-                        // Now and not at its end, which may never come: hundreds like it may be about to begin.
-                        self.note(turn);
-                    } else if !self.meter.cpu.is_overdrawn() {
-                        self.long_turns = 0;
+                    self.must_leave = pace.count(turn, watch.is_exact());
+                    // Now and not at its end, which may never come: hundreds like it may be about to begin.
+                    if self.must_leave || pace.longest() >= LONG {
+                        self.note(LONG);
                     }
-                    if self.long_turns < LONG_TURNS {
+                    if !self.must_leave {
                         return Poll::Pending;
                     }
                 }
-                Place::Here(_) => {
-                    if let Place::Here(work) = std::mem::replace(&mut self.place, Place::Nowhere) {
+                Place::Here(..) => {
+                    if let Place::Here(work, pace) = std::mem::replace(&mut self.place, Place::Nowhere) {
                         let payer = Payer::of(self.meter.clone(), self.caller);
-                        self.was_away = true;
-                        self.place = Place::Background(background.take(work, payer));
+                        (self.must_leave, self.was_away) = (false, true);
+                        self.place = Place::Background(background.spawn(Away::new(work, pace), payer));
                     }
                 }
             }
         }
     }
 
-    fn done(&mut self, done: T, last: Duration) -> Poll<T> {
+    fn done(&mut self, done: T, weight: Duration) -> Poll<T> {
         self.place = Place::Nowhere;
         self.computing = None;
-        self.count(last);
-        // Whoever waits in between, as for an answer, lets others have their turn; but not if it waits all the time.
-        let worked = self.longest.max(self.worked / TURNS_USUAL);
-        self.note(if self.is_request { worked } else { Duration::ZERO });
+        self.note(weight);
         Poll::Ready(done)
     }
 
@@ -209,11 +171,6 @@ impl<T: Send + 'static> Guided<T> {
         if !std::mem::replace(&mut self.is_noted, true) {
             self.meter.cpu.note_work(worked);
         }
-    }
-
-    fn count(&mut self, turn: Duration) {
-        self.worked += turn;
-        self.longest = self.longest.max(turn);
     }
 
     /// Whether it was in the background.
@@ -233,6 +190,7 @@ mod tests {
 
     use tokio::runtime::Handle;
 
+    use super::super::pace::{CALM_TURNS, TURNS_USUAL};
     use super::*;
     use crate::runtime::ticker::Ticker;
 
@@ -243,9 +201,8 @@ mod tests {
         let work = std::future::poll_fn(move |cx| {
             turns += 1;
             away += u32::from(thread::current().id() != here);
-            let begin = Instant::now();
-            while turns <= LONG_TURNS + 2 && begin.elapsed() < 2 * LONG {
-                std::hint::spin_loop();
+            if turns <= 8 {
+                long_turn();
             }
             if away > 0 && thread::current().id() == here {
                 return Poll::Ready(away);
@@ -253,14 +210,14 @@ mod tests {
             cx.waker().wake_by_ref();
             Poll::Pending
         });
-        let done = Guided::new(Arc::default(), work).run(&background);
+        let done = Guided::new(Arc::default(), None, work).run(&background);
         let away = tokio::time::timeout(Duration::from_secs(60), done).await.expect("it comes back");
-        assert!(away >= SHORT_TURNS, "{away}");
+        assert!(away >= CALM_TURNS, "{away}");
     }
 
-    /// Long as its container's turns are timed, whoever else has the processor meanwhile.
-    fn long_turn(meter: &Meter) {
-        let watch = meter.cpu.stopwatch();
+    /// Long by every watch, whoever else has the processor meanwhile.
+    fn long_turn() {
+        let watch = Stopwatch::exact();
         while watch.worked() < 2 * LONG {
             std::hint::spin_loop();
         }
@@ -274,21 +231,42 @@ mod tests {
         let here = thread::current().id();
         let guests = (0..8).map(|_| {
             let (mut turns, mut turns_here) = (0, 0);
-            let own = meter.clone();
             let guest = std::future::poll_fn(move |cx| {
-                long_turn(&own);
+                long_turn();
                 turns += 1;
                 turns_here += u32::from(thread::current().id() == here);
                 cx.waker().wake_by_ref();
                 if turns == 20 { Poll::Ready(turns_here) } else { Poll::Pending }
             });
             let (own, ticker) = (meter.clone(), ticker.clone());
-            Guided::new(meter.clone(), async move { own.cpu.run(&ticker, guest).await }).run(&background)
+            Guided::new(meter.clone(), None, async move { own.cpu.run(&ticker, guest).await })
+                .run(&background)
         });
         let turns_here: u32 = futures::future::join_all(guests).await.iter().sum();
         assert!(meter.cpu.waited() > Duration::ZERO);
         // A debt may be paid in the moment between a turn that was refused and the look at the account.
-        assert!(turns_here <= 8 * 2 * LONG_TURNS, "{turns_here} of 160");
+        assert!(turns_here <= 8 * 4, "{turns_here} of 160");
+    }
+
+    #[tokio::test]
+    async fn a_guest_that_gives_way_between_its_long_turns_leaves_and_stays_away() {
+        let background = Background::new(Handle::current());
+        for between in [1, 5 * CALM_TURNS] {
+            let here = thread::current().id();
+            let (mut turns, mut long_turns_here) = (0, 0);
+            let guest = std::future::poll_fn(move |cx| {
+                if turns % (between + 1) == 0 {
+                    long_turn();
+                    long_turns_here += u32::from(thread::current().id() == here);
+                }
+                turns += 1;
+                cx.waker().wake_by_ref();
+                if turns == 40 * (between + 1) { Poll::Ready(long_turns_here) } else { Poll::Pending }
+            });
+            let long_turns_here = Guided::new(Arc::default(), None, guest).run(&background).await;
+            // It is let back whenever a busy machine has kept it waiting until its debt is paid.
+            assert!(long_turns_here <= 20, "{long_turns_here} of 40, with {between} between");
+        }
     }
 
     /// Takes so many turns of a tenth of a long one.
@@ -309,7 +287,7 @@ mod tests {
         let background = Background::new(Handle::current());
         let meter = Arc::new(Meter::default());
         for _ in 0..50 {
-            Guided::kept(meter.clone(), turns(20)).run(&background).await;
+            Guided::new(meter.clone(), Some(Tally::default()), turns(20)).run(&background).await;
         }
         assert!(!meter.cpu.computes());
     }
@@ -320,7 +298,7 @@ mod tests {
         for (count, computes) in [(TURNS_USUAL, false), (20, true)] {
             let meter = Arc::new(Meter::default());
             for _ in 0..50 {
-                Guided::new(meter.clone(), turns(count)).run(&background).await;
+                Guided::new(meter.clone(), None, turns(count)).run(&background).await;
             }
             assert_eq!(meter.cpu.computes(), computes, "{count} turns");
         }
@@ -386,16 +364,12 @@ mod tests {
             let mut begun_here = 0;
             for _ in 0..50 {
                 let (tell, told) = tokio::sync::oneshot::channel();
-                let own = meter.clone();
                 let work = async move {
-                    long_turn(&own);
+                    long_turn();
                     tell.send(thread::current().id()).expect("it is waited for");
                     std::future::pending::<()>().await;
                 };
-                let guest = match is_kept {
-                    true => Guided::kept(meter.clone(), work),
-                    false => Guided::new(meter.clone(), work),
-                };
+                let guest = Guided::new(meter.clone(), is_kept.then(Tally::default), work);
                 tokio::select! {
                     () = guest.run(&background) => panic!("it never ends"),
                     thread = told => begun_here += u32::from(thread == Ok(here)),
@@ -418,7 +392,7 @@ mod tests {
                 }
                 thread::current().id()
             };
-            places.push(Guided::new(meter.clone(), work).run(&background).await);
+            places.push(Guided::new(meter.clone(), None, work).run(&background).await);
         }
         assert_eq!(places[0], thread::current().id());
         assert_ne!(places[99], thread::current().id());

@@ -15,6 +15,7 @@ use wasmtime_wasi_http::p3::bindings::Service;
 use super::HttpContainer;
 use super::call::{Linked, answer_alone, answer_beside_others};
 use super::reuse::{Job, Pool, Seated};
+use crate::runtime::background::Tally;
 use crate::runtime::failure::Failure;
 use crate::runtime::guest::Guest;
 use crate::runtime::host::Host;
@@ -24,11 +25,12 @@ pub(super) async fn run(
     container: Arc<HttpContainer>,
     pool: Arc<Pool>,
     seated: Seated,
+    tally: Tally,
     _instance: OwnedSemaphorePermit,
 ) {
     let Seated { id, mut jobs, deadline, ended } = seated;
     let mut store = Guest::store(container.component.engine(), container.grants.clone());
-    let worker = Worker { component: &container.component, host: &container.host, pool: &pool, id };
+    let worker = Worker { component: &container.component, host: &container.host, pool: &pool, id, tally };
     let work = container.grants.meter.cpu.run(&container.host.ticker, worker.work(&mut store, &mut jobs));
     let result = tokio::select! {
         biased;
@@ -76,6 +78,7 @@ struct Worker<'a> {
     host: &'a Host,
     pool: &'a Pool,
     id: u64,
+    tally: Tally,
 }
 
 impl Worker<'_> {
@@ -100,6 +103,7 @@ impl Worker<'_> {
         jobs: &mut mpsc::Receiver<Job>,
     ) -> wasmtime::Result<()> {
         while let Some(Job { request, sender, turn, .. }) = self.next(jobs).await {
+            self.tally.add();
             answer_alone(proxy, store, request, sender).await?;
             self.retire_if_starved(store.data());
             turn.answered();
@@ -126,7 +130,7 @@ impl Worker<'_> {
                     guests.with(|mut guest| self.retire_if_starved(guest.get()));
                 }
                 job = next, if open => match job {
-                    Some(job) => calls.push(call(service, guests, job)),
+                    Some(job) => { self.tally.add(); calls.push(call(service, guests, job)); }
                     None => open = false,
                 },
             }

@@ -43,6 +43,8 @@ impl Guest for Unruly {
                 let (micros, pauses) = query.split_once(',').unwrap_or((query, "1"));
                 stutter(micros.parse().unwrap_or(0), pauses.parse().unwrap_or(0))
             }
+            // Never ends, and does so much in each step that it seldom looks up: the query says what.
+            "/bulk" => bulk(query),
             // Begins to answer, then never ends.
             "/spin-late" => {
                 let mut answer = Answer::start(out, &[]);
@@ -306,6 +308,16 @@ fn stutter(micros: u64, pauses: u32) -> ! {
         while monotonic_clock::now() < end {}
         for _ in 0..pauses {
             monotonic_clock::subscribe_duration(0).block();
+        }
+    }
+}
+
+fn bulk(what: &str) -> ! {
+    let mut memory = vec![0u8; 48 << 20];
+    loop {
+        match what {
+            "random" => drop(wasip2::random::random::get_random_bytes(1 << 20)),
+            _ => std::hint::black_box(&mut memory).fill(1),
         }
     }
 }
