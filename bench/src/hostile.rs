@@ -31,7 +31,11 @@ const ATTACKS: [Attack; 19] = [
         instances: KEPT,
         ..Attack::new("such loops in instances that are kept", "/stutter?100,1")
     },
-    Attack::new("loops over 48 MiB in one instruction", "/bulk?fill"),
+    Attack {
+        at_a_time: 2,
+        memory_limit_bytes: 2 << 30,
+        ..Attack::new("loops over 1 GiB in one instruction", "/bulk?fill")
+    },
     Attack::new("loops over 1 MiB of random bytes", "/bulk?random"),
     Attack::new("all the memory it gets", "/hog"),
     Attack { cpu_limit_millis: Some(500), ..Attack::new("all the memory it gets with half a core", "/hog") },
@@ -73,6 +77,7 @@ struct Attack {
     /// Requests that it works on at a time.
     at_a_time: usize,
     instances: Instances,
+    memory_limit_bytes: u64,
     cpu_limit_millis: Option<u32>,
     /// Whether its own requests go to the pod that is looked at, and not to a third one.
     calls_the_quiet_pod: bool,
@@ -86,6 +91,7 @@ impl Attack {
             wat: None,
             at_a_time: 8,
             instances: Instances::Fresh,
+            memory_limit_bytes: 64 << 20,
             cpu_limit_millis: None,
             calls_the_quiet_pod: false,
         }
@@ -139,6 +145,7 @@ pub(crate) async fn run(bench: &Bench, Args { words, turns }: &Args) -> anyhow::
         let component = attack.wat.map(wat::parse_str).transpose()?.map_or(HOSTILE.into(), Bytes::from);
         let change = |spec: &mut ContainerSpec| {
             (spec.instances, spec.cpu_limit_millis) = (attack.instances, attack.cpu_limit_millis);
+            spec.memory_limit_bytes = Some(attack.memory_limit_bytes);
         };
         let [mut calm, mut attacked] = [const { Vec::new() }; 2];
         for turn in 0..*turns {

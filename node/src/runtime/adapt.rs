@@ -1,9 +1,10 @@
-//! Core modules of WASI preview 1, made into components; and components, made quicker to start.
+//! Core modules of WASI preview 1, made into components; and components, made quicker to start and possible to interrupt.
 //!
 //! The adapter that does it knows only success and failure when a program exits, so a module's `proc_exit` is first
 //! led past it, to the function of the same shape that takes the code.
 
 mod headroom;
+mod pieces;
 mod realloc;
 mod sections;
 
@@ -21,6 +22,10 @@ use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use wit_parser::Resolve;
 
 pub(super) use self::headroom::with_headroom;
+pub(super) use self::pieces::in_pieces;
+
+/// Counts up when code that was compiled after earlier changes must not run any more.
+pub(super) const REVISION: u32 = 1;
 
 /// Wraps a core module: one with `_start` becomes a command, others export what their embedded world says.
 /// The error names what the module lacks.

@@ -14,6 +14,7 @@ use wasmtime::{
     WasmBacktraceDetails,
 };
 
+use super::adapt;
 use super::guest::Guest;
 use super::offer;
 
@@ -76,7 +77,7 @@ impl Engines {
 
     /// Differs between processes that cannot run each other's compiled code.
     pub(super) fn compatibility(&self) -> impl Hash {
-        self.synchronous.engine().precompile_compatibility_hash()
+        (adapt::REVISION, self.synchronous.engine().precompile_compatibility_hash())
     }
 
     /// Loads compiled code into the engine that it was compiled for; the other one refuses it by its header. May block for
@@ -115,6 +116,8 @@ impl Engines {
 
 /// Native code of a component, for the synchronous engine if that can run it. Blocks for as long as it takes.
 pub(super) fn precompile(component: &[u8]) -> wasmtime::Result<Vec<u8>> {
+    let changed = adapt::in_pieces(component)?;
+    let component = changed.as_deref().unwrap_or(component);
     let compile = |abi| engine(abi, 1)?.precompile_component(component);
     if names_wasi_3(&inspect(component)?) {
         return compile(Abi::Async);
@@ -184,5 +187,21 @@ mod tests {
         assert!(engines.asynchronous.get().is_none());
         assert_eq!(abi(&clock("0.3.0")), Abi::Async, "though the function is synchronous");
         assert_eq!(abi("(component (component (core func (canon waitable-set.new))))"), Abi::Async);
+    }
+
+    #[test]
+    fn compiled_code_can_be_interrupted_in_the_middle_of_filling_its_memory() {
+        let fill =
+            "(func $fill (memory.fill (i32.const 0) (i32.const 1) (i32.const 0x1000000))) (start $fill)";
+        let text = format!("(component (core module (memory 256) {fill}) (core instance (instantiate 0)))");
+        let engines = Engines::new(1).unwrap();
+        let component = load_fresh(&engines, &precompile(&wat::parse_str(text).unwrap()).unwrap()).unwrap();
+        let mut store = wasmtime::Store::new(component.engine(), 0);
+        store.epoch_deadline_callback(|mut looks| {
+            *looks.data_mut() += 1;
+            Ok(wasmtime::UpdateDeadline::Continue(0))
+        });
+        Linker::new(component.engine()).instantiate(&mut store, &component).unwrap();
+        assert!(*store.data() >= 64, "{} times in 16 MiB", store.data());
     }
 }

@@ -6,45 +6,22 @@
 //! module sees no difference. Where others grow its memory too, as adapters do, it goes on as if it had none.
 
 use wasm_encoder::{
-    BlockType, CodeSection, Component, ConstExpr, Encode as _, Function, GlobalType, MemorySection, Module,
-    RawSection, SectionId, ValType,
+    BlockType, CodeSection, ConstExpr, Encode as _, Function, GlobalType, MemorySection, Module, RawSection,
+    SectionId, ValType,
 };
-use wasmparser::{
-    BinaryReader, BinaryReaderError, CodeSectionReader, CustomSectionReader, FunctionBody,
-    GlobalSectionReader, ImportSectionReader, MemorySectionReader, MemoryType, Operator, TypeRef,
-    TypeSectionReader,
-};
+use wasmparser::{BinaryReader, BinaryReaderError, CodeSectionReader, FunctionBody, MemoryType, Operator};
 
-use super::sections::{encoded, sections, with_entries};
+use super::sections::{Census, encoded, is_debug_information, sections, with_entries, with_modules};
 
 /// What small guests allocate for a request is less.
 const PAGES: u64 = 4;
 /// Pages that 32 bits reach.
 const PAGES_MAX: u64 = 1 << 16;
-/// Components within components that are looked into.
-const DEPTH_MAX: usize = 8;
-
-const CORE_MODULE: u8 = wasm_encoder::ComponentSectionId::CoreModule as u8;
-const COMPONENT: u8 = wasm_encoder::ComponentSectionId::Component as u8;
 
 /// The component with such memories; `None` if none of its modules can have one.
 pub(in crate::runtime) fn with_headroom(component: &[u8]) -> Option<Vec<u8>> {
     // What cannot be read is for the compiler to judge.
-    in_component(component, 0).ok().flatten()
-}
-
-fn in_component(component: &[u8], depth: usize) -> Result<Option<Vec<u8>>, BinaryReaderError> {
-    let (mut copy, mut has_changed) = (Component::new(), false);
-    for (id, data) in sections(component)? {
-        let changed = match id {
-            CORE_MODULE => in_module(data)?,
-            COMPONENT if depth < DEPTH_MAX => in_component(data, depth + 1)?,
-            _ => None,
-        };
-        has_changed |= changed.is_some();
-        copy.section(&RawSection { id, data: changed.as_deref().unwrap_or(data) });
-    }
-    Ok(has_changed.then(|| copy.finish()))
+    with_modules(component, in_module).ok().flatten()
 }
 
 fn in_module(module: &[u8]) -> Result<Option<Vec<u8>>, BinaryReaderError> {
@@ -89,45 +66,21 @@ impl Plan {
     /// `None` if the module has no memory of its own or more than one, or says where its source lines are: that counts from
     /// the beginning of its code, which must not change then.
     fn of(sections: &[(u8, &[u8])]) -> Result<Option<Self>, BinaryReaderError> {
-        let (mut types, mut functions, mut globals) = (0, 0, 0);
-        let (mut has_globals, mut has_lines) = (false, false);
-        let mut memories = Vec::new();
+        let Census { types, functions, globals, memories } = Census::of(sections)?;
+        let has = |wanted: SectionId| sections.iter().any(|(id, _)| *id == wanted as u8);
+        let mut has_lines = false;
         for (id, data) in sections {
-            let reader = BinaryReader::new(data, 0);
-            match *id {
-                id if id == SectionId::Type as u8 => {
-                    for group in TypeSectionReader::new(reader)? {
-                        types += group?.types().map(|_| 1).sum::<u32>();
-                    }
-                }
-                id if id == SectionId::Import as u8 => {
-                    for import in ImportSectionReader::new(reader)?.into_imports() {
-                        match import?.ty {
-                            TypeRef::Func(_) | TypeRef::FuncExact(_) => functions += 1,
-                            TypeRef::Global(_) => globals += 1,
-                            TypeRef::Memory(_) => return Ok(None),
-                            TypeRef::Table(_) | TypeRef::Tag(_) => {}
-                        }
-                    }
-                }
-                id if id == SectionId::Function as u8 => functions += reader.clone().read_var_u32()?,
-                id if id == SectionId::Global as u8 => {
-                    has_globals = true;
-                    globals += GlobalSectionReader::new(reader)?.count();
-                }
-                id if id == SectionId::Memory as u8 => {
-                    memories = MemorySectionReader::new(reader)?.into_iter().collect::<Result<_, _>>()?;
-                }
-                id if id == SectionId::Custom as u8 => {
-                    has_lines |= CustomSectionReader::new(reader)?.name().starts_with(".debug_");
-                }
-                _ => {}
-            }
+            has_lines |= is_debug_information(*id, data)?;
         }
         let [memory] = memories[..] else { return Ok(None) };
-        let pages = (memory.initial + PAGES).min(memory.maximum.unwrap_or(PAGES_MAX)).min(PAGES_MAX);
+        let pages =
+            memory.initial.saturating_add(PAGES).min(memory.maximum.unwrap_or(PAGES_MAX)).min(PAGES_MAX);
         let is_plain = !memory.memory64 && !memory.shared && memory.page_size_log2.is_none();
-        let fits = is_plain && has_globals && !has_lines && pages > memory.initial;
+        let fits = is_plain
+            && has(SectionId::Memory)
+            && has(SectionId::Global)
+            && !has_lines
+            && pages > memory.initial;
         Ok(fits.then_some(Self { types, functions, globals, memory, pages }))
     }
 

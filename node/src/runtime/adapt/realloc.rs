@@ -26,7 +26,7 @@ struct Counts {
 pub(super) fn with_realloc(module: &[u8]) -> Result<Option<Vec<u8>>, String> {
     let counts = Counts::of(module).map_err(|error| error.to_string())?;
     let Some(malloc) = counts.malloc.filter(|malloc| counts.is_malloc(*malloc)) else { return Ok(None) };
-    let (ty, function) = (length(&counts.types), length(&counts.functions));
+    let (ty, function) = (length(counts.types.iter()), length(counts.functions.iter()));
     let mut copy = Module::new();
     for (id, data) in sections(module).map_err(|error| error.to_string())? {
         let added = match id {

@@ -1,10 +1,102 @@
 //! Modules and components as rows of sections: most are copied as they are, some get entries more.
 
-use wasm_encoder::Encode;
-use wasmparser::{BinaryReader, BinaryReaderError};
+use wasm_encoder::{Component, ComponentSectionId, Encode, RawSection, SectionId};
+use wasmparser::{
+    BinaryReader, BinaryReaderError, CustomSectionReader, ImportSectionReader, MemorySectionReader,
+    MemoryType, TypeRef, TypeSectionReader,
+};
 
 /// What comes before the first section: the magic number and the version.
 const PREAMBLE_BYTES: usize = 8;
+/// Components within each other at most, the outermost included.
+const DEPTH_MAX: usize = 32;
+
+/// Why a component cannot be changed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unfit {
+    #[error(transparent)]
+    Unreadable(#[from] BinaryReaderError),
+    #[error("its components are nested more than {DEPTH_MAX} deep: compose more of them in one step")]
+    TooDeep,
+}
+
+/// Makes another module of one; `None` leaves it as it is.
+type Change = fn(&[u8]) -> Result<Option<Vec<u8>>, BinaryReaderError>;
+
+/// The component with each of its modules changed; `None` if none was.
+pub(super) fn with_modules(component: &[u8], change: Change) -> Result<Option<Vec<u8>>, Unfit> {
+    in_component(component, change, 1)
+}
+
+fn in_component(component: &[u8], change: Change, depth: usize) -> Result<Option<Vec<u8>>, Unfit> {
+    if depth > DEPTH_MAX {
+        return Err(Unfit::TooDeep);
+    }
+    let (mut copy, mut has_changed) = (Component::new(), false);
+    for (id, data) in sections(component)? {
+        let changed = match id {
+            _ if id == ComponentSectionId::CoreModule as u8 => change(data)?,
+            _ if id == ComponentSectionId::Component as u8 => in_component(data, change, depth + 1)?,
+            _ => None,
+        };
+        has_changed |= changed.is_some();
+        copy.section(&RawSection { id, data: changed.as_deref().unwrap_or(data) });
+    }
+    Ok(has_changed.then(|| copy.finish()))
+}
+
+/// What has to be known of a module to add to it: how many there are of each, imported ones too.
+#[derive(Default)]
+pub(super) struct Census {
+    pub(super) types: u32,
+    pub(super) functions: u32,
+    pub(super) globals: u32,
+    /// By their indices.
+    pub(super) memories: Vec<MemoryType>,
+}
+
+impl Census {
+    pub(super) fn of(sections: &[(u8, &[u8])]) -> Result<Self, BinaryReaderError> {
+        let mut census = Self::default();
+        for (id, data) in sections {
+            let mut reader = BinaryReader::new(data, 0);
+            // An entry has a byte at least, so what a section claims beyond that cannot make a count overflow.
+            let most = length(data.iter());
+            match *id {
+                id if id == SectionId::Type as u8 => {
+                    for group in TypeSectionReader::new(reader)? {
+                        census.types += length(group?.types());
+                    }
+                }
+                id if id == SectionId::Import as u8 => {
+                    for import in ImportSectionReader::new(reader)?.into_imports() {
+                        match import?.ty {
+                            TypeRef::Func(_) | TypeRef::FuncExact(_) => census.functions += 1,
+                            TypeRef::Global(_) => census.globals += 1,
+                            TypeRef::Memory(memory) => census.memories.push(memory),
+                            TypeRef::Table(_) | TypeRef::Tag(_) => {}
+                        }
+                    }
+                }
+                id if id == SectionId::Function as u8 => census.functions += reader.read_var_u32()?.min(most),
+                id if id == SectionId::Global as u8 => census.globals += reader.read_var_u32()?.min(most),
+                id if id == SectionId::Memory as u8 => {
+                    for memory in MemorySectionReader::new(reader)? {
+                        census.memories.push(memory?);
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(census)
+    }
+}
+
+/// Whether a section of a module is one of those that say where its source lines are.
+pub(super) fn is_debug_information(id: u8, data: &[u8]) -> Result<bool, BinaryReaderError> {
+    Ok(id == SectionId::Custom as u8
+        && CustomSectionReader::new(BinaryReader::new(data, 0))?.name().starts_with(".debug_"))
+}
 
 /// The id and the bytes of each section of a module or a component, in order.
 pub(super) fn sections(binary: &[u8]) -> Result<Vec<(u8, &[u8])>, BinaryReaderError> {
@@ -21,12 +113,12 @@ pub(super) fn sections(binary: &[u8]) -> Result<Vec<(u8, &[u8])>, BinaryReaderEr
 /// A section with more entries at its end: their count comes first.
 pub(super) fn with_entries(section: &[u8], entries: &[Vec<u8>]) -> Result<Vec<u8>, BinaryReaderError> {
     let mut reader = BinaryReader::new(section, 0);
-    let count = reader.read_var_u32()? + length(entries);
+    let count = reader.read_var_u32()?.saturating_add(length(entries.iter()));
     Ok([&encoded(&count), &section[reader.current_position()..], &entries.concat()].concat())
 }
 
 /// As many as there are, as WebAssembly counts.
-pub(super) fn length<T>(of: &[T]) -> u32 {
+pub(super) fn length(of: impl ExactSizeIterator) -> u32 {
     u32::try_from(of.len()).expect("a module counts in 32 bits")
 }
 

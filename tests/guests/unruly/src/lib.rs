@@ -313,11 +313,11 @@ fn stutter(micros: u64, pauses: u32) -> ! {
 }
 
 fn bulk(what: &str) -> ! {
-    let mut memory = vec![0u8; 48 << 20];
+    let mut memory: Vec<u8> = Vec::with_capacity(if what == "fill" { 1 << 30 } else { 0 });
     loop {
         match what {
             "random" => drop(wasip2::random::random::get_random_bytes(1 << 20)),
-            _ => std::hint::black_box(&mut memory).fill(1),
+            _ => std::hint::black_box(memory.spare_capacity_mut()).fill(std::mem::MaybeUninit::new(1)),
         }
     }
 }
