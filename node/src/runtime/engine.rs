@@ -116,10 +116,11 @@ impl Engines {
 
 /// Native code of a component, for the synchronous engine if that can run it. Blocks for as long as it takes.
 pub(super) fn precompile(component: &[u8]) -> wasmtime::Result<Vec<u8>> {
-    let changed = adapt::in_pieces(component)?;
+    let outline = inspect(component)?;
+    let changed = adapt::in_pieces(component);
     let component = changed.as_deref().unwrap_or(component);
     let compile = |abi| engine(abi, 1)?.precompile_component(component);
-    if names_wasi_3(&inspect(component)?) {
+    if names_wasi_3(&outline) {
         return compile(Abi::Async);
     }
     // Its parts may still call each other asynchronously, which only their validation finds.

@@ -13,9 +13,7 @@ use std::collections::BTreeMap;
 use wasm_encoder::{BlockType, Function, InstructionSink, Module, RawSection, SectionId, ValType};
 use wasmparser::{BinaryReader, BinaryReaderError, CodeSectionReader, FunctionBody, MemoryType, Operator};
 
-use super::sections::{
-    Census, Unfit, encoded, is_debug_information, length, sections, with_entries, with_modules,
-};
+use super::sections::{Census, encoded, is_debug_information, length, sections, with_entries, with_modules};
 
 /// Bytes of a piece: some hundred microseconds where the kernel has to find each page first.
 const PIECE: u32 = 256 << 10;
@@ -24,15 +22,10 @@ const BEHIND_MAX: usize = 8;
 const CALL: u8 = 0x10;
 const NOP: u8 = 0x01;
 
-/// The component with such calls; `None` if it needs none, or cannot be read, which is for the compiler to judge.
-///
-/// # Errors
-/// If components are nested too deeply to be looked into.
-pub(in crate::runtime) fn in_pieces(component: &[u8]) -> wasmtime::Result<Option<Vec<u8>>> {
-    match with_modules(component, in_module) {
-        Err(Unfit::Unreadable(_)) => Ok(None),
-        changed => Ok(changed?),
-    }
+/// The component with such calls; `None` if it needs none.
+pub(in crate::runtime) fn in_pieces(component: &[u8]) -> Option<Vec<u8>> {
+    // What cannot be read is for the compiler to judge.
+    with_modules(component, in_module).ok().flatten()
 }
 
 fn in_module(module: &[u8]) -> Result<Option<Vec<u8>>, BinaryReaderError> {

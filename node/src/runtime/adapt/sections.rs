@@ -8,35 +8,18 @@ use wasmparser::{
 
 /// What comes before the first section: the magic number and the version.
 const PREAMBLE_BYTES: usize = 8;
-/// Components within each other at most, the outermost included.
-const DEPTH_MAX: usize = 32;
-
-/// Why a component cannot be changed.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Unfit {
-    #[error(transparent)]
-    Unreadable(#[from] BinaryReaderError),
-    #[error("its components are nested more than {DEPTH_MAX} deep: compose more of them in one step")]
-    TooDeep,
-}
 
 /// Makes another module of one; `None` leaves it as it is.
 type Change = fn(&[u8]) -> Result<Option<Vec<u8>>, BinaryReaderError>;
 
-/// The component with each of its modules changed; `None` if none was.
-pub(super) fn with_modules(component: &[u8], change: Change) -> Result<Option<Vec<u8>>, Unfit> {
-    in_component(component, change, 1)
-}
-
-fn in_component(component: &[u8], change: Change, depth: usize) -> Result<Option<Vec<u8>>, Unfit> {
-    if depth > DEPTH_MAX {
-        return Err(Unfit::TooDeep);
-    }
+/// The component with each of its modules changed; `None` if none was. It must have passed
+/// [`inspect`](isopod_spec::component::inspect), which bounds how deeply it is nested.
+pub(super) fn with_modules(component: &[u8], change: Change) -> Result<Option<Vec<u8>>, BinaryReaderError> {
     let (mut copy, mut has_changed) = (Component::new(), false);
     for (id, data) in sections(component)? {
         let changed = match id {
             _ if id == ComponentSectionId::CoreModule as u8 => change(data)?,
-            _ if id == ComponentSectionId::Component as u8 => in_component(data, change, depth + 1)?,
+            _ if id == ComponentSectionId::Component as u8 => with_modules(data, change)?,
             _ => None,
         };
         has_changed |= changed.is_some();

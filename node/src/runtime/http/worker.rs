@@ -130,7 +130,10 @@ impl Worker<'_> {
                     guests.with(|mut guest| self.retire_if_starved(guest.get()));
                 }
                 job = next, if open => match job {
-                    Some(job) => { self.tally.add(); calls.push(call(service, guests, job)); }
+                    Some(job) => {
+                        self.tally.add();
+                        calls.push(call(service, guests, job));
+                    }
                     None => open = false,
                 },
             }

@@ -8,6 +8,7 @@ use wasmparser::{Parser, Payload};
 use wasmtime::{Config, Engine, Instance, Store, Trap, UpdateDeadline, Val};
 
 use super::*;
+use crate::runtime::engine::precompile;
 
 const P: u64 = PIECE as u64;
 /// Of each memory of [`module`], and of its data.
@@ -201,12 +202,11 @@ fn what_is_known_to_be_small_stays_as_it_is() {
 fn modules_are_found_in_nested_components_and_deeper_ones_are_refused() {
     let nested = |depth: usize| {
         let module = r#"(core module (import "" "" (memory 1)) (func (param i32) (memory.fill (local.get 0) (local.get 0) (local.get 0))))"#;
-        in_pieces(
-            &wat::parse_str(["(component ".repeat(depth), module.into(), ")".repeat(depth)].concat())
-                .expect("valid"),
-        )
+        wat::parse_str(["(component ".repeat(depth), module.into(), ")".repeat(depth)].concat())
+            .expect("valid")
     };
-    wasmparser::validate(&nested(32).expect("not too deep").expect("it is changed")).expect("it is valid");
-    assert!(nested(33).is_err_and(|error| error.to_string().contains("more than 32 deep")));
-    assert!(matches!(in_pieces(b"no component"), Ok(None)));
+    wasmparser::validate(&in_pieces(&nested(32)).expect("it is changed")).expect("it is valid");
+    let refused = precompile(&nested(33)).expect_err("too deep").to_string();
+    assert!(refused.contains("components are nested to a depth of 33"), "{refused}");
+    assert_eq!(in_pieces(b"no component"), None);
 }
