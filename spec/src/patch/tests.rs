@@ -25,6 +25,12 @@ fn spec(spec: Value) -> Value {
 }
 
 #[test]
+fn a_list_that_is_replaced_need_not_have_been_there() {
+    let patch = spec(json!({"volumes": [{"name": "a"}, {"$patch": "replace"}]}));
+    assert_eq!(strategic(spec(json!({})), patch), spec(json!({"volumes": [{"name": "a"}]})));
+}
+
+#[test]
 fn json_patches_apply_in_order() {
     let object = json!({"metadata": {"name": "a"}, "spec": {"list": [1, 2]}});
     for (patch, expected) in [

@@ -58,7 +58,11 @@ pub(super) fn clean(value: Value) -> Option<Value> {
             let kept = fields.into_iter().filter(|(name, value)| !value.is_null() && !is_directive(name));
             Some(Value::Object(kept.filter_map(|(name, value)| Some((name, clean(value)?))).collect()))
         }
-        Value::Array(items) => Some(Value::Array(items.into_iter().filter_map(clean).collect())),
+        Value::Array(items) => {
+            // An item with `$patch` speaks of the list, and is no item of it.
+            let items = items.into_iter().filter(|item| item.get(PATCH).is_none());
+            Some(Value::Array(items.filter_map(clean).collect()))
+        }
         scalar => Some(scalar),
     }
 }
