@@ -14,6 +14,7 @@ use thiserror::Error;
 use crate::decode::cursor::{Cursor, Start};
 use crate::managed::level::members;
 use crate::schema::MessageRef;
+pub use strategic::since;
 
 /// What a patch's media type says it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,6 +11,7 @@
 mod directives;
 mod list;
 mod order;
+mod since;
 
 use serde_json::{Map, Value};
 
@@ -19,6 +20,7 @@ use super::merge::write_name;
 use crate::managed::level::{Member, members};
 use crate::schema::{Field, MessageRef, Type};
 use directives::{DELETE_FROM_LIST, PATCH, SET_ORDER};
+pub use since::since;
 
 type Object = Map<String, Value>;
 
