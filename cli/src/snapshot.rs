@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
@@ -32,7 +33,7 @@ pub(crate) struct Args {
 enum Verb {
     /// Ask a member for its state and write it to a file
     Save {
-        /// The file; one that exists is replaced
+        /// The file, which only its owner may read; one that exists is replaced
         file: PathBuf,
     },
     /// Make a data folder from a file: a new cluster of one member with the same objects
@@ -96,7 +97,10 @@ async fn save(client: &Client, file: &Path) -> anyhow::Result<Saved> {
 
 async fn fetch(client: &Client, draft: &Path) -> anyhow::Result<Saved> {
     let writing = || format!("cannot write {}", draft.display());
-    let mut into = std::fs::File::create(draft).with_context(writing)?;
+    // It holds every Secret: only its owner may read it, whatever an earlier draft allowed.
+    drop(std::fs::remove_file(draft));
+    let mut options = std::fs::File::options();
+    let mut into = options.write(true).create_new(true).mode(0o600).open(draft).with_context(writing)?;
     let request = Request::get(SNAPSHOT).body(Vec::new())?;
     let mut body = Box::pin(client.request_stream(request).await?);
     let mut piece = vec![0; PIECE_BYTES];

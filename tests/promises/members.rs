@@ -369,6 +369,8 @@ fn a_snapshot_makes_a_cluster_of_another_size_with_the_same_objects() {
     let path = file.display().to_string();
     let saved = server.isopod(&["snapshot", "save", &path]).ok();
     assert!(saved.contains("saved revision"), "{saved}");
+    let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(&file).expect("it is there"));
+    assert_eq!(mode & 0o777, 0o600, "it holds every Secret");
     let hash = |file: &str| {
         let status = server.isopod(&["snapshot", "status", file, "-o", "json"]).ok();
         let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
