@@ -3,22 +3,28 @@
 //! An object that is missing is created; one that is there is patched by the difference between what was
 //! applied last (kept in the annotation that `kubectl apply` uses too, so the two can be mixed) and now.
 
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use kube::api::{DynamicObject, Patch, PatchParams, PostParams};
-use kube::core::GroupVersionKind;
-use kube::discovery::{self, Scope};
+use http::Request;
+use http::header::CONTENT_TYPE;
+use isopod_spec::apply::LAST_APPLIED;
+use isopod_spec::{patch, registry};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::runtime::wait::{await_condition, conditions};
 use kube::{Api, Client};
-use serde_json::{Map, Value};
+use serde_json::{Value, json};
 
-use crate::client::Connection;
+use crate::client::{self, Connection};
+use crate::kinds::Kind;
+use crate::manifest::{self, Manifest};
+use crate::target::Scope;
 
-/// Where `kubectl apply` remembers what it applied.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The name under which this command owns fields.
 const MANAGER: &str = "isopod-apply";
+/// How long a CustomResourceDefinition may take until its kind is served.
+const ESTABLISHED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of `apply`.
 #[derive(clap::Args)]
@@ -26,9 +32,8 @@ pub(crate) struct Args {
     /// Manifest file, folder of .yaml, .yml and .json files, or - for standard input; repeatable
     #[arg(short, long, required = true, value_name = "FILE")]
     filename: Vec<PathBuf>,
-    /// Namespace of objects that name none [default: that of the context]
-    #[arg(short, long, value_name = "NS")]
-    namespace: Option<String>,
+    #[command(flatten)]
+    scope: Scope,
     /// Check everything on the server, change nothing
     #[arg(long)]
     dry_run: bool,
@@ -38,150 +43,127 @@ pub(crate) struct Args {
 
 /// Applies the files in the order given and prints one line for each object.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    let manifests = manifest::read(&args.filename)?;
     let client = args.connection.client().await?;
-    let namespace = args.namespace.as_deref().unwrap_or(client.default_namespace()).to_owned();
-    for file in &args.filename {
-        for (origin, text) in read(file)? {
-            let objects = parse(&text).with_context(|| format!("{origin} cannot be applied"))?;
-            for object in objects {
-                let applied = one(&client, &namespace, args.dry_run, object)
-                    .await
-                    .with_context(|| format!("{origin} cannot be applied"))?;
-                println!("{applied}{}", if args.dry_run { " (server dry run)" } else { "" });
-            }
-        }
+    for manifest in &manifests {
+        let applied = one(&client, args.scope.resolve(&client), args.dry_run, manifest).await?;
+        println!("{applied}{}", if args.dry_run { " (server dry run)" } else { "" });
     }
     Ok(())
 }
 
 /// Applies all documents of a YAML text.
 pub(crate) async fn manifests(client: &Client, text: &str) -> anyhow::Result<()> {
-    for object in parse(text)? {
-        one(client, client.default_namespace(), false, object).await?;
+    for manifest in manifest::parse("the sample", text)? {
+        one(client, client.default_namespace(), false, &manifest).await?;
     }
     Ok(())
 }
 
-/// Applies one object that is already a tree; returns what happened to it, in words.
-pub(crate) async fn value(client: &Client, namespace: &str, manifest: Value) -> anyhow::Result<String> {
-    one(client, namespace, false, object(manifest)?).await
-}
-
-/// The texts that a path names, each with the name to show in errors.
-fn read(path: &Path) -> anyhow::Result<Vec<(String, String)>> {
-    if path == Path::new("-") {
-        let mut text = String::new();
-        std::io::stdin().read_to_string(&mut text).context("cannot read standard input")?;
-        return Ok(vec![("standard input".into(), text)]);
-    }
-    let shown = |path: &Path| path.display().to_string();
-    let read_one = |path: &Path| -> anyhow::Result<(String, String)> {
-        let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", shown(path)))?;
-        Ok((shown(path), text))
-    };
-    if !path.is_dir() {
-        return Ok(vec![read_one(path)?]);
-    }
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(path).with_context(|| format!("cannot read {}", shown(path)))? {
-        files.push(entry?.path());
-    }
-    files.sort();
-    let manifest =
-        |path: &PathBuf| path.extension().is_some_and(|e| e == "yaml" || e == "yml" || e == "json");
-    files.iter().filter(|path| manifest(path)).map(|path| read_one(path)).collect()
-}
-
-/// The documents of a YAML (or JSON) text; empty documents are passed over.
-fn parse(text: &str) -> anyhow::Result<Vec<DynamicObject>> {
-    let documents: Vec<Value> = serde_saphyr::from_multiple(text).context("not valid YAML")?;
-    let objects = documents.into_iter().filter(|document| !document.is_null());
-    objects
-        .enumerate()
-        .map(|(index, document)| object(document).with_context(|| format!("document {}", index + 1)))
-        .collect()
-}
-
-fn object(document: Value) -> anyhow::Result<DynamicObject> {
-    if !document.is_object() {
-        bail!("an object with apiVersion, kind and metadata is expected, not {document}");
-    }
-    let object: DynamicObject =
-        serde_json::from_value(document).context("apiVersion, kind or metadata are wrong")?;
-    if object.types.is_none() {
-        bail!("apiVersion and kind must be set");
-    }
-    Ok(object)
-}
-
-/// Creates or patches one object; returns `kind/name created|configured|unchanged`.
-async fn one(
+/// Creates or patches one object, in `namespace` unless it names its own; returns
+/// `kind/name created|configured|unchanged`.
+pub(crate) async fn one(
     client: &Client,
     namespace: &str,
     dry_run: bool,
-    mut object: DynamicObject,
+    manifest: &Manifest,
 ) -> anyhow::Result<String> {
-    let types = object.types.clone().context("apiVersion and kind must be set")?;
-    let kind = GroupVersionKind::try_from(&types).context("apiVersion is wrong")?;
-    let (resource, capabilities) = discovery::pinned_kind(client, &kind)
-        .await
-        .with_context(|| format!("the cluster does not serve {} {}", types.api_version, types.kind))?;
-    let api: Api<DynamicObject> = match capabilities.scope {
-        Scope::Cluster => Api::all_with(client.clone(), &resource),
-        Scope::Namespaced => {
-            let own = object.metadata.namespace.clone().unwrap_or_else(|| namespace.to_owned());
-            Api::namespaced_with(client.clone(), &own, &resource)
+    let applied = async {
+        let kind = Kind::named(client, &manifest.api_version, &manifest.kind).await?;
+        let outcome = write(client, &kind, manifest.namespace(namespace), dry_run, manifest).await?;
+        if kind.kind == "CustomResourceDefinition" && !dry_run {
+            established(client, &manifest.name).await?;
         }
+        anyhow::Ok(format!("{}/{} {outcome}", kind.singular, manifest.name))
     };
-    let name = object.metadata.name.clone().context("metadata.name must be set")?;
-    let shown = format!("{}/{name}", resource.plural.trim_end_matches('s'));
-    let manifest = serde_json::to_string(&object)?;
-    object.metadata.annotations.get_or_insert_default().insert(LAST_APPLIED.into(), manifest);
-    let Some(current) = api.get_opt(&name).await? else {
-        api.create(&PostParams { dry_run, field_manager: Some(MANAGER.into()) }, &object).await?;
-        return Ok(format!("{shown} created"));
-    };
-    let previous = current.metadata.annotations.as_ref().and_then(|all| all.get(LAST_APPLIED));
-    let previous = previous.and_then(|text| serde_json::from_str(text).ok()).unwrap_or(Value::Null);
-    let mut patch = serde_json::to_value(&object)?;
-    drop_removed(&previous, &mut patch);
-    let params = PatchParams { dry_run, field_manager: Some(MANAGER.into()), ..PatchParams::default() };
-    let patched = api.patch(&name, &params, &Patch::Strategic(patch)).await?;
-    let same = patched.metadata.resource_version == current.metadata.resource_version;
-    Ok(format!("{shown} {}", if same { "unchanged" } else { "configured" }))
+    applied.await.with_context(|| format!("{} cannot be applied", manifest.origin))
 }
 
-/// Puts a `null` into the patch for every field that was applied before and is not in the manifest now.
-fn drop_removed(previous: &Value, patch: &mut Value) {
-    let (Value::Object(previous), Value::Object(patch)) = (previous, patch) else { return };
-    for (field, before) in previous {
-        match patch.get_mut(field) {
-            Some(now) => drop_removed(before, now),
-            None => drop(Map::insert(patch, field.clone(), Value::Null)),
-        }
+async fn write(
+    client: &Client,
+    kind: &Kind,
+    namespace: &str,
+    dry_run: bool,
+    manifest: &Manifest,
+) -> anyhow::Result<&'static str> {
+    let wanted = remembering_itself(manifest.object.clone(), kind.namespaced.then_some(namespace))?;
+    let dry_run = if dry_run { "&dryRun=All" } else { "" };
+    let query = format!("fieldManager={MANAGER}&fieldValidation=Strict{dry_run}");
+    let path = kind.object(namespace, &manifest.name);
+    let Some(current) = client::find(client, &path).await? else {
+        let create = Request::post(format!("{}?{query}", kind.collection(Some(namespace))));
+        client::write(client, create.header(CONTENT_TYPE, "application/json"), &wanted).await?;
+        return Ok("created");
+    };
+    let previous = current["metadata"]["annotations"][LAST_APPLIED].as_str();
+    let previous = previous.and_then(|text| serde_json::from_str(text).ok()).unwrap_or(Value::Null);
+    let schema = registry::builtin().by_kind(&kind.api_version, &kind.kind).and_then(|kind| kind.strategic());
+    let media_type = match schema {
+        Some(_) => "application/strategic-merge-patch+json",
+        None => "application/merge-patch+json",
+    };
+    let request = Request::patch(format!("{path}?{query}")).header(CONTENT_TYPE, media_type);
+    let patched = client::write(client, request, &patch::since(schema, &previous, wanted.clone())).await?;
+    // Not by resourceVersion: a controller may have written between the two requests, and a dry run keeps it.
+    Ok(if agree_on(&wanted, &current, &patched) { "unchanged" } else { "configured" })
+}
+
+/// The object in its namespace, with the annotation that holds all the rest of it.
+fn remembering_itself(mut object: Value, namespace: Option<&str>) -> anyhow::Result<Value> {
+    let metadata = &mut object["metadata"];
+    if let Some(namespace) = namespace {
+        metadata["namespace"] = namespace.into();
     }
+    match &mut metadata["annotations"] {
+        Value::Object(annotations) => drop(annotations.remove(LAST_APPLIED)),
+        none @ Value::Null => *none = json!({}),
+        other => bail!("metadata.annotations must be a map, not {other}"),
+    }
+    // The line ends as kubectl ends it, so that neither takes the other's for a change.
+    object["metadata"]["annotations"][LAST_APPLIED] = format!("{object}\n").into();
+    Ok(object)
+}
+
+/// Whether two objects are the same in every field that `named` has, the status aside, which is not applied.
+fn agree_on(named: &Value, one: &Value, other: &Value) -> bool {
+    fn agree(named: &Value, one: &Value, other: &Value) -> bool {
+        let Value::Object(named) = named else { return one == other };
+        named.iter().all(|(field, named)| agree(named, &one[field], &other[field]))
+    }
+    let mut fields = named.as_object().into_iter().flatten().filter(|(field, _)| *field != "status");
+    fields.all(|(field, named)| agree(named, &one[field], &other[field]))
+}
+
+/// Returns when the kind that a definition defines is served, so that its objects may follow.
+async fn established(client: &Client, name: &str) -> anyhow::Result<()> {
+    let definitions: Api<CustomResourceDefinition> = Api::all(client.clone());
+    let served = await_condition(definitions, name, conditions::is_crd_established());
+    let Ok(served) = tokio::time::timeout(ESTABLISHED_TIMEOUT, served).await else {
+        bail!("it is stored, but its kind is not served; `isopod get crd/{name} -o yaml` has its conditions");
+    };
+    served.map(drop).context("it is stored, but whether its kind is served cannot be watched")
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
-    fn fields_that_left_the_manifest_are_removed() {
-        let mut patch = json!({ "spec": { "a": 1 } });
-        drop_removed(&json!({ "spec": { "a": 0, "b": 1 }, "data": { "x": "y" } }), &mut patch);
-        assert_eq!(patch, json!({ "spec": { "a": 1, "b": null }, "data": null }));
+    fn what_a_controller_wrote_meanwhile_is_no_change() {
+        let manifest = json!({ "metadata": { "name": "a" }, "spec": { "replicas": 3 }, "status": null });
+        let wanted = remembering_itself(manifest, None).unwrap();
+        let mut patched = wanted.clone();
+        patched["metadata"]["resourceVersion"] = "8".into();
+        patched["metadata"]["annotations"]["deployment.kubernetes.io/revision"] = "1".into();
+        patched["status"] = json!({ "replicas": 3 });
+        assert!(agree_on(&wanted, &wanted, &patched));
+        patched["spec"]["replicas"] = 4.into();
+        assert!(!agree_on(&wanted, &wanted, &patched));
     }
 
     #[test]
-    fn empty_documents_are_passed_over_and_others_must_be_objects() {
-        assert_eq!(
-            parse("---\n---\napiVersion: v1\nkind: Namespace\nmetadata: {name: a}\n").expect("valid").len(),
-            1
-        );
-        assert!(parse("just text").is_err());
-        assert!(parse("a: 1").is_err());
+    fn an_object_that_was_read_back_does_not_grow_with_each_apply() {
+        let once = remembering_itself(json!({ "metadata": { "name": "a" } }), Some("n")).unwrap();
+        assert_eq!(remembering_itself(once.clone(), Some("n")).unwrap(), once);
     }
 }

@@ -1,10 +1,15 @@
-//! The API client of the command line: which cluster, and as whom.
+//! The API client of the command line: which cluster, as whom, and requests about objects of any kind.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use http::header::WARNING;
+use http::{Request, StatusCode, request};
+use http_body_util::BodyExt as _;
 use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::core::Status;
 use kube::{Client, Config};
+use serde_json::Value;
 
 use crate::paths;
 
@@ -59,4 +64,50 @@ impl Connection {
         )?;
         Ok((read, "~/.kube/config".into()))
     }
+}
+
+/// The object at an API path.
+pub(crate) async fn get(client: &Client, path: &str) -> anyhow::Result<Value> {
+    Ok(client.request(Request::get(path).body(Vec::new())?).await?)
+}
+
+/// The object at an API path, or `None` if there is none.
+pub(crate) async fn find(client: &Client, path: &str) -> anyhow::Result<Option<Value>> {
+    match get(client, path).await {
+        Err(error) if is_not_found(&error) => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// The items of the collection at an API path.
+pub(crate) async fn list(client: &Client, path: &str) -> anyhow::Result<Vec<Value>> {
+    match get(client, path).await?.get_mut("items").map(Value::take) {
+        Some(Value::Array(items)) => Ok(items),
+        _ => Ok(Vec::new()),
+    }
+}
+
+/// Sends a request with a JSON body and returns the answer. Its warnings, which the client library passes over, go to
+/// standard error.
+pub(crate) async fn write(client: &Client, request: request::Builder, body: &Value) -> anyhow::Result<Value> {
+    let (head, answer) = client.send(request.body(serde_json::to_vec(body)?.into())?).await?.into_parts();
+    for warning in head.headers.get_all(WARNING) {
+        // `299 - "text"` (RFC 7234 §5.5), whose quotes and backslashes are escaped as in JSON.
+        let warning = String::from_utf8_lossy(warning.as_bytes());
+        let text = warning.find('"').and_then(|at| serde_json::from_str::<String>(&warning[at..]).ok());
+        eprintln!("warning: {}", text.as_deref().unwrap_or(&warning));
+    }
+    let answer = answer.collect().await?.to_bytes();
+    if head.status.is_success() {
+        return serde_json::from_slice(&answer)
+            .context("the cluster answered with something that is not JSON");
+    }
+    let status = serde_json::from_slice(&answer)
+        .unwrap_or_else(|_| Status::failure(&head.status.to_string(), "").with_code(head.status.as_u16()));
+    Err(kube::Error::Api(status.boxed()).into())
+}
+
+/// Whether the cluster answered that there is no such object.
+pub(crate) fn is_not_found(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == StatusCode::NOT_FOUND)
 }

@@ -1,23 +1,27 @@
 //! `isopod get`: tables as the server makes them, or the objects themselves.
 
 use std::io::Write as _;
+use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use futures::{AsyncBufReadExt as _, StreamExt as _};
 use http::Request;
 use kube::Client;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::client::Connection;
+use crate::kinds::escape;
 use crate::target::{self, Scope, Target};
 
 /// The Table form of Kubernetes' API conventions, whole objects kept out.
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
+/// The pause before a watch that the cluster ended is taken up again.
+const REWATCH_PAUSE: Duration = Duration::from_millis(200);
 
 /// Arguments of `get`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// KIND, KIND NAME… or KIND/NAME…
+    /// KIND[,KIND…], all, KIND NAME… or KIND/NAME…
     #[arg(required = true, value_name = "OBJECT")]
     objects: Vec<String>,
     #[command(flatten)]
@@ -62,122 +66,223 @@ enum Output {
 /// Prints what was asked for.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let client = args.connection.client().await?;
-    let targets = target::parse(&args.objects)?;
+    let targets = target::parse(&client, &args.objects).await?;
+    let is_named = targets.iter().any(|target| !target.names.is_empty());
+    if is_named && (args.all_namespaces || args.selector.is_some() || args.field_selector.is_some()) {
+        bail!("names do not go with -A or a selector: leave out one or the other");
+    }
+    let one = targets.first().filter(|target| targets.len() == 1 && target.names.len() <= 1);
+    if args.watch && one.is_none() {
+        bail!("--watch follows one kind or one object");
+    }
+    let mut printer =
+        Printer { args: &args, with_kinds: targets.len() > 1, widths: Vec::new(), is_empty: true };
+    let (mut objects, mut revision) = (Vec::new(), String::new());
     for target in &targets {
+        let mut answers = Vec::new();
         for path in paths(&args, &client, target) {
-            show(&args, &client, target, &path).await?;
+            let answer: Value = client.request(request(&args, &path)?).await?;
+            revision = revision_of(&answer).to_owned();
+            answers.push(answer);
+        }
+        match args.output {
+            Output::Json | Output::Yaml => {
+                objects.extend(answers.into_iter().flat_map(|all| items(target, all)))
+            }
+            _ => printer.table(target, &answers)?,
         }
     }
-    Ok(())
+    match args.output {
+        Output::Json | Output::Yaml if args.watch || (is_named && one.is_some()) => {
+            objects.iter().try_for_each(|object| printer.object(object))?;
+        }
+        Output::Json | Output::Yaml => {
+            printer.object(&json!({ "apiVersion": "v1", "kind": "List", "items": objects }))?
+        }
+        _ if printer.is_empty && !args.watch => eprintln!("No resources found"),
+        _ => {}
+    }
+    match one {
+        Some(target) if args.watch => watch(&mut printer, &client, target, revision).await,
+        _ => Ok(()),
+    }
 }
 
-/// One path for each name, or one for the whole collection.
+/// One path for each name, or one for the whole collection. A watched name is a selection of its collection, whose
+/// revision is the present one, however old the object is.
 fn paths(args: &Args, client: &Client, target: &Target) -> Vec<String> {
     let namespace = args.scope.resolve(client);
-    if !target.names.is_empty() {
-        return target.names.iter().map(|name| target::object(target.kind, namespace, name)).collect();
+    if !target.names.is_empty() && !args.watch {
+        return target.names.iter().map(|name| target.kind.object(namespace, name)).collect();
     }
-    let mut path = target::collection(target.kind, (!args.all_namespaces).then_some(namespace));
-    let selectors = [("labelSelector", &args.selector), ("fieldSelector", &args.field_selector)];
-    let pairs = selectors
-        .iter()
-        .filter_map(|(name, text)| text.as_ref().map(|text| format!("{name}={}", target::escape(text))));
-    let query = pairs.collect::<Vec<_>>().join("&");
-    if !query.is_empty() {
-        path = format!("{path}?{query}");
-    }
-    vec![path]
+    let by_name = target.names.first().map(|name| format!("metadata.name={name}"));
+    let fields = by_name.as_deref().or(args.field_selector.as_deref());
+    let [labels, fields] = [args.selector.as_deref(), fields].map(|text| escape(text.unwrap_or_default()));
+    let collection = target.kind.collection((!args.all_namespaces).then_some(namespace));
+    vec![format!("{collection}?labelSelector={labels}&fieldSelector={fields}")]
 }
 
-async fn show(args: &Args, client: &Client, target: &Target, path: &str) -> anyhow::Result<()> {
-    let as_table = matches!(args.output, Output::Table | Output::Wide | Output::Name);
-    let accept = if as_table { TABLE } else { "application/json" };
-    let request = Request::get(path).header("Accept", accept).body(Vec::new())?;
-    let answer: Value = client.request(request).await?;
-    print(args, target, &answer, true)?;
-    if args.watch {
-        let revision = answer["metadata"]["resourceVersion"].as_str().unwrap_or("0").to_owned();
-        watch(args, client, target, path, &revision, accept).await?;
-    }
-    Ok(())
+fn request(args: &Args, path: &str) -> http::Result<Request<Vec<u8>>> {
+    let accept = if matches!(args.output, Output::Json | Output::Yaml) { "application/json" } else { TABLE };
+    Request::get(path).header("Accept", accept).body(Vec::new())
 }
 
+fn revision_of(answer: &Value) -> &str {
+    answer["metadata"]["resourceVersion"].as_str().unwrap_or_default()
+}
+
+/// The object that an answer is, or the items of its list, each of which then says its kind.
+fn items(target: &Target, mut answer: Value) -> Vec<Value> {
+    if answer["kind"] == target.kind.kind {
+        return vec![answer];
+    }
+    let Some(Value::Array(mut items)) = answer.get_mut("items").map(Value::take) else { return Vec::new() };
+    for item in items.iter_mut().filter(|item| item.is_object()) {
+        item["apiVersion"] = target.kind.api_version.as_str().into();
+        item["kind"] = target.kind.kind.as_str().into();
+    }
+    items
+}
+
+/// Prints every change after `revision`. The cluster ends each watch after a while; the next goes on from there.
 async fn watch(
-    args: &Args,
+    printer: &mut Printer<'_>,
     client: &Client,
     target: &Target,
-    path: &str,
-    revision: &str,
-    accept: &str,
+    mut revision: String,
 ) -> anyhow::Result<()> {
-    let join = if path.contains('?') { '&' } else { '?' };
-    let uri = format!("{path}{join}watch=1&resourceVersion={revision}");
-    let request = Request::get(uri).header("Accept", accept).body(Vec::new())?;
-    let mut lines = std::pin::pin!(client.request_stream(request).await?.lines());
-    while let Some(line) = lines.next().await {
-        let event: Value =
-            serde_json::from_str(&line?).context("the watch sent something that is not JSON")?;
-        print(args, target, &event["object"], false)?;
-    }
-    Ok(())
-}
-
-fn print(args: &Args, target: &Target, answer: &Value, first: bool) -> anyhow::Result<()> {
-    let mut out = std::io::stdout().lock();
-    match args.output {
-        Output::Json => writeln!(out, "{answer:#}")?,
-        Output::Yaml => write!(out, "---\n{}", serde_saphyr::to_string(answer)?)?,
-        Output::Name => {
-            for row in rows(answer) {
-                let name = row["object"]["metadata"]["name"].as_str().unwrap_or_default();
-                writeln!(out, "{}/{name}", target.kind.singular)?;
+    let args = printer.args;
+    let path = paths(args, client, target).concat();
+    loop {
+        let path = format!("{path}&watch=1&allowWatchBookmarks=true&resourceVersion={revision}");
+        let mut lines = std::pin::pin!(client.request_stream(request(args, &path)?).await?.lines());
+        while let Some(line) = lines.next().await {
+            let line = line.context("the watch broke off")?;
+            let event: Value =
+                serde_json::from_str(&line).context("the watch sent something that is not JSON")?;
+            let object = &event["object"];
+            match (event["type"].as_str(), args.output) {
+                (Some("ERROR"), _) => bail!("the watch ended: {}", text(&object["message"])),
+                (Some("BOOKMARK"), _) => {}
+                (_, Output::Json | Output::Yaml) => printer.object(object)?,
+                _ => printer.rows(target, std::slice::from_ref(object))?,
             }
+            revision_of(object).clone_into(&mut revision);
         }
-        Output::Table | Output::Wide => {
-            let lines = table(answer, args.output == Output::Wide, args.all_namespaces);
-            if first && lines.len() == 1 {
-                eprintln!("No resources found");
-                return Ok(());
+        tokio::time::sleep(REWATCH_PAUSE).await;
+    }
+}
+
+/// Standard output, and what is on it so far.
+struct Printer<'a> {
+    args: &'a Args,
+    /// Names are KIND/NAME, since there are several kinds.
+    with_kinds: bool,
+    /// Of the columns of the present table; none before its first row.
+    widths: Vec<usize>,
+    is_empty: bool,
+}
+
+impl Printer<'_> {
+    fn object(&self, object: &Value) -> anyhow::Result<()> {
+        match self.args.output {
+            Output::Yaml => write!(std::io::stdout(), "---\n{}", serde_saphyr::to_string(object)?)?,
+            _ => writeln!(std::io::stdout(), "{object:#}")?,
+        }
+        Ok(())
+    }
+
+    /// Begins a table with the rows of the server's `tables`, which are of one kind.
+    fn table(&mut self, target: &Target, tables: &[Value]) -> anyhow::Result<()> {
+        self.widths.clear();
+        self.rows(target, tables)
+    }
+
+    /// Adds rows to the present table; its header comes with the first.
+    fn rows(&mut self, target: &Target, tables: &[Value]) -> anyhow::Result<()> {
+        let Some(first) = tables.iter().find(|table| !array(&table["rows"]).is_empty()) else {
+            return Ok(());
+        };
+        let rows = tables.iter().flat_map(|table| array(&table["rows"]));
+        let prefix = format!("{}/", target.kind.singular);
+        let mut out = std::io::stdout().lock();
+        let was_empty = std::mem::take(&mut self.is_empty);
+        if self.args.output == Output::Name {
+            for row in rows {
+                writeln!(out, "{prefix}{}", text(&row["object"]["metadata"]["name"]))?;
             }
-            let skip = usize::from(!first || args.no_headers);
-            for line in align(&lines).into_iter().skip(skip) {
-                writeln!(out, "{line}")?;
-            }
+            return Ok(());
+        }
+        let layout = Layout {
+            wide: self.args.output == Output::Wide,
+            with_namespace: self.args.all_namespaces && target.kind.namespaced,
+            name_prefix: if self.with_kinds { &prefix } else { "" },
+        };
+        let mut lines = layout.cells(array(&first["columnDefinitions"]), rows);
+        if !self.widths.is_empty() || self.args.no_headers {
+            lines.remove(0);
+        } else if !was_empty {
+            writeln!(out)?;
+        }
+        for line in align(&lines, &mut self.widths) {
+            writeln!(out, "{line}")?;
+        }
+        Ok(())
+    }
+}
+
+fn array(value: &Value) -> &[Value] {
+    value.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+fn text(cell: &Value) -> String {
+    match cell {
+        Value::String(text) => text.clone(),
+        Value::Null => "<none>".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+/// Which cells a table has.
+struct Layout<'a> {
+    wide: bool,
+    with_namespace: bool,
+    name_prefix: &'a str,
+}
+
+impl Layout<'_> {
+    /// The header and the rows as text.
+    fn cells<'v>(&self, columns: &[Value], rows: impl Iterator<Item = &'v Value>) -> Vec<Vec<String>> {
+        let is_shown =
+            |(_, column): &(usize, &Value)| self.wide || column["priority"].as_i64().unwrap_or(0) == 0;
+        let shown = || columns.iter().enumerate().filter(is_shown);
+        let header = shown().map(|(_, column)| text(&column["name"]).to_uppercase());
+        let header = self.with_namespace.then(|| "NAMESPACE".to_owned()).into_iter().chain(header).collect();
+        let body = rows.map(|row| {
+            let namespace = self.with_namespace.then(|| text(&row["object"]["metadata"]["namespace"]));
+            let cells = shown().map(|(index, column)| {
+                let prefix = if column["format"] == "name" { self.name_prefix } else { "" };
+                format!("{prefix}{}", text(&row["cells"][index]))
+            });
+            namespace.into_iter().chain(cells).collect()
+        });
+        std::iter::once(header).chain(body).collect()
+    }
+}
+
+/// Pads cells so that columns line up, three spaces apart, with each other and with the lines that `widths` come from.
+fn align(lines: &[Vec<String>], widths: &mut Vec<usize>) -> Vec<String> {
+    for line in lines {
+        widths.resize(widths.len().max(line.len()), 0);
+        for (width, cell) in widths.iter_mut().zip(line) {
+            *width = cell.chars().count().max(*width);
         }
     }
-    Ok(())
-}
-
-fn rows(answer: &Value) -> &[Value] {
-    answer["rows"].as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-/// Headers and rows as text cells.
-fn table(answer: &Value, wide: bool, with_namespace: bool) -> Vec<Vec<String>> {
-    let columns = answer["columnDefinitions"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let shown: Vec<usize> =
-        (0..columns.len()).filter(|&i| wide || columns[i]["priority"].as_i64().unwrap_or(0) == 0).collect();
-    let text = |cell: &Value| cell.as_str().map_or_else(|| cell.to_string(), Into::into);
-    let header = shown.iter().map(|&i| columns[i]["name"].as_str().unwrap_or_default().to_uppercase());
-    let header: Vec<String> =
-        with_namespace.then(|| "NAMESPACE".to_owned()).into_iter().chain(header).collect();
-    let body = rows(answer).iter().map(|row| {
-        let namespace = row["object"]["metadata"]["namespace"].as_str().unwrap_or_default().to_owned();
-        let cells = shown.iter().map(|&i| text(&row["cells"][i]));
-        with_namespace.then_some(namespace).into_iter().chain(cells).collect()
-    });
-    std::iter::once(header).chain(body).collect()
-}
-
-/// Pads cells so that columns line up, three spaces apart.
-fn align(lines: &[Vec<String>]) -> Vec<String> {
-    let columns = lines.first().map_or(0, Vec::len);
-    let width = |i: usize| {
-        lines.iter().filter_map(|line| line.get(i)).map(|cell| cell.chars().count()).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..columns).map(width).collect();
     let pad = |line: &Vec<String>| {
-        let cells = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
+        let cells = line.iter().zip(&*widths).map(|(cell, width)| {
+            let padding = " ".repeat(width - cell.chars().count());
+            format!("{cell}{padding}")
+        });
         cells.collect::<Vec<_>>().join("   ").trim_end().to_owned()
     };
     lines.iter().map(pad).collect()
@@ -185,24 +290,24 @@ fn align(lines: &[Vec<String>]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn tables_drop_wide_columns_and_line_up() {
-        let answer = json!({
-            "columnDefinitions": [{ "name": "Name", "priority": 0 }, { "name": "Age", "priority": 0 }, { "name": "IP", "priority": 1 }],
-            "rows": [
-                { "cells": ["a-long-name", "5s", "127.0.0.1"], "object": { "metadata": { "namespace": "x" } } },
-                { "cells": ["b", 3, null], "object": { "metadata": { "namespace": "yy" } } },
-            ],
-        });
-        assert_eq!(
-            align(&table(&answer, false, false)),
-            ["NAME          AGE", "a-long-name   5s", "b             3"]
-        );
-        assert_eq!(align(&table(&answer, false, true))[1], "x           a-long-name   5s");
-        assert_eq!(table(&answer, true, false)[0], ["NAME", "AGE", "IP"]);
+        let columns = [
+            json!({ "name": "Name", "format": "name" }),
+            json!({ "name": "Age", "priority": 0 }),
+            json!({ "name": "IP", "priority": 1 }),
+        ];
+        let rows = [
+            json!({ "cells": ["a-long-name", "5s", "127.0.0.1"], "object": { "metadata": { "namespace": "x" } } }),
+            json!({ "cells": ["b", 3, null], "object": { "metadata": { "namespace": "yy" } } }),
+        ];
+        let lines = |wide, with_namespace, name_prefix| {
+            align(&Layout { wide, with_namespace, name_prefix }.cells(&columns, rows.iter()), &mut Vec::new())
+        };
+        assert_eq!(lines(false, false, ""), ["NAME          AGE", "a-long-name   5s", "b             3"]);
+        assert_eq!(lines(false, true, "pod/")[1], "x           pod/a-long-name   5s");
+        assert_eq!(lines(true, false, "")[2], "b             3     <none>");
     }
 }

@@ -8,9 +8,8 @@ use futures::{AsyncBufReadExt as _, StreamExt as _};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{ListParams, LogParams};
 use kube::{Api, Client};
-use serde_json::Value;
 
-use crate::client::Connection;
+use crate::client::{self, Connection};
 use crate::target::{self, Scope};
 
 /// Pods followed at once: each holds a connection's stream open.
@@ -79,11 +78,17 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 async fn copy(pods: &Api<Pod>, name: &str, params: &LogParams, many: bool) -> anyhow::Result<()> {
     let stream =
         pods.log_stream(name, params).await.with_context(|| format!("cannot read the logs of pod {name}"))?;
-    let mut lines = std::pin::pin!(stream.lines());
-    while let Some(line) = lines.next().await {
-        let line = line.with_context(|| format!("the logs of pod {name} broke off"))?;
-        let mut out = std::io::stdout().lock();
-        if many { writeln!(out, "{name}  {line}")? } else { writeln!(out, "{line}")? }
+    let mut stream = std::pin::pin!(stream);
+    // Bytes, since a container may print what is no text.
+    let mut line = if many { format!("{name}  ").into_bytes() } else { Vec::new() };
+    let prefix = line.len();
+    let broke_off = || format!("the logs of pod {name} broke off");
+    while stream.read_until(b'\n', &mut line).await.with_context(broke_off)? > 0 {
+        if !line.ends_with(b"\n") {
+            line.push(b'\n');
+        }
+        std::io::stdout().write_all(&line)?;
+        line.truncate(prefix);
     }
     Ok(())
 }
@@ -98,11 +103,12 @@ async fn pods_of(
     let selector = match (&args.selector, args.object.as_deref()) {
         (Some(selector), _) => selector.clone(),
         (None, Some(object)) if object.contains('/') => {
-            let target = target::one(object)?;
-            if target.kind.plural == "pods" {
-                return Ok(target.names);
+            let (kind, name) = target::one(client, object).await?;
+            if kind.kind == "Pod" {
+                return Ok(vec![name]);
             }
-            selector_of(client, &target, namespace).await?
+            let owner = client::get(client, &kind.object(namespace, &name)).await?;
+            target::pod_selector(&owner).with_context(|| format!("{object} selects no pods"))?
         }
         (None, name) => return Ok(name.map(Into::into).into_iter().collect()),
     };
@@ -112,16 +118,4 @@ async fn pods_of(
         bail!("no pod in namespace {namespace} has the labels {selector}");
     }
     Ok(names)
-}
-
-/// `spec.selector` of a workload or a Service, as a label selector's text.
-async fn selector_of(client: &Client, target: &target::Target, namespace: &str) -> anyhow::Result<String> {
-    let path = target::object(target.kind, namespace, &target.names[0]);
-    let owner: Value = client.request(http::Request::get(path).body(Vec::new())?).await?;
-    let selector = &owner["spec"]["selector"];
-    let labels = selector["matchLabels"].as_object().or_else(|| selector.as_object());
-    let labels = labels.filter(|labels| !labels.is_empty());
-    let labels = labels.with_context(|| format!("{} selects no pods", target.kind.singular))?;
-    let pairs = labels.iter().filter_map(|(key, value)| value.as_str().map(|value| format!("{key}={value}")));
-    Ok(pairs.collect::<Vec<_>>().join(","))
 }

@@ -11,7 +11,7 @@ use kube::Client;
 use serde::de::DeserializeOwned;
 
 use crate::client::Connection;
-use crate::target::escape;
+use crate::kinds::escape;
 use crate::token;
 use crate::version::Output;
 

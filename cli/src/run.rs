@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::apply;
 use crate::client::Connection;
+use crate::manifest::Manifest;
 use crate::target::Scope;
 
 /// Arguments of `run`.
@@ -56,18 +57,20 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     }
     let client = args.connection.client().await?;
     let namespace = args.scope.resolve(&client).to_owned();
-    for manifest in &manifests {
-        println!("{}", apply::value(&client, &namespace, manifest.clone()).await?);
+    for object in manifests {
+        let manifest = Manifest::new(args.image.clone(), object)?;
+        println!("{}", apply::one(&client, &namespace, false, &manifest).await?);
     }
     if !args.no_wait {
         let deployments: Api<Deployment> = Api::namespaced(client, &namespace);
-        let condition = kube::runtime::wait::await_condition(deployments, &name, is_available);
-        if tokio::time::timeout(READY_TIMEOUT, condition).await.is_err() {
+        let condition = kube::runtime::wait::await_condition(deployments, &name, is_rolled_out);
+        let Ok(watched) = tokio::time::timeout(READY_TIMEOUT, condition).await else {
             bail!(
                 "deployment {name} is not ready after {} s; `isopod why deployment/{name} -n {namespace}` says why",
                 READY_TIMEOUT.as_secs()
             );
-        }
+        };
+        watched.with_context(|| format!("cannot watch whether deployment {name} gets ready"))?;
         println!("deployment/{name} is ready");
     }
     if args.port.is_some() {
@@ -78,10 +81,14 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn is_available(deployment: Option<&Deployment>) -> bool {
-    let wanted = deployment.and_then(|d| d.spec.as_ref()?.replicas);
-    let status = deployment.and_then(|d| d.status.as_ref());
-    wanted.is_some() && status.and_then(|s| s.updated_replicas.and(s.available_replicas)) == wanted
+/// Whether all pods are of the present template and available; those of an earlier `run` do not count.
+fn is_rolled_out(deployment: Option<&Deployment>) -> bool {
+    let Some(Deployment { metadata, spec: Some(spec), status: Some(status) }) = deployment else {
+        return false;
+    };
+    let counts = [status.replicas, status.updated_replicas, status.available_replicas];
+    status.observed_generation >= metadata.generation
+        && counts.iter().all(|count| Some(count.unwrap_or(0)) == spec.replicas)
 }
 
 /// The last path component of a reference, without tag or digest.
@@ -128,7 +135,23 @@ fn manifests(args: &Args, name: &str) -> anyhow::Result<Vec<Value>> {
 
 #[cfg(test)]
 mod tests {
-    use super::name_of;
+    use super::*;
+
+    #[test]
+    fn pods_of_an_earlier_run_do_not_make_it_ready() {
+        let is_ready = |wanted: u16, [seen, all, updated, available]: [Option<u16>; 4]| {
+            let status = json!({
+                "observedGeneration": seen, "replicas": all, "updatedReplicas": updated, "availableReplicas": available,
+            });
+            let spec = json!({ "replicas": wanted, "selector": {}, "template": {} });
+            let deployment = json!({ "metadata": { "generation": 2 }, "spec": spec, "status": status });
+            is_rolled_out(Some(&serde_json::from_value(deployment).unwrap()))
+        };
+        assert!(is_ready(1, [2, 1, 1, 1].map(Some)));
+        assert!(is_ready(0, [Some(2), None, None, None]));
+        assert!(!is_ready(1, [1, 1, 1, 1].map(Some)), "the status is that of the generation before");
+        assert!(!is_ready(1, [2, 2, 1, 1].map(Some)), "the available pod may be the old one");
+    }
 
     #[test]
     fn names_come_from_the_reference() {

@@ -1,10 +1,12 @@
-//! Which objects a command means: `deployment/web`, `deploy web`, `pods`, `-n NS`, `-A`, and the API paths for them.
+//! Which objects a command means: `deployment/web`, `deploy web`, `pods,services`, `-n NS`, and the pods that they select.
 
 use anyhow::{Context as _, bail};
-use isopod_spec::registry;
-use isopod_spec::resource::Kind;
+use isopod_spec::selector::Selector;
 use kube::Client;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use crate::kinds::Kind;
 
 /// Namespace options that all commands on objects share.
 #[derive(clap::Args, Clone, Default)]
@@ -23,92 +25,76 @@ impl Scope {
 
 /// A kind and, unless all are meant, names.
 pub(crate) struct Target {
-    pub(crate) kind: &'static Kind,
+    pub(crate) kind: Kind,
     pub(crate) names: Vec<String>,
 }
 
-/// Reads `KIND`, `KIND NAME…` or `KIND/NAME…`.
-pub(crate) fn parse(words: &[String]) -> anyhow::Result<Vec<Target>> {
+/// Reads `KIND[,KIND…]`, `KIND NAME…` or `KIND/NAME…`: one target for each kind.
+pub(crate) async fn parse(client: &Client, words: &[String]) -> anyhow::Result<Vec<Target>> {
     let (first, rest) =
         words.split_first().context("name a kind, as pods, or an object, as deployment/web")?;
-    if !first.contains('/') {
-        return Ok(vec![Target { kind: kind(first)?, names: rest.to_vec() }]);
+    let mut targets: Vec<Target> = Vec::new();
+    if first.contains('/') {
+        for word in words {
+            let (kind, name) = one(client, word).await?;
+            match targets.iter_mut().find(|target| target.kind == kind) {
+                Some(target) => target.names.push(name),
+                None => targets.push(Target { kind, names: vec![name] }),
+            }
+        }
+        return Ok(targets);
     }
-    words.iter().map(|word| one(word)).collect()
+    if rest.iter().any(String::is_empty) {
+        bail!("a name after {first} is empty");
+    }
+    for word in first.split(',') {
+        let kinds = Kind::typed(client, word).await?;
+        targets.extend(kinds.into_iter().map(|kind| Target { kind, names: rest.to_vec() }));
+    }
+    Ok(targets)
 }
 
 /// Reads exactly one object, `KIND/NAME`.
-pub(crate) fn one(word: &str) -> anyhow::Result<Target> {
-    let Some((typed, name)) = word.split_once('/') else {
+pub(crate) async fn one(client: &Client, word: &str) -> anyhow::Result<(Kind, String)> {
+    // Without a name the path would be that of all objects of the kind.
+    let Some((typed, name)) = word.split_once('/').filter(|(_, name)| !name.is_empty()) else {
         bail!("{word:?} names no object: write KIND/NAME, as deployment/web");
     };
-    Ok(Target { kind: kind(typed)?, names: vec![name.to_owned()] })
+    let [kind] = Kind::typed(client, typed).await?.try_into().map_err(|kinds: Vec<Kind>| {
+        let names: Vec<_> = kinds.iter().map(|kind| format!("{} {}", kind.api_version, kind.kind)).collect();
+        anyhow::anyhow!("{typed:?} may mean {}: write one kind, with its group", names.join(" or "))
+    })?;
+    Ok((kind, name.to_owned()))
 }
 
-/// The kind that a person typed: plural, singular or short name.
-pub(crate) fn kind(typed: &str) -> anyhow::Result<&'static Kind> {
-    let found = registry::builtin().by_typed_name(typed).map(AsRef::as_ref);
-    found.with_context(|| {
-        let names = registry::builtin().iter().map(|kind| kind.plural.to_string());
-        let mut names: Vec<String> = names.collect();
-        names.sort();
-        names.dedup();
-        format!("no kind is called {typed:?}; there are {}", names.join(", "))
-    })
-}
-
-/// The API path of a collection; `None` is all namespaces.
-pub(crate) fn collection(kind: &Kind, namespace: Option<&str>) -> String {
-    let (group, version) = (&kind.group, &kind.version);
-    let root = if group.is_empty() { format!("/api/{version}") } else { format!("/apis/{group}/{version}") };
-    let plural = &kind.plural;
-    match namespace.filter(|_| kind.namespaced()) {
-        Some(namespace) => format!("{root}/namespaces/{}/{plural}", escape(namespace)),
-        None => format!("{root}/{plural}"),
-    }
-}
-
-/// The API path of one object.
-pub(crate) fn object(kind: &Kind, namespace: &str, name: &str) -> String {
-    format!("{}/{}", collection(kind, Some(namespace)), escape(name))
-}
-
-/// Escapes a path segment or a query value.
-pub(crate) fn escape(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+/// `spec.selector` of a workload or a Service as the text of a label selector; `None` if it has none that selects.
+pub(crate) fn pod_selector(owner: &Value) -> Option<String> {
+    let written = &owner["spec"]["selector"];
+    let selector = match Option::deserialize(written) {
+        Ok(labels) => Selector::of_map(Some(&labels?)),
+        Err(_) => Selector::of(Some(&serde_json::from_value(written.clone()).ok()?)),
+    };
+    (!selector.requirements().is_empty()).then(|| selector.to_string())
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
-    fn words(text: &str) -> Vec<String> {
-        text.split(' ').map(Into::into).collect()
-    }
-
     #[test]
-    fn objects_are_named_as_kubectl_users_name_them() {
-        let parsed = parse(&words("deploy web api")).expect("valid");
-        assert_eq!(parsed[0].kind.plural, "deployments");
-        assert_eq!(parsed[0].names, ["web", "api"]);
-        let parsed = parse(&words("svc/a po/b")).expect("valid");
-        assert_eq!(
-            parsed.iter().map(|t| t.kind.plural.to_string()).collect::<Vec<_>>(),
-            ["services", "pods"]
-        );
-    }
-
-    #[test]
-    fn an_unknown_kind_lists_what_there_is() {
-        let error = parse(&words("podz")).err().expect("refused").to_string();
-        assert!(error.contains("\"podz\"") && error.contains("pods"), "{error}");
-    }
-
-    #[test]
-    fn paths_escape_what_a_person_typed() {
-        let pods = kind("pod").expect("known");
-        assert_eq!(object(pods, "a", "x/../y"), "/api/v1/namespaces/a/pods/x%2F%2E%2E%2Fy");
-        assert_eq!(collection(pods, None), "/api/v1/pods");
-        assert_eq!(collection(kind("no").expect("known"), Some("a")), "/api/v1/nodes");
+    fn selectors_of_services_and_of_workloads_are_read_whole() {
+        let expression = json!({ "key": "tier", "operator": "In", "values": ["a", "b"] });
+        for (selector, text) in [
+            (json!({ "app": "web" }), Some("app=web")),
+            (json!({ "matchLabels": { "app": "web" } }), Some("app=web")),
+            (json!({ "matchExpressions": [expression] }), Some("tier in (a,b)")),
+            (json!({}), None),
+            (json!("app=web"), None),
+            (Value::Null, None),
+        ] {
+            assert_eq!(pod_selector(&json!({ "spec": { "selector": selector } })).as_deref(), text);
+        }
     }
 }

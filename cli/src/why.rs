@@ -35,6 +35,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 
 /// Why an object, KIND/NAME, is as it is.
 pub(crate) async fn sentences(client: &Client, namespace: &str, object: &str) -> anyhow::Result<Vec<String>> {
-    let facts = gather::facts(client, namespace, &target::one(object)?).await?;
+    let (kind, name) = target::one(client, object).await?;
+    let facts = gather::facts(client, namespace, &kind, &name).await?;
     Ok(explain::sentences(&facts, jiff::Timestamp::now()))
 }

@@ -6,6 +6,7 @@ mod bombs;
 mod charts;
 mod claims;
 mod cli;
+mod cli_objects;
 mod clients;
 mod clocks;
 mod commands;

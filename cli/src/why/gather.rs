@@ -1,10 +1,13 @@
 //! Reads what an explanation needs, each thing once.
 
-use http::Request;
+use k8s_openapi::api::core::v1::{Event, Node, Pod};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Client;
 use serde_json::Value;
 
-use crate::target::{self, Target};
+use crate::client::{get, list};
+use crate::kinds::{Kind, escape};
+use crate::target;
 
 /// Owners are followed upward this far: pod, replica set, deployment, and one for custom owners.
 const OWNERS_MAX: usize = 4;
@@ -26,14 +29,19 @@ pub(super) struct Facts {
     pub(super) slices: Vec<Value>,
 }
 
-pub(super) async fn facts(client: &Client, namespace: &str, target: &Target) -> anyhow::Result<Facts> {
-    let object = get(client, &target::object(target.kind, namespace, &target.names[0])).await?;
+pub(super) async fn facts(
+    client: &Client,
+    namespace: &str,
+    kind: &Kind,
+    name: &str,
+) -> anyhow::Result<Facts> {
+    let object = get(client, &kind.object(namespace, name)).await?;
     let owners = owners(client, namespace, &object).await?;
     let pods = pods(client, namespace, &object).await?;
     let events = events(client, namespace, &object, &pods).await?;
     let nodes = nodes(client, &pods).await?;
     let slices = match kind_of(&object) {
-        "Service" => slices(client, namespace, &target.names[0]).await?,
+        "Service" => slices(client, namespace, name).await?,
         _ => Vec::new(),
     };
     Ok(Facts { object, owners, pods, events, nodes, slices })
@@ -51,18 +59,6 @@ pub(super) fn items(list: &Value) -> &[Value] {
     list.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-async fn get(client: &Client, path: &str) -> anyhow::Result<Value> {
-    Ok(client.request(Request::get(path).body(Vec::new())?).await?)
-}
-
-async fn list(client: &Client, path: &str) -> anyhow::Result<Vec<Value>> {
-    let mut answer = get(client, path).await?;
-    match answer["items"].take() {
-        Value::Array(items) => Ok(items),
-        _ => Ok(Vec::new()),
-    }
-}
-
 async fn owners(client: &Client, namespace: &str, object: &Value) -> anyhow::Result<Vec<Value>> {
     let mut chain: Vec<Value> = Vec::new();
     while chain.len() < OWNERS_MAX {
@@ -72,10 +68,9 @@ async fn owners(client: &Client, namespace: &str, object: &Value) -> anyhow::Res
         else {
             break;
         };
-        let Ok(kind) = target::kind(&reference["kind"].as_str().unwrap_or_default().to_lowercase()) else {
-            break;
-        };
-        let path = target::object(kind, namespace, reference["name"].as_str().unwrap_or_default());
+        let said = |field: &str| reference[field].as_str().unwrap_or_default();
+        let Ok(kind) = Kind::named(client, said("apiVersion"), said("kind")).await else { break };
+        let path = kind.object(namespace, said("name"));
         match get(client, &path).await {
             Ok(owner) if owner["metadata"]["uid"] == reference["uid"] => chain.push(owner),
             _ => break,
@@ -89,14 +84,9 @@ async fn pods(client: &Client, namespace: &str, object: &Value) -> anyhow::Resul
     if kind_of(object) == "Pod" {
         return Ok(vec![object.clone()]);
     }
-    let selector = &object["spec"]["selector"];
-    let Some(labels) = selector["matchLabels"].as_object().or_else(|| selector.as_object()) else {
-        return Ok(Vec::new());
-    };
-    let pairs = labels.iter().filter_map(|(key, value)| value.as_str().map(|value| format!("{key}={value}")));
-    let selector = pairs.collect::<Vec<_>>().join(",");
-    let path = target::collection(target::kind("pods")?, Some(namespace));
-    list(client, &format!("{path}?labelSelector={}", target::escape(&selector))).await
+    let Some(selector) = target::pod_selector(object) else { return Ok(Vec::new()) };
+    let path = Kind::of::<Pod>().collection(Some(namespace));
+    list(client, &format!("{path}?labelSelector={}", escape(&selector))).await
 }
 
 async fn events(
@@ -106,7 +96,7 @@ async fn events(
     pods: &[Value],
 ) -> anyhow::Result<Vec<Value>> {
     let namespace = object["metadata"]["namespace"].as_str().unwrap_or(namespace);
-    let path = target::collection(target::kind("events")?, Some(namespace));
+    let path = Kind::of::<Event>().collection(Some(namespace));
     let mut events = list(client, &path).await?;
     let uids: Vec<&Value> = std::iter::once(object).chain(pods).map(|o| &o["metadata"]["uid"]).collect();
     events.retain(|event| uids.contains(&&event["involvedObject"]["uid"]));
@@ -124,16 +114,16 @@ async fn nodes(client: &Client, pods: &[Value]) -> anyhow::Result<Vec<Value>> {
     if names.is_empty() {
         return Ok(Vec::new());
     }
-    let mut all = list(client, &target::collection(target::kind("nodes")?, None)).await?;
+    let mut all = list(client, &Kind::of::<Node>().collection(None)).await?;
     all.retain(|node| names.contains(&name_of(node)));
     Ok(all)
 }
 
 async fn slices(client: &Client, namespace: &str, service: &str) -> anyhow::Result<Vec<Value>> {
-    let path = target::collection(target::kind("endpointslices")?, Some(namespace));
+    let path = Kind::of::<EndpointSlice>().collection(Some(namespace));
     list(
         client,
-        &format!("{path}?labelSelector={}", target::escape(&format!("kubernetes.io/service-name={service}"))),
+        &format!("{path}?labelSelector={}", escape(&format!("kubernetes.io/service-name={service}"))),
     )
     .await
 }

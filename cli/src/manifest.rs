@@ -1,0 +1,121 @@
+//! Manifests: the objects in YAML and JSON files, as they were written.
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+use serde_json::Value;
+
+/// One object that says what it is and what it is called.
+pub(crate) struct Manifest {
+    /// File and document, for errors.
+    pub(crate) origin: String,
+    pub(crate) api_version: String,
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    /// All of it, also fields that no kind has: the server says which those are.
+    pub(crate) object: Value,
+}
+
+impl Manifest {
+    /// Checks that the object has `apiVersion`, `kind` and `metadata.name`.
+    pub(crate) fn new(origin: String, object: Value) -> anyhow::Result<Manifest> {
+        if !object.is_object() {
+            bail!("{origin}: an object with apiVersion, kind and metadata is expected, not {object}");
+        }
+        let text = |field: &str, value: &Value| {
+            let text = value.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
+            text.with_context(|| format!("{origin}: {field} must be set, as a string"))
+        };
+        let api_version = text("apiVersion", &object["apiVersion"])?;
+        let kind = text("kind", &object["kind"])?;
+        let name = text("metadata.name", &object["metadata"]["name"])?;
+        Ok(Manifest { origin, api_version, kind, name, object })
+    }
+
+    /// The namespace that it names, or else `default`.
+    pub(crate) fn namespace<'a>(&'a self, default: &'a str) -> &'a str {
+        self.object["metadata"]["namespace"].as_str().filter(|own| !own.is_empty()).unwrap_or(default)
+    }
+}
+
+/// The objects of files, of the `.yaml`, `.yml` and `.json` files of folders, and of `-`, in order; at least one.
+pub(crate) fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<Manifest>> {
+    let mut manifests = Vec::new();
+    for path in paths {
+        if path == Path::new("-") {
+            let mut text = String::new();
+            std::io::stdin().read_to_string(&mut text).context("cannot read standard input")?;
+            manifests.extend(parse("standard input", &text)?);
+            continue;
+        }
+        for file in files(path).with_context(|| format!("cannot read {}", path.display()))? {
+            let shown = file.display().to_string();
+            let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {shown}"))?;
+            manifests.extend(parse(&shown, &text)?);
+        }
+    }
+    if manifests.is_empty() {
+        bail!("what -f names holds no object; of a folder, the files *.yaml, *.yml and *.json are read");
+    }
+    Ok(manifests)
+}
+
+fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+    if !path.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let mut files: Vec<PathBuf> =
+        std::fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<_>>()?;
+    files.retain(|file| file.extension().is_some_and(|end| end == "yaml" || end == "yml" || end == "json"));
+    files.sort();
+    Ok(files)
+}
+
+/// The objects of a YAML or JSON text: empty documents are passed over, and a `List` stands for its items.
+pub(crate) fn parse(source: &str, text: &str) -> anyhow::Result<Vec<Manifest>> {
+    let documents: Vec<Value> =
+        serde_saphyr::from_multiple(text).with_context(|| format!("{source} is not valid YAML"))?;
+    let mut manifests = Vec::new();
+    for (number, mut document) in (1..).zip(documents.into_iter().filter(|document| !document.is_null())) {
+        let origin = format!("{source}, document {number}");
+        let is_list = document["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
+        match document.get_mut("items") {
+            Some(Value::Array(items)) if is_list => {
+                for (number, item) in (1..).zip(items.drain(..)) {
+                    manifests.push(Manifest::new(format!("{origin}, item {number}"), item)?);
+                }
+            }
+            _ => manifests.push(Manifest::new(origin, document)?),
+        }
+    }
+    Ok(manifests)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ONE: &str = "{apiVersion: v1, kind: Namespace, metadata: {name: a}}";
+
+    #[test]
+    fn empty_documents_are_passed_over_and_lists_are_opened() {
+        let text = format!("---\n---\n{ONE}\n---\n{{kind: List, items: [{ONE}, {ONE}]}}");
+        let origins: Vec<String> = parse("f", &text).unwrap().into_iter().map(|read| read.origin).collect();
+        assert_eq!(origins, ["f, document 1", "f, document 2, item 1", "f, document 2, item 2"]);
+    }
+
+    #[test]
+    fn what_is_no_object_is_refused_with_its_place() {
+        for (text, said) in [
+            ("just text", "f, document 2: an object with apiVersion"),
+            ("a: 1", "f, document 2: apiVersion must be set"),
+            ("{apiVersion: v1, kind: Pod, metadata: 1}", "f, document 2: metadata.name must be set"),
+            ("{apiVersion: v1, kind: Pod, metadata: {name: ''}}", "f, document 2: metadata.name must be set"),
+            ("{kind: List, items: [1]}", "f, document 2, item 1: an object with apiVersion"),
+        ] {
+            let error = parse("f", &format!("{ONE}\n---\n{text}")).err().unwrap().to_string();
+            assert!(error.starts_with(said), "{error}");
+        }
+    }
+}
