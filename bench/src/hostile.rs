@@ -18,7 +18,7 @@ use crate::process;
 use crate::workload;
 
 const HOSTILE: &[u8] = include_bytes!("../../tests/guests/unruly/unruly.wasm");
-const ATTACKS: [Attack; 19] = [
+const ATTACKS: [Attack; 20] = [
     Attack::new("endless loops", "/spin"),
     Attack { at_a_time: 400, ..Attack::new("a crowd of endless loops", "/spin") },
     Attack::new("loops that give way after each long turn", "/stutter?1500,1"),
@@ -35,6 +35,12 @@ const ATTACKS: [Attack; 19] = [
         at_a_time: 2,
         memory_limit_bytes: 2 << 30,
         ..Attack::new("loops over 1 GiB in one instruction", "/bulk?fill")
+    },
+    Attack {
+        at_a_time: 2,
+        memory_limit_bytes: 3 << 30,
+        wat: Some(include_str!("../../tests/guests/parts.wat")),
+        ..Attack::new("strings of 1 GiB between the parts of a component", "/")
     },
     Attack::new("loops over 1 MiB of random bytes", "/bulk?random"),
     Attack::new("all the memory it gets", "/hog"),

@@ -201,12 +201,12 @@ fn judge(end: End) -> Ended {
 
 #[cfg(test)]
 mod tests {
-    use wasmtime::{ResourceLimiter as _, Trap};
+    use wasmtime::{ResourceLimiterAsync as _, Trap};
 
     use super::*;
 
-    #[test]
-    fn ends_are_told_as_those_of_processes() {
+    #[tokio::test]
+    async fn ends_are_told_as_those_of_processes() {
         let trap = || wasmtime::Error::from(Trap::UnreachableCodeReached);
         let trap_text = "wasm trap: wasm `unreachable` instruction executed";
         let exit = |code| Err(wasmtime::Error::from(I32Exit(code)));
@@ -222,7 +222,7 @@ mod tests {
         ];
         for (result, refused, code, reason, message) in cases {
             let mut memory = MemoryLimit::new(Some(1), Arc::default());
-            assert_eq!(memory.memory_growing(0, if refused { 2 } else { 1 }, None).unwrap(), !refused);
+            assert_eq!(memory.memory_growing(0, if refused { 2 } else { 1 }, None).await.unwrap(), !refused);
             assert_eq!(judge(End::new(result, &memory)), Ended { code, reason, message: message.into() });
         }
         let stopped = Ended { code: 143, reason: Reason::Error, message: "stopped".into() };

@@ -66,13 +66,13 @@ pub fn first_lines(text: &str, bytes: usize) -> &str {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_failure_after_a_refusal_is_for_want_of_memory() {
+    #[tokio::test]
+    async fn a_failure_after_a_refusal_is_for_want_of_memory() {
         let error = wasmtime::Error::from(wasmtime::Trap::UnreachableCodeReached);
         let mut memory = MemoryLimit::new(Some(1), Default::default());
         let text = "wasm trap: wasm `unreachable` instruction executed".to_owned();
         assert_eq!(Failure::new(&error, &memory), Failure::Trap(text.clone()));
-        assert!(!wasmtime::ResourceLimiter::memory_growing(&mut memory, 0, 2, None).unwrap());
+        assert!(!wasmtime::ResourceLimiterAsync::memory_growing(&mut memory, 0, 2, None).await.unwrap());
         assert_eq!(Failure::new(&error, &memory), Failure::OutOfMemory(text));
     }
 

@@ -153,7 +153,7 @@ impl Guest {
         let (open, senders) = (HashMap::new(), HashMap::new());
         let guest = Self { grants, memory, table, open, senders, wasi, http, outgoing };
         let mut store = Store::new(engine, guest);
-        store.limiter(|guest| &mut guest.memory);
+        store.limiter_async(|guest| &mut guest.memory);
         store.set_hostcall_fuel(CALL_BYTES);
         store.set_epoch_deadline(1);
         store.epoch_deadline_callback(|mut guest| match guest.data_mut().is_within_bounds() {

@@ -2,13 +2,21 @@
 //!
 //! A refused growth is not yet a failure: `memory.grow` returns -1 and the guest may make do. What ends after a
 //! refusal, though, ended for want of memory.
+//!
+//! This is also where an instance is found to be *unwieldy*: two of its memories are large. The engine copies a string from one
+//! part of a composed component to another in one go, and nothing can interrupt that. Such a string is no longer than the smaller
+//! of the two memories, so the instance gives way before the second one becomes large, and goes on in the background.
 
 use std::sync::Arc;
 
-use wasmtime::ResourceLimiter;
+use wasmtime::ResourceLimiterAsync;
+use wasmtime_wasi::async_trait;
 
 use super::held::HeldByHost;
-use super::meter::Meter;
+use super::meter::{Counted, Meter};
+
+/// A memory beyond this is large: as much as a guest may hand to the host in one call.
+const LARGE_BYTES: usize = 16 << 20;
 
 /// Counts what the instance's linear memories and tables take, with what the host holds for it, and refuses what is beyond
 /// the limit.
@@ -22,6 +30,10 @@ pub(super) struct MemoryLimit {
     /// Held by the host on the instance's behalf, when that was last looked at.
     held_bytes: usize,
     refused: bool,
+    /// How often a memory was let become large.
+    large_memories: u32,
+    /// From the second time on.
+    unwieldy: Option<Counted>,
 }
 
 impl MemoryLimit {
@@ -29,7 +41,16 @@ impl MemoryLimit {
     pub(super) fn new(limit_bytes: Option<u64>, meter: Arc<Meter>) -> Self {
         let limit_bytes =
             limit_bytes.map_or(usize::MAX, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-        Self { meter, limit_bytes, used_bytes: 0, pending_bytes: 0, held_bytes: 0, refused: false }
+        Self {
+            meter,
+            limit_bytes,
+            used_bytes: 0,
+            pending_bytes: 0,
+            held_bytes: 0,
+            refused: false,
+            large_memories: 0,
+            unwieldy: None,
+        }
     }
 
     /// Whether the instance was ever refused memory.
@@ -71,9 +92,24 @@ impl Drop for MemoryLimit {
     }
 }
 
-impl ResourceLimiter for MemoryLimit {
-    fn memory_growing(&mut self, current: usize, desired: usize, _: Option<usize>) -> wasmtime::Result<bool> {
-        Ok(self.grow(desired.saturating_sub(current)))
+#[async_trait]
+impl ResourceLimiterAsync for MemoryLimit {
+    async fn memory_growing(
+        &mut self,
+        current: usize,
+        desired: usize,
+        maximum: Option<usize>,
+    ) -> wasmtime::Result<bool> {
+        let is_granted = self.grow(desired.saturating_sub(current));
+        let becomes_large = current <= LARGE_BYTES && LARGE_BYTES < desired;
+        if is_granted && becomes_large && maximum.is_none_or(|maximum| desired <= maximum) {
+            self.large_memories += 1;
+            if self.large_memories == 2 {
+                self.unwieldy = Some(Counted::begin(&self.meter, |meter| &meter.unwieldy).0);
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(is_granted)
     }
 
     fn memory_grow_failed(&mut self, _: wasmtime::Error) -> wasmtime::Result<()> {
@@ -81,7 +117,12 @@ impl ResourceLimiter for MemoryLimit {
         Ok(())
     }
 
-    fn table_growing(&mut self, current: usize, desired: usize, _: Option<usize>) -> wasmtime::Result<bool> {
+    async fn table_growing(
+        &mut self,
+        current: usize,
+        desired: usize,
+        _: Option<usize>,
+    ) -> wasmtime::Result<bool> {
         Ok(self.grow(desired.saturating_sub(current).saturating_mul(size_of::<usize>())))
     }
 
@@ -95,49 +136,66 @@ impl ResourceLimiter for MemoryLimit {
 mod tests {
     use super::*;
 
-    #[test]
-    fn memories_and_tables_share_the_limit() {
+    #[tokio::test]
+    async fn memories_and_tables_share_the_limit() {
         let mut limit = MemoryLimit::new(Some(1000), Arc::default());
-        assert!(limit.memory_growing(0, 600, None).unwrap());
-        assert!(limit.table_growing(0, 50, None).unwrap());
+        assert!(limit.memory_growing(0, 600, None).await.unwrap());
+        assert!(limit.table_growing(0, 50, None).await.unwrap());
         assert!(!limit.refused());
-        assert!(!limit.memory_growing(600, 601, None).unwrap());
+        assert!(!limit.memory_growing(600, 601, None).await.unwrap());
         assert!(limit.refused());
     }
 
-    #[test]
-    fn what_the_host_holds_counts_too() {
+    #[tokio::test]
+    async fn what_the_host_holds_counts_too() {
         let mut limit = MemoryLimit::new(Some(1000), Arc::default());
         let meter = limit.meter.clone();
-        assert!(limit.memory_growing(0, 600, None).unwrap());
+        assert!(limit.memory_growing(0, 600, None).await.unwrap());
         let held = |headers| HeldByHost { headers, bodies: 0 };
         assert!(limit.hold(held(400)) && limit.hold(held(300)));
         assert_eq!(meter.counts().working_set_bytes, 1000, "the most that it was");
         assert_eq!(meter.counts().working_set_bytes, 900);
-        assert!(!limit.memory_growing(600, 701, None).unwrap());
+        assert!(!limit.memory_growing(600, 701, None).await.unwrap());
         assert!(limit.hold(held(0)) && !limit.hold(held(401)));
         drop(limit);
         meter.counts();
         assert_eq!(meter.counts().working_set_bytes, 0);
     }
 
-    #[test]
-    fn growth_that_failed_is_not_counted() {
+    #[tokio::test]
+    async fn growth_that_failed_is_not_counted() {
         let mut limit = MemoryLimit::new(Some(1000), Arc::default());
         let meter = limit.meter.clone();
-        assert!(limit.memory_growing(0, 1000, None).unwrap());
+        assert!(limit.memory_growing(0, 1000, None).await.unwrap());
         limit.memory_grow_failed(wasmtime::Error::msg("no pages")).unwrap();
-        assert!(limit.memory_growing(0, 1000, None).unwrap());
+        assert!(limit.memory_growing(0, 1000, None).await.unwrap());
         assert_eq!(meter.counts().working_set_bytes, 1000);
         drop(limit);
         meter.counts();
         assert_eq!(meter.counts().working_set_bytes, 0, "it went with the instance");
     }
 
-    #[test]
-    fn without_a_limit_nothing_is_refused() {
+    #[tokio::test]
+    async fn without_a_limit_nothing_is_refused() {
         let mut limit = MemoryLimit::new(None, Arc::default());
-        assert!(limit.memory_growing(0, usize::MAX, None).unwrap());
-        assert!(limit.table_growing(0, usize::MAX, None).unwrap());
+        assert!(limit.memory_growing(0, usize::MAX, None).await.unwrap());
+        assert!(limit.table_growing(0, usize::MAX, None).await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn an_instance_is_unwieldy_from_its_second_large_memory_to_its_end() {
+        let mut limit = MemoryLimit::new(None, Arc::default());
+        let meter = limit.meter.clone();
+        let (large, beyond) = (LARGE_BYTES + 1, Some(LARGE_BYTES));
+        for (current, desired, maximum) in
+            [(0, large, None), (large, 9 * large, None), (0, LARGE_BYTES, None), (0, large, beyond)]
+        {
+            assert!(limit.memory_growing(current, desired, maximum).await.unwrap());
+            assert!(!meter.is_unwieldy(), "{current} to {desired}");
+        }
+        assert!(limit.memory_growing(LARGE_BYTES, large, None).await.unwrap());
+        assert!(meter.is_unwieldy());
+        drop(limit);
+        assert!(!meter.is_unwieldy());
     }
 }

@@ -34,6 +34,8 @@ pub struct Meter {
     pub(super) computing: AtomicUsize,
     /// Its guests that have worked on one request for long.
     pub(super) lasting: AtomicUsize,
+    /// Its instances that may do long copies which nothing interrupts: see [`super::memory`].
+    pub(super) unwieldy: AtomicUsize,
     /// Made with the first request: most pods are idle.
     requests: OnceLock<Box<Requests>>,
 }
@@ -103,8 +105,14 @@ impl Meter {
             calls: AtomicUsize::new(0),
             computing: AtomicUsize::new(0),
             lasting: AtomicUsize::new(0),
+            unwieldy: AtomicUsize::new(0),
             requests: OnceLock::new(),
         }
+    }
+
+    /// Whether one of its instances is unwieldy.
+    pub(super) fn is_unwieldy(&self) -> bool {
+        self.unwieldy.load(Ordering::Relaxed) > 0
     }
 
     /// Counts a request whose response began after so long.

@@ -3,6 +3,7 @@
 //! A guest *lasts* once it has worked on one request for long. From then on a turn of it is *heavy* if it is not quick, or if one
 //! such turn of all its container's guests that last is not. A container has an allowance for heavy turns, wherever they are taken. While that is spent, the guests that take them
 //! belong in the background. It is filled by time and not by light turns, of which a guest can take as many as it likes.
+//! They belong there, too, while an instance of their container is unwieldy, whose next turn may take a second.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -85,7 +86,7 @@ impl Pace {
         } else if !self.meter.cpu.is_overdrawn() {
             self.calm_turns = self.calm_turns.saturating_add(1);
         }
-        is_heavy && is_too_much
+        (is_heavy && is_too_much) || self.meter.is_unwieldy()
     }
 
     /// How many of its container's guests that last there are for each thread that serves.
@@ -95,7 +96,7 @@ impl Pace {
 
     /// Whether it may leave the background.
     pub(super) fn is_calm(&self) -> bool {
-        self.calm_turns >= CALM_TURNS
+        self.calm_turns >= CALM_TURNS && !self.meter.is_unwieldy()
     }
 
     /// The longest that it worked on one request in one go.

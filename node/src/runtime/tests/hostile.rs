@@ -69,6 +69,29 @@ async fn tables_count_against_the_limit_of_memory() {
     }
 }
 
+/// The test's one thread is the one that serves.
+#[tokio::test]
+async fn a_long_string_between_the_parts_of_a_component_is_not_copied_by_a_thread_that_serves() {
+    let node = Node::new();
+    // 128 MiB.
+    let text = include_str!("../../../../tests/guests/parts.wat");
+    let text = text.replace("16384", "2048").replace("0x40000000", "0x8000000");
+    let for_wasi_3 =
+        text.replace("(component $taker", "(component $taker (core func (canon waitable-set.new))");
+    let kept = Instances::Reused(Reuse { requests: 10, at_a_time: 1, idle: DEADLINE });
+    for (text, instances) in [(&text, Instances::Fresh), (&text, kept), (&for_wasi_3, Instances::Fresh)] {
+        let bytes = wat::parse_str(text).unwrap();
+        let artifact = node.runtime.prepare(digest::Digest::of(&bytes).as_str(), bytes.into()).await.unwrap();
+        let container =
+            node.start("hello", |spec| (spec.artifact, spec.instances) = (artifact, instances)).await;
+        let serving = cpu::Stopwatch::exact();
+        let Err(CallError::Trap(message)) = get(&container, "/").await else { panic!("it traps at its end") };
+        assert!(message.contains("unreachable"), "{message}");
+        let (here, in_all) = (serving.worked(), container.meter().counts().cpu);
+        assert!(here < in_all / 2, "{here:?} of {in_all:?} with {instances:?}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_storm_of_requests_is_held_to_the_handles_of_an_instance() {
     let node = Node::new();
