@@ -177,20 +177,21 @@ fn needs_address(service: &Service) -> bool {
 }
 
 fn needs_ports(service: &Service) -> bool {
-    match service_type(service) {
-        "NodePort" => true,
-        "LoadBalancer" => {
-            service.spec.as_ref().and_then(|spec| spec.allocate_load_balancer_node_ports) != Some(false)
-        }
-        _ => false,
-    }
+    matches!(service_type(service), "NodePort" | "LoadBalancer")
+}
+
+/// Whether ports that name no node port are given one. A load balancer that wants none still has those that it names.
+fn is_given_ports(service: &Service) -> bool {
+    let declines =
+        service.spec.as_ref().and_then(|spec| spec.allocate_load_balancer_node_ports) == Some(false);
+    needs_ports(service) && !(declines && service_type(service) == "LoadBalancer")
 }
 
 /// What an update leaves out it keeps, and what its type no longer has it loses, so that a manifest without
 /// addresses can be applied again and again, also after a change of type.
 fn keep_assigned(service: &mut Service, old: &Service) {
     let (address, ports) = (needs_address(service), needs_ports(service));
-    let had_address = needs_address(old);
+    let (had_address, gives) = (needs_address(old), is_given_ports(service));
     let (Some(spec), Some(before)) = (service.spec.as_mut(), old.spec.as_ref()) else { return };
     let unset = spec.cluster_ip.as_deref().is_none_or(str::is_empty);
     if address && had_address && unset {
@@ -205,7 +206,7 @@ fn keep_assigned(service: &mut Service, old: &Service) {
         let same =
             before.ports.iter().flatten().find(|own| own.port == port.port && own.protocol == port.protocol);
         let assigned = same.and_then(|own| own.node_port);
-        if ports && port.node_port.unwrap_or(0) == 0 {
+        if gives && port.node_port.unwrap_or(0) == 0 {
             port.node_port = assigned;
         } else if !ports && port.node_port == assigned {
             port.node_port = None;
@@ -257,7 +258,7 @@ fn assign_ports(
     seed: u32,
     errors: &mut FieldErrors,
 ) -> Result<(), Refusal> {
-    let needed = needs_ports(service);
+    let (needed, gives) = (needs_ports(service), is_given_ports(service));
     let Some(spec) = service.spec.as_mut().filter(|_| needed) else { return Ok(()) };
     let free = |port: u16| is_free(&format!("{PORT_KEYS}{port}"));
     // The same number may serve two protocols of one Service, so only what others own is taken.
@@ -268,6 +269,9 @@ fn assign_ports(
     let list = spec_path.child("ports");
     for (index, port) in ports.iter_mut().enumerate() {
         let asked = port.node_port.unwrap_or(0);
+        if asked == 0 && !gives {
+            continue;
+        }
         if asked == 0 {
             let size = u32::from(NODE_PORTS.end() - NODE_PORTS.start()) + 1;
             let nth = |offset: u32| NODE_PORTS.start() + u16::try_from(offset).unwrap_or(0);

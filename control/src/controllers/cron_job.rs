@@ -122,7 +122,8 @@ fn start_due(
     let created = cron_job.metadata.creation_timestamp.as_ref();
     let Some(since) = status.last_schedule_time.as_ref().or(created).map(|time| time.0) else { return };
     let deadline = spec.starting_deadline_seconds.map(SignedDuration::from_secs);
-    let in_time = deadline.map_or(since, |deadline| since.max(now - deadline));
+    let earliest = deadline.and_then(|deadline| now.checked_sub(deadline).ok());
+    let in_time = earliest.map_or(since, |earliest| since.max(earliest));
     let Some((due, missed)) = schedule.last(in_time, now, zone, MISSED_MAX) else {
         let late = schedule.last(since, in_time, zone, 0).map(|(due, _)| due);
         return note_missed(late, plan);

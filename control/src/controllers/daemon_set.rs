@@ -47,6 +47,8 @@ pub(crate) struct Plan {
     pub(crate) actions: Vec<Action>,
     /// The status to write, when it differs from the stored one.
     pub(crate) status: Option<DaemonSetStatus>,
+    /// The same while there are actions, to be written only if one fails: else the next pass has newer counts.
+    pub(crate) if_failed: Option<DaemonSetStatus>,
     pub(crate) again_after: Option<Duration>,
 }
 
@@ -94,8 +96,9 @@ pub(crate) fn plan(set: &DaemonSet, observed: Observed, now: Timestamp) -> Plan 
             actions = forget(spec, &claim.owned, &history.hash, &observed.revisions);
         }
     }
-    let status = (actions.is_empty() && set.status.as_ref() != Some(&status)).then_some(status);
-    Plan { actions, status, again_after }
+    let mut status = (set.status.as_ref() != Some(&status)).then_some(status);
+    let if_failed = status.take_if(|_| !actions.is_empty());
+    Plan { actions, status, if_failed, again_after }
 }
 
 /// The pods by their nodes, and those whose node does not exist and that nobody runs.

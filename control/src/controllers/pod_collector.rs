@@ -82,6 +82,9 @@ impl Controller for PodCollector {
 
     async fn apply(shell: Shell, pod: Arc<Pod>) -> Result<(), Status> {
         let meta = &pod.metadata;
+        if facts::node_name(&pod).is_some() && !facts::is_finished(&pod) {
+            shell.objects.mark_disrupted(&pod, "DeletionByPodGC", "PodGC: node no longer exists").await?;
+        }
         // No node will confirm that the pod has ended.
         let options = DeleteOptions {
             uid: meta.uid.clone(),

@@ -78,7 +78,10 @@ impl<'a> Acting<'a> {
     /// The same, with one more finalizer.
     pub(crate) async fn adopt_held<T: Resource>(&self, orphan: &T, finalizer: &str) -> Result<(), Status> {
         let adopt = |adopted: &mut T| {
-            adopted.metadata_mut().finalizers.get_or_insert_default().push(finalizer.to_owned());
+            let finalizers = adopted.metadata_mut().finalizers.get_or_insert_default();
+            if !finalizers.iter().any(|own| own == finalizer) {
+                finalizers.push(finalizer.to_owned());
+            }
             facts::adopt(adopted, self.owner.clone());
         };
         self.shell.objects.amend(orphan, adopt).await

@@ -52,6 +52,8 @@ pub(crate) struct Plan {
     pub(crate) actions: Vec<Action>,
     /// The status to write, when it differs from the stored one.
     pub(crate) status: Option<ReplicaSetStatus>,
+    /// The counts to write if an action fails: no pass that writes them may follow for long.
+    pub(crate) if_failed: Option<ReplicaSetStatus>,
     pub(crate) again_after: Option<Duration>,
 }
 
@@ -65,13 +67,13 @@ pub(crate) fn plan(replica_set: &ReplicaSet, observed: Observed, now: Timestamp)
             claim.owned.iter().chain(&claim.adopt).filter(|pod| facts::is_active(pod)).collect();
         actions.append(&mut resize(spec.replicas.unwrap_or(1), &active, &observed.siblings));
     }
+    let (status, again_after) = status::met(replica_set, &claim.owned, now);
     if !actions.is_empty() {
         // The pass that follows finds the pods as these actions leave them, and writes the counts once.
-        return Plan { actions, ..Plan::default() };
+        return Plan { actions, status: None, if_failed: Some(status), again_after };
     }
-    let (status, again_after) = status::met(replica_set, &claim.owned, now);
     let status = (replica_set.status.as_ref() != Some(&status)).then_some(status);
-    Plan { actions, status, again_after }
+    Plan { actions, status, if_failed: None, again_after }
 }
 
 fn claim_actions(claim: &Claim<Pod>) -> Vec<Action> {

@@ -7,6 +7,7 @@ mod queue;
 
 use std::collections::HashMap;
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,9 @@ use crate::usage::Usage;
 const IN_FLIGHT_MAX: usize = 64;
 /// Plans made in one go: other tasks of the thread, and newer changes, come in between.
 const PLANS_PER_TURN: usize = 128;
+
+/// A key that wants to wait for longer is looked at in between: objects may name times beyond what a clock can count.
+const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A key rests after its plan for so many times as long as the plan took to make: a single object with ten thousand
 /// pods takes a tenth of a core at most, and one with ten hardly rests.
@@ -203,7 +207,14 @@ impl Runner {
             }
             let Some(key) = self.queue.take(Instant::now()) else { return false };
             let began = Instant::now();
-            let Planned { plan, again_after } = self.controller.work_on(&key, &self.view, &self.shell);
+            // An object that no plan can be made for must not keep all others from theirs.
+            let planned =
+                catch_unwind(AssertUnwindSafe(|| self.controller.work_on(&key, &self.view, &self.shell)));
+            let Ok(Planned { plan, again_after }) = planned else {
+                tracing::error!(controller = self.controller.name(), %key, "planning ended in a panic");
+                self.queue.done(&key, Ended::Badly, Revision::default(), Instant::now(), Duration::ZERO);
+                continue;
+            };
             let rest = rest_after(began.elapsed()).max(self.controller.rest());
             match plan {
                 Some(plan) => {
@@ -213,7 +224,7 @@ impl Runner {
                 None => self.queue.done(&key, Ended::Well, Revision::default(), Instant::now(), rest),
             }
             if let Some(wait) = again_after {
-                self.queue.add_at(key, Instant::now() + wait);
+                self.queue.add_at(key, Instant::now() + wait.min(WAIT_MAX));
             }
         }
         true

@@ -46,6 +46,8 @@ pub(crate) struct Plan {
     pub(crate) actions: Vec<Action>,
     /// The status to write, when it differs from the stored one.
     pub(crate) status: Option<StatefulSetStatus>,
+    /// The same while there are actions, to be written only if one fails: else the next pass has newer counts.
+    pub(crate) if_failed: Option<StatefulSetStatus>,
     pub(crate) again_after: Option<Duration>,
 }
 
@@ -98,8 +100,9 @@ pub(crate) fn plan(set: &StatefulSet, observed: Observed, now: Timestamp) -> Pla
     if actions.is_empty() && !is_leaving {
         actions = forget(spec, &members, &status, &observed.revisions);
     }
-    let status = (actions.is_empty() && set.status.as_ref() != Some(&status)).then_some(status);
-    Plan { actions, status, again_after: members.again_after }
+    let mut status = (set.status.as_ref() != Some(&status)).then_some(status);
+    let if_failed = status.take_if(|_| !actions.is_empty());
+    Plan { actions, status, if_failed, again_after: members.again_after }
 }
 
 /// Claims come before the pods that use them, and change hands before pods go.
@@ -187,12 +190,19 @@ fn outdated(spec: &StatefulSetSpec, members: &Members, update: &str) -> Vec<Arc<
     let Some(partition) = partition(spec) else { return Vec::new() };
     let rolling = spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
     let most = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
-    let mut left = most.map_or(1, |most| facts::part_of(most, members.slots.len()).max(1));
+    let mut left = most.map_or(1, |most| facts::part_of(most, members.wanted).max(1));
+    // Pods with lower numbers may be missing already.
+    let mut spare =
+        left.saturating_sub(members.slots.iter().filter(|slot| slot.health != Health::Well).count());
     let mut outdated = Vec::new();
     for slot in members.slots.iter().skip(partition).rev() {
         let Some(pod) = slot.pod.as_ref().filter(|_| left > 0) else { break };
         let is_old = facts::label(&pod.metadata, revisions::REVISION_LABEL) != Some(update);
         if is_old && !facts::is_terminating(&pod.metadata) {
+            if slot.health == Health::Well {
+                let Some(fewer) = spare.checked_sub(1) else { continue };
+                spare = fewer;
+            }
             outdated.push(pod.clone());
             left -= 1;
         } else if slot.health != Health::Well {

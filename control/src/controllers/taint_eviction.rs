@@ -1,11 +1,13 @@
 //! Pods that must leave a node because they do not tolerate its `NoExecute` taints, at once or after a while.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_spec::status::Status;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::runner::{Controller, Planned, Shell};
 use super::{facts, outcome};
@@ -33,7 +35,7 @@ pub(crate) fn judge(pod: &Pod, taints: &[Taint], now: Timestamp) -> Verdict {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let mut verdict = Verdict::Stays;
     for taint in taints.iter().filter(|taint| taint.effect == "NoExecute") {
-        verdict = match (verdict, judge_taint(taint, tolerations, now)) {
+        verdict = match (verdict, judge_taint(pod, taint, tolerations, now)) {
             (Verdict::Leaves, _) | (_, Verdict::Leaves) => return Verdict::Leaves,
             (Verdict::StaysFor(a), Verdict::StaysFor(b)) => Verdict::StaysFor(a.min(b)),
             (Verdict::Stays, other) | (other, Verdict::Stays) => other,
@@ -42,7 +44,7 @@ pub(crate) fn judge(pod: &Pod, taints: &[Taint], now: Timestamp) -> Verdict {
     verdict
 }
 
-fn judge_taint(taint: &Taint, tolerations: &[Toleration], now: Timestamp) -> Verdict {
+fn judge_taint(pod: &Pod, taint: &Taint, tolerations: &[Toleration], now: Timestamp) -> Verdict {
     let covering: Vec<&Toleration> =
         tolerations.iter().filter(|toleration| covers(toleration, taint)).collect();
     if covering.is_empty() {
@@ -52,13 +54,37 @@ fn judge_taint(taint: &Taint, tolerations: &[Toleration], now: Timestamp) -> Ver
         return Verdict::Stays;
     };
     let allowed = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
-    let since = taint.time_added.clone().unwrap_or_else(|| facts::stamp(now));
+    // A pod that came after the taint has all of its time, too.
+    let since = taint.time_added.clone().unwrap_or(Time(now));
+    let since = pod.metadata.creation_timestamp.clone().map_or(since.clone(), |created| created.max(since));
     facts::remaining(&since, allowed, now).map_or(Verdict::Leaves, Verdict::StaysFor)
 }
 
 /// Evicts pods from tainted nodes. Its keys are pods.
 #[derive(Debug, Default)]
-pub(crate) struct TaintEviction;
+pub(crate) struct TaintEviction {
+    /// By node, the taints that pods may have to leave for, each with its time.
+    taints: HashMap<String, Vec<Taint>>,
+}
+
+impl TaintEviction {
+    /// Takes over a node's taints; returns whether they are others than before. One that does not say when it was added, as
+    /// none of `kubectl taint` does, counts from when this member first saw it.
+    fn observe_node(&mut self, name: &str, node: Option<&Node>) -> bool {
+        let before = self.taints.remove(name).unwrap_or_default();
+        let mut taints = node.map(evicting).unwrap_or_default();
+        for taint in taints.iter_mut().filter(|taint| taint.time_added.is_none()) {
+            let known = before.iter().find(|known| (&known.key, &known.value) == (&taint.key, &taint.value));
+            taint.time_added =
+                known.map_or_else(|| Some(Time(Timestamp::now())), |known| known.time_added.clone());
+        }
+        let has_changed = taints != before;
+        if !taints.is_empty() {
+            self.taints.insert(name.to_owned(), taints);
+        }
+        has_changed
+    }
+}
 
 impl Controller for TaintEviction {
     const NAME: &'static str = "taint-eviction-controller";
@@ -69,12 +95,8 @@ impl Controller for TaintEviction {
             Change::Pod(delta) if delta.new.as_ref().is_some_and(|pod| facts::node_name(pod).is_some()) => {
                 wake(delta.key.clone());
             }
-            Change::Node(delta) => {
-                let taints =
-                    |node: &Option<Arc<Node>>| node.as_ref().map(|node| evicting(node)).unwrap_or_default();
-                if taints(&delta.old) != taints(&delta.new) {
-                    view.pods.in_place(delta.key.name()).for_each(|pod| wake(ObjectKey::of(&pod.metadata)));
-                }
+            Change::Node(delta) if self.observe_node(delta.key.name(), delta.new.as_deref()) => {
+                view.pods.in_place(delta.key.name()).for_each(|pod| wake(ObjectKey::of(&pod.metadata)));
             }
             _ => {}
         }
@@ -82,9 +104,10 @@ impl Controller for TaintEviction {
 
     fn plan(&mut self, key: &ObjectKey, view: &View, now: Timestamp) -> Planned<Arc<Pod>> {
         let Some(pod) = view.pods.get(key) else { return Planned::nothing() };
-        let node = facts::node_name(pod).and_then(|name| view.nodes.get(&ObjectKey::new("", name)));
-        let Some(node) = node else { return Planned::nothing() };
-        match judge(pod, &evicting(node), now) {
+        let Some(taints) = facts::node_name(pod).and_then(|name| self.taints.get(name)) else {
+            return Planned::nothing();
+        };
+        match judge(pod, taints, now) {
             Verdict::Stays => Planned::nothing(),
             Verdict::StaysFor(wait) => Planned { plan: None, again_after: Some(wait) },
             Verdict::Leaves => Planned { plan: Some(pod.clone()), again_after: None },
@@ -94,6 +117,8 @@ impl Controller for TaintEviction {
     async fn apply(shell: Shell, pod: Arc<Pod>) -> Result<(), Status> {
         let meta = &pod.metadata;
         let (namespace, name) = (facts::namespace(meta), facts::name(meta));
+        let why = "Taint manager: deleting due to NoExecute taint";
+        shell.objects.mark_disrupted(&pod, "DeletionByTaintManager", why).await?;
         shell.recorder.record(Occurrence {
             component: Self::NAME,
             about: reference(&*pod),
@@ -116,7 +141,6 @@ fn evicting(node: &Node) -> Vec<Taint> {
 mod tests {
     use super::*;
     use k8s_openapi::api::core::v1::PodSpec;
-    use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()

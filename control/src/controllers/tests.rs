@@ -2,6 +2,7 @@
 
 mod budgets;
 mod cluster;
+mod corners;
 pub(super) mod stage;
 
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};

@@ -60,7 +60,11 @@ impl Objects {
                 },
             }
             if commit == Commit::Write {
-                self.mark_evicted(&pod).await?;
+                match self.mark_disrupted(&pod, "EvictionByEvictionAPI", "Eviction API: evicting").await {
+                    // Whoever writes it at the same time has the newer word.
+                    Err(status) if status.reason == Reason::Conflict => {}
+                    marked => marked?,
+                }
             }
             let uid = options.uid.clone().or_else(|| pod.metadata.uid.clone());
             let options = DeleteOptions { uid, ..options.clone() };
@@ -70,22 +74,23 @@ impl Objects {
         Err(Status::server_timeout(&**kind, "evict", 1))
     }
 
-    /// Says in the pod's status why it goes. Whoever writes it at the same time has the newer word.
-    async fn mark_evicted(&self, pod: &Pod) -> Result<(), Status> {
+    /// Says in the status of a pod that it goes through no fault of its own, which a Job's `podFailurePolicy` may ask about. A
+    /// pod that is gone is no error; one that has changed is a conflict.
+    pub(crate) async fn mark_disrupted(&self, pod: &Pod, reason: &str, message: &str) -> Result<(), Status> {
         let mut pod = pod.clone();
         let conditions = pod.status.get_or_insert_default().conditions.get_or_insert_default();
         conditions.retain(|own| own.type_ != "DisruptionTarget");
         conditions.push(PodCondition {
             type_: "DisruptionTarget".to_owned(),
             status: "True".to_owned(),
-            reason: Some("EvictionByEvictionAPI".to_owned()),
-            message: Some("Eviction API: evicting".to_owned()),
+            reason: Some(reason.to_owned()),
+            message: Some(message.to_owned()),
             last_transition_time: Some(facts::stamp(Timestamp::now())),
             ..PodCondition::default()
         });
         match self.update_status(&pod).await {
             Ok(_) => Ok(()),
-            Err(status) if matches!(status.reason, Reason::Conflict | Reason::NotFound) => Ok(()),
+            Err(status) if status.reason == Reason::NotFound => Ok(()),
             Err(status) => Err(status),
         }
     }

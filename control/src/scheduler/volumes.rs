@@ -4,7 +4,7 @@
 //! volume suits it, or where one can be made; the node that is chosen is written on it, and the pod waits until it is
 //! bound.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -37,7 +37,9 @@ pub(super) fn claims_of(pod: &Pod) -> Vec<ClaimName> {
     let claims = volumes.filter_map(|volume| {
         Some(ClaimName { name: claim_of(pod, volume)?, is_ephemeral: volume.ephemeral.is_some() })
     });
-    claims.collect()
+    // Two volumes may name the same.
+    let mut seen = BTreeSet::new();
+    claims.filter(|claim| seen.insert(claim.name.clone())).collect()
 }
 
 /// Claims, volumes and classes, kept up to date change by change.
@@ -140,20 +142,22 @@ impl Needs {
         let is_near = |volume: &PersistentVolume| {
             node.labels().is_some_and(|labels| matching::is_near(volume, &node.name, labels))
         };
+        // Each claim needs a volume of its own.
+        let (mut wanted, mut offered) = (0, BTreeSet::new());
         for need in &self.all {
             match need {
                 Need::Near(volume) if !is_near(volume) => return Err(Rejection::VolumeElsewhere),
                 Need::On(chosen) if **chosen != *node.name => return Err(Rejection::VolumeElsewhere),
-                Need::AnyOf { free, can_be_made } => {
-                    let is_made = *can_be_made && node.makes_volumes();
-                    if !is_made && !free.iter().any(|volume| is_near(volume)) {
-                        return Err(Rejection::NoVolume);
-                    }
+                Need::AnyOf { free, can_be_made } if !(*can_be_made && node.makes_volumes()) => {
+                    let mut near = free.iter().filter(|volume| is_near(volume)).peekable();
+                    near.peek().ok_or(Rejection::NoVolume)?;
+                    offered.extend(near.map(|volume| facts::name(&volume.metadata)));
+                    wanted += 1;
                 }
-                Need::Near(_) | Need::On(_) => {}
+                Need::Near(_) | Need::On(_) | Need::AnyOf { .. } => {}
             }
         }
-        Ok(())
+        if offered.len() < wanted { Err(Rejection::NoVolume) } else { Ok(()) }
     }
 
     /// True when a pod that came to a node took a claim that only one may use.

@@ -89,6 +89,14 @@ fn updates_keep_move_and_free() {
     let port = |number: u16| json!([{"port": number, "protocol": "TCP"}]);
     for (spec, expected) in [
         (json!({"type": "NodePort", "ports": port(80)}), "10.43.0.20 30100; "),
+        (
+            json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports}),
+            "10.43.0.20 30100; ",
+        ),
+        (
+            json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": port(80)}),
+            "10.43.0.20 0; -30100",
+        ),
         (json!({"type": "ClusterIP", "ports": port(80)}), "10.43.0.20 0; -30100"),
         (
             json!({"type": "ClusterIP", "clusterIP": "10.43.0.20", "clusterIPs": ["10.43.0.20"], "ports": ports}),

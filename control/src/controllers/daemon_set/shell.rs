@@ -65,22 +65,27 @@ impl Controller for DaemonSetController {
     }
 
     async fn apply(shell: Shell, Task { set, plan }: Task) -> Result<(), Status> {
-        let acting = Acting::of(&shell, Self::NAME, &*set);
-        for action in plan.actions {
-            match action {
-                Action::Adopt { pod } => acting.adopt(&*pod).await?,
-                Action::Release { pod } => acting.release(&*pod).await?,
-                Action::Revise(change) => revisions::apply(&shell, &acting, change).await?,
-                Action::Create { pods } => acting.create(pods).await?,
-                Action::Delete { pods } => acting.delete(&pods).await?,
-            }
-        }
-        if let Some(status) = plan.status {
+        let done = carry_out(&shell, &set, plan.actions).await;
+        if let Some(status) = if done.is_ok() { plan.status } else { plan.if_failed } {
             let set = DaemonSet { status: Some(status), ..(*set).clone() };
             shell.objects.update_status(&set).await?;
         }
-        Ok(())
+        done
     }
+}
+
+async fn carry_out(shell: &Shell, set: &DaemonSet, actions: Vec<Action>) -> Result<(), Status> {
+    let acting = Acting::of(shell, DaemonSetController::NAME, set);
+    for action in actions {
+        match action {
+            Action::Adopt { pod } => acting.adopt(&*pod).await?,
+            Action::Release { pod } => acting.release(&*pod).await?,
+            Action::Revise(change) => revisions::apply(shell, &acting, change).await?,
+            Action::Create { pods } => acting.create(pods).await?,
+            Action::Delete { pods } => acting.delete(&pods).await?,
+        }
+    }
+    Ok(())
 }
 
 /// What of a node a DaemonSet looks at: nodes report themselves often, and this changes rarely.

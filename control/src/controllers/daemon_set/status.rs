@@ -38,7 +38,8 @@ pub(super) fn of(
             }
         }
         let is_new = |pod| facts::label(pod, REVISION_LABEL) == Some(hash);
-        updated += usize::from(alive().any(|pod| is_new(&pod.metadata)));
+        // While an old pod serves beside the new one, nothing says that the new one ever will.
+        updated += usize::from(alive().count() > 0 && alive().all(|pod| is_new(&pod.metadata)));
     }
     let stored = set.status.as_ref();
     let status = DaemonSetStatus {

@@ -283,6 +283,7 @@ fn with_surge_the_new_pod_serves_before_the_old_one_goes() {
     world.set_image("v2");
     world.settle();
     assert_eq!((world.with_image("v1"), world.with_image("v2"), world.status()[3]), (4, 2, 4));
+    assert_eq!(world.status()[4], 0, "no node counts as updated");
     world.is_quick = true;
     world.all_ready();
     world.settle();

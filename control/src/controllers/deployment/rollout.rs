@@ -42,6 +42,11 @@ impl Draft {
         self.stored.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0)
     }
 
+    /// Those of them that stay. The status of a ReplicaSet that has just shrunk still counts the pods that it is deleting.
+    fn staying(&self) -> i32 {
+        self.available().min(self.replicas())
+    }
+
     /// The number of pods last seen.
     pub(super) fn observed(&self) -> i32 {
         self.stored.status.as_ref().map_or(0, |status| status.replicas)
@@ -191,14 +196,14 @@ impl<'a> Rollout<'a> {
         let Some(new) = &self.new else { return };
         let total: i32 = self.all().map(Draft::replicas).sum();
         let min_available = self.limits.replicas - self.limits.unavailable;
-        let new_not_available = new.replicas() - new.available();
+        let new_not_available = new.replicas() - new.staying();
         let mut budget = total - min_available - new_not_available;
         for set in self.old.iter_mut().filter(|set| set.replicas() > set.available()) {
             let fewer = budget.min(set.replicas() - set.available()).max(0);
             set.resize(set.replicas() - fewer, &self.limits);
             budget -= fewer;
         }
-        let available: i32 = self.all().map(Draft::available).sum();
+        let available: i32 = self.all().map(Draft::staying).sum();
         let mut budget = available - min_available;
         for set in self.old.iter_mut().filter(|set| set.replicas() > 0) {
             let fewer = budget.min(set.replicas()).max(0);

@@ -104,6 +104,21 @@ fn without_surge_old_pods_go_first() {
 }
 
 #[test]
+fn pods_that_are_being_deleted_do_not_pay_for_more_of_them() {
+    for (surge, unavailable) in [(0, 2), (3, 2)] {
+        let mut world = world(10);
+        world.strategy(surge, unavailable);
+        world.settle();
+        world.set_image("broken");
+        // No ReplicaSet writes its status meanwhile.
+        for _ in 0..20 {
+            world.apply(world.plan());
+        }
+        assert_eq!(wanted(&world.replica_sets[0]), 8);
+    }
+}
+
+#[test]
 fn recreate_waits_until_no_old_pod_runs() {
     let mut world = world(2);
     world.spec().strategy = Some(DeploymentStrategy { type_: Some("Recreate".into()), rolling_update: None });

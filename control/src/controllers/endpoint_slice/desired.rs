@@ -25,7 +25,8 @@ impl Family {
         }
     }
 
-    fn of(address: &str) -> Family {
+    /// The family of an address as it is written.
+    pub(crate) fn of(address: &str) -> Family {
         if address.contains(':') { Family::IPv6 } else { Family::IPv4 }
     }
 }

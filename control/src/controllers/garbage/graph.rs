@@ -71,6 +71,8 @@ pub(crate) struct Graph {
     /// By kind (a position of `roots`) and key.
     by_key: HashMap<(usize, ObjectKey), Arc<str>>,
     dependents: HashMap<Arc<str>, BTreeSet<Arc<str>>>,
+    /// Owners that were seen to go and still have dependents, and whether they had a namespace. Their kind may be gone, too.
+    gone: HashMap<Arc<str>, bool>,
     /// How the keys of each kind begin, which says which kind it is: a custom one is compiled anew when it changes.
     roots: HashMap<String, usize>,
     /// The kinds that are served; those of the build until somebody says.
@@ -167,6 +169,9 @@ impl Graph {
     fn remove(&mut self, uid: &Arc<str>, touched: &mut BTreeSet<Arc<str>>) {
         let Some(object) = self.objects.remove(uid) else { return };
         self.unlink(uid, &object.owners, touched);
+        if self.dependents.contains_key(uid) {
+            self.gone.insert(uid.clone(), object.kind.namespaced());
+        }
         touched.extend(self.dependents.get(uid).into_iter().flatten().cloned());
     }
 
@@ -176,6 +181,7 @@ impl Graph {
             dependents.remove(uid);
             if dependents.is_empty() {
                 self.dependents.remove(owner.uid.as_str());
+                self.gone.remove(owner.uid.as_str());
             }
             touched.insert(Arc::from(owner.uid.as_str()));
         }
@@ -224,10 +230,12 @@ impl Graph {
     }
 
     fn state_among(&self, kinds: &Kinds, dependent: &Object, owner: &Owner) -> OwnerState {
-        let Some(kind) = kinds.by_group_kind(group_of(&owner.api_version), &owner.kind) else {
+        let served =
+            kinds.by_group_kind(group_of(&owner.api_version), &owner.kind).map(|kind| kind.namespaced());
+        let Some(is_namespaced) = served.or_else(|| self.gone.get(owner.uid.as_str()).copied()) else {
             return OwnerState::Unknown;
         };
-        if kind.namespaced() && !dependent.kind.namespaced() {
+        if is_namespaced && !dependent.kind.namespaced() {
             // A mistake that Kubernetes leaves alone too: the owner could be in any namespace.
             return OwnerState::Unknown;
         }

@@ -88,6 +88,10 @@ fn owners_of_unknown_kinds_and_impossible_places_keep_their_dependents() {
     let widget = json!({"ownerReferences": [{"apiVersion": "example.com/v1", "kind": "Widget", "name": "w", "uid": "w"}]});
     world.put("ns", "child", widget);
     assert_eq!(world.judge("child"), Verdict::Stays);
+    // But one that was seen to go is gone, also if its definition has followed it by now.
+    world.put("ns", "w", json!({}));
+    world.delete("ns", "w");
+    assert_eq!(world.judge("child"), Verdict::Delete);
     let namespace = registry::kind_of::<Namespace>();
     world.put_kind(namespace, "", "cluster-wide", owned_by(&["a"]));
     assert_eq!(world.judge("cluster-wide"), Verdict::Stays);

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use super::{Action, Plan, TRACKING, is_tracked, plan};
 use crate::cache::{Change, ObjectKey, View};
@@ -16,11 +17,14 @@ use crate::controllers::runner::{Controller, Planned, Shell};
 use crate::controllers::{facts, outcome};
 use crate::objects::{DeleteOptions, Propagation};
 
+/// The name, which no Job can have, of the key for the pods of a namespace that their Jobs have left behind.
+const LEFT_BEHIND: &str = "";
+
 /// Runs Jobs.
 #[derive(Debug, Default)]
 pub(crate) struct JobController;
 
-/// What to do about a Job, or about the pods of one that is gone.
+/// What to do about a Job, or about pods that have none any more.
 #[derive(Debug)]
 pub(crate) enum Task {
     Advance { job: Arc<Job>, plan: Box<Plan> },
@@ -33,14 +37,28 @@ impl Controller for JobController {
 
     fn wakes(&mut self, change: &Change, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
         match change {
-            Change::Job(delta) => wake(delta.key.clone()),
-            Change::Pod(delta) => delta.both().for_each(|pod| wake_owners(pod, view, wake)),
+            Change::Job(delta) => {
+                wake(delta.key.clone());
+                let uid = |job: &Option<Arc<Job>>| job.as_ref().map(|job| job.metadata.uid.clone());
+                if delta.old.is_some() && uid(&delta.old) != uid(&delta.new) {
+                    wake(ObjectKey::new(delta.key.namespace(), LEFT_BEHIND));
+                }
+            }
+            Change::Pod(delta) => {
+                delta.both().for_each(|pod| wake_owners(pod, view, wake));
+                if delta.new.as_ref().is_some_and(|pod| is_left_behind(pod, view)) {
+                    wake(ObjectKey::new(delta.key.namespace(), LEFT_BEHIND));
+                }
+            }
             _ => {}
         }
     }
 
     fn plan(&mut self, key: &ObjectKey, view: &View, now: Timestamp) -> Planned<Task> {
-        let Some(job) = view.jobs.get(key) else { return let_go(key, view) };
+        if key.name() == LEFT_BEHIND {
+            return let_go(key.namespace(), view);
+        }
+        let Some(job) = view.jobs.get(key) else { return Planned::nothing() };
         let controlled = view.pods.controlled_by(facts::uid(&job.metadata));
         let pods = controlled.chain(view.pods.orphans(key.namespace())).cloned().collect();
         let plan = plan(job, pods, now);
@@ -90,12 +108,18 @@ fn wake_owners(pod: &Pod, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
     }
 }
 
-/// Pods that a Job has left behind wait for nobody.
-fn let_go(key: &ObjectKey, view: &View) -> Planned<Task> {
-    let left = view.pods.in_namespace(key.namespace()).filter(|pod| {
-        let owner = facts::controller_of(&pod.metadata);
-        is_tracked(pod) && owner.is_some_and(|owner| owner.kind == Job::KIND && owner.name == key.name())
-    });
+/// Whether the pod is held for a Job that has given it up, or is gone.
+fn is_left_behind(pod: &Pod, view: &View) -> bool {
+    let is_gone = |owner: &OwnerReference| {
+        let job = view.jobs.get(&ObjectKey::new(facts::namespace(&pod.metadata), &owner.name));
+        owner.kind == Job::KIND && job.is_none_or(|job| facts::uid(&job.metadata) != owner.uid)
+    };
+    is_tracked(pod) && facts::controller_of(&pod.metadata).is_none_or(is_gone)
+}
+
+/// Such pods wait for nobody.
+fn let_go(namespace: &str, view: &View) -> Planned<Task> {
+    let left = view.pods.in_namespace(namespace).filter(|pod| is_left_behind(pod, view));
     let pods: Vec<Arc<Pod>> = left.cloned().collect();
     let plan = (!pods.is_empty()).then_some(Task::LetGo { pods });
     Planned { plan, again_after: None }

@@ -78,7 +78,7 @@ impl<T: Replicated> Controller for ReplicaSetController<T> {
 
     async fn apply(shell: Shell, job: Job<T>) -> Result<(), Status> {
         let acting = Acting::of(&shell, T::CONTROLLER, &*job.object);
-        let mut surplus = Vec::new();
+        let (mut surplus, counts) = (Vec::new(), job.plan.if_failed.unwrap_or_default());
         for action in job.plan.actions {
             match action {
                 Action::Adopt { pod } => acting.adopt(&*pod).await?,
@@ -86,14 +86,15 @@ impl<T: Replicated> Controller for ReplicaSetController<T> {
                 Action::Create { count } => {
                     let pods = (0..count).map(|_| new_pod(&job.replica_set, &*job.object)).collect();
                     if let Err(error) = acting.create(pods).await {
-                        return fail(&shell, &job.object, &job.replica_set, "FailedCreate", error).await;
+                        return fail(&shell, &job.object, &job.replica_set, counts, "FailedCreate", error)
+                            .await;
                     }
                 }
                 Action::Delete { pod } => surplus.push(pod),
             }
         }
         if let Err(error) = acting.delete(&surplus).await {
-            return fail(&shell, &job.object, &job.replica_set, "FailedDelete", error).await;
+            return fail(&shell, &job.object, &job.replica_set, counts, "FailedDelete", error).await;
         }
         if let Some(status) = job.plan.status {
             shell.objects.update_status(&job.object.with_status(status)).await?;
@@ -136,12 +137,19 @@ async fn fail<T: Replicated>(
     shell: &Shell,
     object: &Arc<T>,
     replica_set: &ReplicaSet,
+    counts: ReplicaSetStatus,
     reason: &'static str,
     error: Status,
 ) -> Result<(), Status> {
-    let status = status::failed(replica_set, reason, error.message.clone(), Timestamp::now());
-    if replica_set.status.as_ref() != Some(&status) {
-        shell.objects.update_status(&object.with_status(status)).await?;
+    let failed = object.with_status(status::failed(
+        replica_set,
+        counts,
+        reason,
+        error.message.clone(),
+        Timestamp::now(),
+    ));
+    if failed != **object {
+        shell.objects.update_status(&failed).await?;
     }
     Err(error)
 }

@@ -49,15 +49,16 @@ pub(super) fn met(
     (status, again)
 }
 
-/// The status of a ReplicaSet for which a pod could not be created or deleted (`reason` says which).
+/// The status, with these `counts`, of a ReplicaSet for which a pod could not be created or deleted (`reason` says which).
 pub(super) fn failed(
     replica_set: &ReplicaSet,
+    counts: ReplicaSetStatus,
     reason: &str,
     message: String,
     now: Timestamp,
 ) -> ReplicaSetStatus {
-    let mut status = replica_set.status.clone().unwrap_or_default();
-    status.observed_generation = replica_set.metadata.generation;
+    let conditions = replica_set.status.as_ref().and_then(|status| status.conditions.clone());
+    let mut status = ReplicaSetStatus { conditions, ..counts };
     let conditions = status.conditions.get_or_insert_default();
     if !conditions.iter().any(|condition| condition.type_ == REPLICA_FAILURE) {
         conditions.push(ReplicaSetCondition {

@@ -192,10 +192,12 @@ fn the_status_counts_pods_by_how_far_they_are() {
 fn a_failure_is_noted_once_and_taken_back_when_the_pods_are_there() {
     let mut set = replica_set(1);
     let message = "pods \"web-abc-\" is forbidden: quota";
-    set.status = Some(status::failed(&set, "FailedCreate", message.to_owned(), now()));
+    set.status =
+        Some(status::failed(&set, ReplicaSetStatus::default(), "FailedCreate", message.to_owned(), now()));
     let conditions = set.status.clone().unwrap().conditions.unwrap();
     assert_eq!(conditions[0].message.as_deref(), Some(message));
-    let again = status::failed(&set, "FailedCreate", "other words".to_owned(), now());
+    let again =
+        status::failed(&set, ReplicaSetStatus::default(), "FailedCreate", "other words".to_owned(), now());
     assert_eq!(Some(again), set.status);
     let observed = Observed { pods: vec![Arc::new(pod("a"))], siblings: Vec::new() };
     assert_eq!(plan(&set, observed, now()).status.unwrap().conditions, None);

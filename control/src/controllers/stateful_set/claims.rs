@@ -38,7 +38,7 @@ pub(super) fn mount(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
     volumes.extend(claims);
 }
 
-/// The claims to make for the new pods, and those whose owner has to change.
+/// The claims to make for the new pods and for those that wait, whose claims may have gone since; and those whose owner has to change.
 pub(super) fn changes(
     set: &StatefulSet,
     members: &Members,
@@ -47,7 +47,9 @@ pub(super) fn changes(
 ) -> Changes {
     let find = |wanted: &str| claims.iter().find(|claim| facts::name(&claim.metadata) == wanted);
     let mut changes = Changes::default();
-    for pod in created {
+    let waits = |pod: &&Pod| facts::phase(pod) == "Pending" && !facts::is_terminating(&pod.metadata);
+    let waiting = members.slots.iter().filter_map(|slot| slot.pod.as_deref()).filter(waits);
+    for pod in created.iter().chain(waiting) {
         let Some(ordinal) = members::ordinal(set, pod) else { continue };
         for template in templates(set) {
             let name = name(set, template, ordinal);

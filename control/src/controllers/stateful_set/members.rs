@@ -1,5 +1,6 @@
 //! A StatefulSet's pods by their numbers, and how each of them is.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,9 @@ use crate::controllers::revisions::REVISION_LABEL;
 const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 /// Label of a pod: its number.
 const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
+
+/// Missing pods that one pass knows of, and so makes: a set may want two billion.
+const MISSING_MAX: usize = 500;
 
 /// How a pod is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +46,9 @@ pub(super) struct Slot {
 /// All pods of a set.
 #[derive(Debug)]
 pub(super) struct Members {
-    /// One for each wanted pod, in order.
+    /// How many pods are wanted.
+    pub(super) wanted: usize,
+    /// One for each wanted pod that is there, and for the first of those that are not, in order.
     pub(super) slots: Vec<Slot>,
     /// Pods with other numbers, the highest first.
     pub(super) surplus: Vec<Arc<Pod>>,
@@ -58,20 +64,26 @@ impl Members {
         now: Timestamp,
     ) -> Members {
         let first = spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0);
-        let wanted = spec.replicas.unwrap_or(1);
-        let mut pods: Vec<(i32, Arc<Pod>)> =
-            pods.into_iter().filter_map(|pod| Some((ordinal(set, &pod)?, pod))).collect();
-        pods.sort_by_key(|(ordinal, _)| std::cmp::Reverse(*ordinal));
+        let numbers = first..first.saturating_add(spec.replicas.unwrap_or(1));
+        let numbered = pods.into_iter().filter_map(|pod| Some((ordinal(set, &pod)?, Some(pod))));
+        let (mut places, surplus): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            numbered.partition(|(ordinal, _)| numbers.contains(ordinal));
+        let missing: Vec<i32> =
+            numbers.clone().filter(|ordinal| !places.contains_key(ordinal)).take(MISSING_MAX).collect();
+        places.extend(missing.into_iter().map(|ordinal| (ordinal, None)));
         let mut again_after = None;
-        let mut slots = Vec::new();
-        for (index, ordinal) in (first..first.saturating_add(wanted)).enumerate() {
-            let position = pods.iter().position(|(own, _)| *own == ordinal);
-            let pod = position.map(|position| pods.remove(position).1);
+        let slots = places.into_iter().map(|(ordinal, pod)| {
             let (health, wait) = pod.as_ref().map_or((Health::Unwell, None), |pod| health(pod, spec, now));
             again_after = facts::sooner(again_after, wait);
-            slots.push(Slot { index, ordinal, pod, health });
+            Slot { index: (first..ordinal).len(), ordinal, pod, health }
+        });
+        let slots = slots.collect();
+        Members {
+            wanted: numbers.len(),
+            slots,
+            surplus: surplus.into_values().rev().flatten().collect(),
+            again_after,
         }
-        Members { slots, surplus: pods.into_iter().map(|(_, pod)| pod).collect(), again_after }
     }
 
     /// Every pod, wanted or not.

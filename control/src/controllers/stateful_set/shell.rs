@@ -68,28 +68,33 @@ impl Controller for StatefulSetController {
     }
 
     async fn apply(shell: Shell, Task { set, plan }: Task) -> Result<(), Status> {
-        let acting = Acting::of(&shell, Self::NAME, &*set);
-        for action in plan.actions {
-            match action {
-                Action::Adopt { pod } => acting.adopt(&*pod).await?,
-                Action::Release { pod } => acting.release(&*pod).await?,
-                Action::Revise(change) => revisions::apply(&shell, &acting, change).await?,
-                Action::Create { pods } => acting.create(pods).await?,
-                Action::Delete { pods } => acting.delete(&pods).await?,
-                Action::Claim { claims } => create_claims(&shell, &acting, claims).await?,
-                Action::Reown { claims } => {
-                    for claim in shell.objects.update_many(&claims).await {
-                        drop(claim?);
-                    }
-                }
-            }
-        }
-        if let Some(status) = plan.status {
+        let done = carry_out(&shell, &set, plan.actions).await;
+        if let Some(status) = if done.is_ok() { plan.status } else { plan.if_failed } {
             let set = StatefulSet { status: Some(status), ..(*set).clone() };
             shell.objects.update_status(&set).await?;
         }
-        Ok(())
+        done
     }
+}
+
+async fn carry_out(shell: &Shell, set: &StatefulSet, actions: Vec<Action>) -> Result<(), Status> {
+    let acting = Acting::of(shell, StatefulSetController::NAME, set);
+    for action in actions {
+        match action {
+            Action::Adopt { pod } => acting.adopt(&*pod).await?,
+            Action::Release { pod } => acting.release(&*pod).await?,
+            Action::Revise(change) => revisions::apply(shell, &acting, change).await?,
+            Action::Create { pods } => acting.create(pods).await?,
+            Action::Delete { pods } => acting.delete(&pods).await?,
+            Action::Claim { claims } => create_claims(shell, &acting, claims).await?,
+            Action::Reown { claims } => {
+                for claim in shell.objects.update_many(&claims).await {
+                    drop(claim?);
+                }
+            }
+        }
+    }
+    Ok(())
 }
 
 /// A claim that is there already is the set's as well: its name says so.

@@ -18,7 +18,7 @@ pub(super) fn of(set: &StatefulSet, members: &Members, versions: &Versions) -> S
     let ready = |pod: &Pod| facts::is_ready(pod) && facts::is_active(pod);
     let (ready, updated) = (all().filter(|pod| ready(pod)).count(), of_version(&versions.update.name));
     let available = members.slots.iter().filter(|slot| slot.health == Health::Well).count();
-    let wanted = members.slots.len();
+    let wanted = members.wanted;
     let is_rolled_out =
         set.spec.as_ref().and_then(partition).is_some() && [updated, ready, all().count()] == [wanted; 3];
     let current = if is_rolled_out { &versions.update.name } else { &versions.current.name };

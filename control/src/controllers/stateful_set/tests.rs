@@ -303,6 +303,38 @@ impl World {
 }
 
 #[test]
+fn a_claim_that_went_while_its_pod_waits_is_made_again() {
+    let mut world = claiming(1, "Retain", "Retain");
+    world.settle();
+    world.claims.clear();
+    world.change("db-0", |mut pod| {
+        pod.status.get_or_insert_default().phase = Some("Pending".into());
+        pod
+    });
+    world.settle();
+    assert_eq!(world.owners(), ["data-db-0: "]);
+}
+
+#[test]
+fn two_billion_pods_are_made_a_few_at_a_time() {
+    let mut world = set(i32::MAX, |spec| spec.pod_management_policy = Some("Parallel".into()));
+    (0..3).for_each(|_| _ = world.pass());
+    assert_eq!(world.pods.len(), 1000, "after its revision, in two passes");
+}
+
+#[test]
+fn pods_that_are_missing_already_leave_no_room_to_replace_those_that_serve() {
+    let mut world = set(4, |spec| spec.pod_management_policy = Some("Parallel".into()));
+    world.set_image("v1");
+    world.settle();
+    world.is_quick = false;
+    world.change("db-0", unready);
+    world.set_image("broken");
+    world.settle();
+    assert_eq!(world.with_image("v1"), ["db-1", "db-2", "db-3"]);
+}
+
+#[test]
 fn each_pod_has_a_claim_of_its_own_that_outlives_it() {
     let mut world = claiming(2, "Retain", "Retain");
     world.settle();

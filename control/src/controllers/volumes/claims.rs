@@ -42,13 +42,13 @@ pub(crate) enum Action {
 pub(crate) struct Observed {
     /// The volume that the claim names.
     pub(crate) named: Option<Arc<PersistentVolume>>,
-    /// The volumes of its class. Not asked for once it names one.
+    /// The volumes of its class, and those that name it. Not asked for once it names one.
     pub(crate) of_class: Vec<Arc<PersistentVolume>>,
     /// Its class.
     pub(crate) class: Option<Arc<StorageClass>>,
     /// The node that was chosen for its first pod.
     pub(crate) node: Option<Arc<Node>>,
-    /// A pod that uses it and has not ended, and whether that one has a node.
+    /// A pod that uses it and has not ended: one without a node if there is one, but for a claim that is being deleted one with.
     pub(crate) user: Option<User>,
 }
 
@@ -70,9 +70,10 @@ pub(crate) fn plan(claim: &PersistentVolumeClaim, observed: &Observed) -> Vec<Ac
     }
 }
 
-/// A claim that is being deleted goes when no pod uses it any more.
+/// A claim that is being deleted goes when no pod on a node uses it any more. One without a node would never get one.
 fn unprotected(claim: &PersistentVolumeClaim, observed: &Observed) -> Option<Action> {
-    if !is_protected(&claim.metadata, PROTECTION) || observed.user.is_some() {
+    if !is_protected(&claim.metadata, PROTECTION) || observed.user.as_ref().is_some_and(|user| user.has_node)
+    {
         return None;
     }
     let mut claim = claim.clone();
@@ -94,6 +95,7 @@ fn named(claim: &PersistentVolumeClaim, name: &str, observed: &Observed) -> Vec<
     };
     match holder(volume, claim) {
         Holder::This => finish(claim, volume),
+        Holder::ByName if matching::unfit(claim, volume).is_none() => vec![reserve(claim, volume)],
         Holder::Nobody | Holder::ByName => match matching::mismatch(claim, volume) {
             Some(why) => {
                 let message = format!("Cannot bind to requested volume \"{name}\": {why}");
@@ -117,7 +119,7 @@ fn unnamed(claim: &PersistentVolumeClaim, observed: &Observed) -> Vec<Action> {
         return vec![take(claim, volume)];
     }
     let mut kept = observed.of_class.iter().filter(is_held(Holder::ByName));
-    if let Some(volume) = kept.find(|volume| matching::mismatch(claim, volume).is_none()) {
+    if let Some(volume) = kept.find(|volume| matching::unfit(claim, volume).is_none()) {
         return vec![reserve(claim, volume)];
     }
     let is_delayed =

@@ -12,6 +12,12 @@ use crate::scheduler;
 
 /// What keeps a claim from a volume that it asks for by name, in the words of its event.
 pub(super) fn mismatch(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<&'static str> {
+    unfit(claim, volume)
+        .or((class_of(claim) != class_of_volume(volume)).then_some("storageClassName does not match"))
+}
+
+/// The same whatever their classes are, which do not matter where the volume names the claim.
+pub(super) fn unfit(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<&'static str> {
     let (wanted, offered) = (spec_of(claim), volume.spec.as_ref()?);
     let filesystem = || Some("Filesystem".to_owned());
     let modes = offered.access_modes.as_deref().unwrap_or_default();
@@ -19,8 +25,6 @@ pub(super) fn mismatch(claim: &PersistentVolumeClaim, volume: &PersistentVolume)
         Some("incompatible volumeMode")
     } else if capacity(volume) < request(claim) {
         Some("requested PV is too small")
-    } else if class_of(claim) != class_of_volume(volume) {
-        Some("storageClassName does not match")
     } else if !wanted.access_modes.iter().flatten().all(|mode| modes.contains(mode)) {
         Some("incompatible accessMode")
     } else {

@@ -87,6 +87,7 @@ fn a_claim_gets_the_smallest_free_volume_that_suits_it() {
     );
     let observed = claims::Observed { of_class: vec![observed.of_class[2].clone(), kept], ..observed };
     assert_eq!(told(&claim(json!({})), &observed), ["reserve kept"]);
+    assert_eq!(told(&claim(json!({"storageClassName": "fast"})), &observed), ["reserve kept"]);
 }
 
 #[test]
@@ -150,6 +151,12 @@ fn a_volume_is_made_on_the_node_of_the_first_pod_unless_one_is_there() {
     // The node is gone meanwhile: another one is to be chosen.
     let claims::Action::PutClaim(free) = &claims::plan(&wanting, &with(vec![], None))[0] else { panic!() };
     assert_eq!(facts::annotation(&free.metadata, SELECTED_NODE), None);
+    // And so where the node's volumes are made by hand, and none is left.
+    let by_hand = claims::Observed {
+        class: class("kubernetes.io/no-provisioner", "WaitForFirstConsumer"),
+        ..with(vec![], node("n1"))
+    };
+    assert_eq!(claims::plan(&wanting, &by_hand), [claims::Action::PutClaim(free.clone())]);
     let shared = json!({"storageClassName": "fast", "accessModes": ["ReadWriteMany"]});
     let refused = told(&selected(claim(shared), "n1"), &with(vec![], node("n1")));
     assert!(refused[0].contains("ReadWriteMany is not offered"), "{refused:?}");
@@ -162,9 +169,8 @@ fn a_claim_that_pods_use_is_not_removed() {
     let user = Some(User { name: "web".into(), has_node: true });
     let used = claims::Observed { user, ..claims::Observed::default() };
     assert_eq!(claims::plan(&claim, &used), []);
-    let claims::Action::PutClaim(free) = &claims::plan(&claim, &claims::Observed::default())[0] else {
-        panic!()
-    };
+    let waiting = claims::Observed { user: Some(User { name: "web".into(), has_node: false }), ..used };
+    let claims::Action::PutClaim(free) = &claims::plan(&claim, &waiting)[0] else { panic!() };
     assert_eq!(free.metadata.finalizers, Some(vec![]));
 }
 

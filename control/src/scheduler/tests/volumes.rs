@@ -92,6 +92,23 @@ fn a_pod_goes_where_its_claim_has_or_can_have_a_volume() {
 }
 
 #[test]
+fn two_claims_of_a_pod_need_two_volumes() {
+    for (few, enough) in [("n1", "n2"), ("n2", "n1")] {
+        let mut changes = vec![class("kubernetes.io/no-provisioner", "WaitForFirstConsumer")];
+        changes.extend(["a", "b"].map(|name| claim(name, json!({}), json!({}))));
+        changes.extend([volume("u", few), volume("v", enough), volume("w", enough)]);
+        let pod = with(using("web", "a"), |spec| {
+            let second = json!({"name": "second", "persistentVolumeClaim": {"claimName": "b"}});
+            let again = json!({"name": "again", "persistentVolumeClaim": {"claimName": "a"}});
+            spec.volumes
+                .get_or_insert_default()
+                .extend([second, again].map(|own| serde_json::from_value(own).unwrap()));
+        });
+        assert_eq!(one(&mut world(changes), pod), enough);
+    }
+}
+
+#[test]
 fn one_pod_at_a_time_has_a_claim_that_only_one_may_use() {
     let alone = claim("data", json!({"accessModes": ["ReadWriteOncePod"]}), json!({}));
     let mut picture = world(vec![alone, class(PROVISIONER, "WaitForFirstConsumer")]);

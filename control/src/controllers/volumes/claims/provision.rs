@@ -31,9 +31,18 @@ pub(super) fn plan(claim: &PersistentVolumeClaim, observed: &Observed) -> Vec<Ac
     };
     match class.provisioner.as_str() {
         PROVISIONER => ours(claim, class, observed),
+        // Another claim was quicker to take what its node had.
+        BY_HAND if facts::annotation(&claim.metadata, SELECTED_NODE).is_some() => elsewhere(claim),
         BY_HAND => vec![tell("FailedBinding", "no persistent volumes available for this claim".to_owned())],
         other => foreign(claim, other),
     }
+}
+
+/// The scheduler has to choose another node.
+fn elsewhere(claim: &PersistentVolumeClaim) -> Vec<Action> {
+    let mut claim = claim.clone();
+    claim.metadata.annotations.iter_mut().for_each(|own| drop(own.remove(SELECTED_NODE)));
+    vec![Action::PutClaim(Box::new(claim))]
 }
 
 fn failed(message: String) -> Action {
@@ -62,12 +71,8 @@ fn ours(claim: &PersistentVolumeClaim, class: &StorageClass, observed: &Observed
     if let Some(why) = unfit(claim, class) {
         return refuse(why);
     }
-    let Some(node) = &observed.node else {
-        // The node is gone: the scheduler has to choose another one.
-        let mut claim = claim.clone();
-        claim.metadata.annotations.iter_mut().for_each(|own| drop(own.remove(SELECTED_NODE)));
-        return vec![Action::PutClaim(Box::new(claim))];
-    };
+    // The node may be gone.
+    let Some(node) = &observed.node else { return elsewhere(claim) };
     let Some(folder) = facts::annotation(&node.metadata, FOLDER) else {
         return refuse(&format!("node {} makes no volumes", facts::name(&node.metadata)));
     };

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use isopod_spec::status::Status;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
 use super::{Action, Observed, User, plan};
 use crate::cache::{Change, ObjectKey, View};
 use crate::controllers::pods::Acting;
 use crate::controllers::runner::{Controller, Planned, Shell};
 use crate::controllers::volumes::{
-    SELECTED_NODE, claim_ref, claims_of, class_of, class_of_volume, volume_name,
+    Holder, SELECTED_NODE, claim_ref, claims_of, class_of, class_of_volume, holder, volume_name,
 };
 use crate::controllers::{facts, outcome};
 
@@ -119,7 +119,14 @@ impl ClaimController {
         let (volumes, named) = (&view.persistent_volumes, volume_name(claim));
         let of_class = match named {
             Some(_) => Vec::new(),
-            None => volumes.in_place(class_of(claim)).cloned().collect(),
+            None => {
+                let matters = |volume: &&Arc<PersistentVolume>| match holder(volume, claim) {
+                    Holder::This | Holder::ByName => true,
+                    Holder::Nobody => class_of_volume(volume) == class_of(claim),
+                    Holder::Other => false,
+                };
+                volumes.iter().map(|(_, volume)| volume).filter(matters).cloned().collect()
+            }
         };
         let selected = facts::annotation(&claim.metadata, SELECTED_NODE);
         Observed {
@@ -127,7 +134,7 @@ impl ClaimController {
             of_class,
             class: view.storage_classes.get(&ObjectKey::new("", class_of(claim))).cloned(),
             node: selected.and_then(|node| view.nodes.get(&ObjectKey::new("", node))).cloned(),
-            user: users.min_by_key(|user| user.has_node),
+            user: users.min_by_key(|user| user.has_node != facts::is_terminating(&claim.metadata)),
         }
     }
 }
