@@ -3,8 +3,10 @@
 
 use std::collections::HashMap;
 use std::io::{self, SeekFrom};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
@@ -15,6 +17,9 @@ use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 use super::Limits;
 use super::error::Error;
 use super::reference::Digest;
+
+/// An upload to which nothing was added for so long was given up by its client, which need not say so.
+const ABANDONED: Duration = Duration::from_secs(600);
 
 /// The registry's folder could not be prepared.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +56,9 @@ impl Blobs {
         for path in [uploads, folder.join("blobs/sha256")] {
             std::fs::create_dir_all(&path).map_err(|source| failed(&path, source))?;
         }
+        // What the API gives only to those who may have it is not for every user of the machine.
+        std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o700))
+            .map_err(|source| failed(folder, source))?;
         Ok(Blobs { folder: folder.to_owned(), limits, uploads: Mutex::default() })
     }
 
@@ -78,6 +86,7 @@ impl Blobs {
 
     /// Opens an upload and returns its id.
     pub(super) async fn start(&self) -> Result<String, Error> {
+        self.forget_abandoned().await.map_err(|e| Error::internal("look at the open uploads", &e))?;
         let id = uuid::Uuid::new_v4().to_string();
         {
             let mut uploads = self.uploads();
@@ -86,8 +95,23 @@ impl Blobs {
             }
             uploads.insert(id.clone(), Upload { hasher: Sha256::new(), length: 0 });
         }
-        fs::write(self.upload_path(&id), b"").await.map_err(|e| Error::internal("start an upload", &e))?;
+        if let Err(error) = fs::write(self.upload_path(&id), b"").await {
+            self.uploads().remove(&id);
+            return Err(Error::internal("start an upload", &error));
+        }
         Ok(id)
+    }
+
+    /// By their files, which those have too whose writer was dropped with them in hand.
+    async fn forget_abandoned(&self) -> io::Result<()> {
+        let mut drafts = fs::read_dir(self.folder.join("uploads")).await?;
+        while let Some(draft) = drafts.next_entry().await? {
+            let written = draft.metadata().await.and_then(|draft| draft.modified());
+            if written.is_ok_and(|at| at.elapsed().is_ok_and(|idle| idle > ABANDONED)) {
+                self.forget(&draft.file_name().to_string_lossy()).await;
+            }
+        }
+        Ok(())
     }
 
     /// Bytes received so far.

@@ -11,7 +11,6 @@ pub(super) enum Operation {
     Base,
     Catalog,
     Tags(RepositoryName),
-    Referrers,
     GetManifest { name: RepositoryName, reference: Reference },
     PutManifest { name: RepositoryName, reference: Reference },
     DeleteManifest { name: RepositoryName, reference: Reference },
@@ -36,11 +35,6 @@ pub(super) fn route(method: &Method, path: &str) -> Result<Operation, Error> {
     let parts: Vec<&str> = rest.split('/').collect();
     match parts.as_slice() {
         [name @ .., "tags", "list"] if reads => Ok(Operation::Tags(repository(name)?)),
-        [name @ .., "referrers", digest] if reads => {
-            repository(name)?;
-            Digest::parse(digest)?;
-            Ok(Operation::Referrers)
-        }
         [name @ .., "manifests", reference] => {
             manifest(method, repository(name)?, Reference::parse(reference)?)
         }
@@ -53,6 +47,7 @@ pub(super) fn route(method: &Method, path: &str) -> Result<Operation, Error> {
             Ok(Operation::GetBlob { name: repository(name)?, digest: Digest::parse(digest)? })
         }
         [_, .., "blobs", _] => Err(Error::unsupported()),
+        // Also `referrers`: by a 404 clients know to keep signatures under tags (OCI Distribution, "Unavailable Referrers API").
         _ => Err(Error::not_found()),
     }
 }

@@ -54,15 +54,14 @@ where
     match route(&parts.method, parts.uri.path())? {
         Operation::Base => Ok(json(StatusCode::OK, &serde_json::json!({}))),
         Operation::Catalog => {
-            let names = query.page(registry.catalog.repositories());
-            Ok(json(StatusCode::OK, &serde_json::json!({ "repositories": names })))
+            let (names, next) = query.page(parts.uri.path(), registry.catalog.repositories());
+            Ok(page(&serde_json::json!({ "repositories": names }), next))
         }
         Operation::Tags(name) => {
             let tags = registry.catalog.tags(&name).ok_or_else(|| Error::name_unknown(name.as_str()))?;
-            let page = query.page(tags);
-            Ok(json(StatusCode::OK, &serde_json::json!({ "name": name.as_str(), "tags": page })))
+            let (tags, next) = query.page(parts.uri.path(), tags);
+            Ok(page(&serde_json::json!({ "name": name.as_str(), "tags": tags }), next))
         }
-        Operation::Referrers => Ok(no_referrers()),
         Operation::GetManifest { name, reference } => get_manifest(registry, &name, &reference).await,
         Operation::PutManifest { name, reference } => {
             put_manifest(registry, &name, &reference, &parts.headers, body).await
@@ -253,8 +252,9 @@ where
             return Ok(created(&format!("/v2/{}/blobs/{digest}", name.as_str()), &digest));
         }
     }
+    let digest = query.digest()?;
     let id = registry.blobs.start().await?;
-    let Some(digest) = query.digest()? else {
+    let Some(digest) = digest else {
         return Ok(upload_answer(StatusCode::ACCEPTED, name, &id, 0));
     };
     if let Err(error) = registry.blobs.append(&id, None, body).await {
@@ -275,13 +275,10 @@ fn content_range(headers: &HeaderMap) -> Result<Option<u64>, Error> {
     start.map(Some).ok_or_else(|| Error::upload_invalid("Content-Range must be <start>-<end>"))
 }
 
-fn no_referrers() -> Response<Body> {
-    let index = serde_json::json!({
-        "schemaVersion": 2, "mediaType": "application/vnd.oci.image.index.v1+json", "manifests": [],
-    });
-    let mut response = json(StatusCode::OK, &index);
-    let kind = HeaderValue::from_static("application/vnd.oci.image.index.v1+json");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+/// A part of a list, and where the `next` is (RFC 5988).
+fn page(list: &serde_json::Value, next: Option<String>) -> Response<Body> {
+    let mut response = json(StatusCode::OK, list);
+    response.headers_mut().extend(next.map(|next| (header::LINK, text(&format!("<{next}>; rel=\"next\"")))));
     response
 }
 
@@ -347,10 +344,14 @@ impl Query<'_> {
         self.get("digest").map(|digest| Digest::parse(&digest)).transpose()
     }
 
-    /// `n` names after `last`.
-    fn page(self, names: Vec<String>) -> Vec<String> {
+    /// `n` names after `last`, and if there are more, the address of those at `path`.
+    fn page(self, path: &str, mut names: Vec<String>) -> (Vec<String>, Option<String>) {
         let most = self.get("n").and_then(|n| n.parse().ok()).unwrap_or(PAGE_MAX).min(PAGE_MAX);
         let last = self.get("last").unwrap_or_default();
-        names.into_iter().filter(|name| *name > last).take(most).collect()
+        names.retain(|name| *name > last);
+        let has_more = names.len() > most;
+        names.truncate(most);
+        let next = names.last().filter(|_| has_more).map(|last| format!("{path}?n={most}&last={last}"));
+        (names, next)
     }
 }

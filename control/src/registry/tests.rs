@@ -16,7 +16,7 @@ use super::{Asked, Body, Digest, Limits, Nobody, Others, Registry, Runtimes};
 struct Fixture {
     registry: Registry,
     store: Store,
-    _folder: tempfile::TempDir,
+    folder: tempfile::TempDir,
     _stop: tokio_util::sync::DropGuard,
 }
 
@@ -26,7 +26,7 @@ async fn fixture(limits: Limits) -> Fixture {
     let stop = CancellationToken::new();
     tokio::spawn(driver.run(stop.clone()));
     let registry = Registry::open(folder.path(), store.clone(), Arc::new(Nobody), limits).expect("opens");
-    Fixture { registry, store, _folder: folder, _stop: stop.drop_guard() }
+    Fixture { registry, store, folder, _stop: stop.drop_guard() }
 }
 
 /// Registries of other members in this process; one that is `None` cannot be reached.
@@ -202,6 +202,16 @@ async fn bounds_are_kept() {
     fixture.send("POST", "/v2/app/blobs/uploads/", &[], b"").await;
     let second = fixture.send("POST", "/v2/app/blobs/uploads/", &[], b"").await;
     assert_eq!(second.status(), StatusCode::TOO_MANY_REQUESTS);
+    // Until the first is found to be given up.
+    let drafts = || std::fs::read_dir(fixture.folder.path().join("registry/uploads")).expect("it is there");
+    for draft in drafts() {
+        let draft = std::fs::File::open(draft.expect("listed").path()).expect("opens");
+        draft.set_modified(std::time::SystemTime::UNIX_EPOCH).expect("it is ours");
+    }
+    let malformed = fixture.send("POST", "/v2/app/blobs/uploads/?digest=none", &[], b"").await;
+    assert_eq!(code(malformed).await, "DIGEST_INVALID");
+    assert_eq!(fixture.send("POST", "/v2/app/blobs/uploads/", &[], b"").await.status(), StatusCode::ACCEPTED);
+    assert_eq!(drafts().count(), 1);
 }
 
 #[tokio::test]
@@ -209,7 +219,11 @@ async fn repositories_and_tags_are_listed_in_pages_and_deleted() {
     let fixture = fixture(Limits::default()).await;
     let digest = fixture.push_app("v2").await;
     fixture.push_app("v1").await;
-    let tags = text(fixture.send("GET", "/v2/app/tags/list?n=1", &[], b"").await).await;
+    let referrers = fixture.send("GET", &format!("/v2/app/referrers/{digest}"), &[], b"").await;
+    assert_eq!(referrers.status(), StatusCode::NOT_FOUND);
+    let first = fixture.send("GET", "/v2/app/tags/list?n=1", &[], b"").await;
+    assert_eq!(first.headers()["link"], r#"</v2/app/tags/list?n=1&last=v1>; rel="next""#);
+    let tags = text(first).await;
     assert_eq!(tags, r#"{"name":"app","tags":["v1"]}"#);
     let rest = text(fixture.send("GET", "/v2/app/tags/list?last=v1", &[], b"").await).await;
     assert_eq!(rest, r#"{"name":"app","tags":["v2"]}"#);
