@@ -41,6 +41,7 @@ where
     V: Clone + Send + Sync + 'static,
 {
     /// What `fetch` gives, or what the same fetch of someone else gives that begins after this call.
+    /// Cancel-safe: the fetch goes on by itself then.
     pub(crate) async fn get<F>(&self, key: K, fetch: F) -> V
     where
         F: Future<Output = V> + Send + 'static,
@@ -56,7 +57,10 @@ where
                 }
             }
         };
-        fetch.await
+        let unfinished = Unfinished(Some(fetch.clone()));
+        let value = fetch.await;
+        unfinished.finished();
+        value
     }
 
     async fn run<F>(
@@ -81,6 +85,25 @@ where
         }
         drop(keys);
         value
+    }
+}
+
+/// Gives a fetch a task when it is dropped: one that nobody waits for would keep its key, and its place in the line.
+struct Unfinished<V: Clone + Send + Sync + 'static>(Option<Shared<BoxFuture<'static, V>>>);
+
+impl<V: Clone + Send + Sync + 'static> Unfinished<V> {
+    fn finished(mut self) {
+        self.0 = None;
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Drop for Unfinished<V> {
+    fn drop(&mut self) {
+        if let Some(fetch) = self.0.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(fetch);
+        }
     }
 }
 
@@ -128,5 +151,19 @@ mod tests {
         assert_eq!(later, [1; 5], "one fetch for all, and not the one that had begun");
         assert_eq!(count.load(Ordering::SeqCst), 2);
         assert!(lock(&fetches.keys).is_empty(), "nothing is kept");
+    }
+
+    #[tokio::test]
+    async fn fetches_that_nobody_waits_for_any_more_end_by_themselves() {
+        let fetches: Coalesce<&str, ()> = Coalesce::default();
+        for _ in 0..2 {
+            assert_eq!(fetches.get("k", tokio::task::yield_now()).now_or_never(), None);
+        }
+        let forgotten = async {
+            while !lock(&fetches.keys).is_empty() {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(std::time::Duration::from_secs(60), forgotten).await.expect("nothing is kept");
     }
 }

@@ -267,13 +267,18 @@ impl Docker {
             self.remove(&id).await?;
         }
         lock(&self.inner.pods).remove(uid);
-        let folder = self.inner.folder.join(uid);
+        let folder = self.pod_folder(uid);
         match tokio::fs::remove_dir_all(&folder).await {
             Err(source) if source.kind() != io::ErrorKind::NotFound => {
                 Err(DockerError::File { path: folder, source })
             }
             _ => Ok(()),
         }
+    }
+
+    /// Where the files lie that the containers of a pod have as `/etc/hosts`, `/etc/resolv.conf` and for their last message.
+    pub(crate) fn pod_folder(&self, uid: &str) -> PathBuf {
+        self.inner.folder.join(uid)
     }
 
     /// Removes all of pods other than these.

@@ -76,7 +76,8 @@ impl Doors {
         let connecting = async {
             match self.local.network(to.ip()) {
                 Some(network) => network.connect(to, None).await,
-                None => TcpStream::connect(to).await,
+                None if self.local.has_socket(to) => TcpStream::connect(to).await,
+                None => Err(rustix::io::Errno::CONNREFUSED.into()),
             }
         };
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;

@@ -291,9 +291,8 @@ impl Images {
         credentials: Credentials,
     ) -> Result<Ready, Arc<ImageError>> {
         let parsed = reference::parse(reference).map_err(Arc::new)?;
-        // A digest always means the same bytes.
-        let fixed = parsed.digest().is_some();
-        if let Some(image) = self.present(reference).filter(|_| fixed || policy != PullPolicy::Always) {
+        // Also for a digest, whose bytes cannot change: `Always` is how the registry is asked whether this pod may have them.
+        if let Some(image) = self.present(reference).filter(|_| policy != PullPolicy::Always) {
             return Ok(Ready { image, pulled_in: None });
         }
         if policy == PullPolicy::Never {

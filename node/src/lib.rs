@@ -7,6 +7,7 @@ pub mod client;
 mod coalesce;
 mod datagrams;
 pub mod docker;
+mod folders;
 mod forward;
 pub mod health;
 pub mod images;

@@ -16,8 +16,8 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Empty, Full};
 use isopod_spec::core::pod::egress::Egress;
 
-pub(crate) use self::pods::Slot;
 pub use self::pods::{DatagramPort, Housing, Listening, LocalPods, Port, Registration, Taking};
+pub(crate) use self::pods::{Opened, Slot};
 use crate::traffic::{Stream, Traffic};
 
 /// Any error, as it travels inside a body.

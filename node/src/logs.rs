@@ -47,7 +47,8 @@ pub struct PodRef {
 
 impl PodRef {
     fn folder(&self) -> String {
-        format!("{}_{}_{}", self.namespace, self.name, self.uid)
+        // A file's name has 255 bytes at most, of which a namespace may take 63 and a uid 36.
+        format!("{}_{:.154}_{}", self.namespace, self.name, self.uid)
     }
 }
 

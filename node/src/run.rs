@@ -3,9 +3,11 @@
 mod parts;
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -119,6 +121,14 @@ pub enum Error {
         /// As configured.
         text: String,
     },
+    /// One of its folders cannot be made.
+    #[error("the node cannot make the folder {} its own", folder.display())]
+    Folder {
+        /// Which.
+        folder: PathBuf,
+        /// Why not.
+        source: io::Error,
+    },
     /// Certificates.
     #[error("the node cannot use its certificates")]
     Tls(#[from] TlsError),
@@ -214,6 +224,18 @@ fn pod_addresses(config: &Config) -> Result<(Range, Addresses), Error> {
     Ok((range, addresses.ok_or_else(|| Error::PodRange { text: config.pod_cidr.clone() })?))
 }
 
+/// Keeps the other users of the machine from what pods have: their Secrets and tokens, files, logs and private images.
+/// Returns where each is, by its name.
+fn close_to_others(data_dir: &Path) -> Result<impl Fn(&str) -> PathBuf, Error> {
+    for name in ["claims", "images", "logs", "volumes"] {
+        let folder = data_dir.join(name);
+        let closed = fs::create_dir_all(&folder)
+            .and_then(|()| fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)));
+        closed.map_err(|source| Error::Folder { folder, source })?;
+    }
+    Ok(|name: &str| data_dir.join(name))
+}
+
 impl Node {
     /// Opens everything, and registers at the API.
     ///
@@ -227,7 +249,7 @@ impl Node {
         let told = servers(&config.server)?;
         let api = api_client(&told, config.beside.clone(), &config.authority_pem, &client_identity(&config))?;
         let client = api.client.clone();
-        let data = |name: &str| config.data_dir.join(name);
+        let data = close_to_others(&config.data_dir)?;
         let (logs, local) = (Logs::new(data("logs")), LocalPods::default());
         let images = open_images(&config, client.clone()).await?;
         let docker = docker(&config, &local).await?;
@@ -444,7 +466,7 @@ fn server_config(config: &Config, pods: Range, local: LocalPods) -> server::Conf
         listen: SocketAddr::new(config.address, 0),
         authority_pem: config.authority_pem.clone(),
         identity: server_identity(config),
-        groups: BTreeSet::from(["system:masters".to_owned()]),
+        groups: BTreeSet::from(["system:masters", isopod_spec::node::CALLERS].map(str::to_owned)),
         pods,
         local,
     }

@@ -21,8 +21,10 @@ mod refresh;
 mod swap;
 mod usage;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, HashSet};
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -49,6 +51,9 @@ use crate::agent::sources::Sources;
 use crate::images::Images;
 use crate::metrics::volumes::Operations;
 use crate::runtime::{Access, Filling, Mount};
+
+/// In the folder of a pod; no volume can have this name.
+const COPIES: &str = "..copies";
 
 /// The volumes of this node's pods. A cheap handle.
 #[derive(Clone)]
@@ -164,12 +169,15 @@ impl Volumes {
     }
 
     /// Notes what a container has that an earlier life of this node started.
-    pub async fn take_up(&self, pod: &Pod, container: &Container) {
+    pub async fn take_up(&self, pod: &Pod, container: &Container, address: IpAddr) {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         for mount in container.volume_mounts.iter().flatten() {
             let Some(volume) = made::declared(pod, &mount.name) else { continue };
             self.mounted.want(uid, &volume.name, Plugin::of(volume));
             self.mounted.ready(uid, &volume.name);
+            if Plugin::of(volume).is_in_table() {
+                self.table.take_up(uid, Made::new(self.folder(uid).join(&volume.name), volume, pod, address));
+            }
             // One that cannot be found any more is there all the same, and only not looked at.
             if let Some(claim) = claims::wanted(pod, volume)
                 && let Ok((folder, _)) = self.claims.folder(&claim).await
@@ -177,6 +185,15 @@ impl Volumes {
                 self.mounted.is_of_claim(uid, &volume.name, &claim, folder);
             }
         }
+    }
+
+    /// Whether a volume in memory that the pod had has lost its files, as it does when the machine starts again.
+    pub fn has_lost_files(&self, pod: &Pod) -> bool {
+        let folder = self.folder(pod.metadata.uid.as_deref().unwrap_or_default());
+        let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        volumes.any(|volume| {
+            volume.empty_dir.as_ref().is_some_and(|source| empty::is_lost(&folder.join(&volume.name), source))
+        })
     }
 
     /// Deletes the volumes of a pod that is gone. Blocks on the disk.
@@ -214,6 +231,7 @@ impl Volumes {
         let uid = inputs.pod.metadata.uid.as_deref().unwrap_or_default();
         let group = ownership::group(inputs.pod);
         let folder = self.folder(uid).join(&volume.name);
+        let part = sub_path(mount, variables)?;
         let (folder, writable) = if let Some(source) = &volume.empty_dir {
             empty::make(&folder, source, group).map_err(|error| error.to_string())?;
             (folder, true)
@@ -227,21 +245,23 @@ impl Volumes {
         } else if volume.image.is_some() {
             (image::folder(&folder)?, false)
         } else {
-            let made = self.table.enter(uid, Made::new(folder.clone(), volume, inputs));
-            let is_whole = mount.sub_path.is_none() && mount.sub_path_expr.is_none();
-            if takes == Takes::Folders && is_whole && is_automatic(volume) {
+            let new = |folder: &PathBuf| Made::new(folder.clone(), volume, inputs.pod, inputs.address);
+            let made = self.table.enter(uid, new(&folder));
+            if takes == Takes::Folders && part.is_none() && is_automatic(volume) {
                 made.ready();
                 return Ok(self.filled_late(folder, made, mount));
             }
-            made.make(&self.sources, &self.host).await?;
+            // A part is of a copy that nothing brings up to date: that would delete the files which the container holds.
+            let copy = part.as_ref().map(|_| self.copy_folder(uid, inputs.container, mount));
+            match &copy {
+                Some(copy) => new(copy).make(&self.sources, &self.host).await?,
+                None => made.make(&self.sources, &self.host).await?,
+            }
             made.ready();
-            (folder, false)
+            (copy.unwrap_or(folder), false)
         };
         let missing = if writable { Missing::Made } else { Missing::Told };
-        let held = match sub_path(mount, variables)? {
-            Some(path) => Some(beneath::part(&folder, &path, missing, takes)?),
-            None => None,
-        };
+        let held = part.map(|path| beneath::part(&folder, &path, missing, takes)).transpose()?;
         let access = match writable && mount.read_only != Some(true) {
             true => Access::ReadWrite,
             false => Access::ReadOnly,
@@ -254,6 +274,12 @@ impl Volumes {
         };
         let (host_path, held) = way.map_or((host_path, held), |(path, way)| (path, Some(way)));
         Ok(Mount { host_path, guest_path: mount.mount_path.clone(), access, held, filling: None })
+    }
+
+    /// Where the copy of a volume lies that is for one mount of one container alone.
+    fn copy_folder(&self, uid: &str, container: &Container, mount: &VolumeMount) -> PathBuf {
+        let place = container.volume_mounts.iter().flatten().take_while(|other| *other != mount).count();
+        self.folder(uid).join(COPIES).join(format!("{}.{place}", container.name))
     }
 
     /// A volume that is made when a guest first looks for its folders.
@@ -283,9 +309,14 @@ fn sub_path(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result
     let Some(expression) = mount.sub_path_expr.as_deref().filter(|path| !path.is_empty()) else {
         return Ok(None);
     };
-    let path = env::expand(expression, |name| variables.get(name).map(String::as_str));
-    // As upstream: what is left of a reference names a variable that the container does not have.
-    match path.contains("$(") {
+    // An empty one counts as missing, as upstream: the path would be that of all whom it is meant to tell apart.
+    let is_missing = Cell::new(false);
+    let path = env::expand(expression, |name| {
+        let value = variables.get(name).filter(|value| !value.is_empty());
+        is_missing.set(is_missing.get() || value.is_none());
+        value.map(String::as_str)
+    });
+    match is_missing.get() {
         true => Err(format!(
             "failed to expand subPath for volumeMount \"{}\": missing value in {expression:?}",
             mount.name

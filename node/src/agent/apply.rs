@@ -1,6 +1,7 @@
 //! Begins what a plan asks for, and writes what became of the pod.
 
 use jiff::Timestamp;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::api;
@@ -121,7 +122,10 @@ impl Agent {
         // What runs already is the run that the API counts, not the next.
         let again = state.last.is_some() && resumes.is_none();
         let restart = state.restarts + u32::from(again);
-        let request = Request { pod, declared, slot, role: state.role, address, restart, resumes, beside };
+        let (stop, stopped) = watch::channel(None);
+        let request =
+            Request { pod, declared, slot, role: state.role, address, restart, resumes, beside, stopped };
+        entry.stops[slot.0] = Some(stop);
         let (starter, uid) = (self.starter.clone(), uid.clone());
         self.tasks.spawn(async move {
             let started = starter.start(&request).await;
@@ -139,6 +143,13 @@ impl Agent {
         let (running, since, first) = match &state.phase {
             Phase::Running(running) => (running.clone(), now, true),
             Phase::Stopping { running, since, .. } => (running.clone(), *since, false),
+            // What it has brought up by then is stopped by the next plan.
+            Phase::Starting { .. } => {
+                if let Some(stop) = &entry.stops[slot.0] {
+                    stop.send_replace(Some(Stop { deadline: Instant::now(), drain: Drain::Refuse }));
+                }
+                return;
+            }
             _ => return,
         };
         state.phase = Phase::Stopping { running, since, deadline };

@@ -40,7 +40,7 @@ pub(super) struct Entry {
     pub(super) version: u64,
     pub(super) writing: Writing,
     pub(super) removing: Removing,
-    /// By slot: how to stop what runs there.
+    /// By slot: how to stop what runs there, or is being brought up.
     pub(super) stops: Vec<Option<watch::Sender<Option<Stop>>>>,
     /// By slot: what the container that runs there uses.
     pub(super) watched: Vec<Option<Arc<Watched>>>,

@@ -80,6 +80,9 @@ impl Agent {
         if entry.state.address.is_some_and(|address| !self.addresses.reserve(address)) {
             entry.state.address = None;
         }
+        if entry.written.start_time.is_some() && self.starter.volumes.has_lost_files(&entry.state.pod) {
+            entry.state.initialize_again();
+        }
         self.starter.logs.add_pod(start::pod_ref(&entry.state.pod));
         self.starter.volumes.mind_limits(&entry.state.pod);
         let refusal = self.refusal(&entry);
@@ -266,6 +269,7 @@ impl Agent {
 
     fn refused(&mut self, uid: &Uid, slot: Slot, refused: Refused) {
         let Some(entry) = self.pods.get_mut(uid) else { return };
+        entry.stops[slot.0] = None;
         let now = Timestamp::now();
         let Refused { reason, message } = refused;
         if reason == WaitingReason::CannotRun {

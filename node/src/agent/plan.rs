@@ -14,7 +14,7 @@ pub enum Action {
     AssignAddress,
     /// Bring up a container.
     Start(Slot),
-    /// Stop a container that runs.
+    /// Stop a container that runs, or give up bringing it up.
     Stop {
         /// Which.
         slot: Slot,
@@ -95,6 +95,7 @@ fn end(pod: &PodState, now: Timestamp, plan: &mut Plan) {
         let first_others = container.role == Role::Sidecar && others_run;
         let deadline = deadline(pod, now);
         let stop = match &container.phase {
+            Phase::Starting { .. } => true,
             Phase::Running(_) => !first_others,
             // The grace was shortened, by a second deletion or by force.
             Phase::Stopping { deadline: before, .. } => deadline < *before,
@@ -146,10 +147,10 @@ fn run(pod: &PodState, now: Timestamp, plan: &mut Plan) {
         for (slot, container) in pod.slots().filter(|(_, container)| container.role == Role::Main) {
             keep_up(pod, slot, container, now, plan, &mut wanted);
         }
-        if pod.containers.iter().any(outlives_mains) && mains_are_done(pod) {
-            wanted.clear();
-            stop_outliving(pod, now, plan);
-        }
+    }
+    if pod.containers.iter().any(outlives_mains) && (mains_are_done(pod) || an_init_has_failed(pod)) {
+        wanted.clear();
+        stop_outliving(pod, now, plan);
     }
     if !wanted.is_empty() && pod.address.is_none() {
         plan.actions.push(Action::AssignAddress);
@@ -178,7 +179,9 @@ fn initialize(pod: &PodState, now: Timestamp, plan: &mut Plan, wanted: &mut Vec<
 
 fn later_ones_ran(pod: &PodState, slot: Slot) -> bool {
     let untouched = Phase::Waiting { blocked: None };
-    pod.slots().any(|(other, container)| other > slot && container.phase != untouched)
+    pod.slots().any(|(other, container)| {
+        other > slot && container.role != Role::Ephemeral && container.phase != untouched
+    })
 }
 
 /// Starts the container if it should run and nothing forbids it now.
@@ -222,6 +225,13 @@ fn mains_are_done(pod: &PodState) -> bool {
     })
 }
 
+/// Whether an init container has failed for good, so that the main containers never run.
+fn an_init_has_failed(pod: &PodState) -> bool {
+    pod.containers.iter().filter(|container| container.role == Role::Init).any(|container| {
+        matches!(&container.phase, Phase::Terminated(end) if end.exit_code != 0 && !pod.restarts(Role::Init, end.exit_code))
+    })
+}
+
 /// Whether it does not end with the main containers by itself.
 fn outlives_mains(container: &ContainerState) -> bool {
     matches!(container.role, Role::Sidecar | Role::Ephemeral)
@@ -229,7 +239,8 @@ fn outlives_mains(container: &ContainerState) -> bool {
 
 fn stop_outliving(pod: &PodState, now: Timestamp, plan: &mut Plan) {
     for (slot, container) in pod.slots() {
-        if outlives_mains(container) && matches!(container.phase, Phase::Running(_)) {
+        if outlives_mains(container) && matches!(container.phase, Phase::Starting { .. } | Phase::Running(_))
+        {
             plan.actions.push(Action::Stop {
                 slot,
                 deadline: after(now, pod.grace()),

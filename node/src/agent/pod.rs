@@ -125,6 +125,19 @@ impl PodState {
         std::mem::replace(&mut self.pod, pod)
     }
 
+    /// Has the init containers run once more before the others do, if those run again at all.
+    pub fn initialize_again(&mut self) {
+        if self.is_ending() || self.restart_policy() == RestartPolicy::Never {
+            return;
+        }
+        for container in self.containers.iter_mut().filter(|container| container.role == Role::Init) {
+            if let Phase::Terminated(end) = &container.phase {
+                container.last = Some(end.clone());
+                container.phase = Phase::Waiting { blocked: None };
+            }
+        }
+    }
+
     /// Gives a deletion under way its whole grace again.
     pub fn restart_deletion(&mut self, now: Timestamp) {
         self.deletion_deadline = deletion_deadline(&self.pod, now);

@@ -12,7 +12,7 @@ use std::time::Instant;
 use isopod_spec::core::pod::annotations;
 use isopod_spec::quantity::Amount;
 use k8s_openapi::api::core::v1::{Container as Declared, Pod};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
 use self::component::Preparing;
 use self::docker::Source;
@@ -23,6 +23,7 @@ use super::hooks;
 use super::pod::{Beside, Role, Slot, WaitingReason, spec};
 use super::services::{Scope, Services};
 use super::sources::Sources;
+use super::supervise::Stop;
 use super::workload::Workload;
 use crate::docker::{Docker, Exec};
 use crate::images::{Image, ImageError, Images, Ready};
@@ -91,11 +92,23 @@ pub struct Request {
     pub resumes: Option<String>,
     /// The container whose processes it is to see.
     pub beside: Option<Beside>,
+    /// Told when the container is not wanted any more.
+    pub(super) stopped: watch::Receiver<Option<Stop>>,
 }
 
 impl Request {
     fn uid(&self) -> &str {
         self.pod.metadata.uid.as_deref().unwrap_or_default()
+    }
+
+    /// What `work` gives; `None` if the container is not wanted any more before that. `work` must be cancel-safe.
+    async fn while_wanted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut stopped = self.stopped.clone();
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            _ = stopped.wait_for(Option::is_some) => None,
+        }
     }
 }
 
@@ -199,16 +212,19 @@ impl Starter {
         if let Some(found) = Box::pin(self.found(request)).await? {
             return Ok(found);
         }
-        let pulled = Box::pin(self.volumes.pull(&request.pod, &request.declared)).await;
-        pulled.map_err(|error| self.not_mounted(request, &error))?;
-        let source = Box::pin(self.source(request)).await?;
+        // Nothing of the container is there before it has its images, which may take minutes.
+        let given_up = || Refused { reason: WaitingReason::ContainerCreating, message: String::new() };
+        let pulled = Box::pin(request.while_wanted(self.volumes.pull(&request.pod, &request.declared))).await;
+        pulled.ok_or_else(given_up)?.map_err(|error| self.not_mounted(request, &error))?;
+        let source = Box::pin(request.while_wanted(self.source(request))).await.ok_or_else(given_up)??;
         self.work.pulled(request.uid(), request.slot);
         match source {
             Source::Wasm(ready) => {
                 self.tell_pulled(request, &ready);
-                let artifact = Box::pin(self.component(&ready.image)).await?;
-                let _turn = self.turns.acquire().await.expect("the semaphore is never closed");
-                Box::pin(self.start_wasm(request, &ready.image, artifact)).await
+                let artifact = Box::pin(request.while_wanted(self.component(&ready.image))).await;
+                let artifact = artifact.ok_or_else(given_up)??;
+                let turn = self.turns.acquire().await.expect("the semaphore is never closed");
+                Box::pin(self.start_wasm(request, &ready.image, artifact, turn)).await
             }
             Source::Docker(image) => Box::pin(self.start_docker(request, &image)).await,
         }
@@ -224,6 +240,7 @@ impl Starter {
         request: &Request,
         image: &Image,
         artifact: Arc<Artifact>,
+        turn: SemaphorePermit<'_>,
     ) -> Result<Started, Refused> {
         let spec = self.container_spec(request, image, artifact).await?;
         self.tell(request, Kind::Normal, "Created", format!("Created container: {}", request.declared.name));
@@ -235,6 +252,8 @@ impl Starter {
             Some(handler) => (self.register(request, &handler)?, Vec::new()),
             None => (Vec::new(), self.open_own(request)),
         };
+        // A hook may take as long as it likes.
+        drop(turn);
         self.after_start(request, None).await?;
         self.tell(request, Kind::Normal, "Started", format!("Started container {}", request.declared.name));
         let (container, image_id) = (Workload::Wasm(container), image.id.clone());
@@ -341,12 +360,13 @@ impl Starter {
         made.map_err(|error| format!("no folder can be made for the termination message: {error}"))
     }
 
-    /// The hook that the pod wants run before the container counts as started.
+    /// The hook that the pod wants run before the container counts as started. It is cut short when the container is to be
+    /// stopped, which then happens as with any other.
     async fn after_start(&self, request: &Request, exec: Option<Exec>) -> Result<(), Refused> {
         let target =
             Target { local: self.local.clone(), address: request.address, from: self.host.address, exec };
-        let done = hooks::after_start(&request.declared, &target).await;
-        done.map_err(|error| {
+        let done = request.while_wanted(hooks::after_start(&request.declared, &target)).await;
+        done.unwrap_or(Ok(())).map_err(|error| {
             let message = format!("PostStartHook failed: {error}");
             self.tell(request, Kind::Warning, "FailedPostStartHook", message.clone());
             Refused { reason: WaitingReason::PostStartHookError, message }

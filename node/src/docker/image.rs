@@ -162,7 +162,9 @@ pub(crate) fn loaded_name(name: &str) -> String {
         Some((tagged, digest)) => format!("{}:{}", split(tagged).0, digest.replace(':', "-")),
         None => {
             let (repository, tag) = split(name);
-            format!("{repository}:{tag}")
+            // No tag may come out as a digest does, or it could take the place of what pods are pinned to.
+            let escape = if tag.starts_with("sha256-") || tag.starts_with('_') { "_" } else { "" };
+            format!("{repository}:{escape}{tag}")
         }
     }
 }
@@ -201,6 +203,8 @@ mod tests {
         for (name, want) in [
             ("registry.local/a", "registry.local/a:latest"),
             ("registry.local/a:v1", "registry.local/a:v1"),
+            ("registry.local/a:sha256-0", "registry.local/a:_sha256-0"),
+            ("registry.local/a:_sha256-0", "registry.local/a:__sha256-0"),
             ("registry.local/a@sha256:0", "registry.local/a:sha256-0"),
             ("registry.local/a:v1@sha256:0", "registry.local/a:sha256-0"),
         ] {

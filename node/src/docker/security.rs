@@ -37,7 +37,7 @@ pub(super) fn user(wanted: &Wanted<'_>) -> Result<Option<String>, String> {
         match uid {
             Some(0) => return Err("container's runAsUser breaks non-root policy".to_owned()),
             Some(_) => {}
-            None if matches!(of_image, "" | "0" | "root") => {
+            None if matches!(of_image, "" | "root") || of_image.parse() == Ok(0_u32) => {
                 return Err("container has runAsNonRoot and image will run as root".to_owned());
             }
             None if of_image.parse::<u32>().is_err() => {
@@ -97,6 +97,7 @@ mod tests {
         let by = |user: &str| Image { user: user.into(), ..Image::default() };
         for (own, image, refused) in [
             (json!({}), by(""), "container has runAsNonRoot and image will run as root"),
+            (json!({}), by("00"), "container has runAsNonRoot and image will run as root"),
             (json!({}), by("root:root"), "container has runAsNonRoot and image will run as root"),
             (
                 json!({}),

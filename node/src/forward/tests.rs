@@ -28,6 +28,7 @@ async fn pod() -> (Arc<Target>, u16) {
         }
     });
     let doors = Doors { range: "127.0.0.0/8".parse().unwrap(), local: LocalPods::default() };
+    doors.local.share_host(address);
     (Arc::new(Target { pod: "ns/p".into(), address, doors }), port)
 }
 

@@ -12,7 +12,7 @@ use thiserror::Error;
 use tokio::io::AsyncWriteExt;
 
 use super::Image;
-use super::tree::remove;
+use crate::folders::remove;
 
 /// The store. Blobs in `blobs/`, what references were resolved to in `references/`, unfinished files in `partial/`.
 pub(super) struct Blobs {
@@ -36,11 +36,8 @@ pub(super) enum WriteError {
 
 impl Blobs {
     pub(super) fn open(folder: PathBuf) -> io::Result<Self> {
-        let partial = folder.join("partial");
-        if partial.exists() {
-            // Left by a process that was killed.
-            fs::remove_dir_all(&partial)?;
-        }
+        // Left by a process that was killed.
+        remove(&folder.join("partial"))?;
         for name in ["blobs", "references", "partial"] {
             fs::create_dir_all(folder.join(name))?;
         }
@@ -67,6 +64,11 @@ impl Blobs {
         let partial = self.partial();
         tokio::fs::write(&partial, text).await?;
         tokio::fs::rename(&partial, self.reference(&image.reference)).await
+    }
+
+    /// All that there are.
+    pub(super) fn all(&self) -> io::Result<Vec<PathBuf>> {
+        fs::read_dir(self.folder.join("blobs"))?.map(|blob| Ok(blob?.path())).collect()
     }
 
     pub(super) fn has(&self, digest: &str) -> bool {

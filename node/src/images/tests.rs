@@ -138,6 +138,21 @@ async fn an_artifact_is_pulled_once_and_kept_over_a_restart() {
 }
 
 #[tokio::test]
+async fn always_asks_the_registry_also_for_a_digest() {
+    let mut content = Content::default();
+    let digest = content.artifact("v1", (WASM_CONFIG, b"{}"), ("application/wasm", WASM));
+    let fixture = Fixture::new(content).await;
+    let name = fixture.name(&format!("@{digest}"));
+    for _ in 0..2 {
+        let before = fixture.requests();
+        fixture.ensure(&name, PullPolicy::Always).await.unwrap();
+        let between = fixture.requests();
+        fixture.images.tree(&name, PullPolicy::Always, Credentials::default()).await.unwrap();
+        assert!(before < between && between < fixture.requests());
+    }
+}
+
+#[tokio::test]
 async fn the_clusters_registry_is_reached_through_the_api_server() {
     let mut content = Content::default();
     content.artifact("v1", (WASM_CONFIG, b"{}"), ("application/wasm", WASM));
@@ -276,6 +291,10 @@ async fn images_that_nobody_uses_make_room() {
     assert!(blob(used).exists() && used_tree.exists());
     assert!(!blob(unused).exists() && !unused_tree.exists());
     assert_eq!(fixture.images.all(), std::slice::from_ref(used));
+    // What a tag meant before it was moved.
+    std::fs::write(blob(unused), "former").unwrap();
+    age(&blob(unused));
+    assert_eq!(fixture.images.remove_unused(&in_use).unwrap(), 6);
     let again =
         fixture.images.tree(&unused.reference, PullPolicy::IfNotPresent, Credentials::default()).await;
     assert_eq!(again.unwrap(), *unused_tree, "it is pulled again");

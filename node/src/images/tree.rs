@@ -17,6 +17,7 @@ use super::blobs::{RemoveOnDrop, digest_of};
 use super::layout::{self, Compression};
 use super::pull::Pull;
 use super::{Credentials, ImageError, Images, PullPolicy, reference};
+use crate::folders::remove;
 use crate::machine;
 
 /// What an image may unpack to.
@@ -84,8 +85,7 @@ impl Images {
         credentials: Credentials,
     ) -> Result<PathBuf, Arc<ImageError>> {
         let parsed = reference::parse(reference).map_err(Arc::new)?;
-        let may_stay = parsed.digest().is_some() || policy != PullPolicy::Always;
-        if let Some(tree) = self.inner.trees.named(reference).filter(|_| may_stay) {
+        if let Some(tree) = self.inner.trees.named(reference).filter(|_| policy != PullPolicy::Always) {
             return Ok(tree);
         }
         if policy == PullPolicy::Never {
@@ -150,17 +150,19 @@ fn unpacked(pull: &Pull<'_>, source: io::Error) -> ImageError {
 
 /// Puts a layer over what is in `root`. Returns how many of the `left` bytes may still come.
 fn add(root: &Path, layer: &OciDescriptor, mut file: File, left: u64) -> io::Result<u64> {
+    // What is compared with it has no links either.
+    let root = &fs::canonicalize(root)?;
     let Ok(archive) = layout::tar(layer) else {
         let title = layer.annotations.as_ref().and_then(|annotations| annotations.get(TITLE));
         let name = title.map_or_else(|| file_name(&layer.digest).into(), |title| inside(Path::new(title)));
-        let path = root.join(&name);
         if name.as_os_str().is_empty() {
             return Err(io::Error::other(format!("the layer {} has no name for its file", layer.digest)));
         }
-        fs::create_dir_all(path.parent().unwrap_or(root))?;
         io::Seek::rewind(&mut file)?;
-        let size = io::copy(&mut file, &mut File::create(path)?)?;
-        return Ok(left.saturating_sub(size));
+        let size = io::copy(&mut file, &mut create_over(root, &name)?)?;
+        return left
+            .checked_sub(size)
+            .ok_or_else(|| io::Error::other(format!("more than {TREE_BYTES_MAX} bytes")));
     };
     // What is gone of the layers below goes first, wherever in the archive that is said.
     each_entry(&mut file, archive.compression, left, |entry| match entry.path() {
@@ -187,6 +189,21 @@ fn add(root: &Path, layer: &OciDescriptor, mut file: File, left: u64) -> io::Res
         Ok(())
     })?;
     Ok(left.saturating_sub(taken))
+}
+
+/// A new file at `name` in `root`. What the layers below have on its way gives place to it: a link may lead anywhere.
+fn create_over(root: &Path, name: &Path) -> io::Result<File> {
+    let mut path = root.to_owned();
+    for folder in name.parent().into_iter().flatten() {
+        path.push(folder);
+        if !fs::symlink_metadata(&path).is_ok_and(|found| found.is_dir()) {
+            remove(&path)?;
+            fs::create_dir(&path)?;
+        }
+    }
+    let path = root.join(name);
+    remove(&path)?;
+    File::create_new(path)
 }
 
 /// Goes through an archive from its beginning. One that unpacks to more than `limit` bytes is cut there, which is an error.
@@ -242,19 +259,6 @@ fn hide(root: &Path, marker: &Path) -> io::Result<()> {
     if inside(Path::new(hidden)) == Path::new(hidden) { remove(&parent.join(hidden)) } else { Ok(()) }
 }
 
-/// Removes a file, a link or a folder with all that is in it, if it is there.
-pub(super) fn remove(path: &Path) -> io::Result<()> {
-    let removed = match fs::symlink_metadata(path) {
-        Ok(meta) if meta.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) => Err(error),
-    };
-    match removed {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tempfile::TempDir;
@@ -304,7 +308,10 @@ mod tests {
     #[test]
     fn a_layer_lies_over_those_below_and_hides_what_it_says() {
         let folder = TempDir::new().unwrap();
-        let root = fs::canonicalize(folder.path()).unwrap();
+        // As where the node's folder is reached through a link.
+        let root = folder.path().join("link");
+        fs::create_dir(folder.path().join("real")).unwrap();
+        symlink("real", &root).unwrap();
         let below = layer(&[("a", Some("old")), ("b", Some("b")), ("d/x", Some("x")), ("e/y", Some("y"))]);
         let above = layer(&[
             ("a", Some("new")),
@@ -353,6 +360,24 @@ mod tests {
         add(folder.path(), &descriptor("application/octet-stream"), file(), 100).unwrap();
         assert_eq!(names(folder.path()), ["models", "sha256-0"]);
         assert_eq!(fs::read(folder.path().join("models/a.bin")).unwrap(), b"bytes");
+    }
+
+    #[test]
+    fn a_layer_that_is_a_file_follows_no_link_of_the_layers_below() {
+        let outside = TempDir::new().unwrap();
+        let kept = outside.path().join("kept");
+        fs::write(&kept, "as it was").unwrap();
+        for title in ["folder/kept", "folder/new/file", "file"] {
+            let root = TempDir::new().unwrap();
+            symlink(outside.path(), root.path().join("folder")).unwrap();
+            symlink(&kept, root.path().join("file")).unwrap();
+            let mut named = descriptor("application/octet-stream");
+            named.annotations = Some([(TITLE.to_owned(), title.to_owned())].into());
+            add(root.path(), &named, tempfile::tempfile().unwrap(), 100).unwrap();
+            assert_eq!(fs::read(root.path().join(title)).unwrap(), b"");
+            assert_eq!(names(outside.path()), ["kept"]);
+            assert_eq!(fs::read_to_string(&kept).unwrap(), "as it was");
+        }
     }
 
     #[test]

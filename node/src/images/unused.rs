@@ -6,8 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::tree::remove;
 use super::{Images, lock};
+use crate::folders::remove;
 
 /// What came later than this may be of a container that is about to start, as with the kubelet.
 const YOUNG: Duration = Duration::from_secs(120);
@@ -33,9 +33,12 @@ impl Images {
         for image in &gone {
             remove(&self.inner.blobs.reference(&image.reference))?;
         }
-        let kept: HashSet<String> = self.all().iter().map(|image| image.digest.clone()).collect();
-        let blobs = gone.iter().filter(|image| !kept.contains(&image.digest));
-        let blobs = blobs.filter_map(|image| self.inner.blobs.path(&image.digest));
+        // By what is on the disk, since no reference leads to what a tag meant before it was moved.
+        let named = self.all();
+        let kept = named.iter().map(|image| &image.digest).chain(&used.components);
+        let kept: HashSet<PathBuf> = kept.filter_map(|digest| self.inner.blobs.path(digest)).collect();
+        let blobs =
+            self.inner.blobs.all()?.into_iter().filter(|blob| !kept.contains(blob) && !is_young(blob));
         let trees = self.inner.trees.all()?;
         let trees = trees.into_iter().filter(|tree| !used.trees.contains(tree) && !is_young(tree));
         for path in blobs.chain(trees) {

@@ -36,6 +36,8 @@ struct Shared {
     housed: RwLock<Housed>,
     /// Moves with `housed`.
     houses: watch::Sender<u64>,
+    /// Pods on the machine's own network.
+    on_host: RwLock<HashSet<IpAddr>>,
     /// What the pods receive and send.
     traffic: RwLock<HashMap<IpAddr, Arc<Traffic>>>,
     /// Where containers take datagrams.
@@ -54,6 +56,8 @@ pub(crate) struct Slot {
     /// Whether a container of this process answers by a socket of its own, and whether it listens now.
     is_claimed: AtomicBool,
     is_listening: AtomicBool,
+    /// Whether the proxy has a socket here.
+    is_opened: AtomicBool,
     shared: Weak<Shared>,
 }
 
@@ -104,6 +108,19 @@ impl LocalPods {
         self.shared.existing(addr).is_some_and(|slot| slot.is_listening())
     }
 
+    /// Whether a connection to this address on the machine's own network reaches its pod. Otherwise it reaches whatever program
+    /// of the machine listens on that port of all addresses.
+    pub(crate) fn has_socket(&self, addr: SocketAddr) -> bool {
+        let is_open = |slot: Arc<Slot>| slot.is_listening() || slot.is_opened();
+        let on_host = self.shared.on_host.read().unwrap_or_else(PoisonError::into_inner).contains(&addr.ip());
+        on_host || self.shared.existing(addr).is_some_and(is_open)
+    }
+
+    /// The pod of this address has the machine's network for its own (`hostNetwork`), until the address is released.
+    pub(crate) fn share_host(&self, addr: IpAddr) {
+        self.shared.on_host.write().unwrap_or_else(PoisonError::into_inner).insert(addr);
+    }
+
     /// The place of this address, whether or not something is registered there.
     pub(crate) fn slot(&self, addr: SocketAddr) -> Arc<Slot> {
         let housed = self.shared.housed();
@@ -118,6 +135,7 @@ impl LocalPods {
             housed: AtomicBool::new(housed.contains_key(&addr.ip())),
             is_claimed: AtomicBool::new(false),
             is_listening: AtomicBool::new(false),
+            is_opened: AtomicBool::new(false),
             shared,
         });
         slots.insert(addr, Arc::downgrade(&slot));
@@ -160,6 +178,7 @@ impl LocalPods {
     /// The address may be another pod's from now on.
     pub fn release(&self, addr: IpAddr) {
         self.shared.traffic.write().unwrap_or_else(PoisonError::into_inner).remove(&addr);
+        self.shared.on_host.write().unwrap_or_else(PoisonError::into_inner).remove(&addr);
     }
 
     /// The addresses at which something of this pod answers in process.
@@ -249,9 +268,34 @@ impl Slot {
         self.is_claimed.load(Ordering::Acquire)
     }
 
+    /// Whether the proxy has a socket here.
+    pub(crate) fn is_opened(&self) -> bool {
+        self.is_opened.load(Ordering::Acquire)
+    }
+
     /// Whether it listens.
     pub(crate) fn is_listening(&self) -> bool {
         self.is_listening.load(Ordering::Acquire)
+    }
+}
+
+/// Says, until it is dropped, that the proxy has a socket at the address of a slot.
+pub(crate) struct Opened(Arc<Slot>);
+
+impl Opened {
+    pub(crate) fn new(slot: &Arc<Slot>) -> Self {
+        slot.is_opened.store(true, Ordering::Release);
+        Self(Arc::clone(slot))
+    }
+}
+
+impl Drop for Opened {
+    fn drop(&mut self) {
+        self.0.is_opened.store(false, Ordering::Release);
+        // Whatever was registered meanwhile has waited for this.
+        if let Some(shared) = self.0.shared.upgrade() {
+            shared.mark(self.0.addr);
+        }
     }
 }
 

@@ -92,7 +92,9 @@ pub(super) fn open(
         true => current.checked_sub(1).ok_or_else(no_previous)?,
         false => current,
     };
-    let follow = live.filter(|log| options.follow && log.restart == number);
+    // The log of a container that has ended is read to its end, which may still be on its way to the disk.
+    let follow =
+        live.filter(|log| log.restart == number && (options.follow || super::lock(&log.queue).closed));
     let path = logs.path(pod, container, number);
     let reader = Reader::open(path.clone(), options).map_err(|source| ReadError::Disk { path, source })?;
     Ok(LogStream { reader: Some(reader), follow })

@@ -1,7 +1,7 @@
 //! How much is left of this machine, by its kernel.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::Files;
 use super::plan::{Level, Observed};
@@ -58,12 +58,14 @@ fn processes(pid_max: &str, threads_max: &str, load: &str) -> Level {
 
 impl Files {
     /// What a pod has on the disk besides what its containers wrote into their own file systems: its volumes that end
-    /// with it, and its logs.
+    /// with it, its logs, and the files that its Docker containers are given to write.
     pub(super) fn taken(&self, pod: &PodUse) -> Taken {
         let PodUse { pod, .. } = pod;
         let log = PodRef { namespace: pod.namespace.clone(), name: pod.name.clone(), uid: pod.uid.clone() };
-        let folders: [&Path; 2] = [&self.volumes.folder(&pod.uid), &self.logs.pod_folder(&log)];
-        folders.into_iter().map(Taken::below).fold(Taken::default(), |sum, one| Taken {
+        let of_docker = self.docker.as_ref().map(|docker| docker.pod_folder(&pod.uid));
+        let folders =
+            [self.volumes.folder(&pod.uid), self.logs.pod_folder(&log)].into_iter().chain(of_docker);
+        folders.map(|folder| Taken::below(&folder)).fold(Taken::default(), |sum, one| Taken {
             bytes: sum.bytes + one.bytes,
             files: sum.files + one.files,
         })

@@ -9,7 +9,7 @@ use http::{Request, Response, StatusCode, Version};
 
 use super::answer::{Answer, text};
 use super::facts::Reach;
-use super::headers::add_forwarded;
+use super::headers::{add_forwarded, strip_connection};
 use super::path::DataPath;
 use super::routes::{Route, Routes, ServiceRoute, Side};
 use crate::local::{Body, Caller};
@@ -31,6 +31,8 @@ pub(crate) async fn answer(path: &DataPath, caller: Caller, mut request: Request
     let found = find(&path.routes(), host.as_deref(), request.version());
     match found {
         Found::Route(route) => {
+            // First, or the client could name what is added as a header of its connection, and so have it removed.
+            strip_connection(request.headers_mut());
             add_forwarded(request.headers_mut(), caller.addr, host.as_deref());
             path.forward(route, caller, request).await
         }

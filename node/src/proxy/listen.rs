@@ -21,6 +21,7 @@ use super::facts::Place;
 use super::path::DataPath;
 use super::report::{Report, Reporter, Subject};
 use super::routes::{Route, Routes};
+use crate::local::Opened;
 
 /// Connections that wait to be accepted, for each address.
 const BACKLOG: i32 = 1024;
@@ -136,6 +137,8 @@ impl Listeners {
         let before = self.pods.remove(&addr);
         let listener = match before {
             Some(open @ Listener::Open(_)) => open,
+            // The socket of its former life is about to close, and tells when it has.
+            _ if slot.is_opened() => return,
             failed => {
                 let endpoint = self.path.endpoints.intern(addr, Place::Here);
                 let subject = Subject::pod(&local.pod);
@@ -186,7 +189,9 @@ impl Listeners {
         subject: &Subject,
         before: Option<Listener>,
     ) -> Listener {
-        match bind(addr, self.sharing) {
+        // Whoever else has the address of a pod is of another cluster.
+        let sharing = if matches!(target, Target::Pod(_)) { Sharing::Alone } else { self.sharing };
+        match bind(addr, sharing) {
             Ok(listener) => {
                 if let Some(Listener::Failed { .. }) = before {
                     tracing::info!(%addr, %subject, "address opened at last");
@@ -219,7 +224,10 @@ impl Listeners {
     }
 
     fn spawn_accept(&self, listener: TcpListener, target: Target, stop: CancellationToken) {
+        let _opened =
+            if let Target::Pod(endpoint) = &target { Some(Opened::new(&endpoint.slot)) } else { None };
         let accept = Accept {
+            _opened,
             path: Arc::clone(&self.path),
             server: Arc::clone(&self.server),
             connections: Arc::clone(&self.connections),
@@ -295,6 +303,8 @@ struct Accept {
     listener: TcpListener,
     target: Target,
     stop: CancellationToken,
+    /// Dropped after the listener.
+    _opened: Option<Opened>,
 }
 
 impl Accept {

@@ -265,6 +265,8 @@ fn repeatable(request: &Request<Body>) -> Option<Request<Body>> {
 pub(crate) struct Received {
     body: Incoming,
     lease: Option<Lease>,
+    /// It was read to its end, which a body in chunks does not say of itself.
+    has_ended: bool,
 }
 
 /// An HTTP/1 connection, which has one request at a time. (HTTP/2 connections stay in the pool.)
@@ -284,14 +286,14 @@ fn received(
         Sender::Http1(sender) => Some(Lease { endpoint: Arc::clone(endpoint), source, sender }),
         Sender::Http2(_) => None,
     };
-    response.map(|body| Received { body, lease })
+    response.map(|body| Received { body, lease, has_ended: false })
 }
 
 impl Drop for Received {
     fn drop(&mut self) {
         // A connection whose response was not read to its end cannot be used again.
         if let Some(Lease { endpoint, source, sender }) = self.lease.take()
-            && self.body.is_end_stream()
+            && (self.has_ended || self.body.is_end_stream())
         {
             endpoint.pool.put(source, Sender::Http1(sender));
         }
@@ -306,7 +308,13 @@ impl HttpBody for Received {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        Pin::new(&mut self.body).poll_frame(cx).map_err(Into::into)
+        let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
+        match &frame {
+            None => self.has_ended = true,
+            Some(Err(_)) => self.lease = None,
+            Some(Ok(_)) => {}
+        }
+        Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
     }
 
     fn is_end_stream(&self) -> bool {

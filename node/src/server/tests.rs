@@ -77,7 +77,7 @@ impl Fixture {
         let (data_dir, sources) = (folder.path().to_owned(), Sources::new(nobody.clone()));
         let volumes = Volumes::new(data_dir.join("volumes"), sources, claims.clone(), images, host);
         let pod = pod();
-        volumes.take_up(&pod, &spec(&pod).containers[0]).await;
+        volumes.take_up(&pod, &spec(&pod).containers[0], [127, 42, 0, 1].into()).await;
         work.probes.of(&pod_ref(&pod), "c", Purpose::Liveness).passed.inc();
         let (ask, mut asked) = questions();
         tokio::spawn(async move {

@@ -131,6 +131,11 @@ impl<T: AsyncRead> Client<T> {
     /// Waits until the client has opened its streams.
     async fn open(&mut self, asked: &Asked) -> Result<Numbers, Error> {
         while !self.numbers.are_all(asked) {
+            // Nobody takes it yet.
+            self.said.retain(|said| !matches!(said, Said::Nothing));
+            if self.said.len() > QUEUE {
+                return Err(Malformed::Early.into());
+            }
             self.hear().await?;
         }
         Ok(self.numbers)
@@ -180,6 +185,8 @@ impl<T: AsyncRead> Client<T> {
                 };
                 say(&self.out, answer).await?;
             }
+            // No stream has this number, but those that are not open.
+            Frame::Data { stream: 0, .. } => {}
             Frame::Data { stream, bytes, is_last } if stream == self.numbers.stdin => {
                 if !bytes.is_empty() {
                     self.said.push_back(Said::Input(bytes));

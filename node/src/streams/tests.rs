@@ -193,6 +193,17 @@ async fn a_spdy_client_has_a_stream_for_each_of_the_programs() {
     served.await.unwrap().unwrap();
 }
 
+#[tokio::test]
+async fn a_spdy_client_cannot_pile_up_input_before_its_streams_are_open() {
+    use crate::spdy::{self as frames, Deflater};
+    let (mut client, node) = tokio::io::duplex(1 << 16);
+    let mut sent = frames::tests::open(&mut Deflater::new(), 3, &[("streamtype", "stdin")]).to_vec();
+    (0..100).for_each(|_| sent.extend(frames::data(3, b"more", false)));
+    client.write_all(&sent).await.unwrap();
+    let served = spdy::serve(node, &asked("stdin=1&command=x"), async { Ok(echo(0).0) }).await;
+    assert!(matches!(served, Err(session::Error::Malformed(Malformed::Early))), "{served:?}");
+}
+
 #[test]
 fn the_protocol_is_the_first_of_the_clients_that_is_spoken() {
     assert_eq!(Protocol::agreed(&["v9", "v5.channel.k8s.io", "v4.channel.k8s.io"]), Ok(Protocol::V5));

@@ -46,6 +46,9 @@ pub(super) enum Malformed {
     /// A size that is none.
     #[error("a size of a terminal that is not like {{\"Width\":80,\"Height\":24}}")]
     Size,
+    /// Much is said while streams are missing.
+    #[error("input before all streams are open")]
+    Early,
 }
 
 impl Protocol {

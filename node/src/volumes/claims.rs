@@ -4,13 +4,14 @@
 //! data: it is made when it is first mounted, and removed when the control plane asks for that.
 
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use kube::Api;
 
-use super::{Takes, host_path};
+use super::{Takes, empty, host_path};
 
 /// Annotation of the Node: where it makes volumes.
 pub const FOLDER: &str = "isopod.dev/volumes-folder";
@@ -113,7 +114,7 @@ impl Claims {
         };
         let path = PathBuf::from(&local.path);
         if path == self.root.join(name) {
-            std::fs::create_dir_all(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+            make_open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         } else if !path.is_dir() {
             return Err(format!("path \"{}\" does not exist", local.path));
         }
@@ -126,11 +127,17 @@ impl Claims {
         let (Some(Component::Normal(_)), None) = (parts.next(), parts.next()) else {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "not the name of a volume"));
         };
-        match std::fs::remove_dir_all(self.root.join(name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            other => other,
-        }
+        crate::folders::remove(&self.root.join(name))
     }
+}
+
+/// Makes a folder in which every user of a container may write, unless it is there.
+fn make_open(folder: &Path) -> io::Result<()> {
+    if folder.exists() {
+        return Ok(());
+    }
+    std::fs::create_dir_all(folder)?;
+    std::fs::set_permissions(folder, std::fs::Permissions::from_mode(empty::OPEN))
 }
 
 /// False when the volume names other hosts than this one.

@@ -4,28 +4,45 @@ use std::ffi::CString;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use isopod_spec::quantity::Amount;
 use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use super::ownership;
+use crate::folders;
 
 /// Any user of a container may write there.
-const OPEN: u32 = 0o777;
+pub(super) const OPEN: u32 = 0o777;
 
 /// Makes the folder, unless it is there. `group` may write in it whatever else is said.
 pub(super) fn make(folder: &Path, source: &EmptyDirVolumeSource, group: Option<u32>) -> io::Result<()> {
     let is_new = !folder.exists();
     fs::create_dir_all(folder)?;
-    let in_memory = source.medium.as_deref() == Some("Memory");
-    let is_mounted = in_memory && !is_mount(folder)? && mount_memory(folder, limit(source))?;
+    let is_mounted = is_in_memory(source) && !is_mount(folder)? && mount_memory(folder, limit(source))?;
+    if is_mounted {
+        fs::write(mark(folder), "")?;
+    }
     if is_new || is_mounted {
         fs::set_permissions(folder, fs::Permissions::from_mode(OPEN))?;
         ownership::give(folder, group)?;
     }
     Ok(())
+}
+
+fn is_in_memory(source: &EmptyDirVolumeSource) -> bool {
+    source.medium.as_deref() == Some("Memory")
+}
+
+/// A file beside the folder that says that it was in memory. No volume has a dot in its name.
+fn mark(folder: &Path) -> PathBuf {
+    folder.with_extension("memory")
+}
+
+/// Whether only the place is left at which a volume in memory was mounted.
+pub(super) fn is_lost(folder: &Path, source: &EmptyDirVolumeSource) -> bool {
+    is_in_memory(source) && mark(folder).exists() && is_mount(folder).is_ok_and(|is_mount| !is_mount)
 }
 
 /// False where this process may not mount anything: then the volume lies on the disk.
@@ -61,7 +78,7 @@ pub(super) fn remove_all(pod: &Path) -> io::Result<()> {
             unmount(&volume, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
         }
     }
-    fs::remove_dir_all(pod)
+    folders::remove(pod)
 }
 
 /// What it may hold, in bytes; `None` without a limit.

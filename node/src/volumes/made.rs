@@ -89,12 +89,12 @@ fn told(pod: &Pod) -> u64 {
 }
 
 impl Made {
-    pub(super) fn new(folder: PathBuf, volume: &Volume, inputs: &Inputs<'_>) -> Self {
+    pub(super) fn new(folder: PathBuf, volume: &Volume, pod: &Pod, address: IpAddr) -> Self {
         Self {
             folder,
             name: volume.name.clone(),
-            pod: Mutex::new(Seen::new(inputs.pod, &volume.name)),
-            address: inputs.address,
+            pod: Mutex::new(Seen::new(pod, &volume.name)),
+            address,
             plugin: Plugin::of(volume),
             is_ready: AtomicBool::new(false),
             is_wanted: AtomicBool::new(false),
@@ -212,6 +212,15 @@ impl Table {
         }
         self.used.send_replace(true);
         made
+    }
+
+    /// Takes up a volume that an earlier life of this node made. It may show something old by now, and hold an old token.
+    pub(super) fn take_up(&self, uid: &str, made: Made) {
+        let made = self.enter(uid, made);
+        made.ready();
+        made.is_wanted.store(true, Ordering::Relaxed);
+        lock(&self.known).due.insert(made.folder.clone(), made);
+        self.bell.notify_one();
     }
 
     /// Forgets a pod's volumes. Blocks until nobody writes them any more.

@@ -32,10 +32,8 @@ impl Volumes {
             return Ok(None);
         }
         let folder = self.own(pod, container);
-        match std::fs::remove_dir_all(&folder) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => std::fs::create_dir_all(&folder)?,
-        }
+        crate::folders::remove(&folder)?;
+        std::fs::create_dir_all(&folder)?;
         let guest_path = parent.to_string_lossy().into_owned();
         Ok(Some(Mount {
             host_path: folder,

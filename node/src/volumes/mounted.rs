@@ -64,7 +64,7 @@ impl Plugin {
     }
 
     /// Whether the table of volumes made of objects has it.
-    fn is_in_table(self) -> bool {
+    pub(super) fn is_in_table(self) -> bool {
         matches!(self, Self::ConfigMap | Self::DownwardApi | Self::Other | Self::Projected | Self::Secret)
     }
 }

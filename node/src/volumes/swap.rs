@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, symlink};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 use std::path::Path;
 
 use super::content::Files;
@@ -14,20 +14,23 @@ const DATA: &str = "..data";
 /// Makes `folder` show exactly these files, which `group` may read whatever their modes say. Does nothing if it does
 /// already.
 pub(super) fn replace(folder: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
-    fs::create_dir_all(folder)?;
+    make_folders(folder, Path::new(""))?;
     if shows(&folder.join(DATA), files) {
         return Ok(());
     }
     let before = fs::read_link(folder.join(DATA)).ok();
     let name = format!("..{}", uuid::Uuid::new_v4().simple());
     for (path, file) in files {
-        let path = folder.join(&name).join(path);
-        fs::create_dir_all(path.parent().unwrap_or(folder))?;
+        let path = Path::new(&name).join(path);
+        make_folders(folder, path.parent().unwrap_or(Path::new("")))?;
+        let path = folder.join(path);
         let mut target = File::options().write(true).create_new(true).mode(file.mode).open(&path)?;
         target.write_all(&file.content)?;
+        // Whatever this process takes away from the rights of new files.
+        target.set_permissions(fs::Permissions::from_mode(file.mode))?;
         ownership::let_read(&path, file.mode, group)?;
     }
-    fs::create_dir_all(folder.join(&name))?;
+    make_folders(folder, Path::new(&name))?;
     let fresh = folder.join("..data_tmp");
     remove_if_there(&fresh)?;
     symlink(&name, &fresh)?;
@@ -37,6 +40,14 @@ pub(super) fn replace(folder: &Path, files: &Files, group: Option<u32>) -> io::R
         fs::remove_dir_all(folder.join(before))?;
     }
     Ok(())
+}
+
+/// Makes what is missing of `folder` and of the `way` in it, for every user of a container to enter.
+fn make_folders(folder: &Path, way: &Path) -> io::Result<()> {
+    let missing: Vec<_> =
+        way.ancestors().map(|way| folder.join(way)).take_while(|path| !path.exists()).collect();
+    fs::create_dir_all(folder.join(way))?;
+    missing.iter().try_for_each(|path| fs::set_permissions(path, fs::Permissions::from_mode(0o755)))
 }
 
 fn shows(data: &Path, files: &Files) -> bool {

@@ -107,7 +107,8 @@ impl Fixture {
             links: BTreeMap::new(),
             image: &[],
         };
-        let variables = BTreeMap::from([("POD".to_owned(), "p".to_owned())]);
+        let variables =
+            BTreeMap::from([("POD".to_owned(), "p".to_owned()), ("EMPTY".to_owned(), String::new())]);
         self.volumes.mounts(&inputs, &variables, Takes::Folders).await.map_err(|error| error.to_string())
     }
 }
@@ -164,6 +165,27 @@ async fn what_cannot_be_mounted_is_named() {
     let told = crate::metrics::text(&[&registry]).unwrap();
     let labels = r#"operation_name="volume_mount",volume_plugin="kubernetes.io/host-path""#;
     assert!(told.contains(&format!("storage_operation_errors_total{{{labels}}} 1\n")), "{told}");
+}
+
+#[tokio::test]
+async fn a_sub_path_of_a_variable_without_a_value_is_not_the_whole_volume() {
+    let fixture = Fixture::new();
+    for (expression, is_mounted) in
+        [("$(POD)", true), ("$$(POD)", true), ("$(EMPTY)", false), ("a/$(NONE)", false)]
+    {
+        let mounts = json!([{"name": "v", "mountPath": "/v", "subPathExpr": expression}]);
+        let mounted = fixture.mounts(json!([{"name": "v", "emptyDir": {}}]), mounts).await;
+        assert_eq!(mounted.is_ok(), is_mounted, "{expression}");
+    }
+}
+
+#[test]
+fn files_have_the_mode_that_was_asked_for() {
+    use std::os::unix::fs::MetadataExt as _;
+    let folder = TempDir::new().unwrap();
+    let files = [("a".to_owned(), FileContent { mode: 0o777, ..file("") })].into_iter().collect();
+    swap::replace(folder.path(), &files, None).unwrap();
+    assert_eq!(fs::metadata(folder.path().join("a")).unwrap().mode() & 0o7777, 0o777);
 }
 
 /// The names of the volumes that are due now.

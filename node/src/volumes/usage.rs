@@ -1,18 +1,18 @@
 //! Folders of pods that have a limit. How much they hold is looked at from time to time: a pod that outgrew one must go.
 
 use std::collections::HashMap;
-use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
+use rustix::fs::FileType;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::empty::limit;
 use crate::agent::pod::spec;
+use crate::folders::{self, Visited};
 
 /// From one look to the next, as upstream.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -131,30 +131,24 @@ impl Taken {
     /// Looks through it until that is enough. What goes away meanwhile counts nothing, nor what is mounted there.
     fn until(folder: &Path, is_enough: impl Fn(&Self) -> bool) -> Self {
         let mut taken = Self::default();
-        let Ok(disk) = fs::metadata(folder).map(|data| data.dev()) else { return taken };
-        let mut folders = vec![folder.to_owned()];
-        while let Some(folder) = folders.pop() {
-            let Ok(entries) = fs::read_dir(folder) else { continue };
-            for entry in entries.flatten() {
-                // Of a link, not of what it leads to.
-                let Some(data) = entry.metadata().ok().filter(|data| data.dev() == disk) else { continue };
-                let bytes = data.blocks() * 512;
-                taken.files += 1;
-                taken.bytes += if data.is_dir() { bytes.max(LEAST_OF_A_FOLDER) } else { bytes };
-                if data.is_dir() {
-                    folders.push(entry.path());
-                }
-                if is_enough(&taken) {
-                    return taken;
-                }
-            }
-        }
-        taken
+        let visited = folders::visit(folder, |found| {
+            let bytes = u64::try_from(found.st_blocks).unwrap_or(0) * 512;
+            let is_folder = FileType::from_raw_mode(found.st_mode).is_dir();
+            taken.files += 1;
+            taken.bytes += if is_folder { bytes.max(LEAST_OF_A_FOLDER) } else { bytes };
+            is_enough(&taken)
+        });
+        if visited == Visited::TooDeep { UNCOUNTABLE } else { taken }
     }
 }
 
+/// What a folder counts as that is too deep to be looked through: more than any limit, so that nothing can be hidden there.
+const UNCOUNTABLE: Taken = Taken { bytes: 1 << 50, files: 1 << 40 };
+
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use serde_json::json;
     use tempfile::TempDir;
 

@@ -170,10 +170,38 @@ fn deletion_stops_within_the_grace_that_is_left_and_then_removes() {
 }
 
 #[test]
-fn deletion_waits_for_a_start_under_way() {
+fn deletion_gives_up_a_start_under_way_and_waits_for_that() {
     let mut pod = single("Always");
     pod.containers[0].phase = Phase::Starting { since: at(0) };
     delete(&mut pod, at(0), 20);
+    assert_eq!(actions(&pod), [Action::Stop { slot: C, deadline: at(20), cause: StopCause::PodEnds }]);
+}
+
+#[test]
+fn a_sidecar_ends_with_an_init_container_that_failed_for_good() {
+    for (policy, want) in [
+        ("Never", Action::Stop { slot: Slot(0), deadline: at(30), cause: StopCause::PodEnds }),
+        ("OnFailure", Action::Start(Slot(1))),
+    ] {
+        let inits = json!([{"name": "s", "restartPolicy": "Always"}, {"name": "i"}]);
+        let mut pod =
+            pod(json!({"restartPolicy": policy, "initContainers": inits, "containers": [{"name": "c"}]}));
+        (pod.containers[0].phase, pod.containers[0].started) = (running(), true);
+        pod.containers[1].phase = ended(1);
+        assert_eq!(actions(&pod), [want]);
+        pod.containers[0].phase = ended(143);
+        assert_eq!(actions(&pod).is_empty(), policy == "Never");
+    }
+}
+
+#[test]
+fn a_container_for_debugging_lets_nobody_pass_a_sidecar_that_never_started() {
+    let mut pod = pod(
+        json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}], "containers": [{"name": "c"}],
+                             "ephemeralContainers": [{"name": "debug"}]}),
+    );
+    pod.containers[0].phase = Phase::Starting { since: at(0) };
+    pod.containers[2].phase = running();
     assert_eq!(actions(&pod), []);
 }
 

@@ -143,7 +143,7 @@ impl Starter {
                 let container = docker.follow_found(found, Run { uid, name, attempt }, logs, logged).await;
                 let container = container.map_err(not_started)?;
                 let up = self.up(request, container, &sandbox, String::new());
-                self.volumes.take_up(&request.pod, &request.declared).await;
+                self.volumes.take_up(&request.pod, &request.declared, request.address).await;
                 Ok(Some(up))
             }
             (None, Some(id)) => Ok(Some(Started {

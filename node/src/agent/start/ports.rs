@@ -63,7 +63,10 @@ impl Starter {
     /// Opens the ports that a Docker container declares. Those that cannot be had are told, and it runs all the same.
     pub(super) fn open(&self, request: &Request, sandbox: &Sandbox) -> Vec<OpenPort> {
         // On the machine's own network it opens them itself.
-        let Some(network) = sandbox.network() else { return Vec::new() };
+        let Some(network) = sandbox.network() else {
+            self.local.share_host(request.address);
+            return Vec::new();
+        };
         let wanted = |is_wanted| {
             let own = numbers(&request.declared, is_wanted).into_iter();
             let own = own.map(|port| (SocketAddr::new(request.address, port), port));

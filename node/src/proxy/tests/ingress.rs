@@ -68,6 +68,15 @@ async fn host_names_lead_to_services_and_their_ports() {
 }
 
 #[tokio::test]
+async fn a_client_cannot_have_what_is_said_of_it_removed() {
+    let (cluster, _pods) = shop().await;
+    let request = Request::get(format!("http://{}/", cluster.handle.ingress_addr().unwrap()));
+    let request = request.header("host", "web.shop.localhost").header("connection", "x-forwarded-for");
+    let (_, said) = send(&client(), request.body(Full::default()).unwrap()).await;
+    assert!(said.contains(" 127.0.0.1 "), "{said}");
+}
+
+#[tokio::test]
 async fn host_of_an_absolute_uri_wins_over_the_header() {
     let (cluster, _pods) = shop().await;
     let addr = cluster.handle.ingress_addr().unwrap();

@@ -47,7 +47,11 @@ async fn serve(stream: TcpStream, name: &'static str) {
     let service = service_fn(move |request: Request<hyper::body::Incoming>| async move {
         let host = request.headers().get("host").map_or("-", |host| host.to_str().unwrap());
         let text = format!("{name} {} {host}", request.uri());
-        Ok::<_, std::convert::Infallible>(Response::new(Full::<Bytes>::from(text)))
+        let mut response = Response::new(Full::<Bytes>::from(text));
+        if request.uri().query() == Some("chunked") {
+            response.headers_mut().insert("transfer-encoding", "chunked".parse().unwrap());
+        }
+        Ok::<_, std::convert::Infallible>(response)
     });
     let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
 }
@@ -72,10 +76,10 @@ async fn http_is_sent_over_one_connection_with_its_host() {
     cluster.routes_to(1).await;
     cluster.listens(addr).await;
     let client = client();
-    for n in 0..50 {
-        let request = Request::get(format!("http://{addr}/{n}?q")).header("host", "web.shop");
+    for (n, query) in (0..50).zip(["q", "chunked"].iter().cycle()) {
+        let request = Request::get(format!("http://{addr}/{n}?{query}")).header("host", "web.shop");
         let (status, body) = send(&client, request.body(Full::default()).unwrap()).await;
-        assert_eq!((status, body), (StatusCode::OK, format!("remote /{n}?q web.shop")));
+        assert_eq!((status, body), (StatusCode::OK, format!("remote /{n}?{query} web.shop")));
     }
     assert!(server.connections.load(Ordering::Relaxed) < 5);
 }

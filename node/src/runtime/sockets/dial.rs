@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Allowed, Sockets};
@@ -22,6 +22,8 @@ const ACCEPT_TIME: Duration = Duration::from_secs(10);
 /// What relays share with the guests they work for. They may outlive the container for a moment, and hold no port of it.
 pub(super) struct Begun {
     dials: Mutex<HashMap<SocketAddr, Dial>>,
+    /// A relay lasts until its far end closes too, which may be long after the guest has dropped its socket.
+    relays: Arc<Semaphore>,
     pub(super) remarks: Remarks,
 }
 
@@ -42,6 +44,7 @@ impl Sockets {
         remote: SocketAddr,
     ) -> io::Result<SocketAddr> {
         let (pod, begun, ended) = (&self.rules.pod, self.rules.begun.clone(), self.ended.clone());
+        let permit = begun.relays.clone().try_acquire_owned().map_err(|_| rustix::io::Errno::MFILE)?;
         let waiting = tokio::net::TcpSocket::new_v4()?;
         waiting.bind(SocketAddr::new(pod.addr, 0))?;
         let at = waiting.local_addr()?;
@@ -50,6 +53,7 @@ impl Sockets {
         let work = relay(begun, far, waiting, near, sender, Arc::clone(&pod.traffic));
         let relay = tokio::spawn(async move {
             let _ = ended.run_until_cancelled(work).await;
+            drop(permit);
         });
         self.rules.begun.dials().insert(at, Dial { allowed, relay: AbortOnDropHandle::new(relay) });
         Ok(at)
@@ -58,7 +62,11 @@ impl Sockets {
 
 impl Begun {
     pub(super) fn new(logs: LogSink) -> Self {
-        Self { dials: Mutex::default(), remarks: Remarks::new(logs) }
+        Self {
+            dials: Mutex::default(),
+            relays: Arc::new(Semaphore::new(2 * super::SOCKETS)),
+            remarks: Remarks::new(logs),
+        }
     }
 
     /// Whether a guest may connect to this relay, once its far end has answered.
