@@ -105,8 +105,8 @@ async fn write(
     Err(Status::server_timeout(&**on.kind, "patch", 1))
 }
 
-/// Who may patch may not by that alone create.
-async fn may_create(api: &Api, on: &Addressed<'_>, call: &Call) -> Result<(), Status> {
+/// Who may patch or update may not by that alone create.
+pub(super) async fn may_create(api: &Api, on: &Addressed<'_>, call: &Call) -> Result<(), Status> {
     let attributes = Attributes::Resource(ResourceAttributes {
         verb: "create",
         group: &on.kind.group,

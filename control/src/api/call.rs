@@ -120,14 +120,19 @@ impl Call {
 
     /// The form in which objects are answered; 406 when there is none that the client takes.
     pub(crate) fn form(&self) -> Result<(Form, IncludeObject), Status> {
-        let form = negotiate::object_form(self.header(&header::ACCEPT));
+        let form = negotiate::object_form(self.header(&header::ACCEPT)).map(|form| self.allowed(form));
         Ok((form.ok_or_else(|| Status::not_acceptable(&negotiate::ANSWERS))?, self.included()?))
     }
 
     /// The form in which events about objects are sent; 406 when there is none that the client takes.
     pub(crate) fn event_form(&self) -> Result<(Form, IncludeObject), Status> {
-        let form = negotiate::event_form(self.header(&header::ACCEPT));
+        let form = negotiate::event_form(self.header(&header::ACCEPT)).map(|form| self.allowed(form));
         Ok((form.ok_or_else(|| Status::not_acceptable(&negotiate::ANSWERS[..1]))?, self.included()?))
+    }
+
+    /// A node may ask for the metadata of objects whose content it must not see.
+    fn allowed(&self, form: Form) -> Form {
+        if form == Form::Partial && self.identity.node().is_some() { Form::Names } else { form }
     }
 
     fn included(&self) -> Result<IncludeObject, Status> {

@@ -135,7 +135,7 @@ async fn allow_resource(api: &Api, call: &Call, path: &ResourcePath, verb: Verb)
         namespace: path.namespace.as_deref().unwrap_or(own),
         name,
         of_node: selected("spec.nodeName"),
-        metadata_only: matches!(call.form(), Ok((Form::Partial, _))),
+        metadata_only: matches!(call.form(), Ok((Form::Names, _))),
     });
     match api.access.authorize(&call.identity, &attributes).await {
         Decision::Allow => Ok(()),

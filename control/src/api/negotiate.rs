@@ -12,6 +12,8 @@ pub(crate) enum Form {
     Table,
     /// `as=PartialObjectMetadata` and `…List`
     Partial,
+    /// What a node gets for that: only which object it is. Annotations may hold all of a Secret, as `kubectl apply` leaves them.
+    Names,
 }
 
 /// How much of each object goes with a Table's row (`includeObject`).

@@ -170,27 +170,61 @@ impl Caller<'_> {
     }
 }
 
-/// Labels by which administrators fence nodes off.
-const RESTRICTED: &str = "node-restriction.kubernetes.io/";
+/// Labels of Kubernetes' own that a node may set on itself, besides those of [`OWN_DOMAINS`] (upstream's `KubeletLabels`).
+const OWN_LABELS: [&str; 10] = [
+    "kubernetes.io/hostname",
+    "kubernetes.io/os",
+    "kubernetes.io/arch",
+    "beta.kubernetes.io/os",
+    "beta.kubernetes.io/arch",
+    "beta.kubernetes.io/instance-type",
+    "topology.kubernetes.io/zone",
+    "topology.kubernetes.io/region",
+    "failure-domain.beta.kubernetes.io/zone",
+    "failure-domain.beta.kubernetes.io/region",
+];
+const OWN_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 
-/// A node chooses neither its taints nor the labels that fence it off, or it could draw other's pods to itself.
+/// Whether only administrators set this label on a node: by such they fence nodes off, or give them a role.
+fn is_reserved(label: &str) -> bool {
+    let Some((domain, _)) = label.split_once('/') else { return false };
+    let is_under =
+        |top: &&str| domain.strip_suffix(top).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
+    ["kubernetes.io", "k8s.io"].iter().any(is_under)
+        && !OWN_DOMAINS.iter().any(is_under)
+        && !OWN_LABELS.contains(&label)
+}
+
+/// A node chooses neither its taints nor the labels that fence it off, or it could draw other's pods to itself; nor the labels of
+/// its pods, or it could draw other's traffic.
 fn keeps_marks(
     node: &str,
     kind: &Kind,
     object: &dyn Object,
     stored: Option<&dyn Object>,
 ) -> Result<(), Status> {
+    let refused = |what: &str| {
+        Err(Status::forbidden(kind, object.name(), &format!("node {node:?} is not allowed to modify {what}")))
+    };
+    if object.get::<Pod>().is_some()
+        && stored.is_some_and(|stored| stored.meta().labels != object.meta().labels)
+    {
+        return refused("the labels of a pod");
+    }
     let Some(after) = object.get::<Node>() else { return Ok(()) };
     let before = stored.and_then(|stored| stored.get::<Node>());
     let restricted = |object: &Node| -> Vec<(String, String)> {
         let labels = object.metadata.labels.clone().into_iter().flatten();
-        labels.filter(|(key, _)| key.starts_with(RESTRICTED)).collect()
-    };
-    let refused = |what: &str| {
-        Err(Status::forbidden(kind, object.name(), &format!("node {node:?} is not allowed to modify {what}")))
+        labels.filter(|(key, _)| is_reserved(key)).collect()
     };
     if before.map(restricted).unwrap_or_default() != restricted(after) {
-        return refused(&format!("labels with the prefix {RESTRICTED}"));
+        return refused("labels of kubernetes.io and k8s.io, but for those that say what and where it is");
+    }
+    // By an owner that is not there it would have itself collected, and come back without its marks.
+    if before.and_then(|before| before.metadata.owner_references.as_ref())
+        != after.metadata.owner_references.as_ref()
+    {
+        return refused("ownerReferences");
     }
     let taints =
         |object: &Node| object.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();

@@ -3,11 +3,10 @@
 use isopod_spec::resource::Target;
 use isopod_spec::status::{Reason, Status};
 
-use super::body;
 use super::call::Call;
 use super::create::{view, written_reply};
 use super::reply::Reply;
-use super::{Addressed, Api};
+use super::{Addressed, Api, apply, body};
 use crate::objects::{Change, Current};
 
 /// Replaces what `target` names by what the body holds.
@@ -36,6 +35,7 @@ pub(crate) async fn update(
                     on.name
                 )));
             }
+            apply::may_create(api, on, call).await?;
             api.caller(call).may_create(on.kind, on.namespace, object.as_ref())?;
             objects.create_object(on.kind, on.namespace, object, commit).await?
         }

@@ -73,7 +73,7 @@ impl View {
         let (kind, api_version) = match self.form {
             Form::Object => (self.kind.list_kind.as_str(), self.kind.api_version()),
             Form::Table => ("Table", META),
-            Form::Partial => ("PartialObjectMetadataList", META),
+            Form::Partial | Form::Names => ("PartialObjectMetadataList", META),
         };
         put(out, format_args!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{{"#));
         put(out, format_args!(r#""resourceVersion":"{}""#, head.revision.0));
@@ -89,7 +89,7 @@ impl View {
                 self.write_columns(out);
                 out.extend_from_slice(b"\"rows\":[");
             }
-            Form::Object | Form::Partial => out.extend_from_slice(b"\"items\":["),
+            Form::Object | Form::Partial | Form::Names => out.extend_from_slice(b"\"items\":["),
         }
     }
 
@@ -114,6 +114,7 @@ impl View {
         match self.form {
             Form::Object => self.kind.append_list_item(out, value, revision.0),
             Form::Partial => stored::write_partial(out, value, Some(revision)),
+            Form::Names => stored::write_names(out, value, Some(revision)),
             Form::Table => {
                 self.write_row(out, Item { value, revision: Some(revision), object: None }, now)?
             }
@@ -133,6 +134,7 @@ impl View {
         match self.form {
             Form::Object => self.kind.append_object(out, value, revision.map(|revision| revision.0)),
             Form::Partial => stored::write_partial(out, value, revision),
+            Form::Names => stored::write_names(out, value, revision),
             Form::Table => {
                 put(out, format_args!(r#"{{"kind":"Table","apiVersion":"{META}","metadata":{{"#));
                 if let Some(Revision(revision)) = revision {
@@ -160,11 +162,11 @@ impl View {
         let meta = format!(r#"{{"resourceVersion":"{}","creationTimestamp":null{annotations}}}"#, revision.0);
         let (kind, api_version) = match self.form {
             Form::Object => (self.kind.kind.as_str(), self.kind.api_version()),
-            Form::Partial | Form::Table => (PARTIAL, META),
+            Form::Partial | Form::Names | Form::Table => (PARTIAL, META),
         };
         let object = format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{meta}}}"#);
         match self.form {
-            Form::Object | Form::Partial => out.extend_from_slice(object.as_bytes()),
+            Form::Object | Form::Partial | Form::Names => out.extend_from_slice(object.as_bytes()),
             Form::Table => {
                 put(out, format_args!(r#"{{"kind":"Table","apiVersion":"{META}","#));
                 put(out, format_args!(r#""metadata":{{"resourceVersion":"{}"}},"#, revision.0));

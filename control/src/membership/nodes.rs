@@ -137,7 +137,8 @@ fn range(state: &Snapshot, request: &NodeRequest) -> Result<Block, String> {
     let object = registry::kind_of::<Node>().key("", name);
     let own: Option<Record> =
         state.get(&node_key(name)).and_then(|entry| serde_json::from_slice(&entry.value).ok());
-    if own.is_some() && state.get(&object).is_some() {
+    // Also without a record, which the nodes of `isopod dev` have not.
+    if state.get(&object).is_some() {
         return Err(format!(
             "there is a node {name} already: choose another name with --name, or delete it first (kubectl delete node {name}) when this machine takes its place"
         ));

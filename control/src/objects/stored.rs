@@ -19,6 +19,13 @@ pub(crate) fn write_partial(out: &mut Vec<u8>, value: &[u8], revision: Option<Re
     out.push(b'}');
 }
 
+/// The same with nothing but its name, namespace and uid.
+pub(crate) fn write_names(out: &mut Vec<u8>, value: &[u8], revision: Option<Revision>) {
+    let MetadataView { name, namespace, uid, .. } = MetadataView::of(value);
+    let names = serde_json::json!({ "metadata": { "name": name, "namespace": namespace, "uid": uid } });
+    write_partial(out, names.to_string().as_bytes(), revision);
+}
+
 fn write_rest(out: &mut Vec<u8>, value: &[u8], revision: Option<Revision>) {
     let rest = value.strip_prefix(STORED_PREFIX).expect("stored values begin with their metadata");
     out.extend_from_slice(&STORED_PREFIX[1..]);

@@ -140,10 +140,14 @@ impl Parts<'_> {
             tokens,
             authority: Arc::clone(&self.authority),
         };
-        let issuer = Arc::clone(&self.authority);
-        let own = Own::new(ca::LIFE, move || issuer.issue_client(&Subject::member()))?;
-        let nodes = Arc::new(NodeClient::new(tls::client(self.authority.certificate_pem(), own)?));
+        let nodes = self.node_client()?;
         Ok(Singletons::new(objects, nodes, config))
+    }
+
+    fn node_client(&self) -> Result<Arc<NodeClient>, StartError> {
+        let issuer = Arc::clone(&self.authority);
+        let own = Own::new(ca::LIFE, move || issuer.issue_client(&Subject::towards_nodes()))?;
+        Ok(Arc::new(NodeClient::new(tls::client(self.authority.certificate_pem(), own)?)))
     }
 
     fn front(
@@ -170,7 +174,7 @@ impl Parts<'_> {
         let own = self.store.id();
         let (known, roll) = (self.store.clone(), Roll::of(&self.store));
         let others = move || roll.others(&known.snapshot(), own).map(|other| other.api_address).collect();
-        let others = Arc::new(OverTls::new(tls.clone(), others));
+        let others = Arc::new(OverTls::new(tls, others));
         let access = Access::new(self.store.clone(), SigningKey::load_or_create(&self.config.data_dir)?);
         let mut metrics = Metrics::default();
         metrics.register_collector(Box::new(PeerMetrics(self.peers.clone())));
@@ -180,7 +184,7 @@ impl Parts<'_> {
             api: Arc::new(Api::new(api::Config {
                 objects,
                 access: access.clone(),
-                nodes: Arc::new(NodeClient::new(tls)),
+                nodes: self.node_client()?,
                 address: api.advertised.clone(),
                 build: api::Build { version: env!("CARGO_PKG_VERSION").into(), commit: String::new() },
                 metrics,

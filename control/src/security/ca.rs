@@ -103,7 +103,12 @@ impl Subject {
         Subject { user: format!("system:member:{member}"), groups: vec![super::identity::MEMBERS.into()] }
     }
 
-    /// A member, when it asks a node for logs.
+    /// A member, when it asks a node. The API grants this nothing: a node says itself where it is, and may name a member.
+    pub fn towards_nodes() -> Subject {
+        Subject { user: "system:isopod".into(), groups: vec![isopod_spec::node::CALLERS.into()] }
+    }
+
+    /// A member, when it asks the API of another.
     pub fn member() -> Subject {
         Subject { user: "system:isopod".into(), groups: vec![super::identity::MASTERS.into()] }
     }

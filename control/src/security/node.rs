@@ -154,7 +154,8 @@ impl Pods {
     /// Whether a pod of the node uses the object.
     fn uses(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool {
         let key = format!("{resource}/{namespace}/{name}");
-        self.nodes.get(node).is_some_and(|counts| counts.contains_key(&key))
+        // Without a name a request is about all of them, and a pod may hold a reference without one.
+        !name.is_empty() && self.nodes.get(node).is_some_and(|counts| counts.contains_key(&key))
     }
 }
 

@@ -49,7 +49,7 @@ async fn a_node_chooses_neither_its_taints_nor_the_labels_that_fence_it_off() {
     let identity = Identity::named("system:node:n1", &[NODES]);
     let node = Caller { access: &access, identity: &identity };
     let kind = registry::kind_of::<Node>();
-    let stored = json!({"metadata": {"name": "n1", "labels": {"node-restriction.kubernetes.io/pci": "yes"}},
+    let stored = json!({"metadata": {"name": "n1", "ownerReferences": null, "labels": {"node-restriction.kubernetes.io/pci": "yes"}},
         "spec": {"taints": [{"key": "a", "effect": "NoSchedule"}]}});
     let with = |pointer: &str, value: Value| {
         let mut whole = stored.clone();
@@ -59,7 +59,27 @@ async fn a_node_chooses_neither_its_taints_nor_the_labels_that_fence_it_off() {
     let before = object::<Node>(stored.clone());
     let same = with("/metadata/labels", json!({"node-restriction.kubernetes.io/pci": "yes", "a": "b"}));
     assert_eq!(node.may_replace((kind, Target::Main), &before, &same), Ok(()));
+    let also = |label: &str| {
+        with("/metadata/labels", json!({"node-restriction.kubernetes.io/pci": "yes", label: "x"}))
+    };
+    for label in ["kubernetes.io/os", "node.kubernetes.io/instance-type", "notkubernetes.io/a"] {
+        assert_eq!(node.may_replace((kind, Target::Main), &before, &also(label)), Ok(()));
+    }
+    let pod = |app: &str| {
+        object::<Pod>(
+            json!({"metadata": {"labels": {"app": app}}, "spec": {"nodeName": "n1", "containers": []}}),
+        )
+    };
+    let relabel =
+        |app| node.may_replace((registry::kind_of::<Pod>(), Target::Status), &pod("own"), &pod(app));
+    assert_eq!((relabel("own").is_ok(), relabel("db").is_ok()), (true, false));
     for changed in [
+        also("node-role.kubernetes.io/control-plane"),
+        also("team.node-restriction.kubernetes.io/pci"),
+        with(
+            "/metadata/ownerReferences",
+            json!([{"apiVersion": "v1", "kind": "Node", "name": "a", "uid": "a"}]),
+        ),
         with("/metadata/labels", json!({})),
         with("/metadata/labels", json!({"node-restriction.kubernetes.io/pci": "no"})),
         with("/spec/taints", json!([])),

@@ -302,3 +302,48 @@ async fn questions_about_rights_are_answered() {
     assert_eq!(answer["status"]["resourceRules"][1]["resources"], json!(["configmaps"]));
     assert_eq!(member.get(&path).await.code, 405);
 }
+
+#[tokio::test]
+async fn who_may_update_may_not_by_that_create() {
+    let member = Member::start().await;
+    let role = json!({"metadata": {"name": "r"}, "rules": [rule(&["update"], &["endpoints"])]});
+    member.created(&format!("{RBAC}/namespaces/default/roles"), &role).await;
+    let binding = json!({
+        "metadata": {"name": "r"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "r"},
+        "subjects": [{"kind": "User", "name": "jane"}],
+    });
+    member.created(&format!("{RBAC}/namespaces/default/rolebindings"), &binding).await;
+    let (all, object) = ("/api/v1/namespaces/default/endpoints", json!({"metadata": {"name": "e"}}));
+    let put = async || send(&member, &jane(), Method::PUT, &format!("{all}/e"), &object, &[]).await.code;
+    assert_eq!(put().await, 403);
+    member.created(all, &object).await;
+    assert_eq!(put().await, 200);
+}
+
+#[tokio::test]
+async fn a_node_learns_no_more_of_secrets_than_their_names() {
+    let member = Member::start().await;
+    let all = "/api/v1/namespaces/default/secrets";
+    member
+        .created(all, &json!({"metadata": {"name": "db", "annotations": {"applied": "the password"}}}))
+        .await;
+    let spec = json!({"nodeName": "n1", "imagePullSecrets": [{"name": ""}], "containers": [{"name": "c", "image": "a"}]});
+    member
+        .created("/api/v1/namespaces/default/pods", &json!({"metadata": {"name": "p"}, "spec": spec}))
+        .await;
+    let node = Identity::named("system:node:n1", &["system:nodes", "system:authenticated"]);
+    assert_eq!(send(&member, &node, Method::GET, all, &Value::Null, &[]).await.code, 403);
+    let accept = [("accept", "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1")];
+    let listed = send(&member, &node, Method::GET, all, &Value::Null, &accept).await.json();
+    let told: Vec<&String> =
+        listed["items"][0]["metadata"].as_object().expect("it is listed").keys().collect();
+    assert_eq!(told, ["name", "namespace", "resourceVersion", "uid"]);
+
+    let status = async |ip: &str| {
+        let pod = json!({"metadata": {"name": "p"}, "spec": spec, "status": {"podIP": ip}});
+        send(&member, &node, Method::PUT, "/api/v1/namespaces/default/pods/p/status", &pod, &[]).await.code
+    };
+    assert_eq!(status("x/../y").await, 422);
+    assert_eq!(status("127.42.0.1").await, 200);
+}

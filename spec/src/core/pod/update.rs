@@ -23,6 +23,7 @@ pub(super) fn step(new: &Pod, old: &Pod, target: Target, errors: &mut FieldError
         Target::Main => main(spec, old_spec, errors),
         Target::EphemeralContainers => ephemeral::step(spec, old_spec, errors),
         Target::Status => {
+            addresses(new, old, errors);
             let nominated = new.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
             if let Some(name) = nominated.filter(|name| !name.is_empty()) {
                 let path = Path::new("status");
@@ -31,6 +32,21 @@ pub(super) fn step(new: &Pod, old: &Pod, target: Target, errors: &mut FieldError
             }
         }
         _ => {}
+    }
+}
+
+/// They become endpoints, and parts of URLs. What was stored before is not held against a later write.
+fn addresses(new: &Pod, old: &Pod, errors: &mut FieldErrors) {
+    fn of(pod: &Pod) -> impl Iterator<Item = &str> {
+        let status = pod.status.iter();
+        let listed =
+            status.clone().flat_map(|status| status.pod_ips.iter().flatten()).map(|own| own.ip.as_str());
+        status.filter_map(|status| status.pod_ip.as_deref()).filter(|ip| !ip.is_empty()).chain(listed)
+    }
+    if let Some(wrong) =
+        of(new).find(|ip| ip.parse::<std::net::IpAddr>().is_err() && !of(old).any(|was| was == *ip))
+    {
+        errors.invalid(&Path::new("status").child("podIPs"), wrong, "must be a valid IP address");
     }
 }
 
