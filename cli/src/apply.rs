@@ -44,6 +44,7 @@ pub(crate) struct Args {
 /// Applies the files in the order given and prints one line for each object.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let manifests = manifest::read(&args.filename)?;
+    manifest::keep_to(&manifests, args.scope.namespace.as_deref())?;
     let client = args.connection.client().await?;
     for manifest in &manifests {
         let applied = one(&client, args.scope.resolve(&client), args.dry_run, manifest).await?;
@@ -76,7 +77,7 @@ pub(crate) async fn one(
         }
         anyhow::Ok(format!("{}/{} {outcome}", kind.singular, manifest.name))
     };
-    applied.await.with_context(|| format!("{} cannot be applied", manifest.origin))
+    Box::pin(applied).await.with_context(|| format!("{} cannot be applied", manifest.origin))
 }
 
 async fn write(

@@ -1,7 +1,7 @@
 //! A whole cluster in one process: one member with an embedded store, and nodes that ask it without a connection.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,8 @@ use crate::{compile, dev, logging, paths};
 const STOP_CONTAINERS: Duration = Duration::from_secs(10);
 /// How long the whole cluster may take to stop before the process ends anyway.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+/// In the data folder: how many nodes its cluster has.
+const NODE_COUNT: &str = "nodes/count";
 
 /// A started cluster; its tasks run until they are stopped.
 pub(crate) struct Cluster {
@@ -66,10 +68,14 @@ impl Cluster {
             tasks: JoinSet::new(),
             shutdown: CancellationToken::new(),
         };
+        let is_noted = check_nodes(&data_dir, args.nodes)?;
         let configs = node_configs(&args, &data_dir, &member)?;
         let member_shutdown = cluster.shutdown.clone();
         cluster.tasks.spawn(async move { member.run(member_shutdown).await.context("the member failed") });
         cluster.start_nodes(configs).await?;
+        if !is_noted {
+            note_nodes(&data_dir, &cluster.nodes)?;
+        }
         cluster.ready_after = started.elapsed();
         Ok(cluster)
     }
@@ -146,11 +152,7 @@ impl Cluster {
     }
 }
 
-fn node_configs(
-    args: &dev::Args,
-    data_dir: &std::path::Path,
-    member: &Member,
-) -> anyhow::Result<Vec<NodeConfig>> {
+fn node_configs(args: &dev::Args, data_dir: &Path, member: &Member) -> anyhow::Result<Vec<NodeConfig>> {
     let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let ranges = split(&args.pod_cidr, args.nodes)?;
     let sharing = if args.nodes > 1 { Sharing::WithOtherNodes } else { Sharing::Alone };
@@ -184,6 +186,30 @@ fn node_configs(
         })
     });
     configs.collect()
+}
+
+/// Refuses another number of nodes than the folder's cluster has: names and address ranges follow from it, so the new nodes would
+/// give out addresses that pods of the former ones still have, and not find their volumes. Returns whether a number was noted.
+fn check_nodes(data_dir: &Path, nodes: u8) -> anyhow::Result<bool> {
+    let noted = std::fs::read_to_string(data_dir.join(NODE_COUNT)).ok();
+    match noted.and_then(|text| text.trim().parse::<u8>().ok()) {
+        Some(kept) if kept != nodes => bail!(
+            "the cluster in {} was made with --nodes {kept}: start it so, or give another --data-dir for --nodes {nodes}",
+            data_dir.display()
+        ),
+        kept => Ok(kept.is_some()),
+    }
+}
+
+/// Notes the number of the nodes that have started, unless the folder has had others too: then nobody knows which is right.
+fn note_nodes(data_dir: &Path, names: &[String]) -> anyhow::Result<()> {
+    let others = ["isopod".to_owned(), format!("isopod-{}", names.len() + 1)];
+    if others.iter().any(|other| !names.contains(other) && data_dir.join("nodes").join(other).exists()) {
+        return Ok(());
+    }
+    let file = data_dir.join(NODE_COUNT);
+    std::fs::write(&file, format!("{}\n", names.len()))
+        .with_context(|| format!("cannot write {}", file.display()))
 }
 
 /// Splits the pod range into one equal part for each node.

@@ -94,6 +94,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 /// The objects of the manifests, last first: what is in a namespace, or of a custom kind, goes before that does.
 async fn of_files(args: &Args, client: &Client) -> anyhow::Result<Vec<Doomed>> {
     let manifests = if args.filename.is_empty() { Vec::new() } else { manifest::read(&args.filename)? };
+    manifest::keep_to(&manifests, args.scope.namespace.as_deref())?;
     let mut doomed = Vec::new();
     for manifest in manifests.into_iter().rev() {
         let kind = match Kind::named(client, &manifest.api_version, &manifest.kind).await {

@@ -21,8 +21,10 @@ pub(crate) struct Kind {
     /// `deployment`.
     pub(crate) singular: String,
     pub(crate) namespaced: bool,
-    /// What else may be typed for it: its short names and its categories.
-    aliases: Vec<String>,
+    /// `deploy`.
+    short_names: Vec<String>,
+    /// `all`.
+    categories: Vec<String>,
 }
 
 impl From<&isopod_spec::resource::Kind> for Kind {
@@ -33,7 +35,8 @@ impl From<&isopod_spec::resource::Kind> for Kind {
             plural: kind.plural.clone(),
             singular: kind.singular.clone(),
             namespaced: kind.namespaced(),
-            aliases: [&kind.short_names[..], &kind.categories].concat(),
+            short_names: kind.short_names.clone(),
+            categories: kind.categories.clone(),
         }
     }
 }
@@ -58,7 +61,7 @@ impl Kind {
     }
 
     /// The kinds that a person means by a word: a plural, singular or short name, with or without its group
-    /// (`deployments.apps`), or a category (`all`). There is at least one.
+    /// (`deployments.apps`), or a category (`all`). There is at least one, and more only of a category.
     pub(crate) async fn typed(client: &Client, word: &str) -> anyhow::Result<Vec<Kind>> {
         if let Some(known) = registry::builtin().by_typed_name(word) {
             return Ok(vec![known.as_ref().into()]);
@@ -67,7 +70,15 @@ impl Kind {
         // Discovery lists the versions of a group in the order of preference.
         let mut seen = std::collections::HashSet::new();
         served.retain(|kind| seen.insert((kind.group().to_owned(), kind.plural.clone())));
-        let meant: Vec<Kind> = served.iter().filter(|kind| kind.is_called(word)).cloned().collect();
+        let mut meant: Vec<Kind> = served.iter().filter(|kind| kind.is_called(word)).cloned().collect();
+        if meant.len() > 1 {
+            let names: Vec<_> =
+                meant.iter().map(|kind| format!("{}.{}", kind.plural, kind.group())).collect();
+            bail!("{word:?} may mean {}: write one of these", names.join(" or "));
+        }
+        if meant.is_empty() {
+            meant.extend(served.iter().filter(|kind| kind.categories.iter().any(|own| own == word)).cloned());
+        }
         if meant.is_empty() {
             let mut names: Vec<&str> = served.iter().map(|kind| kind.plural.as_str()).collect();
             names.sort_unstable();
@@ -79,7 +90,7 @@ impl Kind {
 
     fn is_called(&self, word: &str) -> bool {
         let (name, group) = word.split_once('.').unwrap_or((word, self.group()));
-        let mut names = [&self.plural, &self.singular, &self.kind].into_iter().chain(&self.aliases);
+        let mut names = [&self.plural, &self.singular, &self.kind].into_iter().chain(&self.short_names);
         group == self.group() && names.any(|known| known.eq_ignore_ascii_case(name))
     }
 
@@ -148,7 +159,8 @@ fn discovered(api_version: &str, resource: APIResourceDiscovery) -> Option<Kind>
         plural: resource.resource?,
         singular: resource.singular_resource.unwrap_or_else(|| kind.to_lowercase()),
         namespaced: resource.scope? == "Namespaced",
-        aliases: [resource.short_names, resource.categories].concat(),
+        short_names: resource.short_names,
+        categories: resource.categories,
         kind,
     })
 }
@@ -177,10 +189,10 @@ mod tests {
     #[test]
     fn a_kind_answers_to_all_its_names_in_its_own_group() {
         let deployments = Kind::of::<Deployment>();
-        for word in ["deployments", "Deployment", "deploy", "deploy.apps", "all"] {
+        for word in ["deployments", "Deployment", "deploy", "deploy.apps"] {
             assert!(deployments.is_called(word), "{word}");
         }
-        for word in ["deployments.batch", "deployments.", "apps", ""] {
+        for word in ["deployments.batch", "deployments.", "apps", "all", ""] {
             assert!(!deployments.is_called(word), "{word}");
         }
     }

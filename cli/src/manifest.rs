@@ -39,6 +39,19 @@ impl Manifest {
     }
 }
 
+/// Refuses manifests of another namespace than the one that was `asked` for with `-n`, before anything is done with any.
+pub(crate) fn keep_to(manifests: &[Manifest], asked: Option<&str>) -> anyhow::Result<()> {
+    let Some(asked) = asked else { return Ok(()) };
+    match manifests.iter().find(|manifest| manifest.namespace(asked) != asked) {
+        Some(other) => bail!(
+            "{} is of the namespace {}, not {asked}: leave out -n, or the manifest's namespace",
+            other.origin,
+            other.namespace(asked)
+        ),
+        None => Ok(()),
+    }
+}
+
 /// The objects of files, of the `.yaml`, `.yml` and `.json` files of folders, and of `-`, in order; at least one.
 pub(crate) fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<Manifest>> {
     let mut manifests = Vec::new();

@@ -60,10 +60,9 @@ pub(crate) async fn one(client: &Client, word: &str) -> anyhow::Result<(Kind, St
     let Some((typed, name)) = word.split_once('/').filter(|(_, name)| !name.is_empty()) else {
         bail!("{word:?} names no object: write KIND/NAME, as deployment/web");
     };
-    let [kind] = Kind::typed(client, typed).await?.try_into().map_err(|kinds: Vec<Kind>| {
-        let names: Vec<_> = kinds.iter().map(|kind| format!("{} {}", kind.api_version, kind.kind)).collect();
-        anyhow::anyhow!("{typed:?} may mean {}: write one kind, with its group", names.join(" or "))
-    })?;
+    let Ok([kind]) = <[Kind; 1]>::try_from(Kind::typed(client, typed).await?) else {
+        bail!("{typed:?} stands for several kinds: write one of them before the slash");
+    };
     Ok((kind, name.to_owned()))
 }
 
