@@ -223,6 +223,7 @@ fn a_trap_fails_its_request_alone_and_is_reported_with_its_backtrace() {
     pod(&cluster, "trap", "registry.local/unruly:v1", "    ports: [{containerPort: 80}]\n");
     cluster.kubectl(&["expose", "pod", "trap", "--port=80"]).ok();
     cluster.kubectl(&["wait", "pod/trap", "--for=condition=Ready", "--timeout=60s"]).ok();
+    cluster.await_answer("trap", "/");
     let (status, _) = cluster.curl("trap", "default", "/trap");
     assert_eq!(status, 500);
     let (status, body) = cluster.curl("trap", "default", "/");

@@ -144,6 +144,14 @@ fn isopod_delete_takes_what_is_named_or_selected_and_never_a_whole_kind_by_mista
     for args in [&["cm"][..], &["cm/"], &["cm", ""], &["cm", "-l", ""], &["cm", "a", "-l", "name=b"]] {
         cluster.isopod(&[&["delete"], args].concat()).err();
     }
+    let elsewhere = "{apiVersion: v1, kind: ConfigMap, metadata: {name: c, namespace: default}}";
+    let error = with_manifest(&cluster, &["delete", "-n", "staging"], elsewhere).err();
+    assert!(error.contains("is of the namespace default, not staging"), "{error}");
+    for group in ["shop.example", "toys.example"] {
+        with_manifest(&cluster, &["apply"], &WIDGETS.replace("shop.example", group)).ok();
+    }
+    let error = cluster.isopod(&["delete", "widget", "one"]).err();
+    assert!(error.contains("widgets.shop.example or widgets.toys.example"), "{error}");
     assert_eq!(cluster.isopod(&["delete", "cm", "-l", "name=a"]).ok(), "configmap \"a\" deleted\n");
     let partly = cluster.isopod(&["delete", "cm", "a", "b"]);
     assert_eq!(partly.stdout, "configmap \"b\" deleted\n");

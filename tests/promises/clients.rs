@@ -91,7 +91,11 @@ fn large_answers_are_compressed_for_those_who_ask() {
     let cluster = Cluster::start();
     // As upstream, answers of 128 KiB and more.
     create_config_maps(&cluster, 600);
-    let path = "/api/v1/namespaces/default/configmaps";
+    let all = "/api/v1/namespaces/default/configmaps";
+    // Of one moment: a list bears the store's revision, which every renewal of a Lease moves.
+    let first: Value = serde_json::from_str(&cluster.curl_api(&[], &format!("{all}?limit=1"))).expect("JSON");
+    let version = first["metadata"]["resourceVersion"].as_str().expect("a list has one");
+    let path = &format!("{all}?resourceVersion={version}&resourceVersionMatch=Exact");
     let plain = cluster.curl_api(&[], path);
     assert_eq!(cluster.curl_api(&["--compressed"], path), plain);
     let sent = |more: &[&str]| -> (u64, String) {

@@ -259,3 +259,12 @@ fn server_is_a_member_without_a_node() {
     kubectl(&["create", "configmap", "a"]);
     assert!(end(&mut running.0, "-TERM"));
 }
+
+#[test]
+fn a_folder_keeps_its_number_of_nodes() {
+    let mut cluster = Cluster::start();
+    cluster.kill();
+    let mut more = command("dev", &Ranges::claim());
+    let error = run(more.args(["--nodes", "2", "--data-dir"]).arg(cluster.data_dir()), "").err();
+    assert!(error.contains("was made with --nodes 1"), "{error}");
+}

@@ -412,7 +412,7 @@ fn a_container_has_the_rights_that_its_pod_asks_for() {
     }
     cluster.await_event("refused", "seccompProfile of type Localhost is not supported by this node");
     let path = "{.status.containerStatuses[0].state.waiting.reason}";
-    assert_eq!(cluster.field("pod/refused", path), "CreateContainerConfigError");
+    cluster.await_field("pod/refused", path, "CreateContainerConfigError");
 }
 
 #[test]

@@ -188,3 +188,23 @@ spec:
     std::fs::write(file("left"), "").expect("it can be written");
     await_gone(&docker, &cluster, "long");
 }
+
+#[test]
+fn the_volumes_of_a_container_that_was_found_again_follow_their_objects() {
+    let Some(docker) = Dockerd::start() else { return };
+    let mut cluster = super::docker::cluster(&docker);
+    cluster.kubectl(&["create", "configmap", "settings", "--from-literal=colour=green"]).ok();
+    cluster.apply(&format!(
+        "{{apiVersion: v1, kind: Pod, metadata: {{name: found}}, spec: {{terminationGracePeriodSeconds: 1,
+          containers: [{{name: c, image: '{BUSYBOX}', command: [sleep, '1000'], volumeMounts: [{{name: v, mountPath: /v}}]}}],
+          volumes: [{{name: v, configMap: {{name: settings}}}}]}}}}"
+    ));
+    cluster.await_ready("found");
+    cluster.kill_and_restart();
+    cluster.kubectl(&["patch", "configmap", "settings", "-p", r#"{"data":{"colour":"red"}}"#]).ok();
+    eventually("the change arrives", || {
+        let read = cluster.kubectl(&["exec", "found", "--", "cat", "/v/colour"]);
+        if read.stdout == "red" { Ok(()) } else { Err(read.stdout + &read.stderr) }
+    });
+    assert_eq!(starts(&docker, "found"), 1);
+}

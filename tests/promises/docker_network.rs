@@ -59,8 +59,7 @@ metadata: {{name: nobody}}
 spec: {{selector: {{app: nobody}}, ports: [{{port: 80}}]}}
 "
     ));
-    cluster.await_ready("db-0");
-    cluster.await_ready("db-1");
+    cluster.await_field("statefulset/db", "{.status.readyReplicas}", "2");
     let get = |url: &str| said(&cluster, "db-1", &["wget", "-q", "-O", "-", url]);
     assert_eq!(get("http://db-0.db:8080/name"), "db-0\n");
     let address = cluster.field("pod/db-0", "{.status.podIP}");

@@ -1,9 +1,10 @@
-//! `kubectl logs` with each of its options, of a Docker container that has run twice and whose node was killed.
+//! `kubectl logs` with each of its options, of a Docker container that has run twice and whose node was killed, and of one
+//! that waits for its next run.
 
 use std::process::Stdio;
 
 use isopod_tests::dockerd::Dockerd;
-use isopod_tests::eventually;
+use isopod_tests::{Cluster, eventually};
 
 use super::docker;
 
@@ -48,4 +49,26 @@ fn kubectl_reads_the_part_of_a_log_that_it_asks_for() {
     assert_eq!(lines.pop(), Some("ends"));
     lines.sort_unstable();
     assert_eq!(lines, ["begins", "why"]);
+}
+
+#[test]
+fn the_previous_log_of_a_container_that_waits_is_that_of_its_last_crash() {
+    let cluster = Cluster::start();
+    cluster.push_guest("tool");
+    // Longer than the name of a folder may be, with its namespace and its uid.
+    let name = &"long".repeat(60);
+    cluster.apply(&format!(
+        "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}}},
+          spec: {{containers: [{{name: c, image: 'registry.local/tool:v1', args: [trap]}}]}}}}"
+    ));
+    eventually("both logs are of the same run", || {
+        cluster.await_field(
+            &format!("pod/{name}"),
+            "{.status.containerStatuses[0].state.waiting.reason}",
+            "CrashLoopBackOff",
+        );
+        let [last, previous] = ["--previous=false", "--previous"]
+            .map(|which| cluster.kubectl(&["logs", name, "--timestamps", which]).ok());
+        if !last.is_empty() && last == previous { Ok(()) } else { Err(format!("{last}\n{previous}")) }
+    });
 }

@@ -137,7 +137,8 @@ fn numbers_of_pods(cluster: &Cluster) {
     let containers = cluster.kubectl(&["top", "pods", "-A", "--containers", "--sort-by=cpu"]).ok();
     assert_has(&containers, &["NAMESPACE", "POD", "NAME", "default", "busy-"]);
     let chosen = cluster.kubectl(&["top", "pods", "-l", "app=busy", "--no-headers", "--sort-by=memory"]).ok();
-    assert_eq!(chosen.lines().count(), 1, "{chosen}");
+    // The autoscaler may have added pods by now.
+    assert!((1..=3).contains(&chosen.lines().count()), "{chosen}");
     let none = cluster.kubectl(&["top", "pods", "-l", "app=none"]);
     assert_has(&none.stderr, &["No resources found in default namespace."]);
     let missing = cluster.kubectl(&["top", "pod", "none"]).err();
@@ -197,7 +198,9 @@ fn numbers_for_prometheus(cluster: &Cluster) {
     ] {
         assert_has(&get(path), parts);
     }
-    assert_eq!(value(&get("metrics/cadvisor"), "isopod_container_traps_total{"), Some(1.0));
+    let told = get("metrics/cadvisor");
+    let traps: f64 = told.lines().filter_map(|line| value(line, "isopod_container_traps_total{")).sum();
+    assert_eq!(traps, 1.0, "{told}");
 }
 
 #[test]

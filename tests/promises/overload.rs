@@ -115,8 +115,8 @@ fn a_flood_is_turned_away_while_others_work_watch_and_ask_for_health() {
     let metrics = server.kubectl(&["get", "--raw", "/metrics"]).ok();
     let rejected = |line: &&str| {
         line.starts_with("apiserver_flowcontrol_rejected_requests_total{priority_level=\"users\"")
-            && line.contains("reason=\"queue-full\"")
     };
+    assert!(metrics.lines().filter(rejected).any(|line| line.contains("reason=\"queue-full\"")), "{metrics}");
     let counts =
         metrics.lines().filter(rejected).filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok());
     assert_eq!(counts.sum::<usize>(), turned_away.load(Ordering::Relaxed), "{metrics}");

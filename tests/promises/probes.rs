@@ -113,7 +113,7 @@ spec: {selector: {app: gated}, ports: [{port: 80}]}
 #[test]
 fn a_liveness_probe_that_fails_restarts_the_container() {
     let cluster = Cluster::start();
-    let probe = "    livenessProbe: {httpGet: {path: '/read?/state/alive', port: 8080}, periodSeconds: 1, failureThreshold: 2}";
+    let probe = "    livenessProbe: {httpGet: {path: '/read?/state/alive', port: 8080}, periodSeconds: 1, failureThreshold: 6}";
     serve(&cluster, "live", "alive", probe);
     cluster.await_ready("live");
     let before = cluster.field("pod/live", "{.status.containerStatuses[0].containerID}");
@@ -301,4 +301,25 @@ fn a_request_beyond_the_memory_limit_fails_alone_and_is_told() {
     cluster
         .await_event("hungry", "OOMKilled: Failed a request because of memory beyond the container's limit");
     assert_eq!(cluster.field("pod/hungry", RESTARTS), "0");
+}
+
+#[test]
+fn a_pod_ends_in_the_middle_of_its_hook_and_keeps_no_other_from_starting() {
+    let cluster = Cluster::start();
+    cluster.push_guest("unruly");
+    let pod = |name: &str, deadline: u32| {
+        format!(
+            "---\n{{apiVersion: v1, kind: Pod, metadata: {{name: {name}}}, spec: {{activeDeadlineSeconds: {deadline},
+              terminationGracePeriodSeconds: 3600, containers: [{{name: c, image: 'registry.local/unruly:v1',
+              lifecycle: {{postStart: {{sleep: {{seconds: 3000}}}}}}}}]}}}}\n"
+        )
+    };
+    // More than a node brings up at a time.
+    cluster.apply(&(0..40).map(|number| pod(&format!("p{number}"), 3000)).collect::<String>());
+    for name in ["p0", "p39"] {
+        cluster.await_event(name, "Created container");
+    }
+    cluster.apply(&pod("late", 1));
+    cluster.await_field("pod/late", "{.status.phase} {.status.reason}", "Failed DeadlineExceeded");
+    cluster.kubectl(&["delete", "pods", "p0", "p39", "--timeout=60s"]).ok();
 }

@@ -57,8 +57,11 @@ fn components_in_python_and_javascript_are_built_and_serve() {
     let cluster = Cluster::start();
     deploy(&cluster, out.path(), "json");
     deploy(&cluster, out.path(), "script");
-    let (status, body) = cluster.curl("script", "script", "/");
-    assert!(status == 200 && body.contains("in Python"), "{status} {body}");
+    let body = eventually("script answers", || match cluster.curl("script", "script", "/") {
+        (200, body) => Ok(body),
+        (status, body) => Err(format!("{status} {body}")),
+    });
+    assert!(body.contains("in Python"), "{body}");
     let order = r#"{"items": [{"price": 3, "count": 2}, {"price": 4}]}"#;
     let ask = |order: &str| {
         let mut curl = Command::new("curl");

@@ -55,9 +55,66 @@ fn the_identity_of_another_cluster_opens_nothing() {
 }
 
 #[test]
-fn the_kubeconfig_is_readable_by_its_owner_only() {
+fn the_kubeconfig_and_the_files_of_pods_are_readable_by_their_owner_only() {
     use std::os::unix::fs::PermissionsExt as _;
     let cluster = Cluster::start();
     let mode = std::fs::metadata(cluster.fact("kubeconfig")).expect("it exists").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
+    let of_node = ["claims", "images", "logs", "volumes"].map(|name| format!("nodes/isopod/{name}"));
+    for name in of_node.iter().map(String::as_str).chain(["registry", "store"]) {
+        let folder = std::fs::metadata(cluster.data_dir().join(name)).expect("it exists");
+        assert_eq!(folder.permissions().mode() & 0o777, 0o700, "{name}");
+    }
+}
+
+#[test]
+fn a_node_cannot_lead_a_member_to_the_api_with_the_members_rights() {
+    let cluster = Cluster::start();
+    let api = cluster.kubectl(&["config", "view", "-o", "jsonpath={.clusters[0].cluster.server}"]).ok();
+    let port = api.rsplit(':').next().expect("a port");
+    cluster.apply("apiVersion: v1\nkind: Node\nmetadata: {name: astray}");
+    let status = format!(
+        r#"{{"status": {{"addresses": [{{"type": "InternalIP", "address": "127.0.0.1"}}], "daemonEndpoints": {{"kubeletEndpoint": {{"Port": {port}}}}}}}}}"#
+    );
+    cluster.kubectl(&["patch", "node", "astray", "--subresource=status", "-p", &status]).ok();
+    let error = cluster.kubectl(&["get", "--raw", "/api/v1/nodes/astray/proxy/api/v1/secrets"]).err();
+    assert!(error.contains("Forbidden"), "{error}");
+}
+
+#[test]
+fn a_join_token_does_not_take_the_place_of_a_node_of_dev() {
+    let cluster = Cluster::start();
+    let token = cluster.isopod(&["token", "create", "--role", "node"]).ok();
+    let api = cluster.kubectl(&["config", "view", "-o", "jsonpath={.clusters[0].cluster.server}"]).ok();
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let args = ["--server", api.trim_start_matches("https://"), "--token", token.trim(), "--name", "isopod"];
+    let error = run(&mut isopod_tests::node::Node::command(folder.path(), &args), "").err();
+    assert!(error.contains("there is a node isopod already"), "{error}");
+}
+
+#[test]
+fn the_proxy_of_a_pod_reaches_no_program_of_the_machine() {
+    let cluster = Cluster::start();
+    cluster.push_guest("unruly");
+    let pod = |name: &str, port: u16| {
+        cluster.kubectl(&["run", name, "--image=registry.local/unruly:v1", &format!("--port={port}")]).ok();
+        cluster.await_ready(name);
+        cluster.field(&format!("pod/{name}"), "{.status.podIP}")
+    };
+    // As one that listens on all addresses does.
+    let program = std::net::TcpListener::bind((pod("web", 8080).as_str(), 0)).expect("a free port");
+    program.set_nonblocking(true).expect("it can");
+    let ask = |port: u16| {
+        cluster.kubectl(&[
+            "get",
+            "--raw",
+            &format!("/api/v1/namespaces/default/pods/web:{port}/proxy/"),
+            "--request-timeout=20s",
+        ])
+    };
+    isopod_tests::eventually("its own port answers", || {
+        if ask(8080).success { Ok(()) } else { Err(String::new()) }
+    });
+    ask(program.local_addr().expect("it is bound").port()).err();
+    program.accept().expect_err("nobody came");
 }

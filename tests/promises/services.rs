@@ -185,6 +185,7 @@ fn the_world_outside_is_closed_to_components() {
 fn trailers_of_a_component_reach_a_client() {
     let cluster = Cluster::start();
     super::kubectl::deploy_unruly(&cluster);
+    cluster.await_answer("unruly", "/");
     // Over HTTP/2, as gRPC does: curl shows what comes behind the body where it shows the header.
     let url = format!("{}/trailers", cluster.fact("ingress"));
     let mut curl = Command::new("curl");
@@ -193,4 +194,17 @@ fn trailers_of_a_component_reach_a_client() {
     let answer = run(curl.args(["--data", "12345", &url]), "").ok();
     assert!(answer.starts_with("HTTP/2 200"), "{answer}");
     assert!(answer.contains("x-told: 5"), "{answer}");
+}
+
+#[test]
+fn a_service_without_a_selector_leads_where_its_endpoints_say() {
+    let cluster = Cluster::start();
+    super::kubectl::deploy_unruly(&cluster);
+    let ip = cluster.field("pod/unruly", "{.status.podIP}");
+    let port = cluster.field("pod/unruly", "{.spec.containers[0].ports[0].containerPort}");
+    cluster.apply(&format!(
+        "---\n{{apiVersion: v1, kind: Service, metadata: {{name: by-hand}}, spec: {{ports: [{{port: 80}}]}}}}\n---
+{{apiVersion: v1, kind: Endpoints, metadata: {{name: by-hand}}, subsets: [{{addresses: [{{ip: {ip}}}], ports: [{{port: {port}}}]}}]}}"
+    ));
+    cluster.await_answer("by-hand", "/");
 }

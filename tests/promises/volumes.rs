@@ -173,9 +173,11 @@ fn a_changed_config_map_secret_or_label_reaches_a_running_container() {
     start(
         &cluster,
         "files",
-        "[{name: cfg, mountPath: /cfg}, {name: login, mountPath: /login}, {name: info, mountPath: /info}]",
+        "[{name: cfg, mountPath: /cfg}, {name: login, mountPath: /login}, {name: info, mountPath: /info},
+          {name: deep, mountPath: /whole}, {name: deep, mountPath: /part, subPath: in}]",
         "
   - {name: cfg, configMap: {name: settings}}
+  - {name: deep, configMap: {name: settings, items: [{key: colour, path: in/colour}]}}
   - {name: login, secret: {secretName: login}}
   - {name: info, downwardAPI: {items: [{path: labels, fieldRef: {fieldPath: metadata.labels}}]}}",
     );
@@ -198,6 +200,8 @@ fn a_changed_config_map_secret_or_label_reaches_a_running_container() {
     cluster.kubectl(&["label", "pod", "files", "tier=back", "--overwrite"]).ok();
     arrives("/read?/info/labels", "app=\"files\"\ntier=\"back\"");
     assert_eq!(id(), before, "the container was not started again");
+    arrives("/read?/whole/in/colour", "red");
+    arrives("/read?/part/colour", "green");
 
     // What is deleted leaves the last files, and an event says so.
     cluster.kubectl(&["delete", "configmap", "settings"]).ok();
@@ -229,7 +233,7 @@ fn a_missing_config_map_or_key_is_named_and_awaited() {
         let event = cluster.await_event(name, "FailedMount");
         assert_eq!(event, format!("FailedMount: MountVolume.SetUp failed for volume \"cfg\" : {reason}"));
         let waiting = "{.status.containerStatuses[0].state.waiting.reason}";
-        assert_eq!(cluster.field(&format!("pod/{name}"), waiting), "ContainerCreating");
+        cluster.await_field(&format!("pod/{name}"), waiting, "ContainerCreating");
         let why = cluster.isopod(&["why", &format!("pod/{name}")]).ok();
         assert!(why.contains(reason), "{why}");
     }
@@ -315,4 +319,39 @@ fn an_empty_dir_in_memory_holds_its_size_and_no_more() {
     eventually("the memory is given back", || {
         if folder.exists() { Err(folder.display().to_string()) } else { Ok(()) }
     });
+}
+
+#[test]
+fn init_containers_run_again_when_a_volume_in_memory_has_lost_their_files() {
+    if !is_root() {
+        eprintln!("not tested here: mounting needs root");
+        return;
+    }
+    let mut cluster = Cluster::start();
+    cluster.push_guest("unruly");
+    cluster.push_guest("tool");
+    let mounts = "volumeMounts: [{name: m, mountPath: /m}]";
+    cluster.apply(&format!(
+        "{{apiVersion: v1, kind: Pod, metadata: {{name: filled, labels: {{app: filled}}}}, spec: {{
+          initContainers: [{{name: first, image: 'registry.local/tool:v1', args: [write, /m/made], {mounts}}}],
+          containers: [{{name: c, image: 'registry.local/unruly:v1', ports: [{{containerPort: 80}}], {mounts}}}],
+          volumes: [{{name: m, emptyDir: {{medium: Memory}}}}]}}}}"
+    ));
+    cluster.kubectl(&["expose", "pod", "filled"]).ok();
+    cluster.await_answer("filled", "/read?/m/made");
+    let folder =
+        cluster.data_dir().join("nodes/isopod/volumes").join(cluster.field("pod/filled", "{.metadata.uid}"));
+    for (is_reboot, restarts) in [(false, "0 1"), (true, "1 2")] {
+        cluster.kill();
+        if is_reboot {
+            run(Command::new("umount").arg(folder.join("m")), "").ok();
+        }
+        cluster.kill_and_restart();
+        let counts =
+            "{.status.initContainerStatuses[0].restartCount} {.status.containerStatuses[0].restartCount}";
+        cluster.await_field("pod/filled", counts, restarts);
+        cluster.await_answer("filled", "/read?/m/made");
+    }
+    cluster.kubectl(&["delete", "pod", "filled", "--timeout=60s"]).ok();
+    eventually("the memory is given back", || if folder.exists() { Err(String::new()) } else { Ok(()) });
 }
