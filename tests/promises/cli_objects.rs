@@ -1,8 +1,8 @@
 //! Our own command line on objects: `apply`, `get` and `delete` do what kubectl's do, with custom kinds too.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use isopod_tests::command::{isopod, run};
+use isopod_tests::command::{Running, isopod, run};
 use isopod_tests::control_plane::read_until;
 use isopod_tests::{Cluster, Outcome};
 
@@ -184,15 +184,6 @@ fn isopod_get_prints_one_table_for_each_kind_and_what_can_be_applied_again() {
     for output in ["yaml", "json"] {
         let read = cluster.isopod(&["get", "cm", "-l", "app=web", "-o", output]).ok();
         assert_eq!(with_manifest(&cluster, &["apply"], &read).ok(), "configmap/a configured\n");
-    }
-}
-
-/// A program that ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.kill().and_then(|()| self.0.wait()).ok();
     }
 }
 

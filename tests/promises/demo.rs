@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use isopod_tests::cluster::without_rights;
-use isopod_tests::command::{is_root, isopod, run, tool};
+use isopod_tests::command::{Running, is_root, isopod, run, tool};
 use isopod_tests::{Cluster, Ranges, eventually};
 
 fn command(verb: &str, ranges: &Ranges) -> Command {
@@ -70,16 +70,6 @@ fn end(child: &mut Child, signal: &str) -> bool {
         Ok(Some(status)) => Ok(status.success()),
         other => Err(format!("{other:?}")),
     })
-}
-
-/// Ends the process whatever becomes of the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
 }
 
 /// A demo that stays, and what it has printed by then.

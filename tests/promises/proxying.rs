@@ -1,9 +1,11 @@
 //! `pods/proxy` and `services/proxy`: what pods serve, reached by clients that reach only the API.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
+use isopod_tests::command::Running;
+use isopod_tests::dockerd::Dockerd;
 use isopod_tests::{Cluster, run};
 
 const IN_DEFAULT: &str = "/api/v1/namespaces/default";
@@ -85,41 +87,36 @@ subjects: [{kind: ServiceAccount, name: default, namespace: default}]
     assert!(refused.contains("cannot get resource \\\"services/proxy\\\""), "{refused}");
 }
 
-/// Serves one connection at the pod's address, and speaks a protocol of its own on it.
-fn speak_upper_case(listener: &TcpListener) {
-    let (mut stream, _) = listener.accept().expect("somebody connects");
-    let mut request = BufReader::new(stream.try_clone().expect("a second handle"));
-    let mut line = String::new();
-    while line != "\r\n" {
-        line.clear();
-        request.read_line(&mut line).expect("a request");
-    }
-    let answer = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: upper\r\n\r\n";
-    stream.write_all(answer.as_bytes()).expect("an answer");
-    let mut heard = [0; 5];
-    request.read_exact(&mut heard).expect("something is said");
-    stream.write_all(&heard.to_ascii_uppercase()).expect("it is said back");
-}
+/// Reads a request, and then speaks a protocol of its own: it says five letters again in capitals.
+const SPEAK_UPPER_CASE: &str = r#"while read -r line && [ ${#line} -gt 1 ]; do :; done
+printf "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: upper\r\n\r\n"
+dd bs=1 count=5 2>/dev/null | tr a-z A-Z"#;
 
 #[test]
 fn a_connection_that_a_pod_takes_over_is_handed_through() {
-    let cluster = Cluster::start();
-    super::kubectl::deploy_unruly(&cluster);
-    // A port that the pod does not declare: on this machine, a server can be there without a container.
-    let address = cluster.field("pod/unruly", "{.status.podIP}");
-    let listener = TcpListener::bind((address.as_str(), 0)).expect("a free port of the pod");
-    let port = listener.local_addr().expect("it listens").port();
-    let server = std::thread::spawn(move || speak_upper_case(&listener));
+    let Some(docker) = Dockerd::start() else { return };
+    let cluster = super::docker::cluster(&docker);
+    // On a port that the pod does not declare.
+    let script = format!("/bin/busybox nc -ll -p 7000 -e sh -c '{SPEAK_UPPER_CASE}'");
+    super::docker::run_script(
+        &cluster,
+        "talker",
+        &script,
+        "    readinessProbe: {tcpSocket: {port: 7000}, periodSeconds: 1}",
+        "",
+    );
+    cluster.await_ready("talker");
 
     let mut proxy = cluster.kubectl_command();
-    let mut proxy = proxy.args(["proxy", "--port=0"]).stdout(Stdio::piped()).spawn().expect("kubectl starts");
+    let mut proxy =
+        Running(proxy.args(["proxy", "--port=0"]).stdout(Stdio::piped()).spawn().expect("kubectl starts"));
     let mut line = String::new();
-    let mut printed = BufReader::new(proxy.stdout.take().expect("piped"));
+    let mut printed = BufReader::new(proxy.0.stdout.take().expect("piped"));
     printed.read_line(&mut line).expect("it says where it listens");
     let mut client =
         TcpStream::connect(line.trim().rsplit(' ').next().unwrap_or_default()).expect("it listens");
     let ask = format!(
-        "GET {IN_DEFAULT}/pods/unruly:{port}/proxy/talk HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: upper\r\n\r\n"
+        "GET {IN_DEFAULT}/pods/talker:7000/proxy/talk HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: upper\r\n\r\n"
     );
     client.write_all(ask.as_bytes()).expect("it is taken");
     let mut answer = BufReader::new(client.try_clone().expect("a second handle"));
@@ -131,8 +128,5 @@ fn a_connection_that_a_pod_takes_over_is_handed_through() {
     client.write_all(b"hello").expect("it is taken");
     let mut said = [0; 5];
     answer.read_exact(&mut said).expect("it answers");
-    proxy.kill().expect("kubectl can be ended");
-    proxy.wait().expect("kubectl can be waited for");
     assert_eq!(&said, b"HELLO");
-    server.join().expect("the pod's server was content");
 }
