@@ -1,5 +1,6 @@
 //! Config to wiring of a node, and the order in which its parts end.
 
+mod error;
 mod parts;
 
 use std::collections::BTreeSet;
@@ -14,10 +15,10 @@ use futures::future::BoxFuture;
 use http::Uri;
 use isopod_spec::core::pod::egress::Egress;
 use prometheus_client::registry::Registry;
-use thiserror::Error;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+pub use self::error::Error;
 use self::parts::Parts;
 use crate::agent::addresses::Addresses;
 use crate::agent::env::Host;
@@ -27,8 +28,8 @@ use crate::agent::services::{ServiceWatch, Services};
 use crate::agent::sources::Sources;
 use crate::agent::start::Starter;
 use crate::agent::{self, Agent, Ask};
-use crate::client::{ApiClient, Beside, Identity, Shown, TlsError, api_client};
-use crate::docker::{Choice, Docker, DockerError};
+use crate::client::{ApiClient, Beside, Identity, Shown, api_client};
+use crate::docker::{Choice, Docker};
 use crate::health;
 use crate::images::{self, Images};
 use crate::known::{Keep, Keeper, Known};
@@ -106,61 +107,6 @@ pub struct Config {
     pub keep: Option<Keep>,
 }
 
-/// Why a node does not start, or no longer runs.
-#[derive(Debug, Error)]
-pub enum Error {
-    /// The API server is not given as a URL.
-    #[error("{text:?} is not the URL of an API server like https://127.0.0.1:6443")]
-    Server {
-        /// As configured.
-        text: String,
-    },
-    /// The range of pod addresses cannot be used.
-    #[error("{text:?} is not a range of IPv4 addresses with room for pods, like 127.42.0.0/16")]
-    PodRange {
-        /// As configured.
-        text: String,
-    },
-    /// One of its folders cannot be made.
-    #[error("the node cannot make the folder {} its own", folder.display())]
-    Folder {
-        /// Which.
-        folder: PathBuf,
-        /// Why not.
-        source: io::Error,
-    },
-    /// Certificates.
-    #[error("the node cannot use its certificates")]
-    Tls(#[from] TlsError),
-    /// The data folder.
-    #[error("the node cannot use its data folder {path}")]
-    Data {
-        /// Where.
-        path: PathBuf,
-        /// Why.
-        #[source]
-        source: io::Error,
-    },
-    /// The proxy.
-    #[error("the service proxy does not start")]
-    Proxy(#[from] proxy::Error),
-    /// The Docker daemon.
-    #[error(transparent)]
-    Docker(#[from] DockerError),
-    /// The node's server.
-    #[error("the node's server does not start")]
-    NodeServer(#[from] server::Error),
-    /// The API did not take the Node object.
-    #[error("the node cannot register at the API")]
-    Register(#[from] Box<kube::Error>),
-    /// A part ended although nobody asked it to.
-    #[error("the node's {part} ended by itself")]
-    Ended {
-        /// Which.
-        part: &'static str,
-    },
-}
-
 /// A node that has registered. Nothing runs before [`Node::run`].
 pub struct Node {
     name: String,
@@ -231,7 +177,7 @@ fn close_to_others(data_dir: &Path) -> Result<impl Fn(&str) -> PathBuf, Error> {
         let folder = data_dir.join(name);
         let closed = fs::create_dir_all(&folder)
             .and_then(|()| fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)));
-        closed.map_err(|source| Error::Folder { folder, source })?;
+        closed.map_err(|source| Error::Data { path: folder, source })?;
     }
     Ok(|name: &str| data_dir.join(name))
 }

@@ -4,19 +4,20 @@
 mod component;
 mod docker;
 mod ports;
+mod resources;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
 use isopod_spec::core::pod::annotations;
-use isopod_spec::quantity::Amount;
 use k8s_openapi::api::core::v1::{Container as Declared, Pod};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
 use self::component::Preparing;
 use self::docker::Source;
 pub use self::ports::ports;
+use self::resources::{cpu_limit, cpu_request, memory_limit};
 use super::env::{self, Host, Inputs, Objects};
 use super::events::{Events, Kind};
 use super::hooks;
@@ -449,41 +450,6 @@ fn standard(declared: &Declared) -> Standard {
         _ => Stdin::Closed,
     };
     Standard { stdin, tty: declared.tty == Some(true) }
-}
-
-fn memory_limit(declared: &Declared) -> Result<Option<u64>, String> {
-    Ok(amount(declared, "memory", Bound::Limit)?.and_then(|amount| u64::try_from(amount.value()).ok()))
-}
-
-fn cpu_limit(declared: &Declared) -> Result<Option<u32>, String> {
-    cpu(declared, Bound::Limit)
-}
-
-/// What the container is meant to have in any case. As upstream, a limit without a request asks for as much.
-fn cpu_request(declared: &Declared) -> Result<Option<u32>, String> {
-    Ok(cpu(declared, Bound::Request)?.or(cpu_limit(declared)?))
-}
-
-/// Thousandths of a core.
-fn cpu(declared: &Declared, bound: Bound) -> Result<Option<u32>, String> {
-    Ok(amount(declared, "cpu", bound)?.and_then(|amount| u32::try_from(amount.milli_value()).ok()))
-}
-
-/// What a container says of a resource.
-#[derive(Clone, Copy)]
-enum Bound {
-    Limit,
-    Request,
-}
-
-fn amount(declared: &Declared, resource: &str, bound: Bound) -> Result<Option<Amount>, String> {
-    let resources = declared.resources.as_ref();
-    let (amounts, word) = match bound {
-        Bound::Limit => (resources.and_then(|resources| resources.limits.as_ref()), "limit"),
-        Bound::Request => (resources.and_then(|resources| resources.requests.as_ref()), "request"),
-    };
-    let Some(quantity) = amounts.and_then(|amounts| amounts.get(resource)) else { return Ok(None) };
-    Amount::try_from(quantity).map(Some).map_err(|error| format!("invalid {resource} {word}: {error}"))
 }
 
 fn refused_image(error: &ImageError) -> Refused {

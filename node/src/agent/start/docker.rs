@@ -4,6 +4,7 @@ use isopod_spec::core::pod::qos::{self, QosClass};
 use isopod_spec::node::runtime_class::{self, DOCKER, WASM};
 use tokio::sync::oneshot;
 
+use super::resources::{Bound, amount, cpu_limit, cpu_request, memory_limit};
 use super::{Refused, Request, Started, Starter, pod_ref, refused_image};
 use crate::agent::events::Kind;
 use crate::agent::pod::{Beside, WaitingReason, spec};
@@ -285,12 +286,12 @@ fn oom_score(class: QosClass, asked: u64, memory: u64) -> i64 {
 }
 
 fn limits(request: &Request, memory: u64) -> Result<Limits, String> {
-    let promised = super::amount(&request.declared, "memory", super::Bound::Request)?;
+    let promised = amount(&request.declared, "memory", Bound::Request)?;
     let promised = promised.and_then(|amount| u64::try_from(amount.value()).ok()).unwrap_or(0);
     Ok(Limits {
-        memory: super::memory_limit(&request.declared)?,
-        cpu_millis: super::cpu_limit(&request.declared)?,
-        cpu_request_millis: super::cpu_request(&request.declared)?.unwrap_or(0),
+        memory: memory_limit(&request.declared)?,
+        cpu_millis: cpu_limit(&request.declared)?,
+        cpu_request_millis: cpu_request(&request.declared)?.unwrap_or(0),
         oom_score: oom_score(qos::class(spec(&request.pod)), promised, memory),
     })
 }

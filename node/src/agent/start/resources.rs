@@ -1,0 +1,39 @@
+//! What a container says of memory and processors, as the numbers that both runtimes take.
+
+use isopod_spec::quantity::Amount;
+use k8s_openapi::api::core::v1::Container as Declared;
+
+pub(super) fn memory_limit(declared: &Declared) -> Result<Option<u64>, String> {
+    Ok(amount(declared, "memory", Bound::Limit)?.and_then(|amount| u64::try_from(amount.value()).ok()))
+}
+
+pub(super) fn cpu_limit(declared: &Declared) -> Result<Option<u32>, String> {
+    cpu(declared, Bound::Limit)
+}
+
+/// What the container is meant to have in any case. As upstream, a limit without a request asks for as much.
+pub(super) fn cpu_request(declared: &Declared) -> Result<Option<u32>, String> {
+    Ok(cpu(declared, Bound::Request)?.or(cpu_limit(declared)?))
+}
+
+/// Thousandths of a core.
+fn cpu(declared: &Declared, bound: Bound) -> Result<Option<u32>, String> {
+    Ok(amount(declared, "cpu", bound)?.and_then(|amount| u32::try_from(amount.milli_value()).ok()))
+}
+
+/// What a container says of a resource.
+#[derive(Clone, Copy)]
+pub(super) enum Bound {
+    Limit,
+    Request,
+}
+
+pub(super) fn amount(declared: &Declared, resource: &str, bound: Bound) -> Result<Option<Amount>, String> {
+    let resources = declared.resources.as_ref();
+    let (amounts, word) = match bound {
+        Bound::Limit => (resources.and_then(|resources| resources.limits.as_ref()), "limit"),
+        Bound::Request => (resources.and_then(|resources| resources.requests.as_ref()), "request"),
+    };
+    let Some(quantity) = amounts.and_then(|amounts| amounts.get(resource)) else { return Ok(None) };
+    Amount::try_from(quantity).map(Some).map_err(|error| format!("invalid {resource} {word}: {error}"))
+}
