@@ -25,6 +25,8 @@ use topics::{TopicId, Topics, Touched};
 
 /// Events handed out at once, about: bounds the time that one reader holds the lock.
 const BATCH_EVENTS: usize = 256;
+/// And their bytes: bounds what a reader holds on to, and what it makes of them at once.
+const BATCH_BYTES: usize = 1 << 20;
 
 /// Commits, and their events, looked at per turn by a watcher that begins in the past and by a way back to a past
 /// state, for the same reason.
@@ -312,7 +314,7 @@ impl Inner {
     }
 
     fn read(&self, cursor: &mut Cursor) -> Read {
-        let mut found = Vec::new();
+        let mut found = Found::default();
         if mutant::planted(Mutant::WatchGap) {
             cursor.position = cursor.position.max(self.floor);
         }
@@ -322,11 +324,11 @@ impl Inner {
             }
             self.scan(cursor, &mut found);
             if cursor.position < self.topics.complete_from(cursor.topic) {
-                return if found.is_empty() { Read::Again } else { Read::Batch(found) };
+                return if found.events.is_empty() { Read::Again } else { Read::Batch(found.events) };
             }
         }
         for revision in self.topics.revisions_after(cursor.topic, cursor.position) {
-            if found.len() >= BATCH_EVENTS {
+            if found.is_enough() {
                 break;
             }
             if revision <= self.floor {
@@ -334,13 +336,13 @@ impl Inner {
             }
             match self.events_of(revision) {
                 // It is why the revision is listed.
-                [only] => found.push(only.clone()),
-                events => collect(events, &cursor.range, &mut found),
+                [only] => found.push(only),
+                events => found.collect(events, &cursor.range),
             }
             cursor.position = revision;
         }
-        match (found.is_empty(), self.closed) {
-            (false, _) => Read::Batch(found),
+        match (found.events.is_empty(), self.closed) {
+            (false, _) => Read::Batch(found.events),
             (true, true) => Read::End(WatchEnd::Closed),
             (true, false) => Read::Nothing,
         }
@@ -355,17 +357,17 @@ impl Inner {
     }
 
     /// Walks the part of the history that the topic does not list, from the cursor on.
-    fn scan(&self, cursor: &mut Cursor, found: &mut Vec<Arc<Event>>) {
+    fn scan(&self, cursor: &mut Cursor, found: &mut Found) {
         let end = self.topics.complete_from(cursor.topic);
         let mut looked_at = 0;
         for _ in 0..SCAN_COMMITS {
-            if cursor.position >= end || found.len() >= BATCH_EVENTS || looked_at >= SCAN_EVENTS {
+            if cursor.position >= end || found.is_enough() || looked_at >= SCAN_EVENTS {
                 break;
             }
             cursor.position = cursor.position.next();
             let events = self.events_of(cursor.position);
             looked_at += events.len();
-            collect(events, &cursor.range, found);
+            found.collect(events, &cursor.range);
         }
     }
 
@@ -417,8 +419,26 @@ impl Inner {
     }
 }
 
-fn collect(events: &[Arc<Event>], range: &KeyRange, found: &mut Vec<Arc<Event>>) {
-    found.extend(events.iter().filter(|event| range.contains(&event.key)).cloned());
+/// A batch in the making.
+#[derive(Default)]
+struct Found {
+    events: Vec<Arc<Event>>,
+    bytes: usize,
+}
+
+impl Found {
+    fn is_enough(&self) -> bool {
+        self.events.len() >= BATCH_EVENTS || self.bytes >= BATCH_BYTES
+    }
+
+    fn push(&mut self, event: &Arc<Event>) {
+        self.bytes += weight(event);
+        self.events.push(Arc::clone(event));
+    }
+
+    fn collect(&mut self, events: &[Arc<Event>], range: &KeyRange) {
+        events.iter().filter(|event| range.contains(&event.key)).for_each(|event| self.push(event));
+    }
 }
 
 /// Memory that an event may hold on to: both values count, though they are often shared.

@@ -55,10 +55,10 @@ impl Index {
     /// A value took another's place; `None` where there is none.
     pub(crate) fn change(&mut self, key: &Bytes, old: Option<&[u8]>, new: Option<&[u8]>) {
         let (old, new) = (self.terms_of(key, old), self.terms_of(key, new));
-        for term in old.iter().filter(|term| !new.contains(term)) {
+        for term in old.iter().filter(|term| new.binary_search(term).is_err()) {
             self.keys.remove(&(*term, key.clone()));
         }
-        for term in new.iter().filter(|term| !old.contains(term)) {
+        for term in new.iter().filter(|term| old.binary_search(term).is_err()) {
             self.keys.insert((*term, key.clone()));
         }
     }
@@ -68,6 +68,7 @@ impl Index {
         if let Some(value) = value {
             (self.terms)(key, value, &mut |term| terms.push(term));
         }
+        terms.sort_unstable();
         terms
     }
 

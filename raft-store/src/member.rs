@@ -62,6 +62,9 @@ const ELECTION_TICKS: usize = 10;
 /// Spread as little as keeps two members from beginning together: half of the spread is what writers wait longer.
 const CAMPAIGN_TICKS: Range<usize> = ELECTION_TICKS + 2..ELECTION_TICKS + 7;
 const HEARTBEAT_TICKS: usize = 2;
+/// From the second election in a row on, each gets twice the time of the one before, so often at most: votes wait for disks, and
+/// where these are slow none would ever be counted.
+const SLOWINGS_MAX: u64 = 3;
 
 /// Size of one message with entries, about; larger ones would delay heartbeats behind them.
 const MESSAGE_BYTES: u64 = 256 << 10;
@@ -109,6 +112,9 @@ pub(crate) struct Member {
     begun_anew: u64,
     /// When something last came from each member.
     heard_at: BTreeMap<MemberId, Duration>,
+    /// The last term whose leader it knew, and the ticks that Raft was not told of since the last that it was.
+    led_term: u64,
+    held_ticks: u64,
     /// When the term or its leader last changed.
     leadership_changed_at: Duration,
     /// Empty members that this one let in as the leader, and which run of them.
@@ -169,6 +175,8 @@ impl Member {
         let proposals = Proposals::new(log.segment_bytes());
         let node = RawNode::new(&options, log, &raft_logger::logger())?;
         let member = Self {
+            led_term: node.raft.term,
+            held_ticks: 0,
             node,
             machine,
             shared,
@@ -250,14 +258,24 @@ impl Member {
             self.move_to_where_space_is();
         } else {
             self.refuse_when_full();
+            self.reads.refuse_unapplied(now);
+            self.reads.refuse_old(now);
+            self.give_up_old();
         }
         self.advance()
     }
 
     /// Raft's clock has moved one [`TICK`]. Not needed while there is nobody to talk to.
     pub(crate) fn tick(&mut self) {
+        let raft = &self.node.raft;
+        if raft.leader_id != raft::INVALID_ID {
+            self.led_term = raft.term;
+        }
+        let slowings = raft.term.saturating_sub(self.led_term + 1).min(SLOWINGS_MAX);
+        self.held_ticks += 1;
         // Raft must not be touched while it waits for something to be written.
-        if self.unwritten.is_none() {
+        if self.unwritten.is_none() && self.held_ticks >= 1 << slowings {
+            self.held_ticks = 0;
             self.node.tick();
         }
     }

@@ -129,7 +129,7 @@ fn restore(
         // The process ended between making the first snapshot and the log.
         Log::create(disk.clone(), log_options(config), meta.position, meta.conf_state.clone())?
     } else {
-        let recovered = log::recover(disk, log_options(config), names)?;
+        let recovered = log::recover(disk, log_options(config), names, meta.position)?;
         let received = names.iter().any(|name| name == snapshot_file::RECEIVED_FILE);
         if received && recovered.base().index > meta.position.index {
             // The process ended between the new beginning of the log and the renaming.

@@ -19,6 +19,8 @@ use crate::mutant::{self, Mutant};
 /// A log that was read, and what must be done before it is written to.
 pub(crate) struct Recovered {
     pub(crate) log: Log,
+    /// Where the newest snapshot is: the segments before it may be gone.
+    snapshot: Position,
     /// Length of the last segment's file.
     file_bytes: u64,
     /// Bytes of a torn write are in the last segment.
@@ -34,13 +36,14 @@ pub(crate) fn recover(
     disk: &Arc<dyn Disk>,
     options: Options,
     names: &[String],
+    snapshot: Position,
 ) -> Result<Recovered, OpenError> {
     let mut segments: Vec<(u64, &String)> =
         names.iter().filter_map(|name| Some((segment::sequence_of(name)?, name))).collect();
     segments.sort_unstable();
     let log = Log::empty(disk.clone(), options, Position::default(), ConfState::default());
     let mut recovered =
-        Recovered { log, file_bytes: 0, torn: false, unproven: VecDeque::new(), tail: Vec::new() };
+        Recovered { log, snapshot, file_bytes: 0, torn: false, unproven: VecDeque::new(), tail: Vec::new() };
     for (at, (first_sequence, name)) in segments.iter().enumerate() {
         let bytes = recovered.open_segment(name, *first_sequence)?;
         recovered.read_frames(&bytes, at + 1 == segments.len())?;
@@ -115,7 +118,8 @@ impl Recovered {
                 Ok(frame) if frame.sequence == self.log.written + 1 => {
                     let padded = frame.padded;
                     self.note_proof(&frame, offset);
-                    replay(&mut self.log, frame, offset).or_else(|reason| self.damaged(offset, reason))?;
+                    replay(&mut self.log, frame, offset, self.snapshot)
+                        .or_else(|reason| self.damaged(offset, reason))?;
                     offset = bytes.len().min(offset + padded);
                 }
                 Ok(_) => return self.damaged(offset, "a frame is out of sequence"),
@@ -185,7 +189,10 @@ impl Recovered {
 }
 
 /// Takes over what a frame says.
-fn replay(log: &mut Log, frame: Frame, offset: usize) -> Result<(), &'static str> {
+///
+/// The first segment that is left begins after an entry that need not have been committed then. So a later leader's entries
+/// may reach back before it, into segments that are gone since `snapshot` holds what became of them.
+fn replay(log: &mut Log, frame: Frame, offset: usize, snapshot: Position) -> Result<(), &'static str> {
     let first = log.segments.back().is_some_and(|segment| segment.first_sequence == frame.sequence);
     let begins_with_base = matches!(frame.items.first(), Some(Item::Base(_) | Item::Restart(_)));
     if first != begins_with_base {
@@ -199,8 +206,14 @@ fn replay(log: &mut Log, frame: Frame, offset: usize) -> Result<(), &'static str
             Item::Base(base) if log.segments.len() == 1 => log.base = base,
             // The entries after it were about to be replaced.
             Item::Base(base) if log.holds(base) => log.slots.truncate((base.index - log.base.index) as usize),
+            Item::Base(base) if base.index < log.base.index && base.index <= snapshot.index => {
+                log.begin_at(base)
+            }
             Item::Restart(base) => log.begin_at(base),
             Item::Base(_) => return Err("it does not continue the segment before it"),
+            Item::Entry(entry) if entry.index <= log.base.index.min(snapshot.index) => {
+                log.begin_at(Position { index: entry.index, term: entry.term });
+            }
             Item::Entry(entry) if entry.index <= log.base.index || entry.index > log.last().index + 1 => {
                 return Err("an entry is out of order");
             }

@@ -20,7 +20,7 @@ fn create(disk: &MemoryDisk) -> Log {
 fn reopen(disk: &MemoryDisk, snapshot: Position) -> Result<Log, OpenError> {
     let names = disk.list()?;
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    let recovered = recover(&disk, options(), &names)?;
+    let recovered = recover(&disk, options(), &names, snapshot)?;
     recovered.check_continues(snapshot)?;
     Ok(recovered.repair()?)
 }
@@ -205,6 +205,23 @@ fn entries_that_are_replaced_where_a_segment_begins_are_gone_when_those_before_a
         let expected = (all(&log), log.last());
         let log = reopen(&disk, snapshot).unwrap_or_else(|error| panic!("{old} old ones: {error}"));
         assert_eq!((all(&log), log.last()), expected, "{old} old ones");
+    }
+}
+
+#[test]
+fn entries_that_are_replaced_from_before_a_segment_are_read_back_whichever_segments_are_cut() {
+    for (old, snapshot) in (3..30).flat_map(|old| (3..40).map(move |snapshot| (old, snapshot))) {
+        let disk = MemoryDisk::default();
+        let mut log = create(&disk);
+        // One by one, so that the first of the new leader's lies anywhere in a segment.
+        (2..=1 + old).for_each(|index| append(&mut log, &[entry(index, 2, 300)]));
+        (3..=40).for_each(|index| append(&mut log, &[entry(index, 3, 300)]));
+        sync(&mut log);
+        log.cut(snapshot).iter().for_each(|name| disk.remove(name).expect("it is there"));
+        let log = reopen(&disk, Position { index: snapshot, term: 3 });
+        let log = log.unwrap_or_else(|error| panic!("{old} old ones, snapshot at {snapshot}: {error}"));
+        let expected: Vec<Entry> = (snapshot + 1..=40).map(|index| entry(index, 3, 300)).collect();
+        assert_eq!(log.read_entries(snapshot + 1, 41, u64::MAX).expect("they are whole"), expected);
     }
 }
 

@@ -225,7 +225,7 @@ impl Member {
         again.into_iter().for_each(|(origin, request)| self.ask(leader, origin, request));
     }
 
-    fn give_up_old(&mut self) {
+    pub(super) fn give_up_old(&mut self) {
         let now = self.now;
         let old = |_: &u64, sent: &mut Sent| now > sent.since + FATE_WAIT;
         let old: Vec<Sent> = self.forwards.sent.extract_if(.., old).map(|(_, sent)| sent).collect();

@@ -30,7 +30,7 @@ pub(super) struct Proposals {
     entry_bytes: usize,
     /// Not proposed yet.
     waiting: VecDeque<Waiting>,
-    /// Proposed by this member as the leader, in the order of the log.
+    /// Proposed by this member as the leader, by term and then by index. The index may go back from one term to the next.
     pending: VecDeque<(Position, Batch)>,
 }
 
@@ -112,11 +112,15 @@ impl Proposals {
     }
 
     /// The batch of the entry at `position`, when this member proposed it. Batches whose entry was replaced by another
-    /// leader's did not happen, and wait again.
+    /// leader's did not happen, and wait again; so do those of earlier terms, which cannot follow it in a log (Raft §5.3).
     pub(super) fn take(&mut self, position: Position) -> Option<Batch> {
         let mut replaced = Vec::new();
         let mut found = None;
-        while self.pending.front().is_some_and(|(at, _)| at.index <= position.index) {
+        while self
+            .pending
+            .front()
+            .is_some_and(|(at, _)| at.index <= position.index || at.term < position.term)
+        {
             let Some((at, batch)) = self.pending.pop_front() else { break };
             if at == position {
                 found = Some(batch);
@@ -130,9 +134,12 @@ impl Proposals {
 
     /// The state jumped to `index`: of what was to be in the log before, nobody knows what became of it.
     pub(super) fn jumped(&mut self, index: u64) {
-        while self.pending.front().is_some_and(|(at, _)| at.index <= index) {
-            self.pending.pop_front().into_iter().for_each(|(_, mut batch)| batch.give_up());
-        }
+        self.pending.retain_mut(|(at, batch)| {
+            if at.index <= index {
+                batch.give_up();
+            }
+            at.index > index
+        });
     }
 
     /// Encodes a batch as the data of an entry.

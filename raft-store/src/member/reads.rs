@@ -144,6 +144,14 @@ impl Reads {
         }
     }
 
+    /// The same for those that are confirmed, on a member that cannot apply what they wait for.
+    pub(super) fn refuse_unapplied(&mut self, now: Duration) {
+        for (_, reads) in &mut self.confirmed {
+            let old = reads.extract_if(.., |read| now > read.since + WAIT);
+            old.for_each(|read| read.request.answer(Err(ReadError::NoLeader)));
+        }
+    }
+
     pub(super) fn refuse(&mut self, error: &ReadError) {
         let asked = self.asked.take().map(|asked| asked.reads);
         let confirmed = self.confirmed.drain(..).flat_map(|(_, reads)| reads);

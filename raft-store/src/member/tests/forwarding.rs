@@ -162,3 +162,31 @@ fn a_copy_that_comes_when_the_leader_is_deposed_is_not_turned_away() {
     cluster.everyone_agrees();
     assert_eq!(cluster.nodes[other].revision(), Revision(2), "once");
 }
+
+#[test]
+fn a_member_that_leads_again_makes_each_write_once() {
+    let mut cluster = Cluster::new();
+    let old = cluster.leader();
+    cluster.nodes[old].cut_off = true;
+    // Each is an entry, which nobody else gets to see.
+    let propose = |_| {
+        let waiting = cluster.nodes[old].propose(put("/a", "1"));
+        cluster.talk();
+        waiting
+    };
+    let unseen: Vec<_> = (0..20).map(propose).collect();
+    let new = cluster.leader();
+    cluster.nodes[old].cut_off = false;
+    cluster.everyone_agrees();
+    let back = Request::Transfer(Some(cluster.nodes[old].id()));
+    cluster.ask(new, back).expect("it is handed over");
+    cluster.until("it leads again", |cluster| cluster.nodes[old].leads().then_some(()));
+    for _ in 0..20 {
+        cluster.put(old, "/b", "2").expect("it commits");
+    }
+    for mut waiting in unseen {
+        cluster.until("an answer", |_| waiting.poll()).expect("it commits");
+    }
+    cluster.everyone_agrees();
+    assert_eq!(cluster.nodes[old].revision(), Revision(1 + 20 + 20));
+}
