@@ -156,6 +156,9 @@ impl Agent {
         if first {
             let message = match (cause, &state.unhealthy) {
                 (StopCause::Unhealthy, Some(message)) => message.clone(),
+                (StopCause::Unhealthy, None) => {
+                    format!("Container {} definition changed, will be restarted", state.name)
+                }
                 _ => format!("Stopping container {}", state.name),
             };
             let about = Some((state.name.as_str(), state.role));

@@ -138,17 +138,15 @@ impl Entry {
         for slot in changed {
             let container = self.state.container_mut(slot);
             match &mut container.phase {
-                Phase::Running(_) => {
-                    let name = &container.name;
-                    container.unhealthy =
-                        Some(format!("Container {name} definition changed, will be restarted"));
+                Phase::Starting { .. } | Phase::Running(_) | Phase::Stopping { .. } => {
+                    container.outdated = true
                 }
                 // What kept the old image from starting says nothing of the new one.
                 Phase::Waiting { blocked } => {
                     *blocked = None;
                     container.pulls = Backoff::default();
                 }
-                _ => {}
+                Phase::Terminated(_) => {}
             }
         }
     }

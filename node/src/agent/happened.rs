@@ -272,6 +272,12 @@ impl Agent {
         entry.stops[slot.0] = None;
         let now = Timestamp::now();
         let Refused { reason, message } = refused;
+        let state = entry.state.container_mut(slot);
+        if std::mem::take(&mut state.outdated) {
+            // What kept the old image from starting says nothing of the new one.
+            state.phase = Phase::Waiting { blocked: None };
+            return;
+        }
         if reason == WaitingReason::CannotRun {
             let end = Termination::cannot_run(message.clone(), now);
             let again = entry.state.restarts(entry.state.container(slot).role, end.exit_code);
@@ -299,6 +305,7 @@ impl Agent {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         entry.stops[slot.0] = None;
         entry.watched[slot.0] = None;
+        let is_ending = entry.state.is_ending();
         let state = entry.state.container_mut(slot);
         if let Some(unhealthy) = state.unhealthy.take()
             && end.exit_code == 0
@@ -307,7 +314,13 @@ impl Agent {
             (end.exit_code, end.reason, end.message) = (137, "Error".to_owned(), unhealthy);
         }
         (state.started, state.ready) = (false, false);
-        state.phase = Phase::Terminated(end);
+        if std::mem::take(&mut state.outdated) && !is_ending {
+            // It gave way to another image, which starts at once whatever the restart policy says.
+            state.last = Some(end);
+            state.phase = Phase::Waiting { blocked: None };
+        } else {
+            state.phase = Phase::Terminated(end);
+        }
     }
 
     fn wrote(&mut self, uid: &Uid, write: Write, result: Result<String, WriteError>) {

@@ -36,7 +36,7 @@ pub enum Action {
 pub enum StopCause {
     /// Its pod is on its way out.
     PodEnds,
-    /// A probe failed too often: it is started again afterwards.
+    /// A probe failed too often, or the pod names another image: it is started again afterwards.
     Unhealthy,
 }
 
@@ -197,7 +197,7 @@ fn keep_up(
         Phase::Waiting { blocked: None } => None,
         Phase::Waiting { blocked: Some(blocked) } => Some(blocked.retry_at),
         Phase::Terminated(end) if pod.restarts(container.role, end.exit_code) => crash_wait(container, end),
-        Phase::Running(_) if container.unhealthy.is_some() => {
+        Phase::Running(_) if container.unhealthy.is_some() || container.outdated => {
             plan.actions.push(Action::Stop {
                 slot,
                 deadline: after(now, pod.grace()),

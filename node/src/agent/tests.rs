@@ -349,6 +349,19 @@ async fn a_restart_of_the_agent_starts_pods_afresh_at_their_address() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn another_image_takes_over_whatever_the_restart_policy_says() {
+    let fixture = Fixture::new().await;
+    let containers = [container("registry.local/unruly:v1", json!({}))];
+    fixture.api.create_pod("p", json!({"restartPolicy": "Never", "containers": containers}));
+    fixture.api.pod("p", is_ready).await;
+    fixture.api.set_image("p", "registry.local/hello:v1");
+    let restarted = |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"] == 1 && is_ready(pod);
+    let after = fixture.api.pod("p", restarted).await;
+    assert!(fixture.ask(&after, 80).await.unwrap().starts_with("Hello"));
+    assert_eq!(fixture.api.event("Killing").await, "Container c definition changed, will be restarted");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failing_liveness_probe_restarts_the_container() {
     let fixture = Fixture::new().await;
     let probe = json!({"tcpSocket": {"port": 9}, "periodSeconds": 1, "failureThreshold": 1});

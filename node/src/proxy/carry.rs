@@ -51,7 +51,8 @@ impl Out {
         to: SocketAddr,
         peer: SocketAddr,
     ) -> Result<Connected, OutboundError> {
-        if !passes_bytes(&route) {
+        // Who waits for a Service by connecting to it must not be let in before a pod is ready.
+        if !passes_bytes(&route) && !route.backends().endpoints.is_empty() {
             return Ok(self.served(Target::Service(to), peer));
         }
         match splice::connect(&self.path, &route, peer).await {

@@ -173,12 +173,7 @@ impl ServiceFacts {
             reach: match (spec.type_.as_deref(), spec.external_name.as_deref(), spec.cluster_ip.as_deref()) {
                 (Some("ExternalName"), name, _) => Reach::Alias(name.unwrap_or_default().into()),
                 (_, _, Some("None")) => Reach::Headless,
-                (_, _, first) => {
-                    let all = spec.cluster_ips.iter().flatten().map(String::as_str);
-                    let mut addrs: Vec<IpAddr> = first.into_iter().chain(all).filter_map(parse).collect();
-                    addrs.dedup();
-                    Reach::Addresses(addrs)
-                }
+                (_, _, first) => Reach::Addresses(first.and_then(parse).into_iter().collect()),
             },
         }
     }

@@ -58,8 +58,34 @@ pub(crate) struct Listeners {
     /// Limits the connections of all listeners.
     connections: Arc<Semaphore>,
     stop: CancellationToken,
-    pods: HashMap<SocketAddr, Listener>,
-    services: HashMap<SocketAddr, Listener>,
+    pods: Table,
+    services: Table,
+}
+
+/// The addresses that are wanted. Those that failed are few, and are counted and tried again without a look at the others.
+#[derive(Default)]
+struct Table {
+    all: HashMap<SocketAddr, Listener>,
+    failed: HashSet<SocketAddr>,
+}
+
+impl Table {
+    fn insert(&mut self, addr: SocketAddr, listener: Listener) {
+        if matches!(listener, Listener::Failed { .. }) {
+            self.failed.insert(addr);
+        }
+        self.all.insert(addr, listener);
+    }
+
+    fn remove(&mut self, addr: SocketAddr) -> Option<Listener> {
+        self.failed.remove(&addr);
+        self.all.remove(&addr)
+    }
+
+    fn retain(&mut self, is_wanted: impl Fn(SocketAddr) -> bool) {
+        self.all.retain(|addr, _| is_wanted(*addr));
+        self.failed.retain(|addr| is_wanted(*addr));
+    }
 }
 
 /// What became of an address that is wanted.
@@ -87,8 +113,8 @@ impl Listeners {
             sharing,
             connections: Arc::new(Semaphore::new(max_connections)),
             stop,
-            pods: HashMap::new(),
-            services: HashMap::new(),
+            pods: Table::default(),
+            services: Table::default(),
         }
     }
 
@@ -131,10 +157,10 @@ impl Listeners {
         let slot = self.path.local.slot(addr);
         let registered = slot.registered();
         let Some(local) = registered.as_ref() else {
-            self.pods.remove(&addr);
+            self.pods.remove(addr);
             return;
         };
-        let before = self.pods.remove(&addr);
+        let before = self.pods.remove(addr);
         let listener = match before {
             Some(open @ Listener::Open(_)) => open,
             // The socket of its former life is about to close, and tells when it has.
@@ -150,10 +176,10 @@ impl Listeners {
 
     async fn follow_services(&mut self) {
         let routes = Arc::clone(&self.path.routes());
-        self.services.retain(|addr, _| routes.by_addr(*addr).is_some());
+        self.services.retain(|addr| routes.by_addr(addr).is_some());
         for (count, (addr, route)) in routes.addresses().enumerate() {
             // What failed has its own timer: there may be many, and routes change often.
-            if !self.services.contains_key(&addr) {
+            if !self.services.all.contains_key(&addr) {
                 self.open_service(addr, route, &routes);
             }
             rest(count).await;
@@ -163,17 +189,15 @@ impl Listeners {
     fn open_service(&mut self, addr: SocketAddr, route: &Route, routes: &Routes) {
         let name = &route.port.service;
         let uid = routes.service(&name.namespace, &name.name).map_or("", |service| &service.uid);
-        let before = self.services.remove(&addr);
+        let before = self.services.remove(addr);
         let listener = self.listen(addr, Target::Service(addr), &Subject::service(name, uid), before);
         self.services.insert(addr, listener);
     }
 
     async fn retry(&mut self) {
-        let pods = failed(&self.pods).collect();
-        self.follow_pods(pods).await;
+        self.follow_pods(self.pods.failed.clone()).await;
         let routes = Arc::clone(&self.path.routes());
-        let services: Vec<_> = failed(&self.services).collect();
-        for (count, addr) in services.into_iter().enumerate() {
+        for (count, addr) in self.services.failed.clone().into_iter().enumerate() {
             if let Some(route) = routes.by_addr(addr) {
                 self.open_service(addr, route, &routes);
             }
@@ -239,20 +263,12 @@ impl Listeners {
     }
 
     fn count(&self) {
-        let all = self.pods.len() + self.services.len();
-        let failed = failed(&self.pods).chain(failed(&self.services)).count();
+        let all = self.pods.all.len() + self.services.all.len();
+        let failed = self.pods.failed.len() + self.services.failed.len();
         let gauge = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         self.path.metrics.listeners.set(gauge(all - failed));
         self.path.metrics.listeners_failed.set(gauge(failed));
     }
-}
-
-/// The addresses that could not be opened.
-fn failed(listeners: &HashMap<SocketAddr, Listener>) -> impl Iterator<Item = SocketAddr> {
-    listeners
-        .iter()
-        .filter(|(_, listener)| matches!(listener, Listener::Failed { .. }))
-        .map(|(addr, _)| *addr)
 }
 
 /// Lets other tasks run now and then in a long loop.

@@ -30,6 +30,8 @@ pub struct ContainerState {
     pub unhealthy: Option<String>,
     /// How long it has to stop then, where the probe says so itself.
     pub unhealthy_grace: Option<Duration>,
+    /// What runs or is being started is of an image that the pod no longer names.
+    pub outdated: bool,
     /// The id under which it ran when the agent last ended, if its runtime outlives the agent: to be found again.
     pub resumes: Option<String>,
     /// Between an exit and the next start.
@@ -189,6 +191,7 @@ impl ContainerState {
             ready: false,
             unhealthy: None,
             unhealthy_grace: None,
+            outdated: false,
             resumes: None,
             crashes: Backoff::default(),
             pulls: Backoff::default(),

@@ -79,6 +79,11 @@ impl Api {
         });
     }
 
+    /// Gives the first container another image.
+    pub(super) fn set_image(&self, name: &str, image: &str) {
+        self.change_pod(name, "MODIFIED", |pod| pod["spec"]["containers"][0]["image"] = json!(image));
+    }
+
     /// Asks for a graceful deletion.
     pub(super) fn delete_pod(&self, name: &str, seconds: i64) {
         let end = jiff::Timestamp::now() + std::time::Duration::from_secs(seconds.unsigned_abs());

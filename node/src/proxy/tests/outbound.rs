@@ -156,3 +156,14 @@ async fn allowed_host_outside_is_reached() {
     }
     assert!(server.connections.load(Ordering::Relaxed) < 5, "connections are used again");
 }
+
+#[tokio::test]
+async fn a_socket_is_refused_by_a_service_without_endpoints() {
+    let (cluster, _pods, web) = shop().await;
+    let connect = || cluster.handle.outbound().connect(&cluster.identity(9), SocketAddr::new(web, 80));
+    assert!(connect().await.is_ok());
+    cluster.endpoints(8080, Vec::new());
+    cluster.routes_to(0).await;
+    let refused = connect().await.err().expect("nobody is there").to_string();
+    assert!(refused.ends_with("no pod of service shop/web takes the connection"), "{refused}");
+}
