@@ -22,10 +22,11 @@ use isopod_raft_store::{Compare, Op, Snapshot};
 use isopod_spec::registry;
 use isopod_spec::resource::{Kind, Object, Resource};
 use isopod_spec::status::Status;
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, Pod, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{Endpoints, Namespace, PersistentVolumeClaim, Pod, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use self::addresses::Refusal;
 pub use self::addresses::{InvalidRange, ServiceRange};
@@ -105,6 +106,9 @@ pub(crate) fn update(
     if let (Some(pod), Some(old)) = (object.get::<Pod>(), old.get::<Pod>()) {
         ephemeral::refuse(snapshot, kind, pod, old)?;
     }
+    if let (Some(pod), Some(old)) = (object.get_mut::<Pod>(), old.get::<Pod>()) {
+        pods::tolerate_as_before(pod, old);
+    }
     admit_priority_class(snapshot, kind, object)?;
     if let (Some(claim), Some(old)) =
         (object.get::<PersistentVolumeClaim>(), old.get::<PersistentVolumeClaim>())
@@ -123,9 +127,18 @@ pub(crate) fn may_delete(kind: &Kind, name: &str) -> Result<(), Status> {
     }
 }
 
-/// What goes with an object that is removed.
-pub(crate) fn delete(object: &dyn Object) -> Additions {
-    object.get::<Service>().map(addresses::release).unwrap_or_default()
+/// What goes with an object that is removed: a Service's addresses, and the Endpoints of its name, whoever wrote them.
+pub(crate) fn delete(snapshot: &Snapshot, object: &dyn Object) -> Additions {
+    let Some(service) = object.get::<Service>() else { return Additions::default() };
+    let mut additions = addresses::release(service);
+    let key = registry::kind_of::<Endpoints>().key(object.namespace(), object.name());
+    let stored = snapshot.get(&key).and_then(|entry| try_decode::<Endpoints>(entry).ok());
+    // Those with an owner or a finalizer go the way that these say.
+    let is_free = |meta: ObjectMeta| meta.owner_references.is_none() && meta.finalizers.is_none();
+    if stored.is_some_and(|endpoints| is_free(endpoints.metadata)) {
+        additions.ops.push(Op::Delete(key.into()));
+    }
+    additions
 }
 
 impl Additions {

@@ -53,6 +53,7 @@ pub use self::node_lifecycle::Config as NodeConfig;
 /// Starts every controller; they end with the feed. **A new controller is one line here.**
 pub(crate) fn spawn_all(tasks: &mut JoinSet<&'static str>, shell: &Shell, feed: &mut Feed, config: &Config) {
     let root_ca_pem = &config.bootstrap.root_ca_pem;
+    let store = shell.objects.store().clone();
     let mut starter = Starter { tasks, shell, feed };
     starter.start(deployment::shell::DeploymentController);
     starter.start(ReplicaSetController::<ReplicaSet>::default());
@@ -77,7 +78,7 @@ pub(crate) fn spawn_all(tasks: &mut JoinSet<&'static str>, shell: &Shell, feed: 
     starter.start(taint_eviction::TaintEviction::default());
     starter.start(pod_collector::PodCollector::default());
     starter.start(cluster_roles::ClusterRoles);
-    starter.start(certificate_signer::CertificateSigner::new(config.authority.clone()));
+    starter.start(certificate_signer::CertificateSigner::new(config.authority.clone(), store));
     starter.start(DefinitionController::default());
 }
 

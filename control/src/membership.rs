@@ -51,6 +51,8 @@ pub(crate) struct Membership {
     pub(crate) presence: Presence,
     /// Asks the leader what only it knows.
     pub(crate) leader: LeaderClient,
+    /// Has content beside the store, which must not leave with a member.
+    pub(crate) registry: crate::registry::Registry,
 }
 
 impl Membership {

@@ -35,7 +35,9 @@ pub use crate::admission::Policy;
 use crate::custom::{Definitions, ServedKinds};
 
 /// Tries of one write before the client is asked to come back: each means that another write came between.
-const TRIES_MAX: usize = 16;
+const TRIES_MAX: usize = 64;
+/// So many of them follow each other at once.
+const TRIES_AT_ONCE: usize = 4;
 
 /// Largest stored object: etcd's limit, which clients know.
 const OBJECT_BYTES_MAX: usize = 3 << 19;
@@ -237,6 +239,24 @@ impl Objects {
     /// The state after a transaction that another write got ahead of.
     async fn caught_up(&self, response: &TxnResponse) -> Result<Snapshot, Status> {
         self.store.wait_applied(response.revision, CATCH_UP).await.map_err(|error| read_failed(&error))
+    }
+
+    /// The state for the next try of a write whose try of this number was overtaken, at `newer`. Of many who write one object
+    /// one wins each round, so after some rounds they wait, each for another time.
+    async fn give_way(&self, tried: usize, newer: Snapshot) -> Snapshot {
+        if tried < TRIES_AT_ONCE {
+            return newer;
+        }
+        let longest = 2 << (tried - TRIES_AT_ONCE).min(5);
+        tokio::time::sleep(std::time::Duration::from_millis(rand::random_range(0..longest))).await;
+        self.store.snapshot()
+    }
+
+    /// Whether the key still holds what was written at `modified`; else the newest state. A write that finds nothing to do proposes
+    /// nothing, so only this tells that its member did not lag.
+    async fn is_unchanged(&self, key: &[u8], modified: Revision) -> Result<Result<(), Snapshot>, Status> {
+        let newest = self.linearizable().await?;
+        Ok(if newest.get(key).is_some_and(|now| now.modified == modified) { Ok(()) } else { Err(newest) })
     }
 
     async fn linearizable(&self) -> Result<Snapshot, Status> {

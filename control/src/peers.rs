@@ -102,7 +102,7 @@ struct Shared {
 /// One peer.
 struct Peer {
     member: MemberId,
-    /// What [`Peers::set_addresses`] said last.
+    /// What [`Peers::set_addresses`] said last; empty while it has not named this one.
     recorded: Mutex<String>,
     /// Where it is tried: what was said last, there or by the peer itself.
     address: watch::Sender<String>,
@@ -128,18 +128,23 @@ impl Peers {
     }
 
     /// Who else there is, and where. Peers that are not named any more are forgotten with what waits for them; this
-    /// member itself may be among them.
+    /// member itself may be among them. Those stay that have introduced themselves and are younger than all who are named.
     pub fn set_addresses(&self, addresses: &BTreeMap<MemberId, String>) {
-        let known = self.shared.peers.load();
-        let others = addresses.iter().filter(|(member, _)| **member != self.shared.own);
-        let peers = others.map(|(member, address)| match known.get(member) {
-            Some(peer) => {
+        let youngest = addresses.keys().next_back();
+        self.shared.peers.rcu(|known| {
+            let others = addresses.iter().filter(|(member, _)| **member != self.shared.own);
+            let named = others.map(|(member, address)| {
+                let peer =
+                    known.get(member).cloned().unwrap_or_else(|| Arc::new(Peer::new(*member, address)));
                 peer.record(address);
-                (*member, Arc::clone(peer))
-            }
-            None => (*member, Arc::new(Peer::new(*member, address.clone()))),
+                (*member, peer)
+            });
+            let unheard_of =
+                known.iter().filter(|(member, peer)| Some(*member) > youngest && !peer.is_recorded());
+            named
+                .chain(unheard_of.map(|(member, peer)| (*member, Arc::clone(peer))))
+                .collect::<BTreeMap<_, _>>()
         });
-        self.shared.peers.store(Arc::new(peers.collect()));
         self.shared.changed.send_modify(|changes| *changes += 1);
     }
 
@@ -197,12 +202,19 @@ impl Peers {
         self.shared.peers.load().values().map(|peer| peer.status()).collect()
     }
 
-    /// A peer has said where it is reached. Only peers that are known are believed.
+    /// A member has said where it is reached. One that is not known joined while this one was away: it may be the leader, and the
+    /// only one to tell of that.
     fn heard_from(&self, member: MemberId, address: &str) {
         if let Some(peer) = self.shared.peers.load().get(&member) {
             peer.move_to(address);
-            peer.heard.notify_one();
+            return peer.heard.notify_one();
         }
+        self.shared.peers.rcu(|known| {
+            let mut peers = BTreeMap::clone(known);
+            peers.entry(member).or_insert_with(|| Arc::new(Peer::new(member, address)));
+            peers
+        });
+        self.shared.changed.send_modify(|changes| *changes += 1);
     }
 }
 
@@ -219,15 +231,19 @@ impl Transport for Peers {
 }
 
 impl Peer {
-    fn new(member: MemberId, address: String) -> Peer {
+    fn new(member: MemberId, address: &str) -> Peer {
         Peer {
             member,
-            recorded: Mutex::new(address.clone()),
-            address: watch::Sender::new(address),
+            recorded: Mutex::default(),
+            address: watch::Sender::new(address.to_owned()),
             queue: Arc::new(Queue::new(QUEUE_BYTES_MAX)),
             connected: AtomicBool::new(false),
             heard: Notify::new(),
         }
+    }
+
+    fn is_recorded(&self) -> bool {
+        !self.recorded.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
     /// An address that was recorded before says nothing new: the peer may have moved since, and said so itself.

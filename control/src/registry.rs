@@ -9,6 +9,7 @@ mod catalog;
 mod error;
 mod others;
 mod reference;
+mod replenish;
 mod route;
 mod runtimes;
 mod serve;

@@ -5,7 +5,7 @@ mod listen;
 mod start;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub use self::begin::{Began, Beginning};
-use crate::admission::InvalidRange;
+use crate::admission::{InvalidRange, ServiceRange};
 use crate::bootstrap;
 pub use crate::fairness::Limits;
 use crate::leader::Singletons;
@@ -85,6 +85,25 @@ pub enum StartError {
     /// It has others, and was started in a way that does not reach them.
     #[error("{} belongs to a cluster of several members: start it with `isopod server`", dir.display())]
     NotAlone {
+        /// The folder.
+        dir: PathBuf,
+    },
+    /// Its Services have their addresses from another range.
+    #[error(
+        "the addresses of this cluster's Services begin at {first}, not in {range}: start it with the --service-cidr that it was founded with"
+    )]
+    OtherRange {
+        /// The address of the API's own Service.
+        first: Ipv4Addr,
+        /// What it was told, or takes by default.
+        range: ServiceRange,
+    },
+    /// Its state is gone, and nobody else has it.
+    #[error(
+        "{} has lost its store, and there is no other member to fetch it from: restore a snapshot into an empty folder (isopod snapshot restore), or delete this one to begin anew",
+        dir.display()
+    )]
+    StoreLost {
         /// The folder.
         dir: PathBuf,
     },
@@ -241,6 +260,8 @@ impl Member {
         let mut driver = tokio::spawn(driver.run(store_stop.clone()));
         let mut parts = JoinSet::new();
         parts.spawn(part("authorization", self.front.access.clone().run(serving.clone())));
+        let (registry, members) = (self.front.registry.clone(), store.members());
+        parts.spawn(part("the registry's copies", registry.keep_complete(members, serving.clone())));
         parts.spawn(part("the registry's sweeper", self.front.registry.clone().keep_clean(serving.clone())));
         let listener = serve::run(self.listener, self.tls, self.front, serving.clone());
         parts.spawn(async {

@@ -8,7 +8,7 @@ mod activity;
 mod connection;
 mod gather;
 mod patience;
-mod strangers;
+pub(crate) mod strangers;
 
 use std::io;
 use std::sync::Arc;
@@ -156,7 +156,11 @@ where
             Ok(caller) => {
                 let path = request.uri().path();
                 is_known = caller.user != ANONYMOUS;
-                access.authorize(&caller, &Attributes::Path { verb: &verb, path }).await
+                let attributes = match is_registry {
+                    true => Attributes::Path { verb: &verb, path },
+                    false => Attributes::Resource(membership::serve::attributes(&method, path)),
+                };
+                access.authorize(&caller, &attributes).await
             }
             Err(status) => Decision::Deny(status.message),
         };

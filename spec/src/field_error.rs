@@ -216,6 +216,11 @@ impl FieldErrors {
     }
 
     fn push(&mut self, path: &Path<'_>, problem: Problem, value: Option<Shown>, detail: &str) {
+        /// More are not kept: a short body may have a million.
+        const ERRORS_MAX: usize = 1000;
+        if self.0.len() >= ERRORS_MAX {
+            return;
+        }
         let mut body = problem.words().to_owned();
         for part in value.as_ref().map(|shown| shown.0.as_str()).into_iter().chain([detail]) {
             if !part.is_empty() {

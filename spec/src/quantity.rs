@@ -282,8 +282,8 @@ impl fmt::Display for Amount {
             return f.write_str("0");
         }
         // Small amounts print the same in both families, and only decimal suffixes can say a fraction.
-        if self.format == Format::Binary && self.nanos.abs() >= 1024 * NANOS {
-            let whole = ceil_div(self.nanos, NANOS) * NANOS;
+        if self.format == Format::Binary && self.nanos.abs() >= 1024 * NANOS && self.is_whole() {
+            let whole = self.nanos;
             return match BINARY.iter().rev().find(|(_, nanos)| whole % nanos == 0) {
                 Some((suffix, nanos)) => write!(f, "{}{suffix}", whole / nanos),
                 None => write!(f, "{}", whole / NANOS),

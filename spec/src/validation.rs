@@ -77,6 +77,21 @@ pub(crate) fn ip_address(path: &Path<'_>, value: &str, errors: &mut FieldErrors)
     }
 }
 
+/// An address that a Service may lead to, if it is one at all: not the link, where clouds tell their secrets. Other than upstream,
+/// loopback is allowed, where pods have their addresses.
+pub(crate) fn endpoint_address(path: &Path<'_>, value: &str, errors: &mut FieldErrors) {
+    let Ok(address) = value.parse::<IpAddr>().map(|address| address.to_canonical()) else { return };
+    let is_of_link = match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    if address.is_unspecified() {
+        errors.invalid(path, value, &format!("may not be unspecified ({address})"));
+    } else if is_of_link {
+        errors.invalid(path, value, "may not be in the link-local range (169.254.0.0/16, fe80::/10)");
+    }
+}
+
 /// A range of IP addresses, v4 or v6.
 pub(crate) fn cidr(path: &Path<'_>, value: &str, errors: &mut FieldErrors) {
     if value.is_empty() {

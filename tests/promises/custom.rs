@@ -270,6 +270,21 @@ fn two_definitions_do_not_share_a_name() {
 }
 
 #[test]
+fn a_definition_that_is_named_like_a_built_in_kind_does_not_take_its_objects_with_it() {
+    let cluster = Cluster::start();
+    let name = "clusterrolebindings.rbac.authorization.k8s.io";
+    cluster.apply(&format!(
+        "apiVersion: apiextensions.k8s.io/v1\nkind: CustomResourceDefinition\n\
+         metadata: {{name: {name}, annotations: {{api-approved.kubernetes.io: unapproved}}}}\n\
+         spec: {{group: rbac.authorization.k8s.io, scope: Cluster, names: {{plural: clusterrolebindings, kind: Thing}},\n  \
+         versions: [{{name: v9, served: true, storage: true, schema: {{openAPIV3Schema: {{type: object}}}}}}]}}\n"
+    ));
+    cluster.kubectl(&["create", "clusterrolebinding", "mine", "--clusterrole=view", "--user=jane"]).ok();
+    cluster.kubectl(&["delete", "crd", name]).ok();
+    cluster.kubectl(&["get", "clusterrolebinding", "mine"]).ok();
+}
+
+#[test]
 fn versions_of_a_kind_show_the_same_objects() {
     let cluster = Cluster::start();
     let version = |name: &str, more: &str| {

@@ -13,7 +13,7 @@ use isopod_tests::control_plane::{Begin, ControlPlane, Server};
 use isopod_tests::eventually;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
-use kube::api::{ListParams, PostParams};
+use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use tokio::runtime::Runtime;
 
 use super::history::History;
@@ -109,20 +109,54 @@ fn every_member_serves_reads_writes_and_watches() {
 }
 
 #[test]
+fn a_write_is_not_lost_because_its_member_has_not_yet_seen_the_one_before() {
+    let plane = ControlPlane::start(3);
+    let leader = plane.leader();
+    plane.servers[leader].kubectl(&["create", "configmap", "a"]).ok();
+    Runtime::new().expect("a runtime").block_on(async {
+        let maps = async |at: usize| {
+            Api::<ConfigMap>::default_namespaced(client(&plane.servers[at % 3].kubeconfig()).await)
+        };
+        let (ahead, behind) = (maps(leader).await, [maps(leader + 1).await, maps(leader + 2).await]);
+        for (round, behind) in behind.iter().cycle().take(200).enumerate() {
+            // To a member that lags, the second says what is so already.
+            for (maps, value) in [(&ahead, "changed"), (behind, "as before")] {
+                let patch = Patch::Merge(serde_json::json!({"data": {"k": value}}));
+                maps.patch("a", &PatchParams::default(), &patch).await.expect("it is written");
+            }
+            let data = ahead.get("a").await.expect("it is there").data.unwrap_or_default();
+            assert_eq!(data["k"], "as before", "round {round}");
+        }
+    });
+}
+
+const HELLO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../samples/hello/hello.wasm");
+
+#[test]
 fn an_artifact_that_was_pushed_to_one_member_outlives_it() {
     let mut plane = ControlPlane::start(3);
-    let hello = concat!(env!("CARGO_MANIFEST_DIR"), "/../samples/hello/hello.wasm");
-    plane.servers[0].isopod(&["push", hello, "registry.local/hello:v1"]).ok();
+    plane.servers[0].isopod(&["push", HELLO, "registry.local/hello:v1"]).ok();
     plane.servers[0].kill();
-    let size = fs::metadata(hello).expect("the sample is built").len();
-    for server in &plane.servers[1..] {
-        let manifest = server.kubectl(&["get", "--raw", "/v2/hello/manifests/v1"]).ok();
-        let manifest: serde_json::Value = serde_json::from_str(&manifest).expect("a manifest is JSON");
-        let digest = manifest["layers"][0]["digest"].as_str().expect("a manifest has layers");
-        let blob =
-            server.kubectl_command().args(["get", "--raw", &format!("/v2/hello/blobs/{digest}")]).output();
-        assert_eq!(blob.expect("kubectl runs").stdout.len() as u64, size, "at {}", server.name());
-    }
+    plane.servers[1..].iter().for_each(has_hello);
+}
+
+#[test]
+fn an_artifact_outlives_all_members_that_it_was_pushed_to() {
+    let mut plane = ControlPlane::start(1);
+    plane.servers[0].isopod(&["push", HELLO, "registry.local/hello:v1"]).ok();
+    plane.grow();
+    plane.servers[1].isopod(&["member", "remove", &plane.servers[0].name()]).ok();
+    assert!(!plane.servers[0].ended());
+    has_hello(&plane.servers[1]);
+}
+
+fn has_hello(server: &Server) {
+    let size = fs::metadata(HELLO).expect("the sample is built").len();
+    let manifest = server.kubectl(&["get", "--raw", "/v2/hello/manifests/v1"]).ok();
+    let manifest: serde_json::Value = serde_json::from_str(&manifest).expect("a manifest is JSON");
+    let digest = manifest["layers"][0]["digest"].as_str().expect("a manifest has layers");
+    let blob = server.kubectl_command().args(["get", "--raw", &format!("/v2/hello/blobs/{digest}")]).output();
+    assert_eq!(blob.expect("kubectl runs").stdout.len() as u64, size, "at {}", server.name());
 }
 
 #[test]
@@ -283,6 +317,23 @@ fn a_member_that_lost_its_store_is_sent_everything_again() {
     plane.servers[1].await_voters(3);
     plane.servers[0].kubectl(&["get", "configmap", "kept"]).ok();
     history.end();
+}
+
+#[test]
+fn the_only_member_does_not_begin_anew_without_its_store_or_with_other_addresses() {
+    let mut plane = ControlPlane::start(1);
+    plane.servers[0].kubectl(&["get", "service", "kubernetes"]).ok();
+    plane.servers[0].kill();
+    let dir = plane.servers[0].data_dir().to_owned();
+    let refusal = |flags: &[&str]| {
+        let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+        Server::start(&dir, &Begin::Again(flags)).err().expect("it does not start")
+    };
+    let error = refusal(&["--service-cidr", "127.1.0.0/16"]);
+    assert!(error.contains("the --service-cidr that it was founded with"), "{error}");
+    fs::remove_dir_all(dir.join("store")).expect("the store is there");
+    let error = refusal(&[]);
+    assert!(error.contains("has lost its store"), "{error}");
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! deleted in the transaction that writes the Service, under the compare that nobody owns them, so that two
 //! Services never share one, whatever races.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
@@ -101,7 +101,7 @@ pub(crate) enum Refusal {
 
 /// Fills in addresses and ports of `service` and says what the transaction must claim and free.
 ///
-/// `old` is the Service as stored, when this is an update. `seed` chooses among what is free.
+/// `old` is the Service as stored, when this is an update; what it keeps of that is in `service` already. `seed` chooses among what is free.
 pub(crate) fn assign(
     service: &mut Service,
     old: Option<&Service>,
@@ -121,9 +121,6 @@ fn assign_free(
 ) -> Result<Additions, Refusal> {
     let held = old.map(claims).unwrap_or_default();
     let is_free = |key: &str| held.contains(key) || !is_taken(key);
-    if let Some(old) = old {
-        keep_assigned(service, old);
-    }
     let mut errors = FieldErrors::new();
     assign_address(service, range, &is_free, seed, &mut errors)?;
     assign_ports(service, &is_free, seed, &mut errors)?;
@@ -187,33 +184,6 @@ fn is_given_ports(service: &Service) -> bool {
     needs_ports(service) && !(declines && service_type(service) == "LoadBalancer")
 }
 
-/// What an update leaves out it keeps, and what its type no longer has it loses, so that a manifest without
-/// addresses can be applied again and again, also after a change of type.
-fn keep_assigned(service: &mut Service, old: &Service) {
-    let (address, ports) = (needs_address(service), needs_ports(service));
-    let (had_address, gives) = (needs_address(old), is_given_ports(service));
-    let (Some(spec), Some(before)) = (service.spec.as_mut(), old.spec.as_ref()) else { return };
-    let unset = spec.cluster_ip.as_deref().is_none_or(str::is_empty);
-    if address && had_address && unset {
-        spec.cluster_ip.clone_from(&before.cluster_ip);
-        spec.cluster_ips.clone_from(&before.cluster_ips);
-    }
-    if !address && had_address && spec.cluster_ip == before.cluster_ip {
-        spec.cluster_ip = None;
-        spec.cluster_ips = None;
-    }
-    for port in spec.ports.iter_mut().flatten() {
-        let same =
-            before.ports.iter().flatten().find(|own| own.port == port.port && own.protocol == port.protocol);
-        let assigned = same.and_then(|own| own.node_port);
-        if gives && port.node_port.unwrap_or(0) == 0 {
-            port.node_port = assigned;
-        } else if !ports && port.node_port == assigned {
-            port.node_port = None;
-        }
-    }
-}
-
 fn assign_address(
     service: &mut Service,
     range: ServiceRange,
@@ -265,11 +235,19 @@ fn assign_ports(
     let ports = spec.ports.as_deref_mut().unwrap_or_default();
     let mut own: BTreeSet<u16> =
         ports.iter().filter_map(|port| u16::try_from(port.node_port?).ok()).collect();
+    // A port that is served by several protocols has one number on the nodes, too.
+    let mut given_to: BTreeMap<i32, i32> = BTreeMap::new();
     let spec_path = Path::new("spec");
     let list = spec_path.child("ports");
     for (index, port) in ports.iter_mut().enumerate() {
         let asked = port.node_port.unwrap_or(0);
         if asked == 0 && !gives {
+            continue;
+        }
+        if asked == 0
+            && let Some(given) = given_to.get(&port.port)
+        {
+            port.node_port = Some(*given);
             continue;
         }
         if asked == 0 {
@@ -280,6 +258,7 @@ fn assign_ports(
             let given =
                 offset.map(nth).ok_or(Refusal::Full("failed to allocate a nodePort: range is full"))?;
             own.insert(given);
+            given_to.insert(port.port, given.into());
             port.node_port = Some(given.into());
             continue;
         }

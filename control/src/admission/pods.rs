@@ -22,6 +22,19 @@ pub(crate) fn complete(pod: &mut Pod) {
     tolerations(spec);
 }
 
+/// A manifest that is applied again names its own tolerations only: the pod keeps those that it was given.
+pub(crate) fn tolerate_as_before(pod: &mut Pod, old: &Pod) {
+    let Some((spec, before)) = pod.spec.as_mut().zip(old.spec.as_ref()) else { return };
+    if spec.tolerations == before.tolerations {
+        return;
+    }
+    tolerations(spec);
+    tolerate_memory_pressure(spec);
+    if spec == before {
+        pod.metadata.generation = old.metadata.generation;
+    }
+}
+
 /// The service account of a completed pod.
 pub(crate) fn service_account(pod: &Pod) -> &str {
     let named = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref());

@@ -12,9 +12,16 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use super::default_class;
 use crate::objects::try_decode;
 
-/// Gives the claim the default class, if it names none and there is one.
+/// By which older charts name a class.
+const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+
+/// Gives the claim the class of its annotation, or else the default class, if it names none and there is one.
 pub(super) fn give_class(snapshot: &Snapshot, claim: &mut PersistentVolumeClaim) -> Result<(), Status> {
     let spec = claim.spec.get_or_insert_default();
+    if spec.storage_class_name.is_none() {
+        spec.storage_class_name =
+            claim.metadata.annotations.as_ref().and_then(|own| own.get(CLASS_ANNOTATION)).cloned();
+    }
     if spec.storage_class_name.is_none() {
         spec.storage_class_name = default_class::newest::<StorageClass>(snapshot, DEFAULT_CLASS)?;
     }

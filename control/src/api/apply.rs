@@ -75,6 +75,16 @@ fn of_workload(on: &Addressed<'_>, scale: &Value) -> Result<Value, Status> {
     if let Some(replicas) = scale["spec"].get("replicas") {
         check_replicas(on.name, replicas.as_i64().unwrap_or(0))?;
         workload["spec"] = json!({"replicas": replicas});
+        if on.kind.defined_by.is_some() {
+            // Its definition says where in the spec they stand.
+            let mut empty = on.kind.decode(b"{}")?;
+            empty.set_replicas(
+                replicas.as_i64().and_then(|number| number.try_into().ok()).unwrap_or(i32::MAX),
+            );
+            let mut scaled: Value =
+                serde_json::from_slice(&empty.to_stored()).map_err(|error| corrupt(&error))?;
+            workload["spec"] = scaled["spec"].take();
+        }
     }
     Ok(workload)
 }
@@ -96,7 +106,7 @@ async fn write(
             outcome => return outcome,
         }
         may_create(api, on, call).await?;
-        let may = |object: &_| caller.may_create(on.kind, on.namespace, object);
+        let may = |object: &mut _| caller.may_create(on.kind, on.namespace, object);
         match objects.apply_as_new(on.kind, (on.namespace, on.name), config, commit, may).await {
             Err(status) if status.reason == Reason::AlreadyExists => {}
             outcome => return outcome,

@@ -16,6 +16,7 @@ use isopod_spec::status::{GroupKind, Status};
 use super::negotiate::{self, Form, IncludeObject, MediaType};
 use super::query::Query;
 use super::reply::{BoxError, ResponseBody, Wishes};
+use super::route;
 use crate::fairness::{Account, Held, turned_away};
 use crate::objects::{Commit, fresh_uid};
 use crate::security::Identity;
@@ -81,12 +82,16 @@ impl Call {
         body: RequestBody,
         body_within: Duration,
     ) -> Call {
+        let (mut path, mut query) = (parts.uri.path().to_owned(), Query::parse(parts.uri.query()));
+        if parts.method == Method::GET {
+            route::modernize(&mut path, &mut query);
+        }
         Call {
             upgrade: parts.extensions.remove(),
             identity,
             method: parts.method,
-            path: parts.uri.path().to_owned(),
-            query: Query::parse(parts.uri.query()),
+            path,
+            query,
             uri: parts.uri,
             headers: parts.headers,
             account: None,
@@ -213,10 +218,9 @@ impl Call {
             .ok_or_else(|| Status::unsupported_media_type(&MEDIA_TYPES))
     }
 
-    /// Waits until the body is here, within bounds of size, time, and what may be held for the caller. A connection that
-    /// is to be taken over has none.
+    /// Waits until the body is here, within bounds of size, time, and what may be held for the caller.
     pub(crate) async fn fetch_body(&mut self) -> Result<(), Status> {
-        if self.headers.contains_key(header::UPGRADE) || !matches!(self.body, Body::Unread(_)) {
+        if !matches!(self.body, Body::Unread(_)) {
             return Ok(());
         }
         let Body::Unread(mut body) = std::mem::replace(&mut self.body, Body::Taken) else { return Ok(()) };

@@ -29,7 +29,7 @@ const DELETES_AT_ONCE: usize = 64;
 /// Deletes one object, or starts its deletion.
 pub(crate) async fn delete(api: &Api, on: &Addressed<'_>, call: &mut Call) -> Result<Reply, Status> {
     let view = view(on.kind, call)?;
-    let (options, commit) = delete_options(call).await?;
+    let (options, commit) = delete_options(on.kind, call).await?;
     if call.identity.node().is_some() {
         may_delete(api, on, api.caller(call))?;
     }
@@ -61,7 +61,7 @@ pub(crate) async fn delete_collection(
     let view = view(kind, call)?;
     let listed = options::list(&call.query)?;
     let selection = Selection::parse(kind, &call.query)?;
-    let (options, commit) = delete_options(call).await?;
+    let (options, commit) = delete_options(kind, call).await?;
     let (head, cursor) = list::page(api, kind, namespace, &listed, selection).await?;
     let names = names(cursor).await?;
     let mut gone: Vec<Deleted> = Vec::new();
@@ -112,13 +112,15 @@ fn list_of(api: &Api, view: &View, head: ListHead, objects: &[Deleted]) -> Resul
 }
 
 /// The options of the body, or of the query when there is no body.
-async fn delete_options(call: &mut Call) -> Result<(DeleteOptions, Commit), Status> {
+async fn delete_options(kind: &Kind, call: &mut Call) -> Result<(DeleteOptions, Commit), Status> {
     let given: Option<meta::DeleteOptions> = body::other(call, "DeleteOptions").await?;
     let given = match given {
         Some(given) => given,
         None => from_query(&call.query)?,
     };
-    resolve(given, call)
+    let (mut options, commit) = resolve(given, call)?;
+    options.propagation = options.propagation.or(kind.orphans_by_default.then_some(Propagation::Orphan));
+    Ok((options, commit))
 }
 
 /// What options mean; a dry run may be asked for in them or in the query.

@@ -27,6 +27,12 @@ impl Query {
         )
     }
 
+    /// Gives a parameter this value, whatever it was sent with.
+    pub(crate) fn set(&mut self, name: &str, value: String) {
+        self.0.retain(|(own, _)| own != name);
+        self.0.push((name.to_owned(), value));
+    }
+
     /// The first value of a parameter, also when empty.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str())

@@ -16,8 +16,10 @@ use isopod_spec::status::Status;
 use super::negotiate::Form;
 use crate::objects::decode_row;
 
-/// Objects that are remembered: some megabytes at most for usual ones.
-const OBJECTS_MAX: usize = 512;
+/// Stored bytes of the objects that are remembered, which take several times as much; a small one counts as more, so there are
+/// 512 at most.
+const OBJECTS_BYTES_MAX: usize = 4 << 20;
+const OBJECT_BYTES_MIN: usize = 8 << 10;
 /// Bytes of the frames that are remembered, of which a short one counts as more: so there are 128 at most.
 const FRAMES_BYTES_MAX: usize = 8 << 20;
 const FRAME_BYTES_MIN: usize = 64 << 10;
@@ -30,14 +32,15 @@ pub(crate) type FrameId = (Id, Form, &'static str, Revision);
 
 /// The latest objects and frames.
 pub(crate) struct Recent {
-    objects: Memory<Id, Arc<dyn Object>>,
+    /// Each with the length of what is stored of it.
+    objects: Memory<Id, (Arc<dyn Object>, usize)>,
     frames: Memory<FrameId, Bytes>,
 }
 
 impl Default for Recent {
     fn default() -> Recent {
         Recent {
-            objects: Memory::new(OBJECTS_MAX, |_| 1),
+            objects: Memory::new(OBJECTS_BYTES_MAX, |(_, length)| OBJECT_BYTES_MIN.max(*length)),
             frames: Memory::new(FRAMES_BYTES_MAX, |frame: &Bytes| frame.len().max(FRAME_BYTES_MIN)),
         }
     }
@@ -52,11 +55,11 @@ impl Recent {
     /// The object that `entry` holds under `key`, as far as rows and field selectors need it.
     pub(crate) fn object(&self, kind: &Kind, key: &Bytes, entry: &Entry) -> Result<Arc<dyn Object>, Status> {
         let id = id(kind, key, entry);
-        if let Some(object) = self.objects.get(&id) {
+        if let Some((object, _)) = self.objects.get(&id) {
             return Ok(object);
         }
         let object: Arc<dyn Object> = decode_row(kind, entry)?.into();
-        self.objects.insert(id, Arc::clone(&object));
+        self.objects.insert(id, (Arc::clone(&object), entry.value.len()));
         Ok(object)
     }
 
@@ -145,7 +148,7 @@ mod tests {
         for revision in 2..2000 {
             recent.object(kind, &key, &entry(revision)).expect("decodes");
         }
-        assert_eq!(recent.objects.lock().values.len(), OBJECTS_MAX);
+        assert_eq!(recent.objects.lock().values.len(), OBJECTS_BYTES_MAX / OBJECT_BYTES_MIN);
         assert!(!Arc::ptr_eq(&first, &recent.object(kind, &key, &entry(1)).expect("decodes again")));
     }
 

@@ -214,16 +214,17 @@ fn zip(stream: BoxStream<'static, Result<Bytes, BoxError>>) -> BoxStream<'static
     .boxed()
 }
 
-/// Indents whole documents; what streams stays as it is.
+/// Indents whole documents; what streams stays as it is, and so does what is so deep that it would grow beyond measure.
 fn indented(content: Content) -> Content {
     match content {
-        Content::Whole(bytes) => Content::Whole(indent(&bytes).into()),
+        Content::Whole(bytes) => Content::Whole(indent(&bytes).map_or(bytes, Bytes::from)),
         other => other,
     }
 }
 
 /// JSON with two spaces per level, as Go's `json.Indent` writes it.
-fn indent(json: &[u8]) -> Vec<u8> {
+fn indent(json: &[u8]) -> Option<Vec<u8>> {
+    let bytes_max = 4 * json.len() + (1 << 20);
     let mut out = Vec::with_capacity(json.len() * 2);
     let (mut depth, mut in_text, mut escaped) = (0_usize, false, false);
     let line = |out: &mut Vec<u8>, depth: usize| {
@@ -231,6 +232,9 @@ fn indent(json: &[u8]) -> Vec<u8> {
         out.resize(out.len() + 2 * depth, b' ');
     };
     for (at, &byte) in json.iter().enumerate() {
+        if out.len() > bytes_max {
+            return None;
+        }
         if in_text {
             in_text = escaped || byte != b'"';
             escaped = !escaped && byte == b'\\';
@@ -265,7 +269,7 @@ fn indent(json: &[u8]) -> Vec<u8> {
         }
     }
     out.push(b'\n');
-    out
+    Some(out)
 }
 
 fn write_warnings(headers: &mut HeaderMap, warnings: Vec<String>) {
@@ -317,7 +321,9 @@ mod tests {
     fn json_is_indented_as_go_does() {
         let json = b"{\"a\":[1,{\"b\":\"x:{,\\\"}\"}]\t,\"c\": {},\"d\":[]}\n";
         let expected = "{\n  \"a\": [\n    1,\n    {\n      \"b\": \"x:{,\\\"}\"\n    }\n  ],\n  \"c\": {},\n  \"d\": []\n}\n";
-        assert_eq!(String::from_utf8(indent(json)).expect("UTF-8"), expected);
+        assert_eq!(String::from_utf8(indent(json).expect("small")).expect("UTF-8"), expected);
+        let deep = ["[".repeat(100), "0,".repeat(100_000), "]".repeat(100)].concat();
+        assert_eq!(indent(deep.as_bytes()), None);
     }
 
     #[tokio::test]

@@ -8,7 +8,7 @@ use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::rbac::v1::{
-    ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef, Subject,
+    AggregationRule, ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef, Subject,
 };
 
 use crate::security::rbac::escalation::full_authority;
@@ -25,7 +25,7 @@ pub(crate) struct Caller<'a> {
 
 impl Caller<'_> {
     /// Writes into a new object who makes it, where it says so.
-    pub(crate) fn sign(&self, object: &mut dyn Object) {
+    fn sign(&self, object: &mut dyn Object) {
         if let Some(request) = object.get_mut::<CertificateSigningRequest>() {
             let Identity { user, groups, uid, extra } = self.identity.clone();
             let spec = &mut request.spec;
@@ -35,14 +35,14 @@ impl Caller<'_> {
         }
     }
 
-    /// May the caller decide about this certificate signing request? As upstream, that is a right on its signer.
-    fn may_approve(&self, kind: &Kind, stored: &dyn Object) -> Result<(), Status> {
+    /// May the caller `approve` or `sign` this certificate signing request? As upstream, these are rights on its signer.
+    fn may_as_signer(&self, verb: &str, kind: &Kind, stored: &dyn Object) -> Result<(), Status> {
         let Some(request) = stored.get::<CertificateSigningRequest>() else { return Ok(()) };
         let signer = request.spec.signer_name.as_str();
         let domain = signer.split_once('/').map_or_else(String::new, |(domain, _)| format!("{domain}/*"));
         let may = |name: &str| {
             let on = ResourceAttributes {
-                verb: "approve",
+                verb,
                 group: &kind.group,
                 resource: "signers",
                 name,
@@ -53,21 +53,22 @@ impl Caller<'_> {
         match may(signer) || may(&domain) {
             true => Ok(()),
             false => {
-                let why = format!("user not permitted to approve requests with signerName {signer:?}");
+                let why = format!("user not permitted to {verb} requests with signerName {signer:?}");
                 Err(Status::forbidden(kind, stored.name(), &why))
             }
         }
     }
 
-    /// May the caller create this object in `namespace`?
-    pub(crate) fn may_create(&self, kind: &Kind, namespace: &str, object: &dyn Object) -> Result<(), Status> {
+    /// May the caller create this object in `namespace`? One that says who made it is told.
+    pub(crate) fn may_create(
+        &self,
+        kind: &Kind,
+        namespace: &str,
+        object: &mut dyn Object,
+    ) -> Result<(), Status> {
+        self.sign(object);
+        let object = &*object;
         self.may_grant(kind, namespace, object, None)?;
-        if let Some(request) = object.get::<CertificateSigningRequest>()
-            && request.spec.username.as_deref() != Some(&self.identity.user)
-        {
-            let why = format!("spec.username must be who asks: {:?}", self.identity.user);
-            return Err(Status::forbidden(kind, object.name(), &why));
-        }
         let Some(node) = self.identity.node() else { return Ok(()) };
         keeps_marks(node, kind, object, None)?;
         let name = object.name();
@@ -103,8 +104,12 @@ impl Caller<'_> {
         object: &dyn Object,
     ) -> Result<(), Status> {
         self.may_change(kind, stored)?;
-        if target == Target::Approval {
-            self.may_approve(kind, stored)?;
+        match target {
+            Target::Approval => self.may_as_signer("approve", kind, stored)?,
+            Target::Status if certificate(object) != certificate(stored) => {
+                self.may_as_signer("sign", kind, stored)?;
+            }
+            _ => {}
         }
         if let Some(node) = self.identity.node() {
             keeps_marks(node, kind, object, Some(stored))?;
@@ -134,7 +139,10 @@ impl Caller<'_> {
         let refused = |why: String| Status::forbidden(kind, name, &why);
         match granted {
             Granted::Rules { .. } if self.has_verb("escalate", &kind.plural, namespace, name) => Ok(()),
-            Granted::Rules { rules, aggregates } => {
+            Granted::Rules { rules, aggregation } => {
+                let before = stored.and_then(|stored| stored.get::<ClusterRole>());
+                let aggregates =
+                    aggregation.is_some() || before.is_some_and(|role| role.aggregation_rule.is_some());
                 let all = if aggregates { full_authority() } else { Vec::new() };
                 let may = |rules: &[PolicyRule]| self.access.may_hand_on(self.identity, namespace, rules);
                 may(&all).and_then(|()| may(rules)).map_err(refused)
@@ -168,6 +176,11 @@ impl Caller<'_> {
         };
         self.access.allows(self.identity, &Attributes::Resource(on))
     }
+}
+
+/// What was issued for a certificate signing request; `None` for all other objects.
+fn certificate(object: &dyn Object) -> Option<&[u8]> {
+    Some(&object.get::<CertificateSigningRequest>()?.status.as_ref()?.certificate.as_ref()?.0)
 }
 
 /// Labels of Kubernetes' own that a node may set on itself, besides those of [`OWN_DOMAINS`] (upstream's `KubeletLabels`).
@@ -239,7 +252,7 @@ fn keeps_marks(
 #[derive(PartialEq)]
 enum Granted<'a> {
     /// Rules that whoever is bound to the role gets.
-    Rules { rules: &'a [PolicyRule], aggregates: bool },
+    Rules { rules: &'a [PolicyRule], aggregation: Option<&'a AggregationRule> },
     /// A role, to the subjects of a binding.
     Role { role: &'a RoleRef, subjects: &'a [Subject] },
 }
@@ -249,12 +262,12 @@ impl<'a> Granted<'a> {
         if let Some(role) = object.get::<Role>() {
             return Some(Granted::Rules {
                 rules: role.rules.as_deref().unwrap_or_default(),
-                aggregates: false,
+                aggregation: None,
             });
         }
         if let Some(role) = object.get::<ClusterRole>() {
-            let aggregates = role.aggregation_rule.is_some();
-            return Some(Granted::Rules { rules: role.rules.as_deref().unwrap_or_default(), aggregates });
+            let aggregation = role.aggregation_rule.as_ref();
+            return Some(Granted::Rules { rules: role.rules.as_deref().unwrap_or_default(), aggregation });
         }
         let (role, subjects) = match object.get::<RoleBinding>() {
             Some(binding) => (&binding.role_ref, &binding.subjects),

@@ -8,6 +8,8 @@ use std::borrow::Cow;
 
 use percent_encoding::percent_decode_str;
 
+use super::query::Query;
+
 /// What a path names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Route {
@@ -120,6 +122,32 @@ pub(crate) fn parse(path: &str) -> Route {
         ["apis", group, version] => Route::GroupVersion((*group).to_owned(), (*version).to_owned()),
         ["apis", group, version, rest @ ..] => resource(group, version, rest),
         _ => Route::Unknown,
+    }
+}
+
+/// Says in today's way what some clients ask for in another: `…/watch/<resource>[/<name>]` is a watch, and an empty namespace stands
+/// for all.
+pub(crate) fn modernize(path: &mut String, query: &mut Query) {
+    let slashes = match &**path {
+        path if path.starts_with("/api/") => 3,
+        path if path.starts_with("/apis/") => 4,
+        _ => return,
+    };
+    let Some(below) = path.match_indices('/').nth(slashes - 1).map(|(at, _)| at + 1) else { return };
+    let watches = path[below..].starts_with("watch/");
+    if watches {
+        path.replace_range(below..below + "watch/".len(), "");
+    }
+    if path[below..].starts_with("namespaces//") {
+        path.replace_range(below..below + "namespaces//".len(), "");
+    }
+    if !watches {
+        return;
+    }
+    query.set("watch", "true".to_owned());
+    if let Route::Resource(ResourcePath { name: Some(name), subresource: None, .. }) = parse(path) {
+        path.truncate(path.trim_end_matches('/').rfind('/').unwrap_or(0));
+        query.set("fieldSelector", format!("metadata.name={name}"));
     }
 }
 

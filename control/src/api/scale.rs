@@ -65,6 +65,10 @@ async fn write(
             if version.is_some() && version != object.meta().resource_version {
                 return Err(Status::modified(&**on.kind, on.name));
             }
+            let stored = object.meta().uid.as_deref().unwrap_or_default();
+            if let Some(uid) = scale.metadata.uid.filter(|uid| !uid.is_empty() && uid != stored) {
+                return Err(Status::precondition_failed(&**on.kind, on.name, "UID", &uid, stored));
+            }
             let replicas = scale.spec.and_then(|spec| spec.replicas).unwrap_or(0);
             check_replicas(on.name, i64::from(replicas))?;
             object.set_replicas(replicas);

@@ -1,7 +1,7 @@
 //! Which objects a list or watch is about: label and field selectors.
 //!
-//! Labels are read from the metadata alone, names and namespaces from the key; only other fields need the object
-//! decoded.
+//! Labels are read from the metadata alone; a name and a namespace narrow the keys that are looked at. Only field selectors need
+//! the object decoded.
 
 use std::sync::Arc;
 
@@ -71,7 +71,9 @@ impl Selection {
         if !self.labels.is_everything() {
             let mut labels = Vec::new();
             resource::visit_labels(&entry.value, |name, value| labels.push((name, value)));
-            let value_of = |key: &str| labels.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
+            // They are stored in this order.
+            let value_of =
+                |key: &str| Some(labels[labels.binary_search_by_key(&key, |(name, _)| name).ok()?].1);
             if !self.labels.matches_by(value_of) {
                 return Ok(false);
             }

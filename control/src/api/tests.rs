@@ -15,6 +15,7 @@ mod measured;
 mod options;
 mod patch;
 mod pods;
+mod rewrites;
 mod services;
 mod spelling;
 mod tokens;

@@ -36,7 +36,13 @@ pub(crate) async fn update(
                 )));
             }
             apply::may_create(api, on, call).await?;
-            api.caller(call).may_create(on.kind, on.namespace, object.as_ref())?;
+            let mut object = object;
+            let meta = object.meta_mut();
+            meta.resource_version = None;
+            if let Some(uid) = meta.uid.as_deref().filter(|uid| !uid.is_empty()) {
+                return Err(Status::precondition_failed(&**on.kind, on.name, "UID", uid, ""));
+            }
+            api.caller(call).may_create(on.kind, on.namespace, object.as_mut())?;
             objects.create_object(on.kind, on.namespace, object, commit).await?
         }
         outcome => outcome?,

@@ -3,6 +3,8 @@
 //! A watch is a cursor into the store's history and holds no queue: the client's own pace pulls events through,
 //! and one that falls behind the history is cut off, to begin again from the last revision that it saw.
 
+mod reasons;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +21,7 @@ use k8s_openapi::jiff::Timestamp;
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::sleep;
 
+use self::reasons::Definition;
 use super::Api;
 use super::call::Call;
 use super::cursor::{Cursor, Walked};
@@ -28,9 +31,12 @@ use super::recent::{self, Recent};
 use super::reply::{BoxError, Content, JSON, Reply};
 use super::selection::Selection;
 use super::view::{Bookmark, Columns, Item, View};
+use crate::fairness::Account;
 
 /// The initial state is sent in chunks of about this size.
 const CHUNK_BYTES: usize = 64 << 10;
+/// How often a watch looks whether its caller has taken some of the too much that waits for it.
+const OVERDRAWN_REST: Duration = Duration::from_millis(50);
 /// How long a watch lives when the client does not say: upstream's half to a full hour, spread so that clients
 /// do not all come back at once.
 const LIFETIME_SECONDS: std::ops::Range<u64> = 1800..3600;
@@ -44,6 +50,8 @@ pub(crate) async fn watch(
 ) -> Result<Reply, Status> {
     let (form, include) = call.event_form()?;
     let options = options::watch(&call.query)?;
+    let (kind, definition) = Definition::of(&api.objects, kind)?;
+    let kind = &kind;
     let selection = Selection::parse(kind, &call.query)?;
     let range = selection.range(kind, namespace);
     let (initial, from) = match options.from {
@@ -74,14 +82,23 @@ pub(crate) async fn watch(
     let bookmark_every = options.bookmarks.then_some(api.times.bookmark);
     let lives = sleep(lifetime(options.timeout, rand::random()));
     let end = api.shutdown.clone().run_until_cancelled_owned(lives).map(|_| Woken::End).boxed();
+    let cut_off = reasons::cut_off(api.objects.store().leadership()).map(|()| Woken::End).boxed();
+    let outdated = definition.clone().map(|definition| definition.ended().map(|()| Woken::Outdated).boxed());
     let watching = Watching {
+        definition,
+        account: call.account.clone(),
         view: View::new(Arc::clone(kind), form, include),
         selection,
         initial,
         initial_events_end: options.initial_events_end.then_some(from),
         events,
         bookmark_every,
-        alarms: bookmark_every.map(bookmark_after).into_iter().chain([end]).collect(),
+        alarms: bookmark_every
+            .map(bookmark_after)
+            .into_iter()
+            .chain([end, cut_off])
+            .chain(outdated)
+            .collect(),
         columns: Columns::Shown,
         recent: Arc::clone(&api.recent),
         has_ended: false,
@@ -124,6 +141,8 @@ fn error_frame(end: WatchEnd) -> Option<Vec<u8>> {
 
 /// A watch in progress.
 struct Watching {
+    definition: Option<Definition>,
+    account: Option<Arc<Account>>,
     view: View,
     selection: Selection,
     initial: Option<Cursor>,
@@ -178,6 +197,8 @@ impl From<Chunk> for Bytes {
 enum Woken {
     Events(Result<Vec<Arc<Event>>, WatchEnd>),
     Bookmark,
+    /// The definition of its kind was replaced, or is gone.
+    Outdated,
     End,
 }
 
@@ -205,6 +226,7 @@ impl Watching {
     /// Writes the next frames; leaves the chunk empty only at the end.
     async fn fill(&mut self, chunk: &mut Chunk) -> Result<(), Status> {
         while self.initial.is_some() && chunk.is_empty() {
+            self.await_room().await;
             self.fill_initial(chunk.buffer())?;
             tokio::task::yield_now().await;
         }
@@ -215,7 +237,10 @@ impl Watching {
         }
         while chunk.is_empty() && !self.has_ended {
             match self.wake().await {
+                Woken::Events(Ok(_)) if self.is_outdated() => self.has_ended = true,
+                Woken::Outdated => self.take_last(chunk)?,
                 Woken::Events(Ok(events)) => {
+                    self.await_room().await;
                     for event in &events {
                         self.push_event(chunk, event)?;
                     }
@@ -238,6 +263,31 @@ impl Watching {
             }
         }
         Ok(())
+    }
+
+    fn is_outdated(&mut self) -> bool {
+        self.definition.as_mut().is_some_and(Definition::is_replaced)
+    }
+
+    /// Ends once the events are sent that are there already: a kind that is gone was emptied before.
+    fn take_last(&mut self, chunk: &mut Chunk) -> Result<(), Status> {
+        match tokio::task::unconstrained(self.events.next()).now_or_never() {
+            Some(Ok(events)) if !self.is_outdated() => {
+                self.alarms.push(std::future::ready(Woken::Outdated).boxed());
+                events.iter().try_for_each(|event| self.push_event(chunk, event))
+            }
+            _ => {
+                self.has_ended = true;
+                Ok(())
+            }
+        }
+    }
+
+    /// Waits while far more is held for the caller than may be.
+    async fn await_room(&mut self) {
+        while self.account.as_ref().is_some_and(|account| account.is_overdrawn()) {
+            sleep(OVERDRAWN_REST).await;
+        }
     }
 
     /// Waits for the next thing to do.

@@ -6,7 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_raft_store::Store;
 use isopod_spec::certificates::certificate_signing_request::{CLIENT_SIGNER, has_condition};
+use isopod_spec::registry;
 use isopod_spec::status::Status;
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
@@ -25,12 +27,16 @@ use crate::security::ca::LIFE;
 const DECIDED_LIFE: Duration = Duration::from_secs(3600);
 /// What nobody decides goes after so long.
 const PENDING_LIFE: Duration = Duration::from_secs(24 * 3600);
+/// How often a request is looked at that nobody touches.
+const LOOK_AGAIN: Duration = Duration::from_secs(600);
 /// What a certificate of this signer may be for; the last must be among it.
 const USAGES: [&str; 3] = ["digital signature", "key encipherment", "client auth"];
 
 /// Signs for the cluster's authority.
 pub(crate) struct CertificateSigner {
     authority: Arc<CertificateAuthority>,
+    /// Says which requests are still there.
+    store: Store,
 }
 
 /// A request to look at.
@@ -51,8 +57,8 @@ enum Step {
 }
 
 impl CertificateSigner {
-    pub(crate) fn new(authority: Arc<CertificateAuthority>) -> CertificateSigner {
-        CertificateSigner { authority }
+    pub(crate) fn new(authority: Arc<CertificateAuthority>, store: Store) -> CertificateSigner {
+        CertificateSigner { authority, store }
     }
 }
 
@@ -68,8 +74,12 @@ impl Controller for CertificateSigner {
 
     /// Requests are few and not cached: what to do is decided when one is read.
     fn plan(&mut self, key: &ObjectKey, _view: &View, _now: Timestamp) -> Planned<Check> {
+        let stored = registry::kind_of::<CertificateSigningRequest>().key("", key.name());
+        if self.store.snapshot().get(&stored).is_none() {
+            return Planned { plan: None, again_after: None };
+        }
         let check = Check { name: key.name().to_owned(), authority: Arc::clone(&self.authority) };
-        Planned { plan: Some(check), again_after: None }
+        Planned { plan: Some(check), again_after: Some(LOOK_AGAIN) }
     }
 
     async fn apply(shell: Shell, check: Check) -> Result<(), Status> {
@@ -101,9 +111,14 @@ fn step(request: &CertificateSigningRequest, now: Timestamp) -> Step {
     {
         return Step::Sign;
     }
-    let life = if is_issued || has("Denied") || has("Failed") { DECIDED_LIFE } else { PENDING_LIFE };
-    let created = request.metadata.creation_timestamp.as_ref();
-    match created.is_some_and(|created| facts::remaining(created, life, now).is_none()) {
+    let conditions = request.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let decided = conditions.filter_map(|condition| condition.last_update_time.as_ref()).max();
+    // A decision that does not say when it was made counts as none.
+    let (since, life) = match decided.filter(|_| is_issued || has("Denied") || has("Failed")) {
+        Some(decided) => (Some(decided), DECIDED_LIFE),
+        None => (request.metadata.creation_timestamp.as_ref(), PENDING_LIFE),
+    };
+    match since.is_some_and(|since| facts::remaining(since, life, now).is_none()) {
         true => Step::Delete,
         false => Step::Waits,
     }
@@ -150,8 +165,10 @@ mod tests {
     use crate::security::ca::tests::request_pem;
 
     fn request(common_name: &str, groups: &[&str], conditions: &[&str]) -> CertificateSigningRequest {
-        let conditions: Vec<_> =
-            conditions.iter().map(|own| json!({"type": own, "status": "True"})).collect();
+        let conditions: Vec<_> = conditions
+            .iter()
+            .map(|own| json!({"type": own, "status": "True", "lastUpdateTime": "2026-01-01T02:00:00Z"}))
+            .collect();
         let mut request: CertificateSigningRequest = serde_json::from_value(json!({
             "metadata": {"name": "a", "creationTimestamp": "2026-01-01T00:00:00Z"},
             "spec": {"request": "", "signerName": CLIENT_SIGNER, "usages": ["client auth"]},
@@ -168,9 +185,9 @@ mod tests {
             (&[][..], 0, Step::Waits),
             (&[], 24, Step::Delete),
             (&["Approved"], 0, Step::Sign),
-            (&["Denied"], 0, Step::Waits),
-            (&["Denied"], 1, Step::Delete),
-            (&["Approved", "Failed"], 1, Step::Delete),
+            (&["Denied"], 2, Step::Waits),
+            (&["Denied"], 3, Step::Delete),
+            (&["Approved", "Failed"], 3, Step::Delete),
         ] {
             let now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
             let now = now + jiff::SignedDuration::from_hours(hours);

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
@@ -25,6 +25,9 @@ use super::{claim, facts, pods};
 
 /// At most so many pods are created or deleted in one pass.
 const PODS_PER_PASS: usize = 500;
+
+/// A pod that has ended stays until it is this old: a node that turns pods away would otherwise get new ones without a pause.
+const ENDED_STAY: SignedDuration = SignedDuration::from_secs(15);
 
 /// One write that brings the cluster nearer to the DaemonSet.
 #[derive(Debug, Clone, PartialEq)]
@@ -89,6 +92,8 @@ pub(crate) fn plan(set: &DaemonSet, observed: Observed, now: Timestamp) -> Plan 
     }
     let (sites, astray) = sites(set, spec, &observed.nodes, &claim.owned);
     let (status, again_after) = status::of(set, spec, &sites, &history.hash, now);
+    let stays = claim.owned.iter().filter_map(|pod| stay(pod, now));
+    let again_after = stays.chain(again_after).min();
     let mut actions = Vec::new();
     if !is_leaving {
         actions = step(set, spec, &sites, astray, &history.hash, now);
@@ -143,9 +148,10 @@ fn step(
     now: Timestamp,
 ) -> Vec<Action> {
     let mut change = rollout::Change { created: Vec::new(), deleted: astray };
+    let surges = rollout::surge(spec, sites) > 0;
     for site in sites {
         match site.fit {
-            Fit::Suits => settle(site, hash, rollout::surge(spec, sites) > 0, &mut change),
+            Fit::Suits => settle(site, hash, surges, now, &mut change),
             // It gets none; what runs there may stay.
             Fit::Repels => {}
             Fit::Refuses => change.deleted.extend(site.pods.iter().cloned()),
@@ -167,10 +173,17 @@ fn step(
     actions
 }
 
+/// How long a pod that has ended keeps its place; `None` for others, and when the time is over.
+fn stay(pod: &Pod, now: Timestamp) -> Option<Duration> {
+    let created = pod.metadata.creation_timestamp.as_ref().filter(|_| facts::is_finished(pod))?;
+    let age = now.duration_since(created.0).max(SignedDuration::ZERO);
+    Duration::try_from(ENDED_STAY - age).ok().filter(|left| !left.is_zero())
+}
+
 /// One pod per node: during a rollout with surge one of the old and one of the new version.
-fn settle(site: &Site, hash: &str, surges: bool, change: &mut rollout::Change) {
+fn settle(site: &Site, hash: &str, surges: bool, now: Timestamp, change: &mut rollout::Change) {
     let (ended, alive): (Vec<_>, Vec<_>) = site.pods.iter().partition(|pod| facts::is_finished(pod));
-    change.deleted.extend(ended.into_iter().cloned());
+    change.deleted.extend(ended.into_iter().filter(|pod| stay(pod, now).is_none()).cloned());
     if alive.is_empty() {
         // The place is free when the old pod is gone.
         if site.leaving == 0 && site.pods.is_empty() {

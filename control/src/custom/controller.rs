@@ -178,7 +178,9 @@ async fn empty(shell: &Shell, key: &ObjectKey) -> Result<(), Status> {
     let own = registry::kind_of::<CustomResourceDefinition>();
     let Some(entry) = snapshot.get(&own.key("", key.name())) else { return Ok(()) };
     let definition = objects::try_decode::<CustomResourceDefinition>(entry)?;
-    let Some(kind) = stored_kind(&definition).map(std::sync::Arc::new) else { return Ok(()) };
+    let Some(kind) = stored_kind(&definition).map(std::sync::Arc::new) else {
+        return let_go(shell, key).await;
+    };
     let prefix = kind.prefix(None);
     let (mut leaving, mut staying) = (0, Vec::new());
     for (key, entry) in snapshot.range(&KeyRange::prefix(prefix.clone())) {

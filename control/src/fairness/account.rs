@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -41,6 +41,10 @@ impl Default for Bounds {
 struct Sums {
     bounds: Bounds,
     bytes: AtomicUsize,
+    /// Of these, what counts against others: no more of each caller than its bound, since answers are held whatever the bounds. Of
+    /// callers without a reserve, then of those with one.
+    /// Signed, since a thread may take off what another has yet to add.
+    within_bounds: [AtomicIsize; 2],
     lasting: AtomicUsize,
 }
 
@@ -54,7 +58,12 @@ pub(super) struct Accounts {
 
 impl Accounts {
     pub(super) fn new(bounds: Bounds) -> Accounts {
-        let sums = Sums { bounds, bytes: AtomicUsize::new(0), lasting: AtomicUsize::new(0) };
+        let sums = Sums {
+            bounds,
+            bytes: AtomicUsize::new(0),
+            within_bounds: Default::default(),
+            lasting: AtomicUsize::new(0),
+        };
         Accounts { hasher: RandomState::new(), all: Mutex::default(), sums: Arc::new(sums) }
     }
 
@@ -114,15 +123,42 @@ impl Account {
     /// Whether more may be held for the caller.
     pub(crate) fn has_room(&self) -> bool {
         let bounds = &self.sums.bounds;
+        let load = |sum: &AtomicIsize| usize::try_from(sum.load(Ordering::Relaxed)).unwrap_or(0);
+        let [common, reserved] = self.sums.within_bounds.each_ref().map(load);
         self.bytes.load(Ordering::Relaxed) < bounds.bytes_of_one
-            && self.sums.bytes.load(Ordering::Relaxed) < self.part(bounds.bytes)
+            && common.min(common_part(bounds.bytes)) + reserved < self.part(bounds.bytes)
+    }
+
+    /// Whether so much more than its bound is held for the caller that what lasts should send no more until some is taken.
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        self.bytes.load(Ordering::Relaxed) >= 2 * self.sums.bounds.bytes_of_one
     }
 
     /// Holds so many bytes, whatever the bounds: they are there already.
     pub(crate) fn hold(self: &Arc<Account>, bytes: usize) -> Held {
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.sums.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.add(bytes);
         Held { account: Arc::clone(self), bytes }
+    }
+
+    fn add(&self, bytes: usize) {
+        let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.sums.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.sum().fetch_add(self.within_bound(before, bytes), Ordering::Relaxed);
+    }
+
+    fn release(&self, bytes: usize) {
+        let after = self.bytes.fetch_sub(bytes, Ordering::Relaxed) - bytes;
+        self.sums.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.sum().fetch_sub(self.within_bound(after, bytes), Ordering::Relaxed);
+    }
+
+    /// How many of the `bytes` that lie above `below` are within the bound of one caller.
+    fn within_bound(&self, below: usize, bytes: usize) -> isize {
+        self.sums.bounds.bytes_of_one.saturating_sub(below).min(bytes).cast_signed()
+    }
+
+    fn sum(&self) -> &AtomicIsize {
+        &self.sums.within_bounds[usize::from(self.level.has_reserve())]
     }
 
     /// Counts an answer until it was taken, or is dropped.
@@ -145,8 +181,13 @@ impl Account {
 
     /// What callers of this level may have of all there is.
     fn part(&self, all: usize) -> usize {
-        if self.level.has_reserve() { all } else { all / 10 * 9 }
+        if self.level.has_reserve() { all } else { common_part(all) }
     }
+}
+
+/// What is not kept back for those who run the cluster.
+fn common_part(all: usize) -> usize {
+    all / 10 * 9
 }
 
 /// Bytes that are held for a caller while this lives.
@@ -160,16 +201,14 @@ impl Held {
     /// Holds more; whether that is within the bounds.
     pub(crate) fn grow(&mut self, bytes: usize) -> bool {
         self.bytes += bytes;
-        self.account.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.account.sums.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.account.add(bytes);
         self.account.has_room()
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
-        self.account.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.account.sums.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.account.release(self.bytes);
     }
 }
 

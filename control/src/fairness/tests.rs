@@ -164,6 +164,19 @@ fn bytes_are_held_until_the_answer_is_taken() {
 }
 
 #[test]
+fn answers_that_nobody_takes_lock_out_no_others() {
+    let accounts = Accounts::new(BOUNDS);
+    let [jane, john] = ["jane", "john"].map(|user| accounts.of(user, Level::Users));
+    let root = accounts.of("root", Level::Administrators);
+    let first = [jane.hold(50), jane.hold(1000)];
+    assert!(jane.is_overdrawn() && john.has_room());
+    let second = john.hold(1000);
+    assert!(!accounts.of("jim", Level::Users).has_room() && root.has_room());
+    drop((first, second));
+    assert!(!jane.is_overdrawn() && jane.hold(0).grow(59));
+}
+
+#[test]
 fn one_caller_has_a_part_and_administrators_find_some_left() {
     let accounts = Accounts::new(BOUNDS);
     let [jane, john, root] =

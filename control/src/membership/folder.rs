@@ -26,6 +26,8 @@ pub struct Folder {
     pub cluster: Option<ClusterId>,
     /// How its store began.
     pub founding: Founding,
+    /// Its store was opened before, so that one which is not there is lost.
+    pub had_store: bool,
     /// The range of Service addresses, when it is known.
     pub service_cidr: Option<String>,
     /// Where the others were when it joined.
@@ -106,6 +108,8 @@ struct Stored {
     name: String,
     cluster: Option<u64>,
     joined: bool,
+    #[serde(default)]
+    had_store: bool,
     service_cidr: Option<String>,
     introduced: BTreeMap<u64, String>,
 }
@@ -123,6 +127,7 @@ impl Folder {
             name: name.unwrap_or_else(|| default_name(1)),
             cluster: Some(ClusterId(rand::random())),
             founding: Founding::Alone,
+            had_store: false,
             service_cidr: Some(service_cidr),
             introduced: BTreeMap::new(),
         }
@@ -149,6 +154,7 @@ impl Folder {
             name: stored.name,
             cluster: stored.cluster.map(ClusterId),
             founding: if stored.joined { Founding::Join } else { Founding::Alone },
+            had_store: stored.had_store,
             service_cidr: stored.service_cidr,
             introduced: stored.introduced.into_iter().map(|(id, address)| (MemberId(id), address)).collect(),
         }))
@@ -161,6 +167,7 @@ impl Folder {
             name: default_name(1),
             cluster: None,
             founding: Founding::Alone,
+            had_store: false,
             service_cidr: None,
             introduced: BTreeMap::new(),
         }
@@ -175,6 +182,7 @@ impl Folder {
             name: self.name.clone(),
             cluster: self.cluster.map(|cluster| cluster.0),
             joined: self.founding != Founding::Alone,
+            had_store: self.had_store,
             service_cidr: self.service_cidr.clone(),
             introduced: self.introduced.iter().map(|(id, address)| (id.0, address.clone())).collect(),
         };

@@ -19,7 +19,7 @@ use super::protocol::{NodeAnswer, NodeRequest, RenewalAnswer, RenewalRequest};
 use super::record::Roll;
 use super::token::Role;
 use crate::objects;
-use crate::security::{ca, tls};
+use crate::security::ca;
 
 /// Prefix of the records' keys.
 const NODES: &str = "/isopod/nodes/";
@@ -28,6 +28,8 @@ const POD_RANGE: Block = Block { base: Ipv4Addr::new(127, 42, 0, 0), prefix: 16 
 const NODE_PREFIX: u8 = 20;
 /// A range that a node brings along must have room for some pods.
 const PREFIX_MAX: u8 = 28;
+/// A node that has no Node object so many seconds after it joined was deleted: its range may go to another.
+const REGISTERED_WITHIN: i64 = 60;
 /// Tries of the transaction: each means that another node joined at the same moment.
 const TRIES_MAX: usize = 16;
 
@@ -35,6 +37,9 @@ const TRIES_MAX: usize = 16;
 #[serde(rename_all = "camelCase")]
 struct Record {
     pod_cidr: String,
+    /// When it joined, in seconds since 1970.
+    #[serde(default)]
+    joined: i64,
 }
 
 impl Membership {
@@ -47,15 +52,19 @@ impl Membership {
         for _ in 0..TRIES_MAX {
             let state = self.newest().await?;
             let (key, at) = entry.check_token(&state)?;
-            let range = range(&state, &request).map_err(Status::bad_request)?;
-            let record = serde_json::to_vec(&Record { pod_cidr: range.to_string() });
-            let record = record.expect("a record has only a string");
+            let joined = jiff::Timestamp::now().as_second();
+            let holders = holders(&state, &request.name, &self.service_cidr, joined);
+            let range = range(&state, &request, &holders).map_err(Status::bad_request)?;
+            let record = serde_json::to_vec(&Record { pod_cidr: range.to_string(), joined });
+            let record = record.expect("a record has only a string and a number");
+            let in_the_way = holders.iter().filter(|holder| holder.range.overlaps(range));
+            let forgotten = in_the_way.filter_map(|holder| Some(Op::Delete(node_key(holder.node.as_ref()?))));
             let txn = Txn {
                 compares: vec![
                     Compare::Modified(key.into(), at),
                     Compare::RangeUnchanged(KeyRange::prefix(NODES), state.revision()),
                 ],
-                ops: vec![Op::Put(node_key(&request.name), record.into())],
+                ops: forgotten.chain([Op::Put(node_key(&request.name), record.into())]).collect(),
             };
             if self.propose(txn).await?.held() {
                 tracing::info!(node = request.name, %range, "a node has joined");
@@ -67,7 +76,7 @@ impl Membership {
 
     /// New certificates for a node that shows its old ones. One whose object was deleted has to join again.
     pub(super) async fn renew(&self, name: &str, request: &RenewalRequest) -> Result<RenewalAnswer, Status> {
-        check_address(request.address).map_err(Status::bad_request)?;
+        check_address(request.address, &self.service_cidr).map_err(Status::bad_request)?;
         if self.newest().await?.get(&registry::kind_of::<Node>().key("", name)).is_none() {
             return Err(Status::bad_request(format!(
                 "there is no node {name} any more: remove its data folder, and join again with a new token"
@@ -108,12 +117,7 @@ impl Membership {
 fn check(request: &NodeRequest, service_cidr: &str) -> Result<(), String> {
     let NodeRequest { name, address, .. } = request;
     entry::check_name(name, "node")?;
-    if tls::is_a_members_name(name) {
-        return Err(format!(
-            "{name:?} stands for members of the control plane: choose another name with --name"
-        ));
-    }
-    check_address(*address)?;
+    check_address(*address, service_cidr)?;
     let is_loopback = Block::parse(service_cidr).is_some_and(|range| range.base.is_loopback());
     if !is_loopback {
         return Err(format!(
@@ -124,7 +128,15 @@ fn check(request: &NodeRequest, service_cidr: &str) -> Result<(), String> {
 }
 
 /// Traffic between machines has no way yet, so a node must be where the addresses of its pods are.
-fn check_address(address: IpAddr) -> Result<(), String> {
+fn check_address(address: IpAddr, service_cidr: &str) -> Result<(), String> {
+    // It gets a certificate for its address, and pods know the API by that of a Service.
+    if let (IpAddr::V4(base), Some(services)) = (address, Block::parse(service_cidr))
+        && services.overlaps(Block { base, prefix: 32 })
+    {
+        return Err(format!(
+            "{address} is in {services}, where Services have their addresses: choose another"
+        ));
+    }
     if address.is_loopback() {
         return Ok(());
     }
@@ -132,7 +144,7 @@ fn check_address(address: IpAddr) -> Result<(), String> {
 }
 
 /// The range that the node gets.
-fn range(state: &Snapshot, request: &NodeRequest) -> Result<Block, String> {
+fn range(state: &Snapshot, request: &NodeRequest, holders: &[Holder]) -> Result<Block, String> {
     let name = &request.name;
     let object = registry::kind_of::<Node>().key("", name);
     let own: Option<Record> =
@@ -143,42 +155,57 @@ fn range(state: &Snapshot, request: &NodeRequest) -> Result<Block, String> {
             "there is a node {name} already: choose another name with --name, or delete it first (kubectl delete node {name}) when this machine takes its place"
         ));
     }
-    let taken = taken(state, name);
-    choose(request.pod_cidr.as_deref(), own.map(|record| record.pod_cidr).as_deref(), &taken)
+    choose(request.pod_cidr.as_deref(), own.map(|record| record.pod_cidr).as_deref(), holders)
 }
 
-/// Ranges of other nodes: those that joined, and those that a member itself runs.
-fn taken(state: &Snapshot, name: &str) -> Vec<(String, Block)> {
+/// Who has a range.
+struct Holder {
+    /// `None` for the Services.
+    node: Option<String>,
+    range: Block,
+    /// The node was deleted. Its process may still run, so its range is the last to be given out.
+    is_gone: bool,
+}
+
+/// The Services, and all nodes but the one named: those that joined, and those that a member itself runs.
+fn holders(state: &Snapshot, name: &str, service_cidr: &str, now: i64) -> Vec<Holder> {
+    let nodes = registry::kind_of::<Node>();
     let joined = state.range(&KeyRange::prefix(NODES)).filter_map(|(key, entry)| {
         let node = std::str::from_utf8(key.get(NODES.len()..)?).ok()?;
         let record: Record = serde_json::from_slice(&entry.value).ok()?;
-        Some((node.to_owned(), record.pod_cidr))
+        let is_gone = now - record.joined > REGISTERED_WITHIN && state.get(&nodes.key("", node)).is_none();
+        Some(Holder { node: Some(node.to_owned()), range: Block::parse(&record.pod_cidr)?, is_gone })
     });
-    let objects = state.range(&KeyRange::prefix(registry::kind_of::<Node>().prefix(None)));
-    let registered = objects.filter_map(|(_, entry)| {
+    let registered = state.range(&KeyRange::prefix(nodes.prefix(None))).filter_map(|(_, entry)| {
         let node: Node = objects::try_decode(entry).ok()?;
-        Some((node.metadata.name?, node.spec?.pod_cidr?))
+        Some(Holder { node: node.metadata.name, range: Block::parse(&node.spec?.pod_cidr?)?, is_gone: false })
     });
-    let all = joined.chain(registered).filter(|(node, _)| node != name);
-    all.filter_map(|(node, range)| Some((node, Block::parse(&range)?))).collect()
+    let services = Block::parse(service_cidr).map(|range| Holder { node: None, range, is_gone: false });
+    joined.chain(registered).filter(|holder| holder.node.as_deref() != Some(name)).chain(services).collect()
 }
 
 /// The range that is wanted, else that of last time, else the first free one.
-fn choose(wanted: Option<&str>, before: Option<&str>, taken: &[(String, Block)]) -> Result<Block, String> {
-    let in_the_way = |range: Block| taken.iter().find(|(_, other)| other.overlaps(range));
+fn choose(wanted: Option<&str>, before: Option<&str>, holders: &[Holder]) -> Result<Block, String> {
+    let in_the_way =
+        |range: Block| holders.iter().find(|other| !other.is_gone && other.range.overlaps(range));
     if let Some(text) = wanted {
         let range = Block::parse(text).filter(|range| range.base.is_loopback() && range.prefix <= PREFIX_MAX);
         let range = range.ok_or_else(|| {
             format!("{text:?} is not a range of pod addresses in 127.0.0.0/8 with room for 16, such as 127.42.16.0/20")
         })?;
         return match in_the_way(range) {
-            Some((node, other)) => Err(format!("node {node} has {other}, which overlaps with {range}")),
+            Some(Holder { node: Some(node), range: other, .. }) => {
+                Err(format!("node {node} has {other}, which overlaps with {range}"))
+            }
+            Some(services) => Err(format!("Services have {}, which overlaps with {range}", services.range)),
             None => Ok(range),
         };
     }
     let before = before.and_then(Block::parse).filter(|range| in_the_way(*range).is_none());
     let free = || POD_RANGE.parts(NODE_PREFIX).find(|range| in_the_way(*range).is_none());
-    before.or_else(free).ok_or_else(|| {
+    let is_unused = |range: &Block| holders.iter().all(|other| !other.range.overlaps(*range));
+    let unused = || POD_RANGE.parts(NODE_PREFIX).find(is_unused);
+    before.or_else(unused).or_else(free).ok_or_else(|| {
         format!("all of {POD_RANGE} belongs to other nodes: give this one a range of its own with --pod-cidr")
     })
 }
@@ -230,8 +257,22 @@ mod tests {
     use super::super::protocol;
     use super::*;
 
-    fn taken(ranges: &[&str]) -> Vec<(String, Block)> {
-        ranges.iter().map(|range| ("other".to_owned(), Block::parse(range).unwrap())).collect()
+    fn taken(ranges: &[&str]) -> Vec<Holder> {
+        let holder = |range| Holder {
+            node: Some("other".into()),
+            range: Block::parse(range).unwrap(),
+            is_gone: false,
+        };
+        ranges.iter().copied().map(holder).collect()
+    }
+
+    #[test]
+    fn the_range_of_a_node_that_was_deleted_is_given_out_last() {
+        for (other, expected) in [("127.42.128.0/17", "127.42.16.0/20"), ("127.42.0.0/16", "127.42.0.0/20")] {
+            let mut holders = taken(&["127.42.0.0/20", other]);
+            holders.iter_mut().for_each(|holder| holder.is_gone = true);
+            assert_eq!(choose(None, None, &holders).unwrap().to_string(), expected);
+        }
     }
 
     #[test]
@@ -280,6 +321,8 @@ mod tests {
         assert!(error(&request, "10.43.0.0/16").contains("--service-cidr 127.43.0.0/16"));
         let far = NodeRequest { address: Ipv4Addr::new(192, 0, 2, 1).into(), ..request.clone() };
         assert!(error(&far, "127.43.0.0/16").contains("on one machine"));
+        let as_the_api = NodeRequest { address: Ipv4Addr::new(127, 43, 0, 1).into(), ..request.clone() };
+        assert!(error(&as_the_api, "127.43.0.0/16").contains("where Services have their addresses"));
         let named = NodeRequest { name: "N 1".into(), ..request };
         assert!(error(&named, "127.43.0.0/16").contains("--name"));
     }

@@ -75,11 +75,6 @@ impl Roll {
         records.collect()
     }
 
-    /// The records of all members but one.
-    pub(crate) fn others(self, state: &Snapshot, own: MemberId) -> impl Iterator<Item = Record> + use<> {
-        self.all(state).into_iter().filter(move |(member, _)| *member != own).map(|(_, record)| record)
-    }
-
     /// One record, and when it was last written.
     pub(crate) fn get(self, state: &Snapshot, member: MemberId) -> Option<(Record, Revision)> {
         let entry = state.get(&self.key(member))?;

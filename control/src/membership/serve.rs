@@ -18,7 +18,10 @@ use super::protocol::{self, Done, HandOver, JOIN, MemberList, MemberRole, Member
 use super::record::{self, Roll, Standing};
 use super::{Membership, admit, snapshot};
 use crate::api::{BoxError, ResponseBody};
+use crate::security::ResourceAttributes;
 
+/// The API group by which roles name what is answered here.
+pub(crate) const GROUP: &str = "isopod.dev";
 /// What all paths begin with that are answered here.
 const PREFIX: &str = "/isopod/v1/";
 /// A join request has a token, a name and two addresses.
@@ -33,6 +36,20 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// Whether anybody may ask this: the token is then what counts.
 pub(crate) fn is_open(method: &Method, path: &str) -> bool {
     method == Method::POST && (path == JOIN || path == NODES)
+}
+
+/// What a request asks, as roles name it: `<resource>/<name>/<subresource>` of the group `isopod.dev`. These are no paths to
+/// roles, since one that allows all paths is taken to allow nothing secret, and a snapshot holds everything.
+pub(crate) fn attributes<'a>(method: &Method, path: &'a str) -> ResourceAttributes<'a> {
+    let mut words = path.strip_prefix(PREFIX).unwrap_or(path).splitn(3, '/');
+    let mut word = || words.next().unwrap_or_default();
+    let verb = match *method {
+        Method::GET => "get",
+        Method::DELETE => "delete",
+        _ => "create",
+    };
+    let (resource, name, subresource) = (word(), word(), word());
+    ResourceAttributes { verb, group: GROUP, resource, name, subresource, ..ResourceAttributes::default() }
 }
 
 /// Answers a request of a caller who may ask it.
@@ -90,6 +107,8 @@ impl Membership {
         let member = record::find(&records, word).ok_or_else(|| no_member(word))?;
         check_removal(&self.settled_list().await, member.0).map_err(conflict)?;
         let (mut record, at) = roll.get(&state, member).ok_or_else(|| no_member(word))?;
+        let leaving = (member != self.own).then_some(record.api_address.as_str());
+        self.registry.do_without(leaving).await.map_err(conflict)?;
         record.standing = Standing::Leaves;
         let mut txn = roll.replace(member, &record, at);
         // Two removals at once must not leave nobody: both are decided on the records as they are.

@@ -45,7 +45,7 @@ impl Objects {
         (namespace, name): (&str, &str),
         config: &Configuration,
         commit: Commit,
-        may: impl FnOnce(&dyn Object) -> Result<(), Status>,
+        may: impl FnOnce(&mut dyn Object) -> Result<(), Status>,
     ) -> Result<Written, Status> {
         let live = Live { object: "{}", managed: None };
         let Made { mut object, ownership } =
@@ -63,10 +63,9 @@ impl Objects {
             );
             return Err(Status::conflict(&**kind, name, &why));
         }
-        if meta.resource_version.take().is_some_and(|version| !version.is_empty()) {
-            return Err(Status::modified(&**kind, name));
-        }
-        may(object.as_ref())?;
+        // As in a manifest that was read from another cluster.
+        meta.resource_version = None;
+        may(object.as_mut())?;
         self.create_owned(kind, namespace, object, &ownership, commit).await
     }
 

@@ -56,19 +56,21 @@ impl Objects {
         // A try fills in a name or addresses; the next one must start from what the client sent.
         let mut draft = Draft::new(kind, object, names > 1);
         let (mut snapshot, mut names_tried) = (self.store.snapshot(), 0);
-        let mut is_current = false;
+        // The same in each try: what an earlier one made of the object may name it.
+        let (uid, mut is_current) = (fresh_uid(), false);
         for _ in 0..TRIES_MAX {
-            let prepared = match self.prepare_create(kind, namespace, draft.take(), ownership, &snapshot) {
-                Ok(prepared) => prepared,
-                // This member's state may lag; only the newest may refuse.
-                Err(refusal) if is_current => return Err(refusal.status),
-                Err(refusal) => {
-                    draft.put_back(refusal.object);
-                    snapshot = self.linearizable().await?;
-                    is_current = true;
-                    continue;
-                }
-            };
+            let prepared =
+                match self.prepare_create(kind, (namespace, &uid), draft.take(), ownership, &snapshot) {
+                    Ok(prepared) => prepared,
+                    // This member's state may lag; only the newest may refuse.
+                    Err(refusal) if is_current => return Err(refusal.status),
+                    Err(refusal) => {
+                        draft.put_back(refusal.object);
+                        snapshot = self.linearizable().await?;
+                        is_current = true;
+                        continue;
+                    }
+                };
             let name = prepared.object.name().to_owned();
             match self.try_create(prepared, &snapshot, commit, &mut draft).await? {
                 Tried::Done(written) => return Ok(*written),
@@ -91,13 +93,17 @@ impl Objects {
     fn prepare_create(
         &self,
         kind: &Kind,
-        namespace: &str,
+        (namespace, uid): (&str, &str),
         mut object: Box<dyn Object>,
         ownership: &Ownership,
         snapshot: &Snapshot,
     ) -> Result<Prepared, Refusal> {
-        let new =
-            NewObject { namespace, uid: fresh_uid(), now: Timestamp::now(), name_seed: (self.name_seed)() };
+        let new = NewObject {
+            namespace,
+            uid: uid.to_owned(),
+            now: Timestamp::now(),
+            name_seed: (self.name_seed)(),
+        };
         let mut account = None;
         let ready = write::prepare_create(kind, object.as_mut(), new)
             .map(|()| account = self.account_of_new(kind, object.as_ref(), ownership))

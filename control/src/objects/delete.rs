@@ -77,7 +77,7 @@ impl Objects {
     ) -> Result<Deleted, Status> {
         let key = Bytes::from(kind.key(namespace, name));
         let (mut snapshot, mut is_current) = (self.store.snapshot(), false);
-        for _ in 0..TRIES_MAX {
+        for tried in 0..TRIES_MAX {
             let Some(entry) = snapshot.get(&key) else {
                 if is_current {
                     return Err(Status::not_found(&**kind, name));
@@ -100,10 +100,16 @@ impl Objects {
             let mut txn =
                 Txn { compares: vec![Compare::Modified(key.clone(), entry.modified)], ops: Vec::new() };
             match plan(kind, deleted.object.as_ref(), options, Timestamp::now()) {
-                Step::Stand => return Ok(deleted),
+                Step::Stand => {
+                    let Err(newest) = self.is_unchanged(&key, entry.modified).await? else {
+                        return Ok(deleted);
+                    };
+                    (snapshot, is_current) = (newest, true);
+                    continue;
+                }
                 Step::Remove => {
                     deleted.gone = true;
-                    let additions = admission::delete(deleted.object.as_ref());
+                    let additions = admission::delete(&snapshot, deleted.object.as_ref());
                     txn.ops.push(Op::Delete(key.clone()));
                     txn.ops.extend(additions.ops);
                 }
@@ -123,7 +129,7 @@ impl Objects {
                 deleted.object = at_revision(deleted.object, Some(response.revision));
                 return Ok(deleted);
             }
-            (snapshot, is_current) = (self.caught_up(&response).await?, true);
+            (snapshot, is_current) = (self.give_way(tried, self.caught_up(&response).await?).await, true);
         }
         Err(Status::server_timeout(&**kind, "delete", 1))
     }
@@ -180,17 +186,22 @@ fn plan_again(
     }
     let mut object = old.boxed_clone();
     let meta = object.meta_mut();
-    let began = meta.deletion_timestamp.as_ref().map_or(now, |end| end.0 - SignedDuration::from_secs(left));
-    meta.deletion_timestamp = Some(Time(began + SignedDuration::from_secs(grace)));
+    let began = meta.deletion_timestamp.as_ref().map_or(now, |end| end.0 - span(left));
+    meta.deletion_timestamp = Some(Time(began + span(grace)));
     meta.deletion_grace_period_seconds = Some(grace);
     Some(Step::Mark(object))
+}
+
+/// A grace period, of which a century is as good as any longer one that no time can tell.
+fn span(seconds: i64) -> SignedDuration {
+    SignedDuration::from_secs(seconds.clamp(0, 100 * 365 * 24 * 3600))
 }
 
 /// Marks the object as being deleted: it ends after `grace` seconds, or when its finalizers are gone.
 fn mark(kind: &Kind, object: &mut dyn Object, grace: i64, now: Timestamp) {
     let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
     let meta = object.meta_mut();
-    meta.deletion_timestamp = Some(Time(now + SignedDuration::from_secs(grace)));
+    meta.deletion_timestamp = Some(Time(now + span(grace)));
     meta.deletion_grace_period_seconds = Some(grace);
     if kind.has_generation {
         meta.generation = Some(meta.generation.unwrap_or(0) + 1);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use isopod_raft_store::{Config, Store};
 use isopod_spec::status::Reason;
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Namespace, Node, Pod, PodSpec, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
@@ -133,4 +133,15 @@ async fn many_writes_go_at_once_and_each_is_answered() {
     assert!(updated.iter().all(Result::is_ok), "{updated:?}");
     let nobody = objects.create(ConfigMap { metadata: named("none", "a"), ..ConfigMap::default() }).await;
     assert_eq!(nobody.expect_err("no namespace").reason, Reason::NotFound);
+}
+
+#[tokio::test]
+async fn endpoints_written_by_hand_go_with_their_service() {
+    let (objects, _folder) = objects().await;
+    let service =
+        serde_json::json!({"metadata": named("default", "db"), "spec": {"ports": [{"port": 5432}]}});
+    objects.create(serde_json::from_value::<Service>(service).unwrap()).await.expect("a Service");
+    objects.create(Endpoints { metadata: named("default", "db"), subsets: None }).await.expect("Endpoints");
+    objects.delete::<Service>("default", "db", &DeleteOptions::default()).await.expect("deleted");
+    assert_eq!(objects.get::<Endpoints>("default", "db").await, Ok(None));
 }

@@ -93,7 +93,7 @@ impl Objects {
     ) -> Result<Written, Status> {
         let key = change.kind.key(change.namespace, change.name);
         let (mut snapshot, mut is_current) = (self.store.snapshot(), false);
-        for _ in 0..TRIES_MAX {
+        for tried in 0..TRIES_MAX {
             let Some(entry) = snapshot.get(&key) else {
                 if is_current {
                     return Err(Status::not_found(&**change.kind, change.name));
@@ -111,7 +111,7 @@ impl Objects {
             };
             match self.commit(change, &key, entry, decided).await? {
                 Ok(written) => return Ok(written),
-                Err(newer) => (snapshot, is_current) = (newer, true),
+                Err(newer) => (snapshot, is_current) = (self.give_way(tried, newer).await, true),
             }
         }
         Err(Status::server_timeout(&**change.kind, "update", 1))
@@ -147,7 +147,7 @@ impl Objects {
             self.stored_form(change, object.as_ref(), given, &ownership, &Stored { managed, plain: &plain })?;
         let mut written = Written { object, value, revision: Some(entry.modified), created: false };
         if may_vanish(old.as_ref(), written.object.as_ref()) {
-            return Ok(Decided::Remove(written, admission::delete(old.as_ref())));
+            return Ok(Decided::Remove(written, admission::delete(snapshot, old.as_ref())));
         }
         if written.value == entry.value {
             written.object = at_revision(written.object, written.revision);
@@ -181,7 +181,9 @@ impl Objects {
     ) -> Result<Result<Written, Snapshot>, Status> {
         let key = Bytes::copy_from_slice(key);
         let (mut written, additions, op) = match decided {
-            Decided::Unchanged(written) => return Ok(Ok(written)),
+            Decided::Unchanged(written) => {
+                return Ok(self.is_unchanged(&key, entry.modified).await?.map(|()| written));
+            }
             Decided::Replace(written, additions) => {
                 let put = Op::Put(key.clone(), written.value.clone());
                 (written, additions, put)

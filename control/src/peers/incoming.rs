@@ -29,9 +29,12 @@ use super::{ADDRESS_HEADER, Admission, Inbound, PATH, Peers};
 use crate::security::Identity;
 use crate::security::tls::blames_clock;
 use crate::serve::is_momentary;
+use crate::serve::strangers::{Stranger, Strangers};
 
 /// Connections at once: each member has one, and may have a few that it does not know to be dead yet.
 const CONNECTIONS_MAX: usize = 256;
+/// Those of them that are in their handshake; beyond it the oldest goes.
+const STRANGERS_MAX: usize = 192;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// From one connection to the next: handshakes of strangers must not take the thread that the store works on.
 const PACE: Duration = Duration::from_millis(5);
@@ -49,6 +52,7 @@ type AnswerBody = UnsyncBoxBody<Bytes, hyper::Error>;
 pub(super) async fn run(listener: TcpListener, peers: Peers, inbound: Arc<dyn Inbound>) -> io::Error {
     let acceptor = TlsAcceptor::from(Arc::clone(&peers.shared.tls.server));
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let strangers = Strangers::new(STRANGERS_MAX);
     let mut connections = JoinSet::new();
     let clock_was_blamed = Arc::new(AtomicBool::new(false));
     loop {
@@ -64,9 +68,9 @@ pub(super) async fn run(listener: TcpListener, peers: Peers, inbound: Arc<dyn In
             Err(error) => return error,
         };
         let (acceptor, peers, inbound) = (acceptor.clone(), peers.clone(), Arc::clone(&inbound));
-        let clock_was_blamed = Arc::clone(&clock_was_blamed);
+        let (clock_was_blamed, stranger) = (Arc::clone(&clock_was_blamed), strangers.enter());
         connections.spawn(async move {
-            connection(stream, from, &acceptor, peers, inbound, &clock_was_blamed).await;
+            connection((stream, from), stranger, &acceptor, peers, inbound, &clock_was_blamed).await;
             drop(permit);
         });
         tokio::time::sleep(PACE).await;
@@ -74,8 +78,8 @@ pub(super) async fn run(listener: TcpListener, peers: Peers, inbound: Arc<dyn In
 }
 
 async fn connection(
-    stream: TcpStream,
-    from: SocketAddr,
+    (stream, from): (TcpStream, SocketAddr),
+    stranger: Stranger,
     acceptor: &TlsAcceptor,
     peers: Peers,
     inbound: Arc<dyn Inbound>,
@@ -84,7 +88,10 @@ async fn connection(
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%from, %error, "cannot set TCP_NODELAY");
     }
-    let tls = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+    let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
+    let Some(shaken) = stranger.must_go.run_until_cancelled(shaken).await else { return };
+    drop(stranger);
+    let tls = match shaken {
         Ok(Ok(tls)) => tls,
         Ok(Err(error)) if blames_clock(&error) => {
             // Said once: it comes again every second until the clocks are set.

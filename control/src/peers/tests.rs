@@ -210,6 +210,23 @@ async fn a_peer_that_comes_back_is_found_again_at_its_old_or_a_new_address() {
 }
 
 #[tokio::test]
+async fn a_member_that_joined_unnoticed_is_answered() {
+    let authority = authority();
+    let (one, four) =
+        (End::start(1, &authority, "127.0.0.1:0").await, End::start(4, &authority, "127.0.0.1:0").await);
+    four.knows(&[(1, one.address)]);
+    four.peers.send(MemberId(1), Bytes::from_static(b"heartbeat"));
+    eventually("it is heard", || one.kept.from(4).len() == 1).await;
+    // What this one knows of the members is older.
+    one.knows(&[(1, one.address)]);
+    one.peers.send(MemberId(4), Bytes::from_static(b"answer"));
+    eventually("it is answered", || four.kept.from(1).len() == 1).await;
+    one.knows(&[(4, four.address)]);
+    one.knows(&[(1, one.address)]);
+    assert_eq!(one.peers.status(), [], "it was known, and is removed");
+}
+
+#[tokio::test]
 async fn a_removed_member_is_told() {
     let authority = authority();
     let (one, two) =

@@ -119,6 +119,19 @@ impl Catalog {
         Ok(manifests.flat_map(|(_, entry)| digests(&entry.value)).collect())
     }
 
+    /// The layers and configs of all manifests, each once.
+    pub(super) async fn named_blobs(&self) -> Result<Vec<Digest>, ReadError> {
+        let snapshot = self.store.linearizable().await?;
+        let manifests = snapshot.range(&KeyRange::prefix(MANIFESTS)).filter_map(|(_, entry)| {
+            serde_json::from_slice(entry.value.splitn(2, |byte| *byte == b'\n').nth(1)?).ok()
+        });
+        let mut blobs: Vec<Digest> =
+            manifests.flat_map(|manifest| blobs_of(&manifest).unwrap_or_default()).collect();
+        blobs.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+        blobs.dedup();
+        Ok(blobs)
+    }
+
     /// Tags of a repository in order; `None` when the repository is not known.
     pub(super) fn tags(&self, name: &RepositoryName) -> Option<Vec<String>> {
         let snapshot = self.store.snapshot();
@@ -146,6 +159,13 @@ impl Catalog {
         names.dedup();
         names
     }
+}
+
+/// The layers and the config that a manifest names.
+pub(super) fn blobs_of(manifest: &serde_json::Value) -> Result<Vec<Digest>, Error> {
+    let layers = manifest["layers"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let named = layers.iter().chain(manifest.get("config")).filter_map(|part| part["digest"].as_str());
+    named.map(Digest::parse).collect()
 }
 
 /// The digest that a tag or digest names, as far as the snapshot knows.

@@ -33,7 +33,7 @@ const BYTES_PER_SECOND: u64 = 4 << 20;
 
 /// The registries of the other members.
 pub trait Others: Send + Sync {
-    /// `host:port` of every other member's API.
+    /// `host:port` of the API of every other member that votes.
     fn addresses(&self) -> Vec<String>;
 
     /// Sends a request, whose URI is a path, to one of them.
@@ -178,7 +178,7 @@ pub(super) async fn spread(
 }
 
 /// Gives one member what it lacks.
-async fn give(
+pub(super) async fn give(
     others: &Arc<dyn Others>,
     address: &str,
     blobs: &Blobs,

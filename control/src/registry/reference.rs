@@ -16,6 +16,11 @@ const TAG_MAX: usize = 128;
 pub struct RepositoryName(String);
 
 impl RepositoryName {
+    /// For requests between members about blobs, which belong to no repository.
+    pub(super) fn of_members() -> RepositoryName {
+        RepositoryName("members".into())
+    }
+
     pub(super) fn parse(name: &str) -> Result<RepositoryName, Error> {
         let valid = name.len() <= NAME_MAX && name.split('/').all(component_is_valid);
         if valid { Ok(RepositoryName(name.into())) } else { Err(Error::name_invalid(name)) }

@@ -164,9 +164,7 @@ async fn check_manifest(
     let media_type = stated.or_else(|| manifest["mediaType"].as_str());
     let media_type = media_type.filter(|stated| !stated.contains('\n'));
     let media_type = media_type.ok_or_else(|| Error::manifest_invalid("Content-Type is missing"))?;
-    let layers = manifest["layers"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let named = layers.iter().chain(manifest.get("config")).filter_map(|part| part["digest"].as_str());
-    let blobs = named.map(Digest::parse).collect::<Result<Vec<_>, _>>()?;
+    let blobs = super::catalog::blobs_of(&manifest)?;
     for digest in &blobs {
         if !others::ensure(&registry.others, &registry.blobs, name, digest).await? {
             return Err(Error::manifest_blob_unknown(digest.as_str()));

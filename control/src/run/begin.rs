@@ -2,6 +2,8 @@
 //!
 //! Nothing is written before it is decided, so a start that fails can be tried again.
 
+use std::fs;
+
 use isopod_raft_store::{ClusterId, Founding, MemberId};
 use jiff::Timestamp;
 
@@ -58,7 +60,7 @@ pub(super) struct Identity {
     pub(super) began: Began,
 }
 
-/// Decides, and writes it down.
+/// Decides, and writes down who is new. What changes of a member that goes on is written once its store has agreed.
 pub(super) async fn begin(config: &Config, api: &str, peers: Option<&str>) -> Result<Identity, StartError> {
     if let Some(folder) = Folder::read(&config.data_dir)? {
         return go_on(config, folder);
@@ -86,6 +88,10 @@ pub(super) async fn begin(config: &Config, api: &str, peers: Option<&str>) -> Re
 }
 
 fn go_on(config: &Config, mut folder: Folder) -> Result<Identity, StartError> {
+    let has_store = fs::read_dir(config.data_dir.join("store")).is_ok_and(|mut files| files.next().is_some());
+    if folder.had_store && !has_store && folder.founding == Founding::Alone {
+        return Err(StartError::StoreLost { dir: config.data_dir.clone() });
+    }
     if let Some(name) = &config.name {
         folder.name.clone_from(name);
     }
@@ -99,7 +105,6 @@ fn go_on(config: &Config, mut folder: Folder) -> Result<Identity, StartError> {
     let service_cidr = told.map_or(SERVICE_CIDR, String::as_str).to_owned();
     folder.service_cidr = Some(service_cidr.clone());
     let authority = CertificateAuthority::load_or_create(&config.data_dir)?;
-    folder.write(&config.data_dir)?;
     Ok(Identity { folder, service_cidr, authority, began: Began::Continued })
 }
 
@@ -130,6 +135,7 @@ fn take_in(
         name: answer.name,
         cluster: Some(ClusterId(cluster)),
         founding: Founding::Join,
+        had_store: false,
         service_cidr: Some(answer.service_cidr.clone()),
         introduced: others.map(|(member, record)| (MemberId(member), record.peer_address)).collect(),
     };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use isopod_raft_store::{Driver, Founding, OpenError, Store};
+use k8s_openapi::api::core::v1::Service;
 use prometheus_client::registry::Registry as Metrics;
 use tokio_util::sync::CancellationToken;
 
@@ -62,6 +63,9 @@ impl Member {
         if listening.is_none() && store.members().borrow().voters != [folder.member] {
             return Err(StartError::NotAlone { dir: config.data_dir });
         }
+        check_range(&store, service_range)?;
+        folder.had_store = true;
+        folder.write(&config.data_dir)?;
         let follower = Follower {
             own: folder.member,
             wanted: Record {
@@ -150,6 +154,18 @@ impl Parts<'_> {
         Ok(Arc::new(NodeClient::new(tls::client(self.authority.certificate_pem(), own)?)))
     }
 
+    fn registry(&self, tls: rustls::ClientConfig) -> Result<Registry, StartError> {
+        let (store, roll) = (self.store.clone(), Roll::of(&self.store));
+        let others = move || {
+            let voters = store.members().borrow().voters.clone();
+            let records = roll.all(&store.snapshot()).into_iter();
+            let others = records.filter(|(member, _)| *member != store.id() && voters.contains(member));
+            others.map(|(_, record)| record.api_address).collect()
+        };
+        let (others, limits) = (Arc::new(OverTls::new(tls, others)), registry::Limits::default());
+        Ok(Registry::open(&self.config.data_dir, self.store.clone(), others, limits)?)
+    }
+
     fn front(
         &self,
         objects: Objects,
@@ -160,6 +176,7 @@ impl Parts<'_> {
         let issuer = Arc::clone(&self.authority);
         let own = Own::new(ca::LIFE, move || issuer.issue_client(&Subject::member()))?;
         let tls = tls::client(self.authority.certificate_pem(), own)?;
+        let registry = self.registry(tls.clone())?;
         let membership = Membership {
             own: self.store.id(),
             data_dir: self.config.data_dir.clone(),
@@ -169,18 +186,14 @@ impl Parts<'_> {
             service_cidr: self.service_cidr.clone(),
             node_certificate_life: self.config.node_certificate_life,
             presence,
-            leader: LeaderClient::new(tls.clone()),
+            leader: LeaderClient::new(tls),
+            registry: registry.clone(),
         };
-        let own = self.store.id();
-        let (known, roll) = (self.store.clone(), Roll::of(&self.store));
-        let others = move || roll.others(&known.snapshot(), own).map(|other| other.api_address).collect();
-        let others = Arc::new(OverTls::new(tls, others));
         let access = Access::new(self.store.clone(), SigningKey::load_or_create(&self.config.data_dir)?);
         let mut metrics = Metrics::default();
         metrics.register_collector(Box::new(PeerMetrics(self.peers.clone())));
-        let data_dir = &self.config.data_dir;
         Ok(Arc::new(Front {
-            registry: Registry::open(data_dir, self.store.clone(), others, registry::Limits::default())?,
+            registry,
             api: Arc::new(Api::new(api::Config {
                 objects,
                 access: access.clone(),
@@ -195,6 +208,17 @@ impl Parts<'_> {
             access,
             membership: Arc::new(membership),
         }))
+    }
+}
+
+/// The Services that the store has must be of the range; a restored folder does not know theirs.
+fn check_range(store: &Store, range: ServiceRange) -> Result<(), StartError> {
+    let (state, key) =
+        (store.snapshot(), isopod_spec::registry::kind_of::<Service>().key("default", "kubernetes"));
+    let api = state.get(&key).and_then(|entry| objects::try_decode::<Service>(entry).ok());
+    match api.and_then(|api| api.spec?.cluster_ip?.parse().ok()) {
+        Some(first) if first != range.first() => Err(StartError::OtherRange { first, range }),
+        _ => Ok(()),
     }
 }
 

@@ -28,7 +28,7 @@ pub const LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
 const BACKDATE: Duration = Duration::from_secs(600);
 
 /// What the names of members end with in their certificates.
-pub(super) const PEER_DOMAIN: &str = ".isopod.internal";
+const PEER_DOMAIN: &str = ".isopod.internal";
 
 /// Why a certificate could not be made or read.
 #[derive(Debug, thiserror::Error)]
@@ -70,6 +70,9 @@ pub(crate) enum Unsigned {
     /// The subject has no common name.
     #[error("the request names nobody: its subject needs a common name")]
     Nobody,
+    /// Programs differ in which of them they show.
+    #[error("the request has more than one common name")]
+    Names,
     /// Who had such a certificate would be taken for a part of the cluster.
     #[error("{0:?}: names that begin with \"system:\" are the cluster's own")]
     Reserved(String),
@@ -217,7 +220,8 @@ impl CertificateAuthority {
         self.issue_client_for(subject, LIFE)
     }
 
-    /// The client and the server certificate of a node, valid for `life`.
+    /// The client and the server certificate of a node, valid for `life`. The latter is for no host name: nodes choose their
+    /// names, and could choose one by which clients know a member.
     pub fn issue_node(
         &self,
         name: &str,
@@ -226,7 +230,7 @@ impl CertificateAuthority {
     ) -> Result<(IssuedCertificate, IssuedCertificate), Error> {
         let subject = Subject::node(name);
         let client = self.issue_client_for(&subject, life)?;
-        Ok((client, self.issue_server_for(&subject.user, &[address], &[name], life)?))
+        Ok((client, self.issue_server_for(&subject.user, &[address], &[], life)?))
     }
 
     fn issue_client_for(&self, subject: &Subject, life: Duration) -> Result<IssuedCertificate, Error> {
@@ -317,6 +321,9 @@ fn subject_of(request_pem: &str) -> Result<Subject, Unsigned> {
     let groups: Vec<String> = name.iter_organization().map(text).collect::<Result<_, _>>()?;
     if user.is_empty() {
         return Err(Unsigned::Nobody);
+    }
+    if name.iter_common_name().count() > 1 {
+        return Err(Unsigned::Names);
     }
     if let Some(own) = groups.iter().chain([&user]).find(|name| name.starts_with("system:")) {
         return Err(Unsigned::Reserved(own.clone()));

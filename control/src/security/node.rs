@@ -11,7 +11,7 @@ use memchr::memmem;
 use serde::Deserialize;
 
 use super::authorize::{Attributes, ResourceAttributes};
-use crate::membership::protocol::NODES;
+use crate::membership::serve::GROUP;
 
 /// What an agent does, as (group, resource, subresource, verbs).
 const RULES: &[(&str, &str, &str, &[&str])] = &[
@@ -34,12 +34,14 @@ const RULES: &[(&str, &str, &str, &[&str])] = &[
     ("coordination.k8s.io", "leases", "", &["get", "create", "update", "patch"]),
     ("authentication.k8s.io", "selfsubjectreviews", "", &["create"]),
     ("authorization.k8s.io", "selfsubjectaccessreviews", "", &["create"]),
+    (GROUP, "nodes", "connection", &["get"]),
+    (GROUP, "nodes", "certificates", &["create"]),
 ];
 
 /// Whether the node's agent needs this.
 pub(crate) fn may(pods: &Pods, node: &str, attributes: &Attributes<'_>) -> bool {
     let on = match attributes {
-        Attributes::Path { verb, path } => return may_path(node, verb, path),
+        Attributes::Path { verb, path } => return may_path(verb, path),
         Attributes::Resource(on) => on,
     };
     let ruled = RULES.iter().any(|(group, resource, subresource, verbs)| {
@@ -49,16 +51,10 @@ pub(crate) fn may(pods: &Pods, node: &str, attributes: &Attributes<'_>) -> bool 
     ruled && is_own(pods, node, on)
 }
 
-fn may_path(node: &str, verb: &str, path: &str) -> bool {
-    let own = path.strip_prefix(NODES).and_then(|rest| rest.strip_prefix('/')?.strip_prefix(node));
+fn may_path(verb: &str, path: &str) -> bool {
     let known = matches!(path, "/api" | "/apis")
         || ["/api/", "/apis/", "/openapi/", "/v2/"].iter().any(|known| path.starts_with(known));
-    match verb {
-        "get" | "head" if known => true,
-        "get" => own == Some("/connection"),
-        "post" => own == Some("/certificates"),
-        _ => false,
-    }
+    known && matches!(verb, "get" | "head")
 }
 
 /// Whether what is asked for belongs to the node, as far as a path and its parameters tell.
@@ -66,7 +62,8 @@ fn is_own(pods: &Pods, node: &str, on: &ResourceAttributes<'_>) -> bool {
     let lists = matches!(on.verb, "list" | "watch");
     match (on.resource, on.subresource) {
         // A create names its object in the body.
-        ("nodes", _) => on.verb == "create" || on.name == node,
+        ("nodes", "") if on.verb == "create" => true,
+        ("nodes", _) => on.name == node,
         ("leases", _) => on.namespace == "kube-node-lease" && (on.verb == "create" || on.name == node),
         ("pods", "") if lists => on.of_node == node,
         ("pods", _) => pods.uses(node, "pods", on.namespace, on.name),

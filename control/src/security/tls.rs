@@ -5,7 +5,7 @@ mod pinned;
 
 use std::sync::Arc;
 
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -48,7 +48,14 @@ pub fn server(authority: &CertificateAuthority, own: Own) -> Result<Arc<ServerCo
         // The authority's own certificate is for those who know only its hash: machines that join.
         .with_cert_resolver(Arc::new(own.followed_by(authority.certificate_der())?));
     config.alpn_protocols = ALPN.iter().map(|protocol| protocol.to_vec()).collect();
+    never_resume(&mut config);
     Ok(Arc::new(config))
+}
+
+/// A session that is resumed keeps the client's certificate of its beginning, also past its end.
+fn never_resume(config: &mut ServerConfig) {
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
 }
 
 /// A client that trusts the cluster's authority only and shows `own`.
@@ -84,6 +91,7 @@ pub fn peers(authority: &CertificateAuthority, own: Own) -> Result<PeerTls, Erro
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(own.clone());
     let mut client = client_of(authority.certificate_pem(), own)?;
+    never_resume(&mut server);
     server.alpn_protocols = vec![b"h2".to_vec()];
     client.alpn_protocols = vec![b"h2".to_vec()];
     Ok(PeerTls { server: Arc::new(server), client: Arc::new(client) })
@@ -98,11 +106,6 @@ pub const API_NAMES: &[&str] = &[
     "kubernetes.default.svc.cluster.local",
     "registry.local",
 ];
-
-/// Whether whoever has a certificate for this name is taken for a member: no node may be called so.
-pub fn is_a_members_name(name: &str) -> bool {
-    API_NAMES.contains(&name) || name.ends_with(ca::PEER_DOMAIN)
-}
 
 /// The name by which a machine that joins knows the API, whatever the address: every member's certificate has it, and
 /// no node's.
@@ -129,19 +132,4 @@ fn roots(authority_pem: &str) -> Result<RootCertStore, Error> {
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_that_members_are_known_by_are_told_from_others() {
-        for name in [API_NAME, "localhost", "registry.local", &ca::peer_name(7)] {
-            assert!(is_a_members_name(name), "{name}");
-        }
-        for name in ["n1", "kubernetes.example", "member-7"] {
-            assert!(!is_a_members_name(name), "{name}");
-        }
-    }
 }

@@ -16,6 +16,10 @@ use tokio::time::Instant;
 
 use crate::api::{BoxError, ResponseBody};
 
+/// What a stranger may leave untaken on one connection, and what the shortest answer counts as.
+const UNTAKEN_BYTES_MAX: usize = 256 << 10;
+const ANSWER_BYTES_MIN: usize = 1 << 10;
+
 /// How long connections may have no request open.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Idle {
@@ -32,6 +36,8 @@ pub(super) struct Activity {
     /// Milliseconds from `began` to the end of the last request.
     last: AtomicU64,
     is_known: AtomicBool,
+    /// Bytes of answers to a stranger that were not sent to their end.
+    untaken: AtomicUsize,
 }
 
 impl Activity {
@@ -42,13 +48,14 @@ impl Activity {
             open: AtomicUsize::new(0),
             last: AtomicU64::new(0),
             is_known: AtomicBool::new(false),
+            untaken: AtomicUsize::new(0),
         })
     }
 
     /// Counts a request until the guard is dropped.
     pub(super) fn begin(self: &Arc<Activity>) -> Open {
         self.open.fetch_add(1, Ordering::Relaxed);
-        Open(Arc::clone(self))
+        Open { activity: Arc::clone(self), untaken: 0 }
     }
 
     /// Somebody on this connection has shown who they are; whether that is news.
@@ -72,13 +79,30 @@ impl Activity {
 }
 
 /// A request that is not answered to its end.
-pub(super) struct Open(Arc<Activity>);
+pub(super) struct Open {
+    activity: Arc<Activity>,
+    untaken: usize,
+}
+
+impl Open {
+    /// Notes that the answer is there. False when it goes to a stranger, who has left too much untaken: no account has that.
+    pub(super) fn is_answered(&mut self, body: &ResponseBody) -> bool {
+        if self.activity.is_known.load(Ordering::Relaxed) {
+            return true;
+        }
+        let bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+        self.untaken = bytes.clamp(ANSWER_BYTES_MIN, UNTAKEN_BYTES_MAX);
+        self.activity.untaken.fetch_add(self.untaken, Ordering::Relaxed) < UNTAKEN_BYTES_MAX
+    }
+}
 
 impl Drop for Open {
     fn drop(&mut self) {
-        let at = u64::try_from(self.0.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.0.last.store(at, Ordering::Relaxed);
-        self.0.open.fetch_sub(1, Ordering::Relaxed);
+        let Open { activity, untaken } = self;
+        let at = u64::try_from(activity.began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        activity.last.store(at, Ordering::Relaxed);
+        activity.open.fetch_sub(1, Ordering::Relaxed);
+        activity.untaken.fetch_sub(*untaken, Ordering::Relaxed);
     }
 }
 
@@ -135,5 +159,16 @@ mod tests {
         assert!(is_idle(&activity).await);
         assert!(activity.is_known_now() && !activity.is_known_now());
         assert!(!is_idle(&activity).await, "who is known has more time");
+    }
+
+    #[test]
+    fn a_stranger_may_leave_few_answers_untaken() {
+        use http_body_util::{BodyExt as _, Full};
+        let body = Full::new(Bytes::from(vec![0; UNTAKEN_BYTES_MAX / 2])).map_err(Into::into).boxed_unsync();
+        let activity = Activity::new();
+        let mut open = [(); 3].map(|()| activity.begin());
+        assert_eq!(open.each_mut().map(|open| open.is_answered(&body)), [true, true, false]);
+        drop(open);
+        assert!(activity.begin().is_answered(&body));
     }
 }

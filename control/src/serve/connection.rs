@@ -11,10 +11,13 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use rustix::net::sockopt;
+use rustls_pki_types::CertificateDer;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::activity::{Activity, Attended, Idle};
 use super::gather::{Gather, Turns};
@@ -65,22 +68,24 @@ pub(super) async fn run(
     if let Err(error) = prepare(&stream) {
         tracing::debug!(%peer, %error, "cannot set the options of a connection");
     }
-    let must_go = stranger.must_go.clone();
     let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
-    let tls = match must_go.run_until_cancelled(shaken).await {
+    let tls = match stranger.must_go.run_until_cancelled(shaken).await {
         Some(Ok(Ok(tls))) => tls,
         Some(Ok(Err(error))) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
         Some(Err(_)) => return tracing::debug!(%peer, "TLS handshake took too long"),
         None => return tracing::debug!(%peer, "closed: too many connections of callers who are not known"),
     };
-    let guest = Arc::new(Guest::new(peer_identity(&tls), stranger));
+    let guest = Arc::new(Guest::new(peer_certificate(&tls), stranger));
     let host = Arc::clone(&guest);
     let service = service_fn(move |request| {
-        let (guest, open) = (Arc::clone(&host), host.activity.begin());
+        let (guest, mut open) = (Arc::clone(&host), host.activity.begin());
         let answered = answer(&front, Arc::clone(&guest.identity), request);
         async move {
             let mut response = answered.await;
             guest.look_at(&mut response);
+            if !open.is_answered(response.body()) {
+                guest.must_go.cancel();
+            }
             Ok::<_, Infallible>(response.map(|body| Attended::new(body, open)))
         }
     });
@@ -93,8 +98,7 @@ pub(super) async fn run(
     tokio::pin!(served);
     let ended = async {
         // In this set they are looked at only when one has come, and not whenever the connection has anything to do.
-        let mut reasons: FuturesUnordered<_> =
-            [guest.reason_to_end(&shutdown, &must_go)].into_iter().collect();
+        let mut reasons: FuturesUnordered<_> = [guest.reason_to_end(&shutdown)].into_iter().collect();
         // Cancel-safe: the connection is pinned outside and polled on after whatever ends it.
         let reason = tokio::select! {
             result = served.as_mut() => return result,
@@ -114,17 +118,24 @@ pub(super) async fn run(
 /// Who is at the other end, and what they do.
 struct Guest {
     identity: Arc<Identity>,
+    /// When the certificate ends that says so, and the connection with it.
+    until: Option<Instant>,
     activity: Arc<Activity>,
+    /// Cancelled when a stranger's place is needed, or it takes too much.
+    must_go: CancellationToken,
     /// Until somebody is known. Never held while anything waits.
     stranger: Mutex<Option<Stranger>>,
 }
 
 impl Guest {
-    fn new(identity: Identity, stranger: Stranger) -> Guest {
+    fn new(certificate: Option<&CertificateDer<'_>>, stranger: Stranger) -> Guest {
+        let identity = certificate.map_or_else(Identity::anonymous, Identity::from_certificate);
         let is_known = identity.user != ANONYMOUS;
         let guest = Guest {
             identity: Arc::new(identity),
+            until: certificate.and_then(end_of),
             activity: Activity::new(),
+            must_go: stranger.must_go.clone(),
             stranger: Mutex::new(Some(stranger)),
         };
         if is_known {
@@ -147,12 +158,19 @@ impl Guest {
     }
 
     /// Returns when the connection should end.
-    async fn reason_to_end(&self, shutdown: &CancellationToken, must_go: &CancellationToken) -> Reason {
+    async fn reason_to_end(&self, shutdown: &CancellationToken) -> Reason {
+        let expired = async {
+            match self.until {
+                Some(until) => tokio::time::sleep_until(until).await,
+                None => std::future::pending().await,
+            }
+        };
         // Cancel-safe: all only look.
         tokio::select! {
             () = shutdown.cancelled() => Reason::Shutdown,
             () = self.activity.idle(IDLE) => Reason::Unwanted,
-            () = must_go.cancelled() => Reason::Unwanted,
+            () = self.must_go.cancelled() => Reason::Unwanted,
+            () = expired => Reason::Unwanted,
         }
     }
 }
@@ -161,7 +179,7 @@ impl Guest {
 enum Reason {
     /// The member stops, and knows how long it waits.
     Shutdown,
-    /// It has nothing to do, or a stranger's place is needed.
+    /// It has nothing to do, a stranger's place is needed, or its certificate has ended.
     Unwanted,
 }
 
@@ -175,9 +193,15 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-fn peer_identity(tls: &TlsStream<TcpStream>) -> Identity {
-    let certificates = tls.get_ref().1.peer_certificates();
-    certificates.and_then(<[_]>::first).map_or_else(Identity::anonymous, Identity::from_certificate)
+fn peer_certificate(tls: &TlsStream<TcpStream>) -> Option<&CertificateDer<'_>> {
+    tls.get_ref().1.peer_certificates()?.first()
+}
+
+/// When the certificate ends; `None` if the clock does not count so far.
+fn end_of(certificate: &CertificateDer<'_>) -> Option<Instant> {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    let left = parsed.validity().time_to_expiration().and_then(|left| left.try_into().ok());
+    Instant::now().checked_add(left.unwrap_or_default())
 }
 
 fn builder() -> auto::Builder<TokioExecutor> {

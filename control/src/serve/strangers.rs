@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The strangers of one listener. Cloning costs a pointer.
 #[derive(Clone)]
-pub(super) struct Strangers {
+pub(crate) struct Strangers {
     max: usize,
     /// By the order in which they came. Never held while anything waits or can panic.
     all: Arc<Mutex<Strange>>,
@@ -23,21 +23,21 @@ struct Strange {
 }
 
 /// A connection that is counted as a stranger's until this is dropped.
-pub(super) struct Stranger {
+pub(crate) struct Stranger {
     strangers: Strangers,
     age: u64,
     /// Cancelled when its place is needed.
-    pub(super) must_go: CancellationToken,
+    pub(crate) must_go: CancellationToken,
 }
 
 impl Strangers {
     /// Room for so many.
-    pub(super) fn new(max: usize) -> Strangers {
+    pub(crate) fn new(max: usize) -> Strangers {
         Strangers { max, all: Arc::default() }
     }
 
     /// Lets one more in, for which the oldest may have to go.
-    pub(super) fn enter(&self) -> Stranger {
+    pub(crate) fn enter(&self) -> Stranger {
         let must_go = CancellationToken::new();
         let mut all = self.lock();
         let age = all.next;

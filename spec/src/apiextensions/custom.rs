@@ -14,8 +14,8 @@ use serde_json::{Map, Value, json};
 use super::columns::PrinterColumn;
 use super::path::Path as JsonPath;
 use super::structural::Node;
-use super::structural::check::Checker;
-use super::structural::prune::{fill_fields, prune_fields};
+use super::structural::check::{Checker, whole};
+use super::structural::prune::{fill, prune_fields};
 use super::{cel, merge, publish};
 use crate::decode::DecodeError;
 use crate::decode::canonical::canonical;
@@ -116,7 +116,22 @@ impl Version {
             Some(meta) => read_metadata(&meta)
                 .map_err(|error| serde_json::Error::custom(format!("metadata: {error}")))?,
         };
+        fields.values_mut().for_each(make_whole);
         Ok(Custom { version: Arc::clone(self), meta, fields })
+    }
+}
+
+/// Numbers without a fraction become integers, as in Go, whose clients read no `1.0` into one.
+fn make_whole(value: &mut Value) {
+    match value {
+        Value::Number(number) if number.is_f64() => {
+            if let Some(whole) = whole(number) {
+                *number = whole.into();
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(make_whole),
+        Value::Object(fields) => fields.values_mut().for_each(make_whole),
+        _ => {}
     }
 }
 
@@ -141,7 +156,7 @@ impl Codec for CustomCodec {
         let mut custom = self.0.split(stored)?;
         if !self.0.is_plain {
             prune_fields(&mut custom.fields, &self.0.root, &mut |_| {});
-            fill_fields(&mut custom.fields, &self.0.root);
+            fill(&mut custom.fields, &self.0.root);
         }
         Ok(Box::new(custom))
     }
@@ -251,7 +266,7 @@ impl Object for Custom {
     }
 
     fn set_defaults(&mut self) {
-        fill_fields(&mut self.fields, &self.version.root);
+        fill(&mut self.fields, &self.version.root);
     }
 
     fn prepare_create(&mut self) {

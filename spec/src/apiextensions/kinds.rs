@@ -18,7 +18,7 @@ use crate::resource::{Declaration, Kind, NameRule, Origin, Scope, Subresource, V
 /// The kinds of a definition that are served, the one under whose name objects are stored among them. None before its
 /// names are accepted.
 pub fn kinds(definition: &CustomResourceDefinition) -> Vec<Kind> {
-    if !names::is_served(definition) {
+    if !names::is_served(definition) || is_built_in(definition) {
         return Vec::new();
     }
     let served = definition.spec.versions.iter().filter(|version| version.served);
@@ -39,10 +39,19 @@ pub fn kinds(definition: &CustomResourceDefinition) -> Vec<Kind> {
     kinds
 }
 
-/// The kind that reads all objects of a definition, served or not.
+/// The kind that reads all objects of a definition, served or not; `None` when it can have none.
 pub fn stored_kind(definition: &CustomResourceDefinition) -> Option<Kind> {
+    if is_built_in(definition) {
+        return None;
+    }
     let storage = definition.spec.versions.iter().find(|version| version.storage)?;
     Some(kind(definition, storage, &mut Patterns::default()))
+}
+
+/// Whether it is named like a built-in resource, whose objects are not its own.
+fn is_built_in(definition: &CustomResourceDefinition) -> bool {
+    let spec = &definition.spec;
+    crate::registry::builtin().iter().any(|kind| kind.group == spec.group && kind.plural == spec.names.plural)
 }
 
 /// Versions in the order in which clients prefer them: stable ones before betas before alphas, newer before older.
@@ -110,6 +119,7 @@ fn declaration(
         create_on_update: false,
         delete_returns_object: false,
         graceful_delete: false,
+        orphans_by_default: false,
         inert: None,
         deprecation: (version.deprecated == Some(true)).then(|| deprecation(definition, version)),
         origin: Origin::Stored,

@@ -22,7 +22,7 @@ pub(super) fn schema(name: &str, root: &Node) -> Schema {
         field("kind", Type::String),
         field("metadata", Type::Message(metadata)),
     ]);
-    builder.put(position, message(name, fields, root.preserve));
+    builder.put(position, message(name, fields, root.keeps_unknown()));
     let messages = builder.messages.into_iter().map(|own| own.expect("every reserved place is taken"));
     Schema::new(messages.collect())
 }
@@ -91,8 +91,8 @@ impl Builder {
     fn object(&mut self, node: &Node) -> Type {
         match &node.additional {
             Additional::Of(values) => return Type::Map(Box::new(self.kind(values))),
-            Additional::Any => return Type::Map(Box::new(Type::Json)),
-            Additional::Unsaid => {}
+            Additional::Any if node.properties.is_empty() => return Type::Map(Box::new(Type::Json)),
+            Additional::Any | Additional::Unsaid => {}
         }
         let position = self.reserve();
         let mut fields = self.fields(node);
@@ -105,7 +105,7 @@ impl Builder {
                 field("metadata", Type::Message(metadata)),
             ]);
         }
-        let message = message("", fields, node.preserve);
+        let message = message("", fields, node.keeps_unknown());
         self.put(position, if node.is_atomic { message.atomic() } else { message });
         Type::Message(MessageId::at(position))
     }

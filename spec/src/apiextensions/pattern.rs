@@ -8,11 +8,12 @@ use std::sync::Arc;
 use regex::{Regex, RegexBuilder};
 
 /// The room that a pattern is offered, in bytes, until it fits: the crate does not tell how much one takes.
-const SIZES: [usize; 5] = [4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20];
+/// `\p{L}{1,256}` takes 12 MiB.
+const SIZES: [usize; 7] = [4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20, 4 << 20, 16 << 20];
 /// The text of one pattern.
 const TEXT_BYTES_MAX: usize = 32 << 10;
 /// The room of all patterns of a definition.
-const ALL_BYTES_MAX: usize = 32 << 20;
+const ALL_BYTES_MAX: usize = 64 << 20;
 
 /// A compiled pattern; it is shown as it was written.
 #[derive(Debug)]
@@ -31,23 +32,23 @@ pub(super) struct Patterns {
 }
 
 impl Pattern {
-    /// The most that one takes, and what one that cannot be compiled counts as.
-    pub(super) const BYTES_MAX: usize = SIZES[SIZES.len() - 1];
+    /// The most that one of a definition takes, and what one that cannot be compiled counts as.
+    const BYTES_MAX: usize = SIZES[SIZES.len() - 1];
 
-    /// The error says what is wrong with the text, or that it would take too much.
-    pub(super) fn compile(text: &str) -> Result<Pattern, String> {
+    /// The error says what is wrong with the text, or that it would take more than `bytes_max`.
+    pub(super) fn compile(text: &str, bytes_max: usize) -> Result<Pattern, String> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(format!("it is longer than {TEXT_BYTES_MAX} bytes"));
         }
         let translated = translate(text);
-        for bytes in SIZES {
+        for bytes in SIZES.into_iter().take_while(|bytes| *bytes <= bytes_max) {
             match RegexBuilder::new(&translated).octal(true).size_limit(bytes).build() {
                 Ok(regex) => return Ok(Pattern { text: text.to_owned(), regex, bytes }),
                 Err(regex::Error::CompiledTooBig(_)) => {}
                 Err(error) => return Err(error.to_string()),
             }
         }
-        Err(format!("compiled, it exceeds size limit of {} bytes", Pattern::BYTES_MAX))
+        Err(format!("compiled, it exceeds size limit of {bytes_max} bytes"))
     }
 }
 
@@ -72,7 +73,7 @@ impl Patterns {
         if self.bytes >= ALL_BYTES_MAX {
             return Err(format!("the patterns of this definition take more than {ALL_BYTES_MAX} bytes"));
         }
-        let compiled = Pattern::compile(text);
+        let compiled = Pattern::compile(text, Pattern::BYTES_MAX);
         self.bytes += compiled.as_ref().map_or(Pattern::BYTES_MAX, |pattern| pattern.bytes);
         Ok(Arc::clone(self.known.entry(text.to_owned()).or_insert(Arc::new(compiled?))))
     }
@@ -198,15 +199,17 @@ mod tests {
             (r"^[+--]+$", "+,-", "."),
             (r"^[a-c-e]+$", "b-e", "d"),
             (r"^[[:alpha:]-]+$", "a-Z", "1"),
+            (r"^[\p{L}\p{Z}\p{N}_.:/=+\-@]{1,128}$", "größe: 1", "a,b"),
             (r"^\<\Q.*\E\>$", "<.*>", "<a>"),
             (r"^[\p{Greek}\x41-\x{43}\pN-]+\/$", "αB1-/", "D/"),
         ] {
-            let compiled = Pattern::compile(pattern).unwrap_or_else(|error| panic!("{pattern}: {error}"));
+            let compiled = Pattern::compile(pattern, Pattern::BYTES_MAX)
+                .unwrap_or_else(|error| panic!("{pattern}: {error}"));
             assert!(compiled.regex.is_match(matching) && !compiled.regex.is_match(other), "{pattern}");
             assert_eq!(compiled.to_string(), pattern);
         }
         for broken in ["[a", "[", "[a-", r"\", r"\p{", "("] {
-            assert!(Pattern::compile(broken).is_err(), "{broken}");
+            assert!(Pattern::compile(broken, Pattern::BYTES_MAX).is_err(), "{broken}");
         }
     }
 

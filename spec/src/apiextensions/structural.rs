@@ -149,6 +149,11 @@ impl Kind {
 }
 
 impl Node {
+    /// Whether an object keeps the fields of which nothing is said.
+    pub(super) fn keeps_unknown(&self) -> bool {
+        self.preserve || matches!(self.additional, Additional::Any)
+    }
+
     /// The schema of a field of an object; `None` when nothing is known of it.
     pub(super) fn field(&self, name: &str) -> Option<&Node> {
         self.properties.get(name).or(match &self.additional {

@@ -66,14 +66,15 @@ fn merge_items(
             Ok(())
         })
     };
+    let mut shared = (0..config.len()).filter(|at| stored.contains_key(&config[*at].element)).peekable();
     for item in live {
         match wanted.get(&item.element) {
             None => {
                 list.next(out);
                 out.push_str(item.value);
             }
-            // The items up to this one come in their new order.
-            Some(position) if *position >= next => {
+            // Its turn has come, and that of the new ones before it. One that is met too early waits for its turn.
+            Some(position) if shared.next_if_eq(position).is_some() => {
                 put(&config[next..=*position], &mut list, out)?;
                 next = position + 1;
             }

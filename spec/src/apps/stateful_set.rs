@@ -17,7 +17,7 @@ use crate::core::persistent_volume_claim;
 use crate::core::pod::default_template;
 use crate::defaults;
 use crate::field_error::FieldErrors;
-use crate::resource::{Declaration, Resource, Subresource, Target};
+use crate::resource::{Declaration, NameRule, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
 use crate::{meta, validation};
 
@@ -28,7 +28,11 @@ const UPDATABLE: &str = "updates to statefulset spec for fields other than 'repl
 impl Resource for StatefulSet {
     fn declaration() -> Declaration {
         let below = &[Subresource::SCALE, Subresource::STATUS];
-        workload::declaration::<Self>("statefulset", &["sts"], below)
+        // Its name begins the host names of its pods.
+        Declaration {
+            name_rule: NameRule::Dns1123Label,
+            ..workload::declaration::<Self>("statefulset", &["sts"], below)
+        }
     }
 
     fn set_defaults(&mut self) {
@@ -153,9 +157,14 @@ fn with_claims(spec: &StatefulSetSpec) -> PodTemplateSpec {
 }
 
 fn default_strategy(strategy: &mut StatefulSetUpdateStrategy) {
-    defaults::text(&mut strategy.type_, "RollingUpdate");
-    if strategy.type_.as_deref() == Some("RollingUpdate") {
-        strategy.rolling_update.get_or_insert_default().partition.get_or_insert(0);
+    // Who names the type gets no parameters, and can name another one later.
+    if strategy.type_.as_deref().is_none_or(str::is_empty) {
+        strategy.type_ = Some("RollingUpdate".to_owned());
+        strategy.rolling_update.get_or_insert_default();
+    }
+    if let (Some("RollingUpdate"), Some(rolling)) = (strategy.type_.as_deref(), &mut strategy.rolling_update)
+    {
+        rolling.partition.get_or_insert(0);
     }
 }
 

@@ -1,7 +1,7 @@
 //! HorizontalPodAutoscaler of autoscaling/v1: the newer kind's objects, as far as the older fields tell of them.
 //!
-//! Follows `pkg/apis/autoscaling/v1/conversion.go`. What the older version has no field for is kept when an object is
-//! read through it, and lost when it is written through it, except that one without a cpu target keeps the default.
+//! Follows `pkg/apis/autoscaling/v1/conversion.go`. What the older version has no field for stays as it is when an object
+//! is written through it.
 
 use k8s_openapi::api::autoscaling::{v1, v2};
 
@@ -33,6 +33,25 @@ impl Codec for View {
         let newer: v2::HorizontalPodAutoscaler = serde_json::from_slice(stored).ok()?;
         Some(encode_stored(&to_v1(newer)))
     }
+
+    fn carry_over(&self, object: &mut dyn Object, old: &dyn Object) {
+        type Newer = v2::HorizontalPodAutoscaler;
+        let Some((new, old)) = object.get_mut::<Newer>().zip(old.get::<Newer>()) else { return };
+        let (new, old) = (&mut new.spec, &old.spec);
+        let wanted = new.metrics.iter().flatten().find_map(cpu_target);
+        new.behavior.clone_from(&old.behavior);
+        new.metrics.clone_from(&old.metrics);
+        if wanted != old.metrics.iter().flatten().find_map(cpu_target) {
+            let metrics = new.metrics.get_or_insert_default();
+            metrics.retain(|metric| cpu_target(metric).is_none());
+            metrics.extend(wanted.map(cpu));
+        }
+    }
+}
+
+/// The percent of cpu that a metric aims at, if it is the one that the older version knows.
+fn cpu_target(metric: &v2::MetricSpec) -> Option<i32> {
+    metric.resource.as_ref().filter(|own| own.name == "cpu")?.target.average_utilization
 }
 
 fn to_v2(older: v1::HorizontalPodAutoscaler) -> v2::HorizontalPodAutoscaler {
@@ -62,8 +81,7 @@ fn to_v2(older: v1::HorizontalPodAutoscaler) -> v2::HorizontalPodAutoscaler {
 
 fn to_v1(newer: v2::HorizontalPodAutoscaler) -> v1::HorizontalPodAutoscaler {
     let target = newer.spec.scale_target_ref;
-    let wanted = newer.spec.metrics.iter().flatten().filter_map(|metric| metric.resource.as_ref());
-    let wanted = wanted.filter(|own| own.name == "cpu").find_map(|own| own.target.average_utilization);
+    let wanted = newer.spec.metrics.iter().flatten().find_map(cpu_target);
     v1::HorizontalPodAutoscaler {
         metadata: newer.metadata,
         spec: v1::HorizontalPodAutoscalerSpec {

@@ -12,7 +12,7 @@ use k8s_openapi::jiff::Timestamp;
 use crate::apps::workload::{self, SPEC};
 use crate::core::pod::default_template;
 use crate::defaults;
-use crate::field_error::FieldErrors;
+use crate::field_error::{FieldErrors, Path};
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column};
 
@@ -47,7 +47,10 @@ impl Resource for Job {
     const SELECTABLE: &'static [&'static str] = &["status.successful"];
 
     fn declaration() -> Declaration {
-        workload::declaration::<Self>("job", &[], &[Subresource::STATUS])
+        Declaration {
+            orphans_by_default: true,
+            ..workload::declaration::<Self>("job", &[], &[Subresource::STATUS])
+        }
     }
 
     fn set_defaults(&mut self) {
@@ -65,8 +68,11 @@ impl Resource for Job {
         if let Some(spec) = &mut self.spec
             && spec.manual_selector != Some(true)
         {
+            // A Job without labels of its own has those of its pods.
+            self.metadata.labels.take_if(|own| {
+                spec.template.metadata.as_ref().and_then(|meta| meta.labels.as_ref()) == Some(own)
+            });
             select_own_pods(spec, &self.metadata);
-            // A Job without labels has those of its pods.
             self.set_defaults();
         }
     }
@@ -83,6 +89,15 @@ impl Resource for Job {
         let Some(spec) = &self.spec else { return };
         validate::spec(spec, &SPEC, errors);
         validate::selector(spec, errors);
+        // Each of its pods has a host name that ends with its number.
+        if let (true, Some(name), Some(count @ 1..)) =
+            (is_indexed(spec), &self.metadata.name, spec.completions)
+            && let last = format!("{name}-{}", count - 1)
+            && !crate::meta::dns_1123_label_faults(&last).is_empty()
+        {
+            let detail = format!("will not able to create pod with invalid DNS label: {last}");
+            errors.invalid(&Path::new("metadata").child("name"), name, &detail);
+        }
     }
 
     fn validate_update(&self, old: &Self, target: Target, errors: &mut FieldErrors) {

@@ -98,6 +98,18 @@ impl Resource for CertificateSigningRequest {
         if DECISIONS.iter().all(|decision| has_condition(self, decision)) {
             errors.invalid(&path, "Denied", "Approved and Denied conditions are mutually exclusive");
         }
+        for (index, condition) in conditions(self).enumerate() {
+            if (is_decision(condition) || condition.type_ == "Failed") && condition.status != "True" {
+                errors.not_supported(&path.index(index).child("status"), &condition.status, &["True"]);
+            }
+        }
+        let certificate = |request: &Self| request.status.as_ref()?.certificate.clone();
+        if certificate(old).is_some_and(|issued| !issued.0.is_empty() && Some(issued) != certificate(self)) {
+            errors.forbidden(
+                &STATUS.child("certificate"),
+                "updates may not modify existing certificate content",
+            );
+        }
         for decision in DECISIONS {
             if has_condition(old, decision) && !has_condition(self, decision) {
                 let detail = format!("updates may not remove a condition of type {decision:?}");
@@ -195,5 +207,13 @@ mod tests {
         assert!(approved.contains("Approved") && approved.contains("Failed") && !approved.contains("AAAA"));
         let signed = written(Target::Status).unwrap();
         assert!(!signed.contains("Approved") && signed.contains("Failed") && signed.contains("AAAA"));
+    }
+
+    #[test]
+    fn a_decision_that_is_not_true_is_none() {
+        let change = request(", status: {conditions: [{type: Approved, status: 'False'}]}");
+        let refused =
+            update::<CertificateSigningRequest>(&request(""), &change, Target::Approval).err().unwrap();
+        assert!(refused.to_string().contains("status.conditions[0].status: Unsupported value"), "{refused}");
     }
 }

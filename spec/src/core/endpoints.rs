@@ -63,6 +63,7 @@ fn validate_subset(subset: &EndpointSubset, path: &Path<'_>, errors: &mut FieldE
         for (index, address) in addresses.iter().enumerate() {
             validation::ip_address(&list.index(index).child("ip"), &address.ip, errors);
             let path = list.index(index);
+            validation::endpoint_address(&path.child("ip"), &address.ip, errors);
             validation::optional_syntax(
                 &path.child("hostname"),
                 address.hostname.as_ref(),

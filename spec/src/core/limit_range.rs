@@ -68,7 +68,10 @@ fn default_item(item: &mut LimitRangeItem) {
 
 fn validate_item(item: &LimitRangeItem, path: &Path<'_>, errors: &mut FieldErrors) {
     let known = &["Container", "PersistentVolumeClaim", "Pod"];
-    validation::required_word(&path.child("type"), Some(&item.type_), known, errors);
+    // One with a domain is for somebody else to heed.
+    if !item.type_.contains('/') {
+        validation::required_word(&path.child("type"), Some(&item.type_), known, errors);
+    }
     if item.type_ == "Pod" {
         for (field, is_set) in
             [("default", item.default.is_some()), ("defaultRequest", item.default_request.is_some())]

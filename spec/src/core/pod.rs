@@ -219,11 +219,13 @@ pub fn is_gated(spec: &PodSpec) -> bool {
     spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty())
 }
 
-/// `podIP` and the first of `podIPs` say the same, whichever was written.
+/// `podIP` and the first of `podIPs` say the same, whichever was written; where they differ, `podIP` counts.
 fn agree_on_addresses(status: &mut PodStatus) {
     let ip = status.pod_ip.clone().filter(|ip| !ip.is_empty());
     match (ip, status.pod_ips.as_deref().unwrap_or_default()) {
-        (Some(ip), []) => status.pod_ips = Some(vec![PodIP { ip }]),
+        (Some(ip), listed) if listed.first().is_none_or(|first| first.ip != ip) => {
+            status.pod_ips = Some(vec![PodIP { ip }])
+        }
         (None, [first, ..]) => status.pod_ip = Some(first.ip.clone()),
         _ => {}
     }

@@ -29,7 +29,10 @@ impl Resource for ReplicationController {
 
     fn declaration() -> Declaration {
         let below = &[Subresource::SCALE, Subresource::STATUS];
-        workload::declaration::<Self>("replicationcontroller", &["rc"], below)
+        Declaration {
+            orphans_by_default: true,
+            ..workload::declaration::<Self>("replicationcontroller", &["rc"], below)
+        }
     }
 
     /// Labels and selector are the template's labels where the author left them out.

@@ -139,6 +139,10 @@ impl Resource for Service {
         self.status.clone_from(&old.status);
         if let (Some(spec), Some(old)) = (&mut self.spec, &old.spec) {
             update::carry_over(spec, old);
+            if let (Some(status), false) = (&mut self.status, service_type(spec) == ServiceType::LoadBalancer)
+            {
+                status.load_balancer = Some(LoadBalancerStatus::default());
+            }
         }
     }
 

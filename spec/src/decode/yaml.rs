@@ -30,6 +30,8 @@ pub fn yaml_to_json(yaml: &[u8]) -> Result<Vec<u8>, DecodeError> {
     if is_json(text) {
         return Ok(text.as_bytes().to_vec());
     }
+    // The mark of a document that does not follow, as templates leave it.
+    let text = text.trim_end().strip_suffix("\n---").map_or(text, |before| &text[..=before.len()]);
     let mut output = Output { limit: text.len() * MAX_GROWTH + FREE_GROWTH_BYTES, json: Vec::new() };
     let read = serde_saphyr::with_deserializer_from_str_with_options(text, options(), |deserializer| {
         Node { output: &mut output, before: b"" }.deserialize(deserializer)
@@ -47,7 +49,7 @@ pub fn yaml_to_json(yaml: &[u8]) -> Result<Vec<u8>, DecodeError> {
 
 fn options() -> Options {
     options! {
-        budget: budget! { max_depth: MAX_YAML_DEPTH, flow_nesting_limit: MAX_YAML_DEPTH, max_documents: 2 },
+        budget: budget! { max_depth: MAX_YAML_DEPTH, flow_nesting_limit: MAX_YAML_DEPTH, max_documents: 2, enforce_alias_anchor_ratio: false },
         alias_limits: alias_limits! { max_total_replayed_events: 100_000 },
         duplicate_keys: DuplicateKeyPolicy::PassThrough,
         legacy_octal_numbers: true,

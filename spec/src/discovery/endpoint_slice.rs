@@ -104,8 +104,11 @@ fn validate_endpoint(endpoint: &Endpoint, address_type: &str, path: &Path<'_>, e
             "IPv6" if address.parse::<Ipv6Addr>().is_err() => {
                 errors.invalid(&path, address, "must be a valid IPv6 address");
             }
-            "FQDN" => validation::syntax(&path, address, meta::dns_1123_subdomain_faults, errors),
-            _ => {}
+            "FQDN" => {
+                let name = address.strip_suffix('.').unwrap_or(address);
+                validation::syntax(&path, name, meta::dns_1123_subdomain_faults, errors);
+            }
+            _ => validation::endpoint_address(&path, address, errors),
         }
     }
     validation::optional_syntax(

@@ -5,10 +5,9 @@ use std::io::Write as _;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use k8s_openapi::jiff::Timestamp;
-use serde::Deserialize;
-use serde_json::value::RawValue;
 
 use super::set::FieldSet;
+use crate::decode::cursor::{Cursor, Start};
 
 /// How a manager came to own its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,56 +73,48 @@ impl<F> Default for Managed<F> {
     }
 }
 
-/// An entry as it is in JSON.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct EntryText<'j> {
-    #[serde(borrow, default)]
-    manager: Cow<'j, str>,
-    #[serde(borrow, default)]
-    operation: Cow<'j, str>,
-    #[serde(borrow, default)]
-    api_version: Cow<'j, str>,
-    #[serde(borrow, default)]
-    subresource: Cow<'j, str>,
-    #[serde(borrow, default)]
-    time: Option<Cow<'j, str>>,
-    #[serde(borrow, default)]
-    fields_type: Cow<'j, str>,
-    #[serde(borrow, default)]
-    fields_v1: Option<&'j RawValue>,
-}
-
-impl<'j> EntryText<'j> {
-    fn read(self) -> Option<Entry<Cow<'j, str>>> {
-        let operation = match &*self.operation {
-            "Apply" => Operation::Apply,
-            "Update" => Operation::Update,
-            _ => return None,
-        };
-        if self.api_version.is_empty() || self.fields_type != "FieldsV1" {
-            return None;
-        }
-        Some(Entry {
-            manager: self.manager.into_owned(),
-            operation,
-            api_version: self.api_version.into_owned(),
-            subresource: self.subresource.into_owned(),
-            time: self.time.map(Cow::into_owned),
-            fields: Cow::Borrowed(self.fields_v1.map_or("{}", RawValue::get)),
-        })
+/// Reads the entry at the cursor, but for its fields.
+fn read_entry<'j>(cursor: &mut Cursor<'j>) -> Option<Entry<Cow<'j, str>>> {
+    cursor.start().ok().filter(|start| *start == Start::Object)?;
+    let (mut members, mut inside) = (Vec::with_capacity(8), cursor.enter(0).ok()?);
+    while let Some(name) = cursor.key(&mut inside).ok()? {
+        let is_null = cursor.start().ok()? == Start::Null;
+        let begin = cursor.clone();
+        cursor.skip(0).ok()?;
+        members.extend((!is_null).then(|| (name.raw, cursor.since(&begin))));
     }
+    let value = |name: &str| members.iter().find(|(own, _)| *own == name).map(|(_, value)| *value);
+    let text = |name: &str| {
+        let mut cursor = Cursor::new(value(name)?);
+        cursor.start().ok().filter(|start| *start == Start::String)?;
+        Some(cursor.string().ok()?.unescape())
+    };
+    let operation = match &*text("operation")? {
+        "Apply" => Operation::Apply,
+        "Update" => Operation::Update,
+        _ => return None,
+    };
+    text("fieldsType").filter(|form| form == "FieldsV1")?;
+    Some(Entry {
+        manager: text("manager").unwrap_or_default().into_owned(),
+        operation,
+        api_version: text("apiVersion").filter(|version| !version.is_empty())?.into_owned(),
+        subresource: text("subresource").unwrap_or_default().into_owned(),
+        time: text("time").map(Cow::into_owned),
+        fields: Cow::Borrowed(value("fieldsV1").unwrap_or("{}")),
+    })
 }
 
 impl<'j> Managed<Cow<'j, str>> {
     /// Reads the text that [`Managed::write_with`] wrote, but for the fields. `None` when it is something else.
     pub(super) fn read_entries(json: &'j str) -> Option<Managed<Cow<'j, str>>> {
-        let texts: Vec<EntryText<'_>> = serde_json::from_str(json).ok()?;
-        let mut managed = Managed::default();
-        for text in texts {
-            managed.put(text.read()?);
+        let mut cursor = Cursor::new(json);
+        cursor.start().ok().filter(|start| *start == Start::Array)?;
+        let (mut managed, mut inside) = (Managed::default(), cursor.enter(0).ok()?);
+        while cursor.item(&mut inside).ok()? {
+            managed.put(read_entry(&mut cursor)?);
         }
-        Some(managed)
+        cursor.end().ok().map(|()| managed)
     }
 
     /// Reads the fields too.

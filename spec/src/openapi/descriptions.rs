@@ -1,10 +1,11 @@
 //! What Kubernetes says about its types and their fields, as `build.rs` gathers it from k8s-openapi.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 
 use serde_json::Value;
-use serde_json::value::RawValue;
 
+use crate::managed::level::{member, members};
 use crate::metrics;
 
 /// Type → field → text; the text of the type itself has the field `""`.
@@ -28,17 +29,17 @@ fn of_list(message: &str, field: &str) -> Option<Value> {
 }
 
 /// The texts, as they are written: most are looked up once in a document's life, if ever.
-pub(super) struct Descriptions(HashMap<&'static str, HashMap<&'static str, &'static RawValue>>);
+pub(super) struct Descriptions(HashMap<Cow<'static, str>, &'static str>);
 
 impl Descriptions {
     /// Finds the texts. Meant to live as long as a document is made.
     pub(super) fn read() -> Descriptions {
-        Descriptions(serde_json::from_str(TEXTS).expect("the build wrote JSON"))
+        Descriptions(members(TEXTS).into_iter().map(|member| (member.name, member.value)).collect())
     }
 
     /// What is said about a field of a type, or with an empty name about the type.
     pub(super) fn of(&self, message: &str, field: &str) -> Option<Value> {
-        let find = |message: &str| serde_json::from_str(self.0.get(message)?.get(field)?.get()).ok();
+        let find = |message: &str| serde_json::from_str(member(self.0.get(message)?, field)?).ok();
         find(message).or_else(|| match field {
             "apiVersion" | "kind" => find(ANY_KIND),
             _ => of_list(message, field).or_else(|| metrics::described(message, field).map(Value::from)),

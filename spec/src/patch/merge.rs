@@ -17,7 +17,11 @@ fn merge(out: &mut String, current: Option<&str>, patch: &str) {
     match start(patch) {
         Start::Object => merge_members(out, current, &sorted_members(patch)),
         // Of fields that occur twice the last counts, also inside lists.
-        Start::Array => out.push_str(&serde_json::from_str::<Value>(patch).unwrap_or_default().to_string()),
+        Start::Array => match serde_json::from_str::<Value>(patch) {
+            Ok(list) => out.push_str(&list.to_string()),
+            // Half a surrogate pair, or a number without measure: for whoever reads the object to judge.
+            Err(_) => out.push_str(patch),
+        },
         _ => out.push_str(patch),
     }
 }

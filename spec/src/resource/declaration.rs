@@ -222,6 +222,8 @@ pub struct Declaration {
     pub delete_returns_object: bool,
     /// DELETE lets the object live on for a grace period (pods).
     pub graceful_delete: bool,
+    /// A DELETE that names no propagation policy leaves the object's dependents (the oldest workloads).
+    pub orphans_by_default: bool,
     /// Warning for clients: stored, without effect yet.
     pub inert: Option<&'static str>,
     /// Warning with every answer: something else has taken its place.
@@ -283,6 +285,7 @@ impl Declaration {
             create_on_update: false,
             delete_returns_object: false,
             graceful_delete: false,
+            orphans_by_default: false,
             inert: None,
             deprecation: None,
             origin: Origin::Stored,

@@ -38,6 +38,9 @@ pub trait Codec: Send + Sync {
         None
     }
 
+    /// For a kind that is another form of a stored one: gives an object that is to replace `old` what this form has no fields for.
+    fn carry_over(&self, _object: &mut dyn Object, _old: &dyn Object) {}
+
     /// What only the codec of a custom kind knows.
     fn custom(&self) -> Option<&dyn CustomSchema> {
         None
@@ -253,6 +256,13 @@ impl Kind {
     ///
     /// A body that is another kind, is not JSON or holds a wrong type is a BadRequest that says where.
     pub fn decode(&self, json: &[u8]) -> Result<Box<dyn Object>, Status> {
+        if self.defined_by.is_none() && has_too_many_items(json) {
+            let why = format!(
+                "the lists of a {} may hold {ITEMS_MAX} objects together, and these hold more",
+                self.kind
+            );
+            return Err(Status::bad_request(why));
+        }
         let json = self.canonical(json);
         self.codec.decode(&json).map_err(|error| self.explain(&json, &error))
     }
@@ -260,6 +270,11 @@ impl Kind {
     /// The JSON of an object in [its one spelling](crate::decode::canonical). Custom kinds keep what they are given.
     pub fn canonical<'j>(&self, json: &'j [u8]) -> Cow<'j, [u8]> {
         self.strategic().map_or(Cow::Borrowed(json), |message| canonical(json, message))
+    }
+
+    /// See [`Codec::carry_over`].
+    pub(super) fn carry_over(&self, object: &mut dyn Object, old: &dyn Object) {
+        self.codec.carry_over(object, old);
     }
 
     /// Reads a patched tree, as [`Kind::decode`] reads bytes.
@@ -390,6 +405,31 @@ impl Kind {
         }
         prefix.into_bytes()
     }
+}
+
+/// Objects in all lists of one object of a built-in kind. Three bytes of a body are kilobytes of such an item, and some lists are
+/// checked item against item.
+const ITEMS_MAX: usize = 20_000;
+
+fn has_too_many_items(json: &[u8]) -> bool {
+    if json.len() < 3 * ITEMS_MAX {
+        return false;
+    }
+    let (mut items, mut before, mut bytes) = (0, 0, json.iter());
+    while let Some(&byte) = bytes.next() {
+        match byte {
+            b' ' | b'\t' | b'\r' | b'\n' => continue,
+            b'{' => items += usize::from(matches!(before, b'[' | b',')),
+            b'"' => {
+                while bytes.find(|byte| matches!(byte, b'"' | b'\\')) == Some(&b'\\') {
+                    bytes.next();
+                }
+            }
+            _ => {}
+        }
+        before = byte;
+    }
+    items > ITEMS_MAX
 }
 
 fn append(json: &mut Vec<u8>, head: &[u8], stored: &[u8], revision: u64) {

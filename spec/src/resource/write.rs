@@ -93,6 +93,7 @@ pub fn prepare_update(
     meta.self_link = None;
     meta.managed_fields.clone_from(&stored.managed_fields);
     drop_empty(meta);
+    kind.carry_over(object, old);
     object.set_defaults();
     object.prepare_update(old, target);
     // Neither where a pod runs nor what is noted with a status is what an author wants.
@@ -124,8 +125,9 @@ pub fn validate_update(
 }
 
 /// Controllers hand in objects that were never [spelled as Go does](crate::decode::canonical), with the last finalizer
-/// or owner taken out.
+/// or owner taken out. An owner that is named twice in a row is one.
 fn drop_empty(meta: &mut ObjectMeta) {
+    meta.owner_references.iter_mut().for_each(Vec::dedup);
     meta.finalizers.take_if(|all| all.is_empty());
     meta.owner_references.take_if(|all| all.is_empty());
 }

@@ -16,6 +16,13 @@ fn range() -> ServiceRange {
 /// What assigning does, as `ip ports; +claimed -freed`.
 fn shown(service: &Service, old: Option<&Service>, taken: &[&str]) -> String {
     let mut service = service.clone();
+    if let Some(old) = old {
+        isopod_spec::resource::Resource::prepare_update(
+            &mut service,
+            old,
+            isopod_spec::resource::Target::Main,
+        );
+    }
     let taken: BTreeSet<String> = taken.iter().map(|own| (*own).to_owned()).collect();
     let is_taken = |key: &str| taken.iter().any(|own| key.ends_with(&format!("/{own}")));
     match assign_free(&mut service, old, range(), &is_taken, 0) {
@@ -65,6 +72,11 @@ fn services_get_what_their_type_needs() {
             "10.43.0.17 30053,30053; +10.43.0.17 +30053",
         ),
         (
+            json!({"type": "NodePort", "ports": [{"port": 53}, {"port": 80}, {"port": 53, "protocol": "UDP"}]}),
+            vec![],
+            "10.43.0.17 30086,30087,30086; +10.43.0.17 +30086 +30087",
+        ),
+        (
             json!({"clusterIP": "10.43.0.5"}),
             vec!["10.43.0.5"],
             "spec.clusterIPs: Invalid value: [\"10.43.0.5\"]: failed to allocate IP 10.43.0.5: provided IP is already allocated",
@@ -102,7 +114,11 @@ fn updates_keep_move_and_free() {
             json!({"type": "ClusterIP", "clusterIP": "10.43.0.20", "clusterIPs": ["10.43.0.20"], "ports": ports}),
             "10.43.0.20 0; -30100",
         ),
-        (json!({"type": "NodePort", "ports": port(81)}), "10.43.0.20 30086; +30086 -30100"),
+        (json!({"type": "NodePort", "ports": port(81)}), "10.43.0.20 30100; "),
+        (
+            json!({"type": "NodePort", "ports": [{"name": "other", "port": 81}]}),
+            "10.43.0.20 30086; +30086 -30100",
+        ),
         (
             json!({"type": "ExternalName", "externalName": "x.y", "clusterIP": "10.43.0.20", "clusterIPs": ["10.43.0.20"]}),
             " ; -10.43.0.20 -30100",

@@ -29,14 +29,14 @@ async fn a_node_writes_what_is_its_own() {
         object::<Pod>(json!({"metadata": {"name": "p"}, "spec": {"nodeName": node, "containers": []}}))
     };
     let nodes = registry::kind_of::<Node>();
-    assert_eq!(node.may_create(nodes, "", &own("n1")), Ok(()));
-    let refused = node.may_create(nodes, "", &own("n2")).expect_err("another node");
+    assert_eq!(node.may_create(nodes, "", &mut own("n1")), Ok(()));
+    let refused = node.may_create(nodes, "", &mut own("n2")).expect_err("another node");
     assert_eq!(
         refused.message,
         "nodes \"n2\" is forbidden: node \"n1\" is not allowed to modify node \"n2\""
     );
     let identity = Identity::control_plane();
-    assert_eq!(Caller { identity: &identity, ..node }.may_create(nodes, "", &own("n2")), Ok(()));
+    assert_eq!(Caller { identity: &identity, ..node }.may_create(nodes, "", &mut own("n2")), Ok(()));
     let pods = registry::kind_of::<Pod>();
     assert_eq!(node.may_change(pods, &pod("n1")), Ok(()));
     assert_eq!(node.may_change(pods, &pod("n2")).expect_err("another's pod").code, 403);
@@ -86,5 +86,5 @@ async fn a_node_chooses_neither_its_taints_nor_the_labels_that_fence_it_off() {
     ] {
         assert_eq!(node.may_replace((kind, Target::Main), &before, &changed).expect_err("refused").code, 403);
     }
-    assert_eq!(node.may_create(kind, "", &before).expect_err("refused").code, 403);
+    assert_eq!(node.may_create(kind, "", &mut before.clone()).expect_err("refused").code, 403);
 }

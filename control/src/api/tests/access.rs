@@ -166,6 +166,12 @@ async fn a_label_that_makes_a_role_part_of_another_is_a_grant_too() {
     assert_eq!(send(&member, &jane(), Method::PUT, &path, &strong, &[]).await.code, 200);
     let aggregating = json!({"metadata": {"name": "all"}, "aggregationRule": {"clusterRoleSelectors": [{}]}});
     assert_eq!(post(&member, &jane(), &roles, &aggregating).await.code, 403);
+    // What a role gathers is a grant as well.
+    let selecting = |labels| json!({"clusterRoleSelectors": [{"matchLabels": labels}]});
+    let narrow = json!({"metadata": {"name": "some"}, "aggregationRule": selecting(json!({"a": "b"}))});
+    let mut wide = member.created(&roles, &narrow).await;
+    wide["aggregationRule"] = selecting(json!({"kubernetes.io/bootstrapping": "rbac-defaults"}));
+    assert_eq!(send(&member, &jane(), Method::PUT, &format!("{roles}/some"), &wide, &[]).await.code, 403);
 }
 
 #[tokio::test]

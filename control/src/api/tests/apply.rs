@@ -105,14 +105,12 @@ async fn what_cannot_be_applied_is_refused_with_the_reason() {
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "uid": "7"}}),
             "409 Conflict: Operation cannot be fulfilled on configmaps \"a\": uid mismatch: the provided object specified uid 7, and no existing object was found",
         ),
-        (
-            "fieldManager=m",
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "resourceVersion": "7"}}),
-            "409 Conflict: Operation cannot be fulfilled on configmaps \"a\": the object has been modified; please apply your changes to the latest version and try again",
-        ),
     ] {
         assert_eq!(apply(&member, query, &config).await.status(), status);
     }
+    let exported =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "resourceVersion": "7"}});
+    assert_eq!(apply(&member, "fieldManager=m&dryRun=All", &exported).await.code, 201);
     let twice = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\ndata: {k: a, k: b}\n";
     let strict = apply_text(&member, &format!("{MAPS}/a?fieldManager=m&fieldValidation=Strict"), twice).await;
     assert_eq!(strict.status(), "400 BadRequest: error strict decoding YAML: duplicate field \"data.k\"");

@@ -67,4 +67,19 @@ async fn a_request_names_its_maker_and_is_approved_by_who_may() {
     let approved = send_as(&member, "boss", Method::PUT, &path, &stored).await;
     assert_eq!(approved.code, 200, "{}", approved.text());
     assert_eq!(approved.json()["status"]["conditions"][0]["type"], "Approved");
+
+    allow(&member, "forger", json!([group(json!(["update"]), json!(["certificatesigningrequests/status"]))]))
+        .await;
+    let mut signed = approved.json();
+    signed["status"]["certificate"] = json!("AAAA");
+    let refused = send_as(&member, "forger", Method::PUT, &format!("{REQUESTS}/jane/status"), &signed).await;
+    assert!(refused.status().contains("user not permitted to sign requests"), "{}", refused.text());
+
+    let mut applied = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest"});
+    (applied["metadata"], applied["spec"]) = (json!({"name": "applied"}), request["spec"].clone());
+    let (path, body) = (format!("{REQUESTS}/applied?fieldManager=m"), applied.to_string());
+    let yaml = [("content-type", "application/apply-patch+yaml")];
+    let made = member.send(Method::PATCH, &path, &yaml, body.as_bytes()).await;
+    assert_eq!(made.code, 201, "{}", made.text());
+    assert_ne!(made.json()["spec"]["username"], "boss");
 }

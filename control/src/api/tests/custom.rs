@@ -220,3 +220,30 @@ async fn metadata_is_taken_as_operators_and_charts_write_it() {
     let meta = member.created(WIDGETS, &widget).await["metadata"].take();
     assert_eq!((&meta["labels"], &meta["annotations"]), (&json!({"a": ""}), &Value::Null));
 }
+
+#[tokio::test]
+async fn a_watch_ends_with_the_definition_that_it_shows_objects_by() {
+    let member = Member::start().await;
+    declare(&member, &definition()).await;
+    let path = format!("{DEFINITIONS}/widgets.example.com");
+    let change = async |pointer: &str, name: &str, value: Value| {
+        let mut stored = member.get(&path).await.json();
+        stored.pointer_mut(pointer).expect("there")[name] = value;
+        assert_eq!(member.put(&path, &stored).await.code, 200);
+    };
+    let mut frames = member.watch(&format!("{WIDGETS}?watch=1")).await;
+    change("/metadata", "labels", json!({"a": "b"})).await;
+    member.created(WIDGETS, &widget("a")).await;
+    assert_eq!(frames.event().await, "ADDED a");
+    let fields = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
+    change(fields, "colour", json!({"type": "string"})).await;
+    member.created(WIDGETS, &widget("b")).await;
+    assert_eq!(frames.next().await, None, "it would not show a colour");
+
+    let mut frames = member.watch(&format!("{WIDGETS}?watch=1&fieldSelector=metadata.name=a")).await;
+    member.delete(&path, None).await;
+    member.delete(&format!("{WIDGETS}/a"), None).await;
+    change("/metadata", "finalizers", Value::Null).await;
+    assert_eq!([frames.event().await, frames.event().await], ["ADDED a", "DELETED a"]);
+    assert_eq!(frames.next().await, None);
+}

@@ -190,3 +190,27 @@ async fn a_watcher_that_falls_behind_is_cut_off_and_may_come_again() {
         member.watch(&format!("{MAPS}?watch=1&resourceVersion={}", revision(&list))).await.next().await;
     assert_eq!(error.expect("an event")["object"]["code"], 410);
 }
+
+#[tokio::test]
+async fn the_paths_of_older_clients_are_watched_too() {
+    let member = Member::start().await;
+    member.config_map("a", json!({})).await;
+    member.config_map("b", json!({})).await;
+    for (path, first) in [
+        ("/api/v1/watch/namespaces/default/configmaps", "ADDED a"),
+        ("/api/v1/watch/namespaces/default/configmaps/b", "ADDED b"),
+        ("/api/v1/watch/namespaces/default", "ADDED default"),
+        ("/api/v1/namespaces//configmaps?watch=1&fieldSelector=metadata.name=b", "ADDED b"),
+    ] {
+        assert_eq!(member.watch(path).await.event().await, first, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn an_offer_to_upgrade_does_not_take_the_body_of_a_request() {
+    let member = Member::start().await;
+    member.config_map("a", json!({})).await;
+    let headers = [("content-type", "application/json"), ("upgrade", "h2c")];
+    member.send(http::Method::DELETE, &format!("{MAPS}/a"), &headers, br#"{"dryRun":["All"]}"#).await;
+    assert_eq!(member.get(&format!("{MAPS}/a")).await.code, 200);
+}

@@ -245,6 +245,20 @@ fn a_pod_that_has_ended_or_is_one_too_many_is_replaced_or_goes() {
 }
 
 #[test]
+fn a_pod_that_fails_at_once_is_replaced_after_a_pause() {
+    let mut world = set(|_| {});
+    world.settle();
+    for (age, created, again) in [(5, 4, Some(10)), (15, 5, None)] {
+        let mut failed = (*world.pods[0]).clone();
+        failed.metadata.creation_timestamp = Some(Time(now() - jiff::SignedDuration::from_secs(age)));
+        failed.status.get_or_insert_default().phase = Some("Failed".into());
+        world.pods[0] = Arc::new(failed);
+        world.settle();
+        assert_eq!((world.created, world.plan().again_after.map(|after| after.as_secs())), (created, again));
+    }
+}
+
+#[test]
 fn a_pod_that_waits_for_a_node_which_is_gone_goes() {
     let mut world = set(|_| {});
     world.settle();

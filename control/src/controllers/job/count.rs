@@ -4,16 +4,16 @@
 //! seen to be gone or free does the note become a count. Whatever write fails in between, the next pass goes on from
 //! there.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use isopod_spec::batch::job::is_indexed;
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus, UncountedTerminatedPods};
 use k8s_openapi::api::core::v1::Pod;
 
+use super::indexes::{self, Indexes};
+use super::is_tracked;
 use super::policy::{self, Verdict as PolicyVerdict};
 use super::tries::{self, Tries};
-use super::{indexes, is_tracked};
 use crate::controllers::facts::{self, some_count};
 
 /// A Job's pods, sorted by what they count as.
@@ -32,9 +32,9 @@ pub(super) struct Tally {
     /// Failed pods that are noted, and stay until their number is tried again.
     pub(super) held: Vec<Arc<Pod>>,
     /// Numbers that have succeeded, of an Indexed Job.
-    pub(super) completed: BTreeSet<i32>,
+    pub(super) completed: Indexes,
     /// Numbers that are given up.
-    pub(super) given_up: BTreeSet<i32>,
+    pub(super) given_up: Indexes,
     /// How often each number was tried.
     pub(super) tries: Tries,
     /// The message of a pod that fails the whole Job.
@@ -46,7 +46,7 @@ impl Tally {
     pub(super) fn of(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>]) -> Tally {
         let mut status = job.status.clone().unwrap_or_default();
         let numbers = |text: &Option<String>| {
-            indexes::parse(text.as_deref().unwrap_or_default(), spec.completions.unwrap_or(0))
+            Indexes::parse(text.as_deref().unwrap_or_default(), spec.completions.unwrap_or(0))
         };
         let mut tally = Tally {
             completed: numbers(&status.completed_indexes),
@@ -68,10 +68,10 @@ impl Tally {
         if is_indexed(spec) {
             tally.status.succeeded = count(tally.completed.len());
             tally.status.completed_indexes =
-                Some(indexes::format(&tally.completed)).filter(|text| !text.is_empty());
+                Some(tally.completed.to_string()).filter(|text| !text.is_empty());
         }
         if spec.backoff_limit_per_index.is_some() {
-            tally.status.failed_indexes = Some(indexes::format(&tally.given_up));
+            tally.status.failed_indexes = Some(tally.given_up.to_string());
         }
         tally
     }
@@ -105,7 +105,9 @@ impl Tally {
         let list = match end {
             End::Succeeded if is_indexed(spec) => {
                 let known = spec.completions.unwrap_or(0);
-                self.completed.extend(indexes::of(pod).filter(|index| *index < known));
+                if let Some(index) = indexes::of(pod).filter(|index| *index < known) {
+                    self.completed.insert(index);
+                }
                 return;
             }
             End::Succeeded => &mut noted.succeeded,
@@ -129,7 +131,7 @@ impl Tally {
     /// Whether the number of a failed pod has its next pod still to come; gives the number up after its last failure.
     fn is_tried_again(&mut self, pod: &Pod, verdict: &PolicyVerdict, spec: &JobSpec) -> bool {
         let known = spec.completions.unwrap_or(0);
-        let index = indexes::of(pod).filter(|index| *index < known && !self.completed.contains(index));
+        let index = indexes::of(pod).filter(|index| *index < known && !self.completed.contains(*index));
         let Some(index) = index.filter(|_| self.tries.is_newest(pod)) else { return false };
         let is_last = match verdict {
             PolicyVerdict::Ignored => false,
@@ -144,7 +146,18 @@ impl Tally {
 
     /// Whether a number has neither succeeded nor is given up.
     pub(super) fn is_open(&self, index: i32) -> bool {
-        !self.completed.contains(&index) && !self.given_up.contains(&index)
+        !self.completed.contains(index) && !self.given_up.contains(index)
+    }
+
+    /// The numbers below `count` that are open, in order.
+    pub(super) fn open(&self, count: i32) -> impl Iterator<Item = i32> {
+        let from = move |mut index: i32| {
+            while let Some(last) = self.completed.end_of(index).or_else(|| self.given_up.end_of(index)) {
+                index = last + 1;
+            }
+            (index < count).then_some(index)
+        };
+        std::iter::successors(from(0), move |index| from(index + 1))
     }
 
     /// How many pods have succeeded, noted ones included.

@@ -60,9 +60,7 @@ pub(super) fn change(job: &Job, spec: &JobSpec, tally: &Tally, now: Timestamp) -
     }
     let taken: BTreeSet<i32> = kept.iter().filter_map(|pod| indexes::of(pod)).collect();
     let (mut created, mut again_after) = (Vec::new(), None);
-    for index in
-        (0..spec.completions.unwrap_or(0)).filter(|index| !taken.contains(index) && tally.is_open(*index))
-    {
+    for index in tally.open(spec.completions.unwrap_or(0)).filter(|index| !taken.contains(index)) {
         if created.len() == missing {
             break;
         }

@@ -149,7 +149,12 @@ fn a_node_keeps_its_own_connection_and_renews_its_own_certificates() {
         ("get", "/isopod/v1/members", false),
         ("post", "/isopod/v1/leader", false),
     ] {
-        let found = may(&Pods::default(), "n1", &Attributes::Path { verb, path });
+        let method = verb.to_uppercase().parse().expect("a method");
+        let attributes = match path.starts_with("/isopod/") {
+            true => Attributes::Resource(crate::membership::serve::attributes(&method, path)),
+            false => Attributes::Path { verb, path },
+        };
+        let found = may(&Pods::default(), "n1", &attributes);
         assert_eq!(found, expected, "{verb} {path}");
     }
 }

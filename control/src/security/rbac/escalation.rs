@@ -8,11 +8,17 @@ use std::ops::ControlFlow;
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 
-use super::{Policy, rules};
+use super::Policy;
+use super::rules::{self, On};
 use crate::security::identity::Identity;
 
 /// Smallest rules that one write may be broken down into.
 const SMALLEST_MAX: usize = 50_000;
+/// A denial lists no more of what is missing once it has so many bytes.
+const DENIAL_BYTES: usize = 16 << 10;
+
+/// One verb on one thing. Its words are those of the rule that it is a part of: a rule has many parts, and words may be long.
+type Permission<'a> = (&'a str, On<'a>);
 
 /// Everything. Who may make a ClusterRole whose rules others can add to must have it.
 pub(crate) fn full_authority() -> Vec<PolicyRule> {
@@ -34,7 +40,7 @@ pub(crate) fn may_hand_on(
         format!("its rules make more than {SMALLEST_MAX} single permissions, which cannot be checked; use fewer words or a *")
     })?;
     policy.visit_rules(identity, namespace, |own| {
-        missing.retain(|rule| !rules::covers(own, rule));
+        missing.retain(|(verb, on)| !rules::covers(own, verb, *on));
         if missing.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     match missing.is_empty() {
@@ -47,51 +53,36 @@ pub(crate) fn may_hand_on(
 pub(crate) fn uncovered(own: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<PolicyRule> {
     let lacks = |rule: &&PolicyRule| {
         let mut single = smallest(std::slice::from_ref(rule)).unwrap_or_default();
-        single.retain(|small| !own.iter().any(|own| rules::covers(own, small)));
+        single.retain(|(verb, on)| !own.iter().any(|own| rules::covers(own, verb, *on)));
         !single.is_empty()
     };
     wanted.iter().filter(lacks).cloned().collect()
 }
 
-/// The rules of one verb, one group, one resource and at most one name each, or of one verb and one URL; `None` when
-/// there are too many of them.
-fn smallest(rules: &[PolicyRule]) -> Option<Vec<PolicyRule>> {
+/// The single permissions that the rules give; `None` when there are too many of them.
+fn smallest(rules: &[PolicyRule]) -> Option<Vec<Permission<'_>>> {
+    fn words(list: Option<&Vec<String>>) -> BTreeSet<&str> {
+        list.into_iter().flatten().map(String::as_str).collect()
+    }
     let mut small = Vec::new();
     for rule in rules {
-        let list = |list: &Option<Vec<String>>| list.clone().unwrap_or_default();
-        let (groups, resources) = (list(&rule.api_groups), list(&rule.resources));
-        let (names, urls) = (list(&rule.resource_names), list(&rule.non_resource_urls));
-        let sizes = [rule.verbs.len(), groups.len(), resources.len(), names.len().max(1)];
-        let count = sizes.iter().try_fold(1_usize, |all, size| all.checked_mul(*size))?;
-        let count = count.checked_add(rule.verbs.len().checked_mul(urls.len())?)?;
+        let (verbs, urls) = (words(Some(&rule.verbs)), words(rule.non_resource_urls.as_ref()));
+        let (groups, resources) = (words(rule.api_groups.as_ref()), words(rule.resources.as_ref()));
+        let mut names: Vec<_> = words(rule.resource_names.as_ref()).into_iter().map(Some).collect();
+        if names.is_empty() {
+            names.push(None);
+        }
+        let things = groups.len().checked_mul(resources.len())?.checked_mul(names.len())?;
+        let count = things.checked_add(urls.len())?.checked_mul(verbs.len())?;
         if small.len().checked_add(count)? > SMALLEST_MAX {
             return None;
         }
-        for verb in &rule.verbs {
-            let verbs = vec![verb.clone()];
-            small.extend(urls.iter().map(|url| PolicyRule {
-                verbs: verbs.clone(),
-                non_resource_urls: Some(vec![url.clone()]),
-                ..PolicyRule::default()
-            }));
+        for verb in verbs {
+            small.extend(urls.iter().map(|url| (verb, On::Url(url))));
             for (group, resource) in
-                groups.iter().flat_map(|group| resources.iter().map(move |own| (group, own)))
+                groups.iter().flat_map(|group| resources.iter().map(|own| (*group, *own)))
             {
-                let one = PolicyRule {
-                    verbs: verbs.clone(),
-                    api_groups: Some(vec![group.clone()]),
-                    resources: Some(vec![resource.clone()]),
-                    ..PolicyRule::default()
-                };
-                match names.is_empty() {
-                    true => small.push(one),
-                    false => {
-                        small.extend(names.iter().map(|name| PolicyRule {
-                            resource_names: Some(vec![name.clone()]),
-                            ..one.clone()
-                        }))
-                    }
-                }
+                small.extend(names.iter().map(|&name| (verb, On::Resource { group, resource, name })));
             }
         }
     }
@@ -99,20 +90,22 @@ fn smallest(rules: &[PolicyRule]) -> Option<Vec<PolicyRule>> {
 }
 
 /// The sentence that upstream answers with; what is missing is put together again by everything but the verb.
-fn denial(identity: &Identity, missing: &[PolicyRule]) -> String {
+fn denial(identity: &Identity, missing: &[Permission<'_>]) -> String {
     let mut together: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
-    for rule in missing {
-        let named = [
-            ("APIGroups", &rule.api_groups),
-            ("Resources", &rule.resources),
-            ("ResourceNames", &rule.resource_names),
-            ("NonResourceURLs", &rule.non_resource_urls),
-        ];
-        let parts = named.iter().filter_map(|(name, list)| Some(format!("{name}:{:?}", list.as_ref()?)));
-        together
-            .entry(parts.collect::<Vec<_>>().join(", "))
-            .or_default()
-            .extend(rule.verbs.iter().map(String::as_str));
+    let mut bytes = 0;
+    for (verb, on) in missing {
+        let parts = match on {
+            On::Url(url) => format!("NonResourceURLs:[{url:?}]"),
+            On::Resource { group, resource, name } => {
+                let name = name.map(|name| format!(", ResourceNames:[{name:?}]")).unwrap_or_default();
+                format!("APIGroups:[{group:?}], Resources:[{resource:?}]{name}")
+            }
+        };
+        bytes += parts.len() + verb.len();
+        together.entry(parts).or_default().insert(verb);
+        if bytes > DENIAL_BYTES {
+            break;
+        }
     }
     let lines = together.iter().map(|(parts, verbs)| {
         let verbs: Vec<String> = verbs.iter().map(|verb| format!("{verb:?}")).collect();

@@ -47,32 +47,43 @@ pub(super) fn covers_url(own: &str, url: &str) -> bool {
     own == ALL || own == url || own.strip_suffix('*').is_some_and(|prefix| url.starts_with(prefix))
 }
 
-/// Whether one rule allows at least what another does that has one verb, one group, one resource and at most one
-/// name, or one verb and one URL.
-pub(super) fn covers(own: &PolicyRule, wanted: &PolicyRule) -> bool {
-    let list = |list: &Option<Vec<String>>| list.clone().unwrap_or_default();
-    let all_in = |own: &[String], wanted: &[String]| wanted.iter().all(|word| has_or_all(own, word));
-    let verbs = all_in(&own.verbs, &wanted.verbs);
-    let (urls, wanted_urls) = (list(&own.non_resource_urls), list(&wanted.non_resource_urls));
-    if !wanted_urls.is_empty() {
-        return verbs && wanted_urls.iter().all(|url| urls.iter().any(|own| covers_url(own, url)));
-    }
-    let (names, wanted_names) = (list(&own.resource_names), list(&wanted.resource_names));
-    verbs
-        && all_in(&list(&own.api_groups), &list(&wanted.api_groups))
-        && list(&wanted.resources).iter().all(|wanted| covers_resource(&list(&own.resources), wanted))
-        && (names.is_empty()
-            || !wanted_names.is_empty() && wanted_names.iter().all(|name| names.contains(name)))
+/// What a permission is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum On<'a> {
+    /// Objects of one resource: all, or the one that is named.
+    Resource {
+        group: &'a str,
+        resource: &'a str,
+        name: Option<&'a str>,
+    },
+    Url(&'a str),
 }
 
-fn covers_resource(own: &[String], wanted: &str) -> bool {
-    let below = wanted.split_once('/').map(|(_, below)| format!("*/{below}"));
-    own.iter().any(|own| own == ALL || own == wanted || Some(own) == below.as_ref())
+/// Whether the rule allows at least one verb on one thing, either of which may be a `*`.
+pub(super) fn covers(own: &PolicyRule, verb: &str, on: On<'_>) -> bool {
+    if !has_or_all(&own.verbs, verb) {
+        return false;
+    }
+    match on {
+        On::Url(url) => own.non_resource_urls.iter().flatten().any(|own| covers_url(own, url)),
+        On::Resource { group, resource, name } => {
+            let names = own.resource_names.as_deref().unwrap_or_default();
+            has_or_all(own.api_groups.as_deref().unwrap_or_default(), group)
+                && own.resources.iter().flatten().any(|own| covers_resource(own, resource))
+                && (names.is_empty() || names.iter().any(|own| Some(own.as_str()) == name))
+        }
+    }
+}
+
+fn covers_resource(own: &str, wanted: &str) -> bool {
+    let below = wanted.split_once('/').map(|(_, below)| below);
+    own == ALL || own == wanted || below.is_some() && own.strip_prefix("*/") == below
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::security::rbac::escalation::uncovered;
 
     fn rule(verbs: &[&str], groups: &[&str], resources: &[&str], names: &[&str]) -> PolicyRule {
         let list = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
@@ -147,6 +158,9 @@ mod tests {
 
     #[test]
     fn a_rule_covers_what_is_no_wider_than_itself() {
+        let covers = |own: &PolicyRule, wanted: &PolicyRule| {
+            uncovered(std::slice::from_ref(own), std::slice::from_ref(wanted)).is_empty()
+        };
         let pods = rule(&["get", "list"], &[""], &["pods"], &[]);
         let one = rule(&["get"], &[""], &["pods"], &["p"]);
         let all = rule(&["*"], &["*"], &["*"], &[]);

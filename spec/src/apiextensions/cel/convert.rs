@@ -8,6 +8,7 @@ use cel::common::types::{
     CelBool, CelBytes, CelDouble, CelInt, CelList, CelMap, CelMapKey, CelNull, CelString,
 };
 use cel::common::value::{CowVal, Val};
+use k8s_openapi::jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use super::super::structural::format::duration_nanos;
@@ -90,7 +91,10 @@ fn object(fields: &Map<String, Value>, node: &Node) -> CelMap<'static> {
 fn formatted(text: &str, node: &Node) -> Option<Box<dyn Val>> {
     let (function, text) = match node.format()? {
         "byte" => return Some(Box::new(CelBytes::from(STANDARD.decode(text).ok()?))),
-        "date-time" => ("timestamp", text.to_owned()),
+        // In UTC, in which its hours and days are told.
+        "date-time" => {
+            ("timestamp", text.parse::<Timestamp>().map_or_else(|_| text.to_owned(), |at| at.to_string()))
+        }
         "date" => ("timestamp", format!("{text}T00:00:00Z")),
         "duration" => ("duration", format!("{}ns", duration_nanos(text)?)),
         _ => return None,

@@ -5,7 +5,9 @@
 
 use std::collections::{HashMap, HashSet};
 
-use serde_json::{Map, Value};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::Deserialize as _;
+use serde_json::{Map, Number, Value};
 
 use super::{Additional, Bounds, Edge, Kind, List, Node, format};
 use crate::field_error::{FieldErrors, Path, Shown};
@@ -53,7 +55,9 @@ impl<'e> Checker<'e> {
     /// Checks an object with all its fields; `old` is what it was before the update that is checked.
     pub(in super::super) fn root(&mut self, object: &Value, old: Option<&Value>, node: &Node) {
         let (Value::Object(fields), old) = (object, old.and_then(Value::as_object)) else { return };
-        for name in node.checks.required.iter().filter(|name| !fields.contains_key(*name)) {
+        let is_lost =
+            |name: &&String| !fields.contains_key(*name) && old.is_none_or(|old| old.contains_key(*name));
+        for name in node.checks.required.iter().filter(is_lost) {
             self.errors.required(&Path::new(name), "");
         }
         for (name, value) in fields {
@@ -81,6 +85,11 @@ impl<'e> Checker<'e> {
                 if fields.get(name).and_then(Value::as_str).unwrap_or_default().is_empty() {
                     self.errors.required(&path.child(name), "must not be empty");
                 }
+            }
+            if let Some(metadata) = fields.get("metadata")
+                && let Err(error) = Option::<ObjectMeta>::deserialize(metadata)
+            {
+                self.errors.invalid(&path.child("metadata"), measured(metadata), &error.to_string());
             }
         }
         for (name, value) in fields {
@@ -270,14 +279,14 @@ fn has_type(value: &Value, node: &Node) -> bool {
     }
 }
 
-/// As in Go's JSON, `1.0` is an integer too.
 fn is_integer(value: &Value) -> bool {
-    match value {
-        Value::Number(number) => {
-            number.is_i64() || number.is_u64() || number.as_f64().is_some_and(|own| own.fract() == 0.0)
-        }
-        _ => false,
-    }
+    value.as_number().and_then(whole).is_some()
+}
+
+/// The integer of 64 bits that a number is. As in Go's JSON, `1.0` is one too.
+pub(in super::super) fn whole(number: &Number) -> Option<i64> {
+    let fits = |own: &f64| own.fract() == 0.0 && own.abs() < i64::MAX as f64;
+    number.as_i64().or_else(|| number.as_f64().filter(fits).map(|own| own as i64))
 }
 
 /// Equal as JSON values: `1` and `1.0` are.

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::check::Checker;
-use super::prune::{fill, prune};
+use super::prune::prune;
 use super::{Additional, Node};
 use crate::field_error::{FieldErrors, Path};
 
@@ -11,16 +11,15 @@ use crate::field_error::{FieldErrors, Path};
 pub(super) fn check(node: &Node, path: &Path<'_>, errors: &mut FieldErrors) {
     if let Some(default) = &node.default {
         let field = path.child("default");
-        let mut filled = default.clone();
+        let mut pruned = default.clone();
         let mut unknown = Vec::new();
-        prune(&mut filled, node, &mut |path| unknown.push(path.to_owned()));
+        prune(&mut pruned, node, &mut |path| unknown.push(path.to_owned()));
         if let Some(first) = unknown.first() {
             let detail = format!("must not have unknown fields: {first}");
             errors.invalid(&field, crate::field_error::Shown::json(default), &detail);
         }
-        fill(&mut filled, node);
-        if !(filled == Value::Null && node.nullable) {
-            Checker::new(errors).value(&filled, None, node, &field);
+        if !(pruned == Value::Null && node.nullable) {
+            Checker::new(errors).value(&pruned, None, node, &field);
         }
     }
     let properties = path.child("properties");

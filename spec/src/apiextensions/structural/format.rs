@@ -6,7 +6,6 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::civil::Date;
 
 use crate::cidr::Cidr;
@@ -15,7 +14,7 @@ use crate::meta;
 /// Whether `text` is of the format; true for formats that are not known.
 pub(in super::super) fn matches(format: &str, text: &str) -> bool {
     match format {
-        "date-time" | "datetime" => text.parse::<Timestamp>().is_ok(),
+        "date-time" | "datetime" => is_date_time(text),
         "date" => text.len() == 10 && text.parse::<Date>().is_ok(),
         "ipv4" => text.parse::<Ipv4Addr>().is_ok(),
         "ipv6" => text.parse::<Ipv6Addr>().is_ok(),
@@ -26,7 +25,7 @@ pub(in super::super) fn matches(format: &str, text: &str) -> bool {
         "uuid4" => is_uuid(text, Some('4')),
         "uuid5" => is_uuid(text, Some('5')),
         "byte" => STANDARD.decode(text).is_ok(),
-        "uri" | "url" => is_uri(text),
+        "uri" => is_uri(text),
         "email" => is_email(text),
         "hostname" => meta::dns_1123_subdomain_faults(&text.to_lowercase()).is_empty(),
         "duration" => duration_nanos(text).is_some(),
@@ -35,6 +34,24 @@ pub(in super::super) fn matches(format: &str, text: &str) -> bool {
         "k8s-long-name" => meta::dns_1123_subdomain_faults(text).is_empty(),
         _ => true,
     }
+}
+
+/// RFC 3339 §5.6, without leap seconds: what Go reads.
+fn is_date_time(text: &str) -> bool {
+    let Some((date, time)) = text.split_once(['T', 't']) else { return false };
+    let Some((time, offset)) = time.find(['Z', 'z', '+', '-']).map(|at| time.split_at(at)) else {
+        return false;
+    };
+    let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_clock = |text: &str, ends: &[&str]| {
+        let is_below = |(part, end): (&str, &&str)| part.len() == 2 && is_digits(part) && part < *end;
+        text.split(':').count() == ends.len() && text.split(':').zip(ends).all(is_below)
+    };
+    matches("date", date)
+        && is_clock(time, &["24", "60", "60"])
+        && is_digits(fraction)
+        && offset.strip_prefix(['+', '-']).map_or(offset.len() == 1, |offset| is_clock(offset, &["24", "60"]))
 }
 
 fn is_mac(text: &str) -> bool {
@@ -114,6 +131,10 @@ mod tests {
     fn texts_are_of_a_format_or_not() {
         for (format, good, bad) in [
             ("date-time", "2026-01-01T00:00:00Z", "2026-01-01"),
+            ("date-time", "9999-12-31T23:59:59.5+01:00", "2026-01-01 00:00:00Z"),
+            ("date-time", "2026-01-01t00:00:00z", "2026-01-01T00:00Z"),
+            ("date-time", "2026-01-01T00:00:00-00:30", "2026-01-01T00:00:00+0100"),
+            ("date-time", "2026-01-01T23:59:59Z", "2026-01-01T23:59:60Z"),
             ("date", "2026-01-01", "2026-13-01"),
             ("ipv4", "10.0.0.1", "10.0.0.256"),
             ("ipv6", "fe80::1", "10.0.0.1"),

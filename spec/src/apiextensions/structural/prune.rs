@@ -4,14 +4,14 @@
 
 use serde_json::{Map, Value};
 
-use super::{Additional, Node};
+use super::Node;
 
 /// Fields of every object, and of an embedded one, that are kept whatever the schema says.
 const OWN_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
 /// Drops what the schema does not know; `dropped` is told the path of each.
 pub(in super::super) fn prune(value: &mut Value, node: &Node, dropped: &mut dyn FnMut(&str)) {
-    Pruner { path: String::new(), dropped }.value(value, node);
+    Pruner { path: String::new(), dropped }.value(value, node, false);
 }
 
 /// The same for the fields of an object itself, which has its metadata elsewhere.
@@ -20,7 +20,7 @@ pub(in super::super) fn prune_fields(
     node: &Node,
     dropped: &mut dyn FnMut(&str),
 ) {
-    Pruner { path: String::new(), dropped }.fields(fields, node, true);
+    Pruner { path: String::new(), dropped }.fields(fields, node, true, false);
 }
 
 struct Pruner<'d> {
@@ -29,13 +29,14 @@ struct Pruner<'d> {
 }
 
 impl Pruner<'_> {
-    fn value(&mut self, value: &mut Value, node: &Node) {
+    /// `is_preserved` says that it is an item of a list that keeps unknown fields.
+    fn value(&mut self, value: &mut Value, node: &Node, is_preserved: bool) {
         match value {
-            Value::Object(fields) => self.fields(fields, node, node.embedded),
+            Value::Object(fields) => self.fields(fields, node, node.embedded, is_preserved),
             Value::Array(items) => {
                 if let Some(of_items) = &node.items {
                     for (index, item) in items.iter_mut().enumerate() {
-                        self.inside(&format!("[{index}]"), item, of_items);
+                        self.inside(&format!("[{index}]"), item, of_items, is_preserved || node.preserve);
                     }
                 }
             }
@@ -43,15 +44,15 @@ impl Pruner<'_> {
         }
     }
 
-    fn fields(&mut self, fields: &mut Map<String, Value>, node: &Node, has_own: bool) {
-        let keeps_all = node.preserve || matches!(node.additional, Additional::Any);
+    fn fields(&mut self, fields: &mut Map<String, Value>, node: &Node, has_own: bool, is_preserved: bool) {
+        let keeps_all = is_preserved || node.keeps_unknown();
         let mut unknown = Vec::new();
         for (name, value) in fields.iter_mut() {
             let is_own = has_own && OWN_FIELDS.contains(&name.as_str());
             match node.field(name) {
                 Some(of_field) if !(is_own && name == "metadata") => {
                     let step = if self.path.is_empty() { name.clone() } else { format!(".{name}") };
-                    self.inside(&step, value, of_field);
+                    self.inside(&step, value, of_field, false);
                 }
                 Some(_) => {}
                 None if keeps_all || is_own => {}
@@ -65,51 +66,75 @@ impl Pruner<'_> {
         }
     }
 
-    fn inside(&mut self, step: &str, value: &mut Value, node: &Node) {
+    fn inside(&mut self, step: &str, value: &mut Value, node: &Node, is_preserved: bool) {
         let length = self.path.len();
         self.path.push_str(step);
-        self.value(value, node);
+        self.value(value, node, is_preserved);
         self.path.truncate(length);
     }
 }
 
-/// Fills in defaults. A null where none may be counts as absent.
-pub(in super::super) fn fill(value: &mut Value, node: &Node) {
-    match value {
-        Value::Object(fields) => fill_fields(fields, node),
-        Value::Array(items) => {
-            if let Some(of_items) = &node.items {
-                for item in items {
-                    if let (true, Some(default)) = (item.is_null() && !of_items.nullable, &of_items.default) {
-                        item.clone_from(default);
-                    }
-                    fill(item, of_items);
-                }
+/// Bytes of JSON that defaults add to one object at most. Defaults within defaults multiply; an object that has got so many is
+/// too large to be stored.
+const FILLED_BYTES_MAX: usize = 3 << 19;
+
+/// Fills in the defaults of an object's fields. A null where none may be counts as absent.
+pub(in super::super) fn fill(fields: &mut Map<String, Value>, node: &Node) {
+    Filler { bytes: 0 }.fields(fields, node);
+}
+
+struct Filler {
+    /// Filled in so far.
+    bytes: usize,
+}
+
+impl Filler {
+    fn value(&mut self, value: &mut Value, node: &Node) {
+        if value.is_null()
+            && !node.nullable
+            && let Some(default) = self.default("", node)
+        {
+            *value = default;
+        }
+        match (value, &node.items) {
+            (Value::Object(fields), _) => self.fields(fields, node),
+            (Value::Array(items), Some(of_items)) => {
+                items.iter_mut().for_each(|item| self.value(item, of_items))
+            }
+            _ => {}
+        }
+    }
+
+    fn fields(&mut self, fields: &mut Map<String, Value>, node: &Node) {
+        let may_be_null = |of_field: &Node| of_field.nullable || of_field.default.is_some();
+        fields.retain(|name, value| !value.is_null() || node.field(name).is_none_or(may_be_null));
+        for (name, of_field) in &node.properties {
+            if !fields.contains_key(name)
+                && let Some(default) = self.default(name, of_field)
+            {
+                fields.insert(name.clone(), default);
             }
         }
-        _ => {}
+        for (name, value) in fields.iter_mut() {
+            if let Some(of_field) = node.field(name) {
+                self.value(value, of_field);
+            }
+        }
+    }
+
+    fn default(&mut self, name: &str, node: &Node) -> Option<Value> {
+        let default = node.default.as_ref().filter(|_| self.bytes <= FILLED_BYTES_MAX)?;
+        self.bytes += name.len() + least_bytes(default);
+        Some(default.clone())
     }
 }
 
-/// The same for the fields of an object.
-pub(in super::super) fn fill_fields(fields: &mut Map<String, Value>, node: &Node) {
-    fields.retain(|name, value| match node.field(name) {
-        Some(of_field) => !value.is_null() || of_field.nullable || is_anything(of_field),
-        None => true,
-    });
-    for (name, of_field) in &node.properties {
-        if let (false, Some(default)) = (fields.contains_key(name), &of_field.default) {
-            fields.insert(name.clone(), default.clone());
-        }
+/// Its JSON is no shorter than this, with the comma or bracket that follows it.
+fn least_bytes(value: &Value) -> usize {
+    2 + match value {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(least_bytes).sum(),
+        Value::Object(fields) => fields.iter().map(|(name, value)| name.len() + 3 + least_bytes(value)).sum(),
+        _ => 0,
     }
-    for (name, value) in fields.iter_mut() {
-        if let Some(of_field) = node.field(name) {
-            fill(value, of_field);
-        }
-    }
-}
-
-/// A field of which nothing is said may be null.
-fn is_anything(node: &Node) -> bool {
-    node.kind.is_none() && node.preserve && !node.int_or_string
 }

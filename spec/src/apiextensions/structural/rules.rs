@@ -23,7 +23,7 @@ pub(super) fn check(schema: &JSONSchemaProps, path: &Path<'_>, place: Place, err
     }
     fields(schema, path, errors);
     list(schema, path, errors);
-    if place != Place::Checks {
+    if place == Place::Root {
         complete(schema, schema, path, errors);
     }
 }
@@ -122,10 +122,7 @@ fn metadata(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors)
 fn fields(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) {
     let has_fields = schema.properties.as_ref().is_some_and(|own| !own.is_empty());
     match &schema.additional_properties {
-        Some(JSONSchemaPropsOrBool::Bool(false)) => {
-            let detail = "additionalProperties cannot be set to false";
-            errors.forbidden(&path.child("additionalProperties"), detail);
-        }
+        Some(JSONSchemaPropsOrBool::Bool(true)) => {}
         Some(_) if has_fields => {
             let detail = "additionalProperties and properties are mutual exclusive";
             errors.forbidden(&path.child("additionalProperties"), detail);
@@ -179,7 +176,7 @@ fn list(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// Fields that `allOf` and the like speak of must be declared outside of them.
+/// Fields that `allOf` and the like speak of must be declared outside of them. Upstream asks that of the root only.
 fn complete(outer: &JSONSchemaProps, schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) {
     let junctions = [&schema.all_of, &schema.any_of, &schema.one_of];
     let inner = junctions.into_iter().flatten().flatten().chain(schema.not.as_deref());

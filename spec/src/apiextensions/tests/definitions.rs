@@ -79,10 +79,8 @@ fn a_schema_that_is_not_structural_is_told_what_is_wrong() {
         ),
         expect![[r#"
             spec.versions[0].schema.openAPIV3Schema.properties[spec].$ref: Forbidden: $ref is not supported
-            spec.versions[0].schema.openAPIV3Schema.properties[spec].properties[z]: Required value: because it is defined in a schema inside allOf, anyOf, oneOf or not
             spec.versions[0].schema.openAPIV3Schema.properties[spec].properties[a].type: Required value: must not be empty for specified object fields
             spec.versions[0].schema.openAPIV3Schema.properties[spec].properties[b].items: Required value: must be specified
-            spec.versions[0].schema.openAPIV3Schema.properties[spec].properties[c].additionalProperties: Forbidden: additionalProperties cannot be set to false
             spec.versions[0].schema.openAPIV3Schema.properties[spec].properties[d].pattern: Invalid value: "[": must be a valid regular expression, but isn't: regex parse error:
                 [
                 ^

@@ -253,7 +253,7 @@ fn resources(requirements: &ResourceRequirements, path: &Path<'_>, errors: &mut 
 
 /// Native resources may be promised more often than there are; hardware may not.
 fn may_overcommit(name: &str) -> bool {
-    !name.contains('/') && !name.starts_with("hugepages-")
+    (!name.contains('/') || name.contains("kubernetes.io/")) && !name.starts_with("hugepages-")
 }
 
 /// Checks the names and amounts of a resource list.

@@ -3,7 +3,9 @@
 //! Follows `pkg/apis/core/validation` (ValidatePodUpdate, ValidatePodStatusUpdate): a pod runs as it was made, but
 //! for its images, its deadline and its tolerations.
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Toleration};
+use k8s_openapi::api::core::v1::{
+    Affinity, Container, NodeAffinity, NodeSelectorTerm, Pod, PodSpec, Toleration,
+};
 use serde_json::Value;
 
 use super::{SPEC, ephemeral};
@@ -80,11 +82,40 @@ fn with_updatable_fields_of(new: &PodSpec, old: &PodSpec) -> PodSpec {
     spec.active_deadline_seconds = old.active_deadline_seconds;
     spec.tolerations.clone_from(&old.tolerations);
     spec.scheduling_gates.clone_from(&old.scheduling_gates);
+    if super::is_gated(old) && is_narrowed(new, old) {
+        spec.node_selector.clone_from(&old.node_selector);
+        spec.affinity.get_or_insert_default().node_affinity = node_affinity(old).cloned();
+        spec.affinity.take_if(|affinity| old.affinity.is_none() && *affinity == Affinity::default());
+    }
     let was_negative = old.termination_grace_period_seconds.is_some_and(|seconds| seconds < 0);
     if was_negative && new.termination_grace_period_seconds == Some(1) {
         spec.termination_grace_period_seconds = old.termination_grace_period_seconds;
     }
     spec
+}
+
+fn node_affinity(spec: &PodSpec) -> Option<&NodeAffinity> {
+    spec.affinity.as_ref()?.node_affinity.as_ref()
+}
+
+/// Whether `new` goes to no node that `old` would not: so whoever holds a pod at a gate may choose its place.
+fn is_narrowed(new: &PodSpec, old: &PodSpec) -> bool {
+    fn required(spec: &PodSpec) -> &[NodeSelectorTerm] {
+        let required = node_affinity(spec)
+            .and_then(|own| own.required_during_scheduling_ignored_during_execution.as_ref());
+        required.map_or(&[], |required| &required.node_selector_terms)
+    }
+    let goes_on = |new: &Option<Vec<_>>, old: &Option<Vec<_>>| {
+        new.as_deref().unwrap_or_default().starts_with(old.as_deref().unwrap_or_default())
+    };
+    let (terms, before) = (required(new), required(old));
+    let mut selected = old.node_selector.iter().flatten();
+    selected.all(|(key, value)| new.node_selector.as_ref().and_then(|own| own.get(key)) == Some(value))
+        && (before.is_empty() || terms.len() == before.len())
+        && terms.iter().zip(before).all(|(new, old)| {
+            goes_on(&new.match_expressions, &old.match_expressions)
+                && goes_on(&new.match_fields, &old.match_fields)
+        })
 }
 
 fn keep_images(containers: &mut [Container], old: &[Container]) {

@@ -35,6 +35,12 @@ pub(super) fn spec(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     if let Some(overhead) = &spec.overhead {
         containers::amounts(overhead, &path.child("overhead"), errors);
     }
+    if let Some(resources) = &spec.resources {
+        let path = path.child("resources");
+        for (field, list) in [("limits", &resources.limits), ("requests", &resources.requests)] {
+            list.iter().for_each(|list| containers::amounts(list, &path.child(field), errors));
+        }
+    }
     security::of_pod(spec, path, errors);
     dns(spec, &path.child("dnsConfig"), errors);
     if let Some(os) = &spec.os {

@@ -3,6 +3,8 @@
 //! Follows `pkg/registry/core/service` (patchAllocatedValues, dropTypeDependentFields, normalizeClusterIPs): a
 //! client that sends the manifest it once wrote does not lose what the server added.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
 
 use super::{ServiceType, is_checked_by_balancer, is_external, service_type, wants_node_ports};
@@ -22,10 +24,12 @@ pub(super) fn carry_over(new: &mut ServiceSpec, old: &ServiceSpec) {
     } else if had_ip {
         drop_addresses(new, old);
     }
-    match (wants_node_ports(old), wants_node_ports(new)) {
-        (true, true) => keep_node_ports(new, old),
-        (true, false) => drop_node_ports(new, old),
-        _ => {}
+    let may_have_ports =
+        |spec: &ServiceSpec| matches!(service_type(spec), ServiceType::NodePort | ServiceType::LoadBalancer);
+    if wants_node_ports(old) && wants_node_ports(new) {
+        keep_node_ports(new, old);
+    } else if may_have_ports(old) && !may_have_ports(new) {
+        drop_node_ports(new, old);
     }
     if !is_external(new) && new.external_traffic_policy == old.external_traffic_policy {
         new.external_traffic_policy = None;
@@ -92,26 +96,29 @@ fn same_port(a: &ServicePort, b: &ServicePort) -> bool {
 }
 
 fn keep_node_ports(new: &mut ServiceSpec, old: &ServiceSpec) {
-    let mut used: Vec<i32> = new.ports.iter().flatten().filter_map(|port| port.node_port).collect();
+    let numbered = |port: &ServicePort| Some((port.node_port?, port.protocol.clone()));
+    let mut used: Vec<_> = new.ports.iter().flatten().filter_map(numbered).collect();
     for port in new.ports.iter_mut().flatten().filter(|port| port.node_port.unwrap_or(0) == 0) {
         let known = || old.ports.iter().flatten();
         let given = known()
             .find(|known| known.name == port.name)
             .or_else(|| known().find(|known| same_port(known, port)));
-        let given = given.and_then(|known| known.node_port).filter(|number| !used.contains(number));
+        let given = given
+            .and_then(|known| known.node_port)
+            .filter(|number| !used.contains(&(*number, port.protocol.clone())));
         if let Some(number) = given {
             port.node_port = Some(number);
-            used.push(number);
+            used.push((number, port.protocol.clone()));
         }
     }
 }
 
-/// Only when the client left them all as they were: a node port that was set on purpose is an error to report.
+/// Only when the client brings no new one: a node port that was set on purpose is an error to report.
 fn drop_node_ports(new: &mut ServiceSpec, old: &ServiceSpec) {
-    let numbers = |spec: &ServiceSpec| -> Vec<Option<i32>> {
-        spec.ports.iter().flatten().map(|port| port.node_port).collect()
+    let numbers = |spec: &ServiceSpec| -> BTreeSet<i32> {
+        spec.ports.iter().flatten().filter_map(|port| port.node_port).collect()
     };
-    if numbers(new) == numbers(old) {
+    if numbers(new).is_subset(&numbers(old)) {
         new.ports.iter_mut().flatten().for_each(|port| port.node_port = None);
     }
 }

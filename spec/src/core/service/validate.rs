@@ -129,6 +129,10 @@ fn addresses(spec: &ServiceSpec, errors: &mut FieldErrors) {
     for (index, ip) in ips.iter().enumerate().filter(|(_, ip)| *ip != HEADLESS) {
         validation::ip_address(&path.index(index), ip, errors);
     }
+    // Only the first is claimed; and a second would have to be of another family, which the cluster has not.
+    if ips.len() > 1 {
+        errors.invalid(&path, Shown::json(ips), "may specify no more than one IP for each IP family");
+    }
     if let (Some(first), Some(ip)) = (ips.first(), spec.cluster_ip.as_ref())
         && first != ip
     {

@@ -25,6 +25,7 @@ fn documents_become_json_in_their_own_order() {
         ),
         ("# only a comment\nname: x # another\n", r#"{"name":"x"}"#),
         ("- 1\n", "[1]"),
+        ("a: |\n  b\n---\n", r#"{"a":"b\n"}"#),
         ("just text", r#""just text""#),
     ] {
         assert_eq!(json(yaml), expected, "{yaml}");

@@ -1,5 +1,7 @@
 //! The directives of a strategic merge patch: finding them, checking them, and keeping them out of the object.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::Object;
@@ -15,7 +17,8 @@ pub(super) fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(
     let Some(listed) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
     let malformed = || PatchError::Malformed("invalid patch format of retainKeys".to_owned());
     let listed = listed.as_array().ok_or_else(malformed)?;
-    let is_listed = |name: &str| listed.iter().any(|listed| listed.as_str() == Some(name));
+    let listed: HashSet<&str> = listed.iter().filter_map(Value::as_str).collect();
+    let is_listed = |name: &str| listed.contains(name);
     let is_directive = |name: &str| name.starts_with(DELETE_FROM_LIST) || name.starts_with(SET_ORDER);
     let mut set = patch.iter().filter(|(name, value)| !value.is_null() && !is_directive(name));
     if !set.all(|(name, _)| is_listed(name)) {

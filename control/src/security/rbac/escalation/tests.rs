@@ -85,3 +85,14 @@ fn only_what_a_role_lacks_is_added_to_it() {
     assert_eq!(uncovered(&own, &wanted), wanted[1..]);
     assert!(uncovered(&full_authority(), &wanted).is_empty());
 }
+
+#[test]
+fn long_words_in_many_permissions_make_a_short_denial() {
+    let verbs: Vec<String> = (0..40_000).map(|number| format!("v{number}")).collect();
+    let name = "a".repeat(1 << 20);
+    let wanted =
+        rules(json!([{"verbs": verbs, "apiGroups": [""], "resources": ["pods"], "resourceNames": [name]}]));
+    let denial =
+        may_hand_on(&policy(), &Identity::named("jane", &[]), "shop", &wanted).expect_err("too much");
+    assert!(denial.len() < name.len() + DENIAL_BYTES, "{}", denial.len());
+}

@@ -75,8 +75,10 @@ pub(super) fn call<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) 
 }
 
 fn compile(budget: &Budget, function: &str, text: &str) -> Result<Pattern, ExecutionError> {
-    let compiled = Pattern::compile(text);
-    let bytes = compiled.as_ref().map_or(Pattern::BYTES_MAX, |pattern| pattern.bytes);
+    /// Less than those of a definition may take: this one is compiled for each object.
+    const BYTES_MAX: usize = 1 << 20;
+    let compiled = Pattern::compile(text, BYTES_MAX);
+    let bytes = compiled.as_ref().map_or(BYTES_MAX, |pattern| pattern.bytes);
     budget.take((bytes / COMPILED_A_STEP + text.len()) as u64)?;
     compiled.map_err(|why| ExecutionError::function_error(function, format!("invalid pattern: {why}")))
 }

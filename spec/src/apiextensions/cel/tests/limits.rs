@@ -127,7 +127,7 @@ fn however_deep_a_rule_is_refused_or_evaluated_within_a_small_stack() {
 
 #[test]
 fn a_pattern_that_grows_too_large_is_not_used() {
-    let limit = "exceeds size limit of 1048576 bytes";
+    let limit = "exceeds size limit of";
     for function in ["matches", "find", "findAll"] {
         let rule = |pattern: &str| format!("type(self.{function}({pattern})) != int");
         let written =

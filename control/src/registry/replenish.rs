@@ -1,0 +1,70 @@
+//! Blobs outlive the members that they were pushed to: each member fetches those that it lacks, and none leaves before the
+//! others have what it had.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use isopod_raft_store::Members;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::reference::{Digest, RepositoryName};
+use super::{Registry, others};
+
+/// From one look for blobs that are missing to the next, unless the members change.
+const PERIOD: Duration = Duration::from_secs(600);
+
+impl Registry {
+    /// Fetches what manifests name and this member lacks: now, whenever the members change, and from time to time; until
+    /// `shutdown`.
+    pub async fn keep_complete(self, mut members: watch::Receiver<Members>, shutdown: CancellationToken) {
+        let rounds = async {
+            loop {
+                if let Err(error) = self.gather().await {
+                    tracing::debug!(error, "registry: missing blobs are fetched later");
+                }
+                if let Ok(Err(_)) = tokio::time::timeout(PERIOD, members.changed()).await {
+                    // The store is closed.
+                    return std::future::pending::<()>().await;
+                }
+            }
+        };
+        shutdown.run_until_cancelled(rounds).await;
+    }
+
+    /// Returns when a majority of those who stay has all blobs that any member could give. `leaving` is the address of the
+    /// member that is to go; `None` when that is this one. The error is a sentence for the person who removes it.
+    pub(crate) async fn do_without(&self, leaving: Option<&str>) -> Result<(), String> {
+        let mut staying = self.others.addresses();
+        if leaving.is_some_and(|leaving| !staying.iter().any(|address| address == leaving)) {
+            // It has no vote, and no push has counted on it.
+            return Ok(());
+        }
+        staying.retain(|address| Some(address.as_str()) != leaving);
+        let (here, name) = (self.gather().await?, RepositoryName::of_members());
+        let give = |address| others::give(&self.others, address, &self.blobs, &name, &here);
+        let given = join_all(staying.iter().map(String::as_str).map(give)).await;
+        let own = usize::from(leaving.is_some());
+        let holding = own + given.iter().filter(|given| given.is_ok()).count();
+        match staying.iter().zip(&given).find_map(|(address, given)| Some((address, given.as_ref().err()?))) {
+            Some((address, error)) if holding * 2 <= own + staying.len() => Err(format!(
+                "too few of the members that stay have the registry's content, and {address} does not take it ({error}): try again when it answers"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fetches what is missing, and returns all that manifests name and that is here then.
+    async fn gather(&self) -> Result<Vec<Digest>, String> {
+        let named = self.catalog.named_blobs().await.map_err(|error| error.to_string())?;
+        let (mut here, name) = (Vec::with_capacity(named.len()), RepositoryName::of_members());
+        for digest in named {
+            match others::ensure(&self.others, &self.blobs, &name, &digest).await {
+                Ok(true) => here.push(digest),
+                Ok(false) => tracing::warn!(%digest, "registry: no member that answers has this blob"),
+                Err(error) => return Err(error.message),
+            }
+        }
+        Ok(here)
+    }
+}
