@@ -113,7 +113,7 @@ pub(crate) fn all(container: &Container) -> impl Iterator<Item = (Purpose, &Decl
     probes.into_iter().filter_map(|(purpose, probe)| Some((purpose, probe.as_ref()?)))
 }
 
-/// Makes one request as a probe would, for a lifecycle hook. `Err` says what came instead of success.
+/// Makes one request as a probe would, for a lifecycle hook. Any answer will do, as for the kubelet; `Err` says why none came.
 pub(crate) async fn get(
     action: &HTTPGetAction,
     container: &Container,
@@ -122,8 +122,8 @@ pub(crate) async fn get(
 ) -> Result<(), String> {
     // Boxed: what waits for a hook is there for the life of its container, most of which have none.
     match Box::pin(attempt::check(declared::http_check(action, container), timeout, target)).await {
-        Outcome::Passed => Ok(()),
-        Outcome::Failed(message) => Err(message),
+        Outcome::Passed | Outcome::Refused(_) => Ok(()),
+        Outcome::Failed(message) | Outcome::NotAsked(message) => Err(message),
     }
 }
 
@@ -206,7 +206,9 @@ impl Active {
                 self.results.passed.inc();
                 (self.streak.record(Turn::Good), None)
             }
-            Outcome::Failed(message) => {
+            // It says nothing of the container.
+            Outcome::NotAsked(message) => (None, Some(message)),
+            Outcome::Failed(message) | Outcome::Refused(message) => {
                 self.results.failed.inc();
                 (self.streak.record(Turn::Bad), Some(message))
             }

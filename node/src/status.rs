@@ -26,7 +26,7 @@ pub fn pod_status(pod: &PodState, host: IpAddr, previous: &PodStatus, now: Times
     // Told with the phase, once everything has ended.
     let failure = pod.failure.as_ref().filter(|_| phase == phase::Phase::Failed);
     let generation = pod.pod.metadata.generation;
-    let conditions = conditions::conditions(pod, &phase, &main, previous, now);
+    let conditions = conditions::conditions(pod, &phase, (&init, &main), previous, now);
     let address = pod.address.map(|address| address.to_string());
     PodStatus {
         conditions: Some(conditions),

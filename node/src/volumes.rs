@@ -180,7 +180,7 @@ impl Volumes {
             }
             // One that cannot be found any more is there all the same, and only not looked at.
             if let Some(claim) = claims::wanted(pod, volume)
-                && let Ok((folder, _)) = self.claims.folder(&claim).await
+                && let Ok((folder, _)) = self.claims.folder(&claim, None).await
             {
                 self.mounted.is_of_claim(uid, &volume.name, &claim, folder);
             }
@@ -238,8 +238,7 @@ impl Volumes {
         } else if let Some(host_path) = &volume.host_path {
             (host_path::ready(host_path, takes)?, true)
         } else if let Some(claim) = claims::wanted(inputs.pod, volume) {
-            let (folder, writing) = self.claims.folder(&claim).await?;
-            ownership::give(&folder, group).map_err(|error| error.to_string())?;
+            let (folder, writing) = self.claims.folder(&claim, group).await?;
             self.mounted.is_of_claim(uid, &volume.name, &claim, folder.clone());
             (folder, matches!(writing, Writing::Allowed))
         } else if volume.image.is_some() {
@@ -260,7 +259,12 @@ impl Volumes {
             made.ready();
             (copy.unwrap_or(folder), false)
         };
-        let missing = if writable { Missing::Made } else { Missing::Told };
+        let optional = [
+            volume.config_map.as_ref().map(|map| map.optional),
+            volume.secret.as_ref().map(|own| own.optional),
+        ];
+        let missing =
+            if writable || optional.contains(&Some(Some(true))) { Missing::Made } else { Missing::Told };
         let held = part.map(|path| beneath::part(&folder, &path, missing, takes)).transpose()?;
         let access = match writable && mount.read_only != Some(true) {
             true => Access::ReadWrite,
@@ -311,7 +315,7 @@ fn sub_path(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result
     };
     // An empty one counts as missing, as upstream: the path would be that of all whom it is meant to tell apart.
     let is_missing = Cell::new(false);
-    let path = env::expand(expression, |name| {
+    let path = env::expand(expression, &mut env::Room::new(), |name| {
         let value = variables.get(name).filter(|value| !value.is_empty());
         is_missing.set(is_missing.get() || value.is_none());
         value.map(String::as_str)
@@ -321,7 +325,7 @@ fn sub_path(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result
             "failed to expand subPath for volumeMount \"{}\": missing value in {expression:?}",
             mount.name
         )),
-        false => Ok(Some(path)),
+        false => path.map(Some).map_err(|error| error.to_string()),
     }
 }
 

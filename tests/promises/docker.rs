@@ -89,7 +89,9 @@ fn a_docker_pod_ends_as_its_program_does() {
         once,
     );
     let hungry = "    resources: {limits: {memory: 16Mi}}";
-    run_script(&cluster, "hungry", "dd if=/dev/zero of=/dev/null bs=64M count=9", hungry, once);
+    // The daemon hears of the want of memory and of the end by two ways, and tells of the first only if it came first.
+    let eats = "dd if=/dev/zero of=/dev/null bs=64M count=9; ended=$?; sleep 2; exit $ended";
+    run_script(&cluster, "hungry", eats, hungry, once);
     let who = "    securityContext: {runAsUser: 7, runAsGroup: 8, readOnlyRootFilesystem: true}";
     run_script(&cluster, "who", "(id -u > /tmp/x) 2> /dev/null || { id -u; id -g; exit 3; }", who, once);
     run_script(&cluster, "terminal", "echo begins; echo -n ends", "    tty: true", once);

@@ -20,7 +20,7 @@ use thiserror::Error;
 pub(crate) use fields::{field, resource};
 pub use links::{Link, LinkPort, links};
 
-pub(crate) use self::expand::expand;
+pub(crate) use self::expand::{Room, expand};
 
 /// What a container's environment is made of.
 pub struct Inputs<'a> {
@@ -102,6 +102,9 @@ pub enum EnvError {
         /// The key.
         key: String,
     },
+    /// Variables, or the command line, are beyond all measure.
+    #[error("the variables or the command line take more than {} MiB once all $(NAME) are replaced", expand::BYTES_MAX >> 20)]
+    TooLarge,
     /// A field or resource that pods do not have.
     #[error("{0}")]
     Field(String),
@@ -125,12 +128,15 @@ pub fn references(container: &Container) -> Vec<Reference> {
 
 /// The environment of a container, by name.
 pub fn environment(inputs: &Inputs<'_>) -> Result<BTreeMap<String, String>, EnvError> {
-    let mut env = BTreeMap::new();
+    let (mut env, mut room) = (BTreeMap::new(), Room::new());
     for source in inputs.container.env_from.iter().flatten() {
-        inputs.add_all(source, &mut env)?;
+        let mut added = BTreeMap::new();
+        inputs.add_all(source, &mut added)?;
+        added.iter().try_for_each(|(name, value)| room.take(name).and_then(|()| room.take(value)))?;
+        env.extend(added);
     }
     for variable in inputs.container.env.iter().flatten() {
-        if let Some(value) = inputs.value(variable, &env)? {
+        if let Some(value) = inputs.value(variable, &env, &mut room)? {
             env.insert(variable.name.clone(), value);
         }
     }
@@ -148,26 +154,27 @@ pub fn command_line(
     entrypoint: &[String],
     cmd: &[String],
     env: &BTreeMap<String, String>,
-) -> (String, Vec<String>) {
-    let expanded = |words: &[String]| -> Vec<String> {
-        words.iter().map(|word| expand(word, |name| env.get(name).map(String::as_str))).collect()
+) -> Result<(String, Vec<String>), EnvError> {
+    let mut room = Room::new();
+    let mut expanded = |words: &[String]| -> Result<Vec<String>, EnvError> {
+        words.iter().map(|word| expand(word, &mut room, |name| env.get(name).map(String::as_str))).collect()
     };
     let command = container.command.as_deref().filter(|words| !words.is_empty());
     let args = container.args.as_deref().filter(|words| !words.is_empty());
     let mut line = match command {
-        Some(command) => expanded(command),
+        Some(command) => expanded(command)?,
         None => entrypoint.to_vec(),
     };
     match (command, args) {
-        (_, Some(args)) => line.extend(expanded(args)),
+        (_, Some(args)) => line.extend(expanded(args)?),
         (None, None) => line.extend_from_slice(cmd),
         (Some(_), None) => {}
     }
     if command.is_none() && entrypoint.is_empty() {
-        return (container.name.clone(), line);
+        return Ok((container.name.clone(), line));
     }
     let rest = line.split_off(1.min(line.len()));
-    (line.pop().unwrap_or_else(|| container.name.clone()), rest)
+    Ok((line.pop().unwrap_or_else(|| container.name.clone()), rest))
 }
 
 impl Inputs<'_> {
@@ -201,15 +208,20 @@ impl Inputs<'_> {
     }
 
     /// The value of a variable; `None` when what it refers to is optional and not there.
-    fn value(&self, variable: &EnvVar, env: &BTreeMap<String, String>) -> Result<Option<String>, EnvError> {
+    fn value(
+        &self,
+        variable: &EnvVar,
+        env: &BTreeMap<String, String>,
+        room: &mut Room,
+    ) -> Result<Option<String>, EnvError> {
         if let Some(value) = variable.value.as_deref().filter(|value| !value.is_empty()) {
             let known = |name: &str| env.get(name).or_else(|| self.links.get(name)).map(String::as_str);
-            return Ok(Some(expand(value, known)));
+            return expand(value, room, known).map(Some);
         }
-        match &variable.value_from {
-            Some(source) => self.referred(source),
-            None => Ok(Some(String::new())),
-        }
+        let Some(source) = &variable.value_from else { return Ok(Some(String::new())) };
+        let value = self.referred(source)?;
+        room.take(value.as_deref().unwrap_or_default())?;
+        Ok(value)
     }
 
     fn referred(&self, source: &EnvVarSource) -> Result<Option<String>, EnvError> {
@@ -225,7 +237,8 @@ impl Inputs<'_> {
         if let Some(key) = &source.secret_key_ref {
             return self.secret_key(key);
         }
-        Err(EnvError::Field("valueFrom names no source that is known".to_owned()))
+        let known = "valueFrom names none of fieldRef, resourceFieldRef, configMapKeyRef and secretKeyRef";
+        Err(EnvError::Field(known.to_owned()))
     }
 
     fn config_map_key(&self, selector: &ConfigMapKeySelector) -> Result<Option<String>, EnvError> {

@@ -278,8 +278,13 @@ impl Agent {
             state.phase = Phase::Waiting { blocked: None };
             return;
         }
-        if reason == WaitingReason::CannotRun {
-            let end = Termination::cannot_run(message.clone(), now);
+        // These count as a run, for the restart policy to judge.
+        let end = match reason {
+            WaitingReason::CannotRun => Some(Termination::cannot_run(message.clone(), now)),
+            WaitingReason::PostStartHookError => Some(Termination::after_hook(message.clone(), now)),
+            _ => None,
+        };
+        if let Some(end) = end {
             let again = entry.state.restarts(entry.state.container(slot).role, end.exit_code);
             let state = entry.state.container_mut(slot);
             if !again {

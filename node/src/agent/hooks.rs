@@ -6,10 +6,8 @@ use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 
 use crate::probe::{self, Target};
 
-/// A hook that answers no sooner than this has failed; sleeping takes as long as it says.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// A program may take longer; the grace period bounds it where it matters.
-const EXEC_PATIENCE: Duration = Duration::from_secs(600);
+/// A hook that takes longer has failed; sleeping takes as long as it says. The grace period bounds it where it matters.
+const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Runs the hook after the start, if there is one. `Err` says why it failed, in words for an event.
 pub(super) async fn after_start(container: &Container, target: &Target) -> Result<(), String> {
@@ -42,7 +40,7 @@ async fn run(hook: &LifecycleHandler, container: &Container, target: &Target) ->
     }
     if let (Some(action), Some(exec)) = (&hook.exec, &target.exec) {
         let command = action.command.as_deref().unwrap_or_default();
-        let done = exec.run(command, EXEC_PATIENCE).await?;
+        let done = exec.run(command, PATIENCE).await?;
         return match done.code {
             0 => Ok(()),
             code => Err(format!("command '{}' exited with {code}: {}", command.join(" "), done.output)),

@@ -354,6 +354,9 @@ async fn another_image_takes_over_whatever_the_restart_policy_says() {
     let containers = [container("registry.local/unruly:v1", json!({}))];
     fixture.api.create_pod("p", json!({"restartPolicy": "Never", "containers": containers}));
     fixture.api.pod("p", is_ready).await;
+    fixture.api.set_image("p", "registry.local/none:v1");
+    let waiting = fixture.api.pod("p", waits_for("ImagePullBackOff")).await;
+    assert_eq!(waiting["status"]["phase"], "Running");
     fixture.api.set_image("p", "registry.local/hello:v1");
     let restarted = |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"] == 1 && is_ready(pod);
     let after = fixture.api.pod("p", restarted).await;
@@ -405,7 +408,7 @@ async fn hooks_run_and_those_that_cannot_say_so() {
     let fixture = Fixture::new().await;
     let exec = json!({"exec": {"command": ["true"]}});
     let hello = |lifecycle: Value| json!({"containers": [container("registry.local/hello:v1", json!({"lifecycle": lifecycle}))]});
-    let get = json!({"httpGet": {"path": "/", "port": 80}});
+    let get = json!({"httpGet": {"path": "/a b", "port": 80}});
     fixture.api.create_pod("p", hello(json!({"postStart": get, "preStop": exec})));
     fixture.api.pod("p", is_ready).await;
     fixture.api.delete_pod("p", 5);
@@ -414,6 +417,10 @@ async fn hooks_run_and_those_that_cannot_say_so() {
     assert!(event.starts_with("PreStopHook failed: exec hooks are not available"), "{event}");
     fixture.api.create_pod("q", hello(json!({"postStart": exec})));
     fixture.api.pod("q", waits_for("PostStartHookError")).await;
+    let mut once = hello(json!({"postStart": exec}));
+    once["restartPolicy"] = json!("Never");
+    fixture.api.create_pod("r", once);
+    fixture.api.pod("r", |pod| pod["status"]["phase"] == "Failed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

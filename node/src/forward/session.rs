@@ -144,19 +144,21 @@ impl Session {
         self.streams.retain(|_, open| !open.is_over());
         while self.connections.try_join_next().is_some() {}
         let is_new = stream % 2 == 1 && !self.streams.contains_key(&stream);
-        let has_room = self.streams.len() < CONNECTIONS_MAX * 2 && self.halves.len() < CONNECTIONS_MAX;
         let is_data = match headers.get("streamtype") {
             Some("data") => true,
             Some("error") => false,
             _ => return self.say(spdy::refuse(stream)).await,
         };
         let port = headers.get("port").and_then(|port| port.parse().ok()).filter(|port| *port > 0);
-        let (true, true, Some(port)) = (is_new, has_room, port) else {
-            return self.say(spdy::refuse(stream)).await;
-        };
         // Clients that name no request open the error stream first, and the data stream right after it.
         let first = if is_data { stream.saturating_sub(2) } else { stream };
         let request = headers.get("requestid").map_or_else(|| format!("stream {first}"), str::to_owned);
+        // A half that was let in gets its other one, or it would keep its place for ever.
+        let has_room = self.halves.contains_key(&request)
+            || self.streams.len() < CONNECTIONS_MAX * 2 && self.halves.len() < CONNECTIONS_MAX;
+        let (true, true, Some(port)) = (is_new, has_room, port) else {
+            return self.say(spdy::refuse(stream)).await;
+        };
         let accepted = spdy::accept(stream, &mut self.deflater);
         self.say(accepted).await;
         let half = if is_data {

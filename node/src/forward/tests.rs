@@ -100,6 +100,25 @@ async fn two_connections_share_a_session() {
 }
 
 #[tokio::test]
+async fn a_connection_is_made_though_as_many_wait_as_may() {
+    let (target, port) = pod().await;
+    let mut socket = web_socket(Protocol::SpdyInWebSocket, target).await;
+    let (mut deflater, port) = (Deflater::new(), port.to_string());
+    let mut half = |kind, stream, request: u32| {
+        open(
+            &mut deflater,
+            stream,
+            &[("streamtype", kind), ("port", &port), ("requestid", &request.to_string())],
+        )
+    };
+    let mut bytes: Vec<u8> = (0..200).flat_map(|request| half("error", 2 * request + 1, request)).collect();
+    bytes.extend(half("data", 401, 0));
+    bytes.extend(spdy::data(401, b"first", true));
+    socket.send(Message::binary(bytes)).await.unwrap();
+    assert_eq!(text_of(&data_frames(&mut socket, 2).await, 401), "FIRST");
+}
+
+#[tokio::test]
 async fn a_port_where_nobody_listens_is_told_on_the_error_stream() {
     let (target, port) = pod().await;
     let closed = closed_port().await;

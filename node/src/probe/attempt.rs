@@ -32,8 +32,11 @@ pub struct Target {
 #[derive(Debug, PartialEq)]
 pub(super) enum Outcome {
     Passed,
-    /// In the kubelet's words.
+    /// The container answered that it is not well. These texts are in the kubelet's words.
+    Refused(String),
     Failed(String),
+    /// The probe cannot be made as it is declared.
+    NotAsked(String),
 }
 
 pub(super) fn attempt(probe: &Probe, target: Target) -> BoxFuture<'static, Outcome> {
@@ -43,7 +46,7 @@ pub(super) fn attempt(probe: &Probe, target: Target) -> BoxFuture<'static, Outco
 /// Asks, and gives up after `timeout`.
 pub(super) async fn check(check: Check, timeout: Duration, target: Target) -> Outcome {
     let (asked, result) = match check {
-        Check::Impossible(why) => return Outcome::Failed(why.to_owned()),
+        Check::Impossible(why) => return Outcome::NotAsked(why.to_owned()),
         Check::Exec(command) => return exec(&command, timeout, &target).await,
         Check::Grpc { port, service } => {
             let address = SocketAddr::new(target.address, port);
@@ -63,7 +66,7 @@ pub(super) async fn check(check: Check, timeout: Duration, target: Target) -> Ou
     };
     match result {
         Ok(Ok(())) => Outcome::Passed,
-        Ok(Err(Failure::Answer(message))) => Outcome::Failed(message),
+        Ok(Err(Failure::Answer(message))) => Outcome::Refused(message),
         Ok(Err(Failure::NoAnswer(message))) => Outcome::Failed(format!("{asked}: {message}")),
         Err(_) => Outcome::Failed(format!("{asked}: context deadline exceeded")),
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, Probe as Declared, TCPSocketAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 /// What to ask, how often, and how often it may fail.
 #[derive(Clone, Debug, PartialEq)]
@@ -96,6 +97,9 @@ pub(super) fn http_check(http: &HTTPGetAction, container: &Container) -> Check {
     };
     let path = http.path.clone().filter(|path| !path.is_empty()).unwrap_or_else(|| "/".to_owned());
     let path = if path.starts_with('/') { path } else { format!("/{path}") };
+    // What Go's client escapes by itself.
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+    let path = utf8_percent_encode(&path, ESCAPED).to_string();
     let headers =
         http.http_headers.iter().flatten().map(|header| (header.name.clone(), header.value.clone()));
     let tls = http.scheme.as_deref() == Some("HTTPS");

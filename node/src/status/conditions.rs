@@ -26,11 +26,12 @@ impl Verdict {
 pub(super) fn conditions(
     pod: &PodState,
     phase: &Phase,
-    main: &[ContainerStatus],
+    (init, main): (&[ContainerStatus], &[ContainerStatus]),
     previous: &PodStatus,
     now: Timestamp,
 ) -> Vec<PodCondition> {
-    let containers_ready = containers_ready(phase, main);
+    let sidecars = init.iter().zip(&pod.containers).filter(|(_, container)| container.role == Role::Sidecar);
+    let containers_ready = containers_ready(phase, sidecars.map(|(status, _)| status).chain(main));
     let ready = ready(pod, &containers_ready, previous);
     let own = [has_sandbox(pod), initialized(pod, phase), ready, containers_ready];
     let before = previous.conditions.as_deref().unwrap_or_default();
@@ -118,15 +119,14 @@ fn mains_ran(pod: &PodState) -> bool {
     })
 }
 
-fn containers_ready(phase: &Phase, main: &[ContainerStatus]) -> Verdict {
+fn containers_ready<'a>(phase: &Phase, serving: impl Iterator<Item = &'a ContainerStatus>) -> Verdict {
     const KIND: &str = "ContainersReady";
     match phase {
         Phase::Succeeded => return Verdict::fails(KIND, "PodCompleted", String::new()),
         Phase::Failed => return Verdict::fails(KIND, "PodFailed", String::new()),
         Phase::Pending | Phase::Running => {}
     }
-    let unready: Vec<_> =
-        main.iter().filter(|status| !status.ready).map(|status| status.name.as_str()).collect();
+    let unready: Vec<_> = serving.filter(|status| !status.ready).map(|status| status.name.as_str()).collect();
     if unready.is_empty() {
         return Verdict::holds(KIND);
     }

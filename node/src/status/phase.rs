@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
 
-use crate::agent::pod::{PodState, RestartPolicy, Role};
+use crate::agent::pod::{ContainerState, Phase as Container, PodState, RestartPolicy, Role};
 
 /// Where a pod is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +82,22 @@ pub(super) fn phase(
     if pod.failure.is_some() && !pod.is_busy() {
         return Phase::Failed;
     }
+    let by_policy = by_policy(pod, init, main);
+    // What waits to run again, as after a change of its image, has not ended, however its last run did.
+    let runs_again = |container: &&ContainerState| {
+        matches!(container.role, Role::Init | Role::Main)
+            && container.last.is_some()
+            && matches!(container.phase, Container::Waiting { .. } | Container::Starting { .. })
+    };
+    match (by_policy, pod.containers.iter().find(runs_again).filter(|_| !pod.is_ending())) {
+        (Phase::Failed | Phase::Succeeded, Some(container)) if container.role == Role::Init => Phase::Pending,
+        (Phase::Failed | Phase::Succeeded, Some(_)) => Phase::Running,
+        (phase, _) => phase,
+    }
+}
+
+/// The phase by what the containers' statuses and the restart policy say.
+fn by_policy(pod: &PodState, init: &[ContainerStatus], main: &[ContainerStatus]) -> Phase {
     let policy = pod.restart_policy();
     let roles = || pod.containers.iter().map(|container| container.role).zip(init);
     let init_failed = roles().any(|(role, status)| {
@@ -94,7 +110,12 @@ pub(super) fn phase(
     let count = Count::of(main);
     let init_pending = !pod.is_initialized() && count.running + count.stopped == 0;
     if init_pending || count.waiting > 0 {
-        return Phase::Pending;
+        // What has not started when the pod is deleted never will.
+        return if pod.deletion_deadline.is_some() && !pod.is_busy() {
+            Phase::Failed
+        } else {
+            Phase::Pending
+        };
     }
     let all_well = count.stopped == count.succeeded;
     match () {

@@ -151,6 +151,27 @@ fn a_pod_ends_with_its_last_sidecar() {
 }
 
 #[test]
+fn a_pod_is_no_readier_than_its_sidecars() {
+    let mut pod = pod(
+        json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}], "containers": [{"name": "c"}]}),
+    );
+    for container in &mut pod.containers {
+        (container.phase, container.started, container.ready) = (running(), true, container.name == "c");
+    }
+    assert!(condition(&status_at(&pod, 0), "Ready").contains("unready status: [s]"));
+    pod.containers[0].ready = true;
+    assert!(condition(&status_at(&pod, 0), "Ready").starts_with("True"));
+}
+
+#[test]
+fn a_pod_that_is_deleted_before_it_started_has_failed() {
+    let mut pod = single("Always");
+    assert_eq!(status_at(&pod, 0).phase.as_deref(), Some("Pending"));
+    pod.deletion_deadline = Some(at(30));
+    assert_eq!(status_at(&pod, 0).phase.as_deref(), Some("Failed"));
+}
+
+#[test]
 fn a_failed_pull_becomes_a_back_off() {
     let mut pod = single("Always");
     let blocked = Blocked {

@@ -69,8 +69,12 @@ impl Claims {
         &self.root
     }
 
-    /// The folder behind the claim, ready to be mounted.
-    pub(super) async fn folder(&self, wanted: &Wanted) -> Result<(PathBuf, Writing), String> {
+    /// The folder behind the claim, ready to be mounted by a pod whose `fsGroup` is `group`.
+    pub(super) async fn folder(
+        &self,
+        wanted: &Wanted,
+        group: Option<u32>,
+    ) -> Result<(PathBuf, Writing), String> {
         let Wanted { namespace, name, read_only, owner } = wanted;
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
         let claim = claims.get_opt(name).await.map_err(|error| error.to_string())?;
@@ -94,6 +98,10 @@ impl Claims {
             return Err(format!("PersistentVolume \"{bound}\" is bound to another claim than \"{name}\""));
         }
         let folder = self.place(&volume)?;
+        // As upstream, neither what is only read nor a folder of the machine becomes the group's.
+        if !read_only && volume.spec.as_ref().is_some_and(|spec| spec.host_path.is_none()) {
+            super::ownership::give(&folder, group).map_err(|error| error.to_string())?;
+        }
         Ok((folder, if *read_only { Writing::Refused } else { Writing::Allowed }))
     }
 
@@ -184,7 +192,11 @@ mod tests {
             (json!({"local": {"path": other.path().join("x")}}), "n1", "does not exist"),
             (json!({"local": {"path": folder.path().join("pvc-2")}}), "n1", "does not exist"),
             (json!({"nfs": {"server": "a", "path": "/"}}), "n1", "neither local nor hostPath"),
-            (json!({"hostPath": {"path": other.path().join("x")}}), "n1", "is not a directory"),
+            (
+                json!({"hostPath": {"path": other.path().join("x"), "type": "Directory"}}),
+                "n1",
+                "is not a directory",
+            ),
         ] {
             let error = claims.place(&volume(source, host)).unwrap_err();
             assert!(error.contains(why), "{error}");

@@ -1,7 +1,8 @@
 //! The files that a volume made of objects consists of.
 
 use std::collections::BTreeMap;
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -27,6 +28,31 @@ const DEFAULT_MODE: i32 = 0o644;
 /// A token is replaced at least so often, however long it would live.
 const RENEW_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
 
+/// Bytes of all files of a volume. One key may be named again and again, and each is a copy.
+const BYTES_MAX: usize = 32 << 20;
+
+/// Files of a volume, or of one of its sources.
+struct Part<'a> {
+    files: Files,
+    /// Of all parts.
+    bytes: &'a AtomicUsize,
+}
+
+impl<'a> Part<'a> {
+    fn new(bytes: &'a AtomicUsize) -> Part<'a> {
+        Part { files: Files::new(), bytes }
+    }
+
+    fn add(&mut self, path: &str, content: Vec<u8>, mode: i32) -> Result<(), String> {
+        if self.bytes.fetch_add(content.len(), Ordering::Relaxed) + content.len() > BYTES_MAX {
+            return Err(format!("its files take more than {} MiB", BYTES_MAX >> 20));
+        }
+        self.files
+            .insert(inside(path)?, FileContent { content, mode: u32::try_from(mode & 0o777).unwrap_or(0) });
+        Ok(())
+    }
+}
+
 /// What an object gives to a volume.
 #[derive(Clone)]
 struct Source<'a> {
@@ -38,7 +64,8 @@ struct Source<'a> {
 
 /// Everything in the volume, fetched now.
 pub(super) async fn files(volume: &Volume, inputs: &Inputs<'_>, sources: &Sources) -> Result<Files, String> {
-    let mut files = Files::new();
+    let bytes = &AtomicUsize::new(0);
+    let mut files = Part::new(bytes);
     if let Some(map) = &volume.config_map {
         let source = Source {
             reference: Reference::ConfigMap(map.name.clone()),
@@ -61,17 +88,17 @@ pub(super) async fn files(volume: &Volume, inputs: &Inputs<'_>, sources: &Source
     } else if let Some(projected) = &volume.projected {
         let mode = projected.default_mode.unwrap_or(DEFAULT_MODE);
         let parts = projected.sources.iter().flatten().map(|source| async move {
-            let mut files = Files::new();
+            let mut files = Part::new(bytes);
             add_projection(source, mode, inputs, sources, &mut files).await.map(|()| files)
         });
         // A later source may hide files of an earlier one.
         for part in join_all(parts).await {
-            files.extend(part?);
+            files.files.extend(part?.files);
         }
     } else {
         return Err(format!("volumes of type {} are not supported", kind_of(volume)));
     }
-    Ok(files)
+    Ok(files.files)
 }
 
 /// The objects that the volume is made of.
@@ -100,7 +127,7 @@ async fn add_projection(
     mode: i32,
     inputs: &Inputs<'_>,
     sources: &Sources,
-    files: &mut Files,
+    files: &mut Part<'_>,
 ) -> Result<(), String> {
     if let Some(map) = &projection.config_map {
         let reference = Reference::ConfigMap(map.name.clone());
@@ -125,8 +152,7 @@ async fn add_projection(
     }
     if let Some(token) = &projection.service_account_token {
         let text = sources.token(inputs.pod, token).await.map_err(|error| error.to_string())?;
-        files
-            .insert(inside(&token.path)?, FileContent { content: text.into_bytes(), mode: self::mode(mode) });
+        files.add(&token.path, text.into_bytes(), mode)?;
     }
     if projection.cluster_trust_bundle.is_some() {
         return Err("projected trust bundles are not supported".to_owned());
@@ -138,7 +164,7 @@ async fn add_object(
     source: Source<'_>,
     inputs: &Inputs<'_>,
     sources: &Sources,
-    files: &mut Files,
+    files: &mut Part<'_>,
 ) -> Result<(), String> {
     let namespace = inputs.pod.metadata.namespace.as_deref().unwrap_or_default();
     let fetched = sources.fetch(namespace, std::slice::from_ref(&source.reference)).await;
@@ -171,20 +197,13 @@ fn keys(reference: &Reference, objects: &Objects) -> Option<BTreeMap<String, Vec
     Some(data)
 }
 
-fn place(data: BTreeMap<String, Vec<u8>>, source: &Source<'_>, files: &mut Files) -> Result<(), String> {
+fn place(data: BTreeMap<String, Vec<u8>>, source: &Source<'_>, files: &mut Part<'_>) -> Result<(), String> {
     let Some(items) = source.items.filter(|items| !items.is_empty()) else {
-        for (key, content) in data {
-            files.insert(key, FileContent { content, mode: mode(source.mode) });
-        }
-        return Ok(());
+        return data.into_iter().try_for_each(|(key, content)| files.add(&key, content, source.mode));
     };
     for item in items {
         match data.get(&item.key) {
-            Some(content) => {
-                let file =
-                    FileContent { content: content.clone(), mode: mode(item.mode.unwrap_or(source.mode)) };
-                files.insert(inside(&item.path)?, file);
-            }
+            Some(content) => files.add(&item.path, content.clone(), item.mode.unwrap_or(source.mode))?,
             None if source.optional => {}
             None => return Err(format!("references non-existent config key: {}", item.key)),
         }
@@ -196,7 +215,7 @@ fn add_downward<'a>(
     items: impl Iterator<Item = &'a DownwardAPIVolumeFile>,
     default_mode: i32,
     inputs: &Inputs<'_>,
-    files: &mut Files,
+    files: &mut Part<'_>,
 ) -> Result<(), String> {
     for item in items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
@@ -204,8 +223,7 @@ fn add_downward<'a>(
             (None, Some(resource)) => env::resource(inputs, resource)?,
             (None, None) => return Err(format!("{} names no field", item.path)),
         };
-        let file = FileContent { content: text.into_bytes(), mode: mode(item.mode.unwrap_or(default_mode)) };
-        files.insert(inside(&item.path)?, file);
+        files.add(&item.path, text.into_bytes(), item.mode.unwrap_or(default_mode))?;
     }
     Ok(())
 }
@@ -221,17 +239,15 @@ fn downward_field(field: &ObjectFieldSelector, inputs: &Inputs<'_>) -> Result<St
     Ok(lines.collect::<Vec<_>>().join("\n"))
 }
 
-fn mode(mode: i32) -> u32 {
-    u32::try_from(mode & 0o777).unwrap_or(0)
-}
-
-/// A path that stays in the volume.
+/// A path that stays in the volume, without the `.` that it may have.
 fn inside(path: &str) -> Result<String, String> {
-    let stays = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
-    if path.is_empty() || !stays || path.starts_with("..") {
+    let clean: PathBuf = Path::new(path).components().filter(|part| *part != Component::CurDir).collect();
+    let stays = clean.components().all(|part| matches!(part, Component::Normal(_)));
+    let clean = clean.to_string_lossy().into_owned();
+    if clean.is_empty() || !stays || clean.starts_with("..") {
         return Err(format!("path {path:?} must be relative and without \"..\""));
     }
-    Ok(path.to_owned())
+    Ok(clean)
 }
 
 /// What the pod calls the kind of this volume.

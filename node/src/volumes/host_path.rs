@@ -20,6 +20,8 @@ pub(super) fn ready(source: &HostPathVolumeSource, takes: Takes) -> Result<PathB
     }
     let made = match kind {
         "DirectoryOrCreate" => fs::create_dir_all(&path),
+        // Kubernetes checks nothing then, and its runtimes make a folder.
+        "" if !path.exists() => fs::create_dir_all(&path),
         "FileOrCreate" => match fs::File::options().write(true).create_new(true).open(&path) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => Ok(()),
@@ -57,13 +59,20 @@ mod tests {
             let source = HostPathVolumeSource { path: at(name), type_: Some(kind.to_owned()) };
             ready(&source, takes).map(drop)
         };
-        for (name, kind) in [("file", ""), ("file", "File"), ("new", "FileOrCreate"), ("new", "File")] {
+        for (name, kind) in [
+            ("file", ""),
+            ("file", "File"),
+            ("new", "FileOrCreate"),
+            ("new", "File"),
+            ("made", ""),
+            ("made", "Directory"),
+        ] {
             assert_eq!(ready(name, kind, Takes::Files), Ok(()), "{name} {kind}");
         }
         for (name, kind, takes, why) in [
             ("file", "", Takes::Folders, "is not a directory"),
             ("file", "Socket", Takes::Files, "is not a socket file"),
-            ("absent", "", Takes::Files, "is not there"),
+            ("absent", "Directory", Takes::Files, "is not a directory"),
             ("file", "File", Takes::Folders, "only folders"),
         ] {
             let error = ready(name, kind, takes).unwrap_err();

@@ -56,7 +56,8 @@ impl Refresher {
     }
 
     async fn make_due(&self) {
-        let mut failed = Vec::new();
+        let mut failed: Vec<Arc<Made>> = Vec::new();
+        let mut retry_at = tokio::time::Instant::now();
         let mut tokens = tokio::time::interval(LOOK_AT_TOKENS);
         loop {
             // What is due stays in the table when the other branch is taken.
@@ -66,12 +67,18 @@ impl Refresher {
                     self.volumes.table.renew(now);
                     continue;
                 }
-                () = tokio::time::sleep(RETRY), if !failed.is_empty() => std::mem::take(&mut failed),
+                () = tokio::time::sleep_until(retry_at), if !failed.is_empty() => std::mem::take(&mut failed),
             };
             let made = futures::stream::iter(due).map(|volume| self.make(volume));
-            failed.extend(
-                made.buffer_unordered(AT_A_TIME).filter_map(std::future::ready).collect::<Vec<_>>().await,
-            );
+            let again: Vec<_> =
+                made.buffer_unordered(AT_A_TIME).filter_map(std::future::ready).collect().await;
+            // Counted from the first failure: other volumes may be due all the time.
+            if failed.is_empty() {
+                retry_at = tokio::time::Instant::now() + RETRY;
+            }
+            failed.extend(again);
+            failed.sort_unstable_by_key(Arc::as_ptr);
+            failed.dedup_by_key(|volume| Arc::as_ptr(volume));
         }
     }
 

@@ -1,7 +1,31 @@
 //! `$(NAME)` in values, commands and arguments. `$$` is a dollar sign; what is not known stays as it is written.
 
-/// Replaces what `known` knows.
-pub(crate) fn expand<'a>(text: &str, known: impl Fn(&str) -> Option<&'a str>) -> String {
+use super::EnvError;
+
+/// Bytes of one container's variables, and of its command line: twice what Linux starts a program with. Values that name each other
+/// multiply, and they do so in the node's memory.
+pub(super) const BYTES_MAX: usize = 4 << 20;
+
+/// What is left of [`BYTES_MAX`].
+pub(crate) struct Room(usize);
+
+impl Room {
+    pub(crate) fn new() -> Room {
+        Room(BYTES_MAX)
+    }
+
+    pub(super) fn take(&mut self, text: &str) -> Result<(), EnvError> {
+        self.0 = self.0.checked_sub(text.len()).ok_or(EnvError::TooLarge)?;
+        Ok(())
+    }
+}
+
+/// Replaces what `known` knows; what is put in is taken from `room`.
+pub(crate) fn expand<'a>(
+    text: &str,
+    room: &mut Room,
+    known: impl Fn(&str) -> Option<&'a str>,
+) -> Result<String, EnvError> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('$') {
@@ -12,7 +36,10 @@ pub(crate) fn expand<'a>(text: &str, known: impl Fn(&str) -> Option<&'a str>) ->
             rest = after;
         } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|inner| inner.split_once(')')) {
             match known(name) {
-                Some(value) => out.push_str(value),
+                Some(value) => {
+                    room.take(value)?;
+                    out.push_str(value);
+                }
                 None => {
                     out.push_str("$(");
                     out.push_str(name);
@@ -25,12 +52,12 @@ pub(crate) fn expand<'a>(text: &str, known: impl Fn(&str) -> Option<&'a str>) ->
         }
     }
     out.push_str(rest);
-    out
+    Ok(out)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::expand;
+    use super::*;
 
     #[test]
     fn expands_as_upstream_does() {
@@ -52,7 +79,8 @@ mod tests {
             ("$(A", "$(A"),
             ("é$(A)é", "éaé"),
         ] {
-            assert_eq!(expand(text, known), want, "{text}");
+            assert_eq!(expand(text, &mut Room::new(), known).unwrap(), want, "{text}");
         }
+        assert_eq!(expand("$(B)$(B)", &mut Room(7), known), Err(EnvError::TooLarge));
     }
 }

@@ -260,6 +260,11 @@ impl Termination {
         Self { id, exit_code: 128, reason, message, started_at: None, finished_at: now }
     }
 
+    /// Of a container that was stopped because its `postStart` failed.
+    pub fn after_hook(message: String, now: Timestamp) -> Self {
+        Self { exit_code: 137, reason: "Error".to_owned(), ..Self::cannot_run(message, now) }
+    }
+
     fn recall(terminated: &ContainerStateTerminated, now: Timestamp) -> Self {
         Self {
             id: terminated.container_id.clone().unwrap_or_default(),

@@ -164,6 +164,6 @@ async fn a_socket_is_refused_by_a_service_without_endpoints() {
     assert!(connect().await.is_ok());
     cluster.endpoints(8080, Vec::new());
     cluster.routes_to(0).await;
-    let refused = connect().await.err().expect("nobody is there").to_string();
-    assert!(refused.ends_with("no pod of service shop/web takes the connection"), "{refused}");
+    let Err(OutboundError::Connect { source, .. }) = connect().await else { panic!("nobody is there") };
+    assert_eq!(source.to_string(), "no pod of service shop/web takes the connection");
 }
