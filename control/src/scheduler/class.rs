@@ -14,12 +14,11 @@ use super::tallies::Presence;
 use super::volumes::Needs;
 use super::wants::Wants;
 
-/// Something that a pass decided, which changes what other pods find.
+/// A pod that a pass has placed, which changes what other pods find.
 #[derive(Debug, Clone)]
 pub(super) struct Move {
     pub(super) slot: usize,
-    /// The pod that came; without one there is only more or less room than before.
-    pub(super) pod: Option<Arc<Wants>>,
+    pub(super) pod: Arc<Wants>,
 }
 
 /// A class of pods, in one pass.
@@ -97,11 +96,9 @@ impl Class {
         let new = moves.get(self.seen..).unwrap_or_default();
         self.seen = moves.len();
         for Move { slot, pod } in new {
-            if let Some(pod) = pod {
-                self.is_shut_out |= self.needs.taken_by(&self.wants, pod);
-                self.neighbours.shift(picture, &self.wants, *slot, pod, 1);
-                self.spreading.shift(picture, *slot, pod, Presence::Stays, 1);
-            }
+            self.is_shut_out |= self.needs.taken_by(&self.wants, pod);
+            self.neighbours.shift(picture, &self.wants, *slot, pod, 1);
+            self.spreading.shift(picture, *slot, pod, Presence::Stays, 1);
             if let Ok(position) = self.entries.binary_search_by_key(slot, |entry| entry.slot) {
                 self.entries[position].load = load(&picture.nodes()[*slot], &self.wants);
                 self.entries[position].raw = self.raw(&self.entries[position]);

@@ -61,6 +61,11 @@ impl Neighbours {
                 }
             }
         }
+        // A pod for which room is kept is none to be near yet; but who is made to leave for it must not come back.
+        for (slot, pod) in picture.reservations() {
+            pod.apart.iter().for_each(|term| drop(picture.domains(&term.topology)));
+            rules.shift_apart(picture, wants, slot, &pod, 1);
+        }
         rules
     }
 
@@ -73,26 +78,31 @@ impl Neighbours {
         {
             near.terms.iter_mut().for_each(|counts| counts.add(slot, number));
         }
-        for (_, counts) in self.apart.iter_mut().filter(|(query, _)| is_meant(query)) {
-            counts.add(slot, number);
-        }
+        self.shift_apart(picture, own, slot, pod, number);
         for (term, weight) in own.preferred.iter().filter(|(term, _)| is_meant(&term.query)) {
             let domains = || PerDomain::over(picture.known_domains(&term.topology));
             of_topology(&mut self.pull, &term.topology, domains).add(slot, number * weight);
         }
         for (bond, term) in bonds(pod) {
-            if !term.query.matches(&own.namespace, &own.labels, namespaces) {
-                continue;
+            if let Bond::Weighs(weight) = bond
+                && term.query.matches(&own.namespace, &own.labels, namespaces)
+            {
+                let domains = || PerDomain::over(picture.known_domains(&term.topology));
+                of_topology(&mut self.pull, &term.topology, domains).add(slot, number * weight);
             }
+        }
+    }
+
+    /// The part of that which keeps pods apart, in both directions.
+    fn shift_apart(&mut self, picture: &Picture, own: &Wants, slot: usize, pod: &Wants, number: i64) {
+        let namespaces = picture.surroundings().namespaces();
+        let is_meant = |query: &Query, pod: &Wants| query.matches(&pod.namespace, &pod.labels, namespaces);
+        for (_, counts) in self.apart.iter_mut().filter(|(query, _)| is_meant(query, pod)) {
+            counts.add(slot, number);
+        }
+        for term in pod.apart.iter().filter(|term| is_meant(&term.query, own)) {
             let domains = || PerDomain::over(picture.known_domains(&term.topology));
-            match bond {
-                Bond::Apart => {
-                    of_topology(&mut self.kept_away, &term.topology, domains).add(slot, number);
-                }
-                Bond::Weighs(weight) => {
-                    of_topology(&mut self.pull, &term.topology, domains).add(slot, number * weight);
-                }
-            }
+            of_topology(&mut self.kept_away, &term.topology, domains).add(slot, number);
         }
     }
 

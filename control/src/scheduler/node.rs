@@ -49,8 +49,8 @@ struct Facts {
 #[derive(Debug, Clone, Default)]
 struct Load {
     used: Resources,
-    counted_cpu_milli: i64,
-    counted_memory_bytes: i64,
+    counted_cpu_milli: i128,
+    counted_memory_bytes: i128,
     pods: i64,
     ports: Vec<HostPort>,
 }
@@ -179,7 +179,7 @@ impl NodeState {
     pub(super) fn has_room(&self, wants: &Wants) -> bool {
         let Some(facts) = &self.facts else { return false };
         let (all, asked, used) = (&facts.allocatable, &wants.request.stated, &self.load.used);
-        let fits = |asked: i64, used: i64, all: i64| asked == 0 || asked + used <= all;
+        let fits = |asked: i128, used: i128, all: i128| asked == 0 || asked + used <= all;
         self.load.pods < facts.pods_max
             && fits(asked.cpu_milli, used.cpu_milli, all.cpu_milli)
             && fits(asked.memory_bytes, used.memory_bytes, all.memory_bytes)
@@ -199,7 +199,7 @@ impl NodeState {
         if self.load.pods >= facts.pods_max {
             reasons.push(Rejection::TooManyPods);
         }
-        let mut compare = |name: &str, asked: i64, used: i64, all: i64| {
+        let mut compare = |name: &str, asked: i128, used: i128, all: i128| {
             if asked > 0 && asked > all {
                 reasons.push(Rejection::NeverEnough(name.to_owned()));
             } else if asked > 0 && asked + used > all {
@@ -238,10 +238,12 @@ impl NodeState {
         self.shares(used.cpu_milli + asked.cpu_milli, used.memory_bytes + asked.memory_bytes)
     }
 
-    fn shares(&self, cpu_milli: i64, memory_bytes: i64) -> Shares {
+    fn shares(&self, cpu_milli: i128, memory_bytes: i128) -> Shares {
         let Some(facts) = &self.facts else { return Shares { cpu: 1.0, memory: 1.0 } };
+        // Through 64 bits, which the processor converts by itself; what a node has fits in them.
         #[expect(clippy::cast_precision_loss, reason = "amounts are far below 2^52")]
-        let share = |used: i64, all: i64| if all <= 0 { 1.0 } else { (used as f64 / all as f64).min(1.0) };
+        let share =
+            |used: i128, all: i128| if used >= all { 1.0 } else { used as i64 as f64 / all as i64 as f64 };
         let (cpu, memory) = (facts.allocatable.cpu_milli, facts.allocatable.memory_bytes);
         Shares { cpu: share(cpu_milli, cpu), memory: share(memory_bytes, memory) }
     }

@@ -53,7 +53,9 @@ struct Pass<'a> {
 impl Pass<'_> {
     fn decide(&mut self, pod: &Candidate, start: usize) -> Decision {
         let kept = self.picture.unreserve(&pod.key);
-        self.moves.extend(kept.map(|slot| Move { slot, pod: None }));
+        if kept.is_some() {
+            self.classes.clear();
+        }
         let mut class = self.class(pod);
         let own = kept.filter(|slot| class.allows(*slot));
         let mut found = own.or_else(|| class.best(start));
@@ -65,7 +67,7 @@ impl Pass<'_> {
         match found {
             Some(slot) => {
                 self.picture.assume(&pod.key, &pod.pod, slot, class.wants.clone());
-                self.moves.push(Move { slot, pod: Some(class.wants.clone()) });
+                self.moves.push(Move { slot, pod: class.wants.clone() });
                 self.classes.push(class);
                 Decision::Bind(self.picture.nodes()[slot].name.clone())
             }
@@ -91,7 +93,6 @@ impl Pass<'_> {
             let why = "not eligible due to a terminating pod on the nominated node.";
             let refusal = self.told(&class, why);
             self.keep_room(pod, slot);
-            self.classes.push(class);
             return Decision::Refuse { refusal, kept: Some(self.picture.nodes()[slot].name.clone()) };
         }
         if let Some(refusal) = class.known_refusal(self.moves.len()) {
@@ -122,15 +123,14 @@ impl Pass<'_> {
             self.picture.expect_to_leave(&victim.key);
         }
         self.keep_room(pod, plan.slot);
-        // What the others counted on has changed.
-        self.classes.clear();
         let node = self.picture.nodes()[plan.slot].name.clone();
         Decision::Preempt { node, victims: plan.victims, refusal }
     }
 
     fn keep_room(&mut self, pod: &Candidate, slot: usize) {
         self.picture.reserve(&pod.key, slot, pod.wants.clone());
-        self.moves.push(Move { slot, pod: None });
+        // What the others counted on has changed.
+        self.classes.clear();
     }
 
     /// True when pods of a lower priority are leaving the node.

@@ -94,6 +94,11 @@ impl Picture {
         self.nodes[slot].pods.iter().filter_map(|key| Some((key, self.placed.get(key)?)))
     }
 
+    /// The pods for which room is kept, and where.
+    pub(super) fn reservations(&self) -> Vec<(usize, Arc<Wants>)> {
+        self.reserved.values().map(|kept| (kept.slot, Arc::clone(&kept.wants))).collect()
+    }
+
     /// True when some pod has a lower priority.
     pub(super) fn has_below(&self, priority: i32) -> bool {
         self.priorities.range(..priority).next().is_some()
@@ -171,7 +176,8 @@ impl Picture {
         }
         self.topologies.observe(slot, &self.nodes[slot]);
         self.drop_if_gone(slot);
-        matters && change.new.is_some()
+        // Also one that is gone: it may have been the last of a domain that others had to be even with.
+        matters
     }
 
     fn count_images(&mut self, slot: usize, count: fn(&mut usize)) {
@@ -188,8 +194,10 @@ impl Picture {
             if is_awaited {
                 return Hopes::default();
             }
+            let was_kept = self.reserved.contains_key(&change.key);
             self.observe_nomination(&change.key, living);
-            return Hopes { pods_leave: self.forget(&change.key), ..Hopes::default() };
+            let is_freed = was_kept && !self.reserved.contains_key(&change.key);
+            return Hopes { pods_leave: self.forget(&change.key) || is_freed, ..Hopes::default() };
         };
         self.unreserve(&change.key);
         let (mut presence, mut is_doomed) = (Presence::of(pod), false);

@@ -8,17 +8,17 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 /// What a container without request counts for when nodes are compared, so that a node full of such pods does not
 /// look empty: Kubernetes' numbers.
-const UNSTATED_CPU_MILLI: i64 = 100;
-const UNSTATED_MEMORY_BYTES: i64 = 200 * 1024 * 1024;
+const UNSTATED_CPU_MILLI: i128 = 100;
+const UNSTATED_MEMORY_BYTES: i128 = 200 * 1024 * 1024;
 
-/// Amounts of each resource. Missing means zero.
+/// Amounts of each resource. Missing means zero. Wide enough for any sum of what specs may name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Resources {
-    pub(super) cpu_milli: i64,
-    pub(super) memory_bytes: i64,
-    pub(super) storage_bytes: i64,
+    pub(super) cpu_milli: i128,
+    pub(super) memory_bytes: i128,
+    pub(super) storage_bytes: i128,
     /// Other resources by name (devices, huge pages), in whole units.
-    pub(super) other: BTreeMap<String, i64>,
+    pub(super) other: BTreeMap<String, i128>,
 }
 
 type Quantities = BTreeMap<String, Quantity>;
@@ -30,12 +30,12 @@ impl Resources {
         for (name, quantity) in quantities.into_iter().flatten() {
             let Ok(amount) = Amount::parse(&quantity.0) else { continue };
             match name.as_str() {
-                "cpu" => resources.cpu_milli = amount.milli_value(),
-                "memory" => resources.memory_bytes = amount.value(),
-                "ephemeral-storage" => resources.storage_bytes = amount.value(),
+                "cpu" => resources.cpu_milli = amount.milli_value().into(),
+                "memory" => resources.memory_bytes = amount.value().into(),
+                "ephemeral-storage" => resources.storage_bytes = amount.value().into(),
                 "pods" => {}
                 _ => {
-                    resources.other.insert(name.clone(), amount.value());
+                    resources.other.insert(name.clone(), amount.value().into());
                 }
             }
         }
@@ -43,7 +43,7 @@ impl Resources {
     }
 
     /// An amount of a resource that is neither cpu nor memory nor storage.
-    pub(super) fn of_other(&self, name: &str) -> i64 {
+    pub(super) fn of_other(&self, name: &str) -> i128 {
         self.other.get(name).copied().unwrap_or(0)
     }
 
@@ -85,8 +85,8 @@ pub(super) struct Request {
     /// As stated.
     pub(super) stated: Resources,
     /// cpu and memory with a default for each container that states none.
-    pub(super) counted_cpu_milli: i64,
-    pub(super) counted_memory_bytes: i64,
+    pub(super) counted_cpu_milli: i128,
+    pub(super) counted_memory_bytes: i128,
 }
 
 impl Request {
@@ -165,7 +165,7 @@ mod tests {
         containers: Vec<Container>,
         init: Vec<Container>,
         overhead: &[(&str, &str)],
-    ) -> (i64, i64, i64) {
+    ) -> (i128, i128, i128) {
         let overhead =
             overhead.iter().map(|(name, amount)| ((*name).to_owned(), Quantity((*amount).to_owned())));
         let spec = PodSpec {

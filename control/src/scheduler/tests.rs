@@ -315,7 +315,7 @@ fn only_a_change_that_matters_wakes_refused_pods() {
     assert!(!picture.observe_node(&created(&n1.metadata, &n1)));
     n1.spec.as_mut().unwrap().unschedulable = Some(true);
     assert!(picture.observe_node(&created(&n1.metadata, &n1)));
-    assert!(!picture.observe_node(&deleted(&n1.metadata, &n1)));
+    assert!(picture.observe_node(&deleted(&n1.metadata, &n1)));
     assert_eq!(picture.existing(), 0);
     n1.metadata.name = Some("n2".into());
     picture.observe_node(&created(&n1.metadata, &n1));

@@ -6,7 +6,7 @@ use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec,
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::super::picture::Picture;
-use super::{bound, created, decide, deleted, labelled, node, one, picture, pod, selector, with};
+use super::{bound, created, decide, deleted, labelled, node, one, picture, pod, selector, string_map, with};
 use crate::cache::{Change, ObjectKey};
 
 fn ranked(pod: Pod, priority: i32) -> Pod {
@@ -196,4 +196,26 @@ fn a_victim_that_stays_after_all_counts_again() {
     picture.spare(&ObjectKey::of(&victim.metadata));
     picture.unassume(&ObjectKey::of(&new.metadata));
     assert!(one(&mut picture, new).contains(r#"without ["old"]"#));
+}
+
+#[test]
+fn who_leaves_for_a_pod_that_cannot_stand_it_does_not_come_back() {
+    let low = |name: &str| labelled(quarter(name, 1), &[("app", "low")]);
+    let mut n1 = four("n1");
+    n1.metadata.labels = Some(string_map(&[("host", "n1")]));
+    let mut picture = picture(&[n1], &[bound(low("first"), "n1")]);
+    let term = serde_json::json!({"labelSelector": {"matchLabels": {"app": "low"}}, "topologyKey": "host"});
+    let apart =
+        serde_json::json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    let high = with(quarter("high", 10), |spec| spec.affinity = serde_json::from_value(apart).ok());
+    assert!(one(&mut picture, high).ends_with(r#"n1 without ["first"]"#));
+    let second = one(&mut picture, low("second"));
+    assert!(second.contains("didn't satisfy existing pods anti-affinity rules"), "{second}");
+    assert_eq!(one(&mut picture, quarter("other", 1)), "n1");
+}
+
+#[test]
+fn the_largest_requests_do_not_add_up_to_little() {
+    let mut picture = picture(&[four("n1")], &[bound(pod("there", &[("memory", "1Gi")]), "n1")]);
+    assert!(one(&mut picture, pod("huge", &[("memory", "8Ei")])).contains("Insufficient memory"));
 }

@@ -151,12 +151,18 @@ fn node_requirement(requirement: &NodeSelectorRequirement, path: &Path<'_>, erro
     }
 }
 
+/// Terms of one pod's affinity, of its anti-affinity, or of its spreading. Upstream has no bound; the scheduler holds each against all others.
+const TERMS_MAX: usize = 256;
+
 fn pod_terms(
     required: &[PodAffinityTerm],
     preferred: &[WeightedPodAffinityTerm],
     path: &Path<'_>,
     errors: &mut FieldErrors,
 ) {
+    if required.len() + preferred.len() > TERMS_MAX {
+        return errors.too_many(path, required.len() + preferred.len(), TERMS_MAX);
+    }
     let list = path.child("requiredDuringSchedulingIgnoredDuringExecution");
     for (index, term) in required.iter().enumerate() {
         pod_term(term, &list.index(index), errors);
@@ -251,6 +257,9 @@ fn toleration(toleration: &Toleration, path: &Path<'_>, errors: &mut FieldErrors
 
 fn spread(constraints: &[TopologySpreadConstraint], path: &Path<'_>, errors: &mut FieldErrors) {
     let list = path.child("topologySpreadConstraints");
+    if constraints.len() > TERMS_MAX {
+        return errors.too_many(&list, constraints.len(), TERMS_MAX);
+    }
     for (index, constraint) in constraints.iter().enumerate() {
         let path = list.index(index);
         if constraint.max_skew <= 0 {
