@@ -110,11 +110,13 @@ pub(crate) fn update(
         pods::tolerate_as_before(pod, old);
     }
     admit_priority_class(snapshot, kind, object)?;
-    if let (Some(claim), Some(old)) =
-        (object.get::<PersistentVolumeClaim>(), old.get::<PersistentVolumeClaim>())
-        && let Some(why) = storage::refuse_growth(snapshot, claim, old)?
+    if let Some((claim, before)) =
+        object.get_mut::<PersistentVolumeClaim>().zip(old.get::<PersistentVolumeClaim>())
     {
-        return Err(Status::forbidden(kind, object.name(), why));
+        storage::keep_class(claim, before);
+        if let Some(why) = storage::refuse_growth(snapshot, claim, before)? {
+            return Err(Status::forbidden(kind, old.name(), why));
+        }
     }
     admit_service(policy, snapshot, kind, object, old.get::<Service>(), seed)
 }

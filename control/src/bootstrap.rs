@@ -83,6 +83,7 @@ pub(crate) async fn run(objects: Objects, config: Config, shutdown: Cancellation
 
 /// Creates what is missing and corrects where the API is.
 async fn create(objects: &Objects, config: &Config, places: &[SocketAddr]) -> Result<(), Status> {
+    objects.note_service_range().await?;
     for name in NAMESPACES {
         let metadata = ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() };
         keep(objects, Namespace { metadata, ..Namespace::default() }, |_, _| None).await?;

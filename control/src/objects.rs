@@ -32,6 +32,7 @@ pub use self::delete::{DeleteOptions, Propagation};
 pub(crate) use self::error::{corrupt, propose_failed, read_failed};
 pub(crate) use self::update::{Change, Current, Reach};
 pub use crate::admission::Policy;
+use crate::admission::ServiceRange;
 use crate::custom::{Definitions, ServedKinds};
 
 /// Tries of one write before the client is asked to come back: each means that another write came between.
@@ -221,6 +222,14 @@ impl Objects {
     /// [`Objects::update_status`] for many at once.
     pub async fn update_status_many<T: Resource>(&self, objects: &[T]) -> Vec<Result<T, Status>> {
         join_all(objects.iter().map(|object| self.update_status(object))).await
+    }
+
+    /// Writes down the range of Service addresses where that was not done yet, so that snapshots have it.
+    pub(crate) async fn note_service_range(&self) -> Result<(), Status> {
+        if ServiceRange::stored(&self.store.snapshot()).is_none() {
+            self.propose(self.policy.service_range.note()).await?;
+        }
+        Ok(())
     }
 
     /// Proposes a transaction under this handle's term.

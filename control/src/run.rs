@@ -5,7 +5,7 @@ mod listen;
 mod start;
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,13 +90,13 @@ pub enum StartError {
     },
     /// Its Services have their addresses from another range.
     #[error(
-        "the addresses of this cluster's Services begin at {first}, not in {range}: start it with the --service-cidr that it was founded with"
+        "the Services of this cluster have their addresses in {stored}, which cannot become {asked}: leave out --service-cidr"
     )]
     OtherRange {
-        /// The address of the API's own Service.
-        first: Ipv4Addr,
-        /// What it was told, or takes by default.
-        range: ServiceRange,
+        /// What the cluster was founded with.
+        stored: ServiceRange,
+        /// What this start was told.
+        asked: ServiceRange,
     },
     /// Its state is gone, and nobody else has it.
     #[error(

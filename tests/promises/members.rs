@@ -330,7 +330,7 @@ fn the_only_member_does_not_begin_anew_without_its_store_or_with_other_addresses
         Server::start(&dir, &Begin::Again(flags)).err().expect("it does not start")
     };
     let error = refusal(&["--service-cidr", "127.1.0.0/16"]);
-    assert!(error.contains("the --service-cidr that it was founded with"), "{error}");
+    assert!(error.contains("which cannot become 127.1.0.0/16"), "{error}");
     fs::remove_dir_all(dir.join("store")).expect("the store is there");
     let error = refusal(&[]);
     assert!(error.contains("has lost its store"), "{error}");

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use isopod_raft_store::{Compare, Op, Snapshot};
+use isopod_raft_store::{Compare, Op, Snapshot, Txn};
 use isopod_spec::field_error::{FieldErrors, Path, Shown};
 use k8s_openapi::api::core::v1::Service;
 
@@ -32,6 +32,7 @@ const BAND_MIN: u32 = 16;
 const ADDRESS_BAND: Band = Band { share: 16, max: 256 };
 const PORT_BAND: Band = Band { share: 32, max: 128 };
 
+const RANGE_KEY: &str = "/registry/ranges/servicecidr";
 const ADDRESS_KEYS: &str = "/registry/ranges/serviceips/";
 const PORT_KEYS: &str = "/registry/ranges/servicenodeports/";
 
@@ -68,6 +69,17 @@ impl std::fmt::Display for ServiceRange {
 }
 
 impl ServiceRange {
+    /// The range that the cluster has [noted](Self::note), if it has.
+    pub(crate) fn stored(state: &Snapshot) -> Option<ServiceRange> {
+        std::str::from_utf8(&state.get(RANGE_KEY.as_bytes())?.value).ok()?.parse().ok()
+    }
+
+    /// What makes this the cluster's range, unless it has one.
+    pub(crate) fn note(self) -> Txn {
+        let key = Bytes::from_static(RANGE_KEY.as_bytes());
+        Txn { compares: vec![Compare::Absent(key.clone())], ops: vec![Op::Put(key, self.to_string().into())] }
+    }
+
     /// How many addresses can be given: all but the network's and the broadcast address.
     fn size(self) -> u32 {
         (1 << (32 - u32::from(self.prefix))) - 2
@@ -236,7 +248,11 @@ fn assign_ports(
     let mut own: BTreeSet<u16> =
         ports.iter().filter_map(|port| u16::try_from(port.node_port?).ok()).collect();
     // A port that is served by several protocols has one number on the nodes, too.
-    let mut given_to: BTreeMap<i32, i32> = BTreeMap::new();
+    let named =
+        ports.iter().filter_map(|port| Some((port.port, port.node_port.filter(|number| *number != 0)?)));
+    let mut given_to: BTreeMap<i32, i32> = named.collect();
+    // Unless that number is another port's for this protocol.
+    let mut used: BTreeSet<_> = ports.iter().map(|port| (port.node_port, port.protocol.clone())).collect();
     let spec_path = Path::new("spec");
     let list = spec_path.child("ports");
     for (index, port) in ports.iter_mut().enumerate() {
@@ -246,6 +262,7 @@ fn assign_ports(
         }
         if asked == 0
             && let Some(given) = given_to.get(&port.port)
+            && used.insert((Some(*given), port.protocol.clone()))
         {
             port.node_port = Some(*given);
             continue;

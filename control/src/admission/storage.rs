@@ -28,6 +28,17 @@ pub(super) fn give_class(snapshot: &Snapshot, claim: &mut PersistentVolumeClaim)
     Ok(())
 }
 
+/// A manifest that names the class by its annotation alone may be written again.
+pub(super) fn keep_class(claim: &mut PersistentVolumeClaim, old: &PersistentVolumeClaim) {
+    let named = claim.metadata.annotations.as_ref().and_then(|own| own.get(CLASS_ANNOTATION));
+    if let Some((spec, before)) = claim.spec.as_mut().zip(old.spec.as_ref())
+        && spec.storage_class_name.is_none()
+        && named == before.storage_class_name.as_ref()
+    {
+        spec.storage_class_name = named.cloned();
+    }
+}
+
 /// Why the claim may not ask for more than before; `None` if it does not, or may.
 pub(super) fn refuse_growth(
     snapshot: &Snapshot,

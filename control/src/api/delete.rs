@@ -119,7 +119,8 @@ async fn delete_options(kind: &Kind, call: &mut Call) -> Result<(DeleteOptions, 
         None => from_query(&call.query)?,
     };
     let (mut options, commit) = resolve(given, call)?;
-    options.propagation = options.propagation.or(kind.orphans_by_default.then_some(Propagation::Orphan));
+    options.propagation =
+        options.propagation.or(kind.orphans_by_default.then_some(Propagation::OrphanUnlessSaid));
     Ok((options, commit))
 }
 

@@ -4,7 +4,7 @@
 use isopod_spec::resource::{Kind, Object, Target};
 use isopod_spec::status::Status;
 use k8s_openapi::Resource as _;
-use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestStatus};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::rbac::v1::{
@@ -106,7 +106,7 @@ impl Caller<'_> {
         self.may_change(kind, stored)?;
         match target {
             Target::Approval => self.may_as_signer("approve", kind, stored)?,
-            Target::Status if certificate(object) != certificate(stored) => {
+            Target::Status if outcome(object) != outcome(stored) => {
                 self.may_as_signer("sign", kind, stored)?;
             }
             _ => {}
@@ -178,9 +178,9 @@ impl Caller<'_> {
     }
 }
 
-/// What was issued for a certificate signing request; `None` for all other objects.
-fn certificate(object: &dyn Object) -> Option<&[u8]> {
-    Some(&object.get::<CertificateSigningRequest>()?.status.as_ref()?.certificate.as_ref()?.0)
+/// What became of a certificate signing request; `None` for all other objects.
+fn outcome(object: &dyn Object) -> Option<&CertificateSigningRequestStatus> {
+    object.get::<CertificateSigningRequest>()?.status.as_ref()
 }
 
 /// Labels of Kubernetes' own that a node may set on itself, besides those of [`OWN_DOMAINS`] (upstream's `KubeletLabels`).

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use isopod_raft_store::{Entry, Event, KeyRange, ReadError, Snapshot, Watch, WatchEnd};
+use isopod_raft_store::{Entry, Event, KeyRange, ReadError, Revision, Snapshot, Watch, WatchEnd};
 use isopod_spec::registry::{self, Kinds};
 use isopod_spec::resource::{self, Kind};
 use tokio::sync::mpsc;
@@ -69,35 +69,48 @@ impl Feed {
             self.publish(changes, Raw::Whole(snapshot.clone())).await;
             let end = match store.watch(KeyRange::all(), snapshot.revision()) {
                 Ok(watch) => self.follow_watch(watch).await,
-                Err(end) => end,
+                Err(end) => Err(end),
             };
             match end {
-                WatchEnd::Closed => return Err(FeedError::Watch(end)),
-                WatchEnd::Compacted { .. } | WatchEnd::TooSlow { .. } => {
-                    tracing::warn!(%end, "controllers lag behind the store and read it again");
-                }
+                Ok(()) => {}
+                Err(end @ WatchEnd::Closed) => return Err(FeedError::Watch(end)),
+                Err(end) => tracing::warn!(%end, "controllers lag behind the store and read it again"),
             }
             snapshot = store.snapshot();
         }
     }
 
-    async fn follow_watch(&mut self, mut watch: Watch) -> WatchEnd {
+    /// Returns when everything has to be read again.
+    async fn follow_watch(&mut self, mut watch: Watch) -> Result<(), WatchEnd> {
         loop {
-            match watch.next().await {
-                Ok(events) => {
-                    // Clients who watch were woken too, and hear of it before the controllers take the processors.
-                    tokio::task::yield_now().await;
-                    let (changes, located) = self.follower.apply(&events, &self.objects);
-                    self.publish(changes, Raw::Events(located)).await;
-                    let now = Instant::now();
-                    let next = self.pace.spend(now);
-                    if next > now {
-                        tokio::time::sleep_until(next).await;
-                    }
-                }
-                Err(end) => return end,
+            let events = watch.next().await?;
+            // Clients who watch were woken too, and hear of it before the controllers take the processors.
+            tokio::task::yield_now().await;
+            let before = Arc::clone(&self.follower.kinds);
+            let (changes, located) = self.follower.apply(&events, &self.objects);
+            self.publish(changes, Raw::Events(located)).await;
+            if events.first().is_some_and(|first| self.has_unseen(&before, first.revision)) {
+                return Ok(());
+            }
+            let now = Instant::now();
+            let next = self.pace.spend(now);
+            if next > now {
+                tokio::time::sleep_until(next).await;
             }
         }
+    }
+
+    /// Whether a kind that was not served `before` is again, with objects older than `since`. No event tells of these, and
+    /// what they own would be collected.
+    fn has_unseen(&self, before: &Arc<Kinds>, since: Revision) -> bool {
+        let has_old = |prefix: Vec<u8>| {
+            let state = self.objects.store().snapshot();
+            before.of_key(&prefix).is_none()
+                && state.range(&KeyRange::prefix(prefix)).any(|(_, entry)| entry.created < since)
+        };
+        let now = &self.follower.kinds;
+        !Arc::ptr_eq(now, before)
+            && now.iter().filter(|kind| kind.is_stored()).any(|kind| has_old(kind.prefix(None)))
     }
 
     async fn publish(&mut self, changes: Vec<Change>, raw: Raw) {

@@ -83,7 +83,12 @@ pub(crate) fn plan(
     let mut plan = Plan { missed, ..Plan::default() };
     let status = status(cron_job, jobs);
     note_completed(cron_job, jobs, &mut plan);
-    plan.actions.extend(surplus(spec, jobs));
+    // A Job may be all that knows when the last one ran.
+    let times =
+        |status: &CronJobStatus| (status.last_schedule_time.clone(), status.last_successful_time.clone());
+    if cron_job.status.as_ref().map(times).unwrap_or_default() == times(&status) {
+        plan.actions.extend(surplus(spec, jobs));
+    }
     if !facts::is_terminating(&cron_job.metadata) && spec.suspend != Some(true) {
         match (Schedule::parse(&spec.schedule), zone) {
             (Ok(schedule), Some(zone)) => {

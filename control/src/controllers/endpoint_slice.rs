@@ -49,11 +49,16 @@ pub(crate) enum Action {
 
 /// The slices that have to change so that they list exactly the Service's pods.
 pub(crate) fn plan(service: &Service, observed: &Observed) -> Vec<Action> {
-    if !is_kept(service) || facts::is_terminating(&service.metadata) {
+    if !is_kept(service) {
         return Vec::new();
     }
     let wanted = desired::groups(service, &observed.pods, &observed.zones);
-    pack::pack(service, wanted, &observed.slices)
+    let mut actions = pack::pack(service, wanted, &observed.slices);
+    // One that is being deleted may wait for its slices to go; those that it has stay true.
+    actions.retain(|action| {
+        !(facts::is_terminating(&service.metadata) && matches!(action, Action::Create { .. }))
+    });
+    actions
 }
 
 /// True for a Service whose slices come from its selector. Without one, its user keeps the slices.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use isopod_spec::resource::Kind;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, NamespaceStatus};
+use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, NamespaceStatus, Pod};
 
 use super::facts;
 use crate::cache::ObjectKey;
@@ -54,7 +54,11 @@ pub(crate) fn plan(namespace: &Namespace, content: Vec<Content>, now: Timestamp)
     }
     let status = status(namespace, &content, now);
     let status = (namespace.status.as_ref() != Some(&status)).then_some(status);
-    let delete = content.into_iter().filter(|object| !object.is_leaving).collect();
+    // Pods go first, and have their accounts and Secrets until they have ended.
+    let is_pod = |object: &Content| Arc::ptr_eq(&object.kind, isopod_spec::registry::kind_of::<Pod>());
+    let has_pods = content.iter().any(is_pod);
+    let delete =
+        content.into_iter().filter(|object| !object.is_leaving && is_pod(object) == has_pods).collect();
     Plan { delete, status, is_empty: false }
 }
 

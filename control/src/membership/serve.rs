@@ -105,10 +105,12 @@ impl Membership {
         let (roll, state) = (Roll::of(&self.store), self.newest().await?);
         let records = roll.all(&state);
         let member = record::find(&records, word).ok_or_else(|| no_member(word))?;
-        check_removal(&self.settled_list().await, member.0).map_err(conflict)?;
+        let list = self.settled_list().await;
+        check_removal(&list, member.0).map_err(conflict)?;
+        let answers = list.members.iter().any(|own| own.id == member.0 && own.state == MemberState::Healthy);
         let (mut record, at) = roll.get(&state, member).ok_or_else(|| no_member(word))?;
         let leaving = (member != self.own).then_some(record.api_address.as_str());
-        self.registry.do_without(leaving).await.map_err(conflict)?;
+        self.registry.do_without(leaving, answers).await.map_err(conflict)?;
         record.standing = Standing::Leaves;
         let mut txn = roll.replace(member, &record, at);
         // Two removals at once must not leave nobody: both are decided on the records as they are.

@@ -25,6 +25,8 @@ pub enum Propagation {
     Foreground,
     /// They stay, without their owner.
     Orphan,
+    /// The same, unless the object's finalizers say something else.
+    OrphanUnlessSaid,
 }
 
 /// How to delete.
@@ -136,7 +138,7 @@ impl Objects {
 }
 
 /// Preconditions of the request.
-fn check(kind: &Kind, old: &dyn Object, options: &DeleteOptions) -> Result<(), Status> {
+pub(super) fn check(kind: &Kind, old: &dyn Object, options: &DeleteOptions) -> Result<(), Status> {
     let meta = old.meta();
     for (what, wanted, found) in [
         ("UID", &options.uid, &meta.uid),
@@ -211,12 +213,14 @@ fn mark(kind: &Kind, object: &mut dyn Object, grace: i64, now: Timestamp) {
 
 /// The finalizers that make the garbage collector do what the request asks for.
 fn finalizers(meta: &ObjectMeta, propagation: Option<Propagation>) -> Option<Vec<String>> {
+    let is_said = meta.finalizers.iter().flatten().any(|own| own == ORPHAN || own == FOREGROUND);
     let wanted = match propagation {
         // What an earlier request or the object's author chose stands.
         None => return meta.finalizers.clone(),
+        Some(Propagation::OrphanUnlessSaid) if is_said => return meta.finalizers.clone(),
         Some(Propagation::Background) => None,
         Some(Propagation::Foreground) => Some(FOREGROUND),
-        Some(Propagation::Orphan) => Some(ORPHAN),
+        Some(Propagation::Orphan | Propagation::OrphanUnlessSaid) => Some(ORPHAN),
     };
     let others = meta.finalizers.iter().flatten().filter(|own| *own != ORPHAN && *own != FOREGROUND).cloned();
     let all: Vec<String> = others.chain(wanted.map(str::to_owned)).collect();

@@ -4,7 +4,7 @@
 //! that was judged: two evictions at once cannot both have the last of it.
 
 use isopod_spec::registry;
-use isopod_spec::resource::Target;
+use isopod_spec::resource::{Target, Typed};
 use isopod_spec::selector::Selector;
 use isopod_spec::status::{Cause, Reason, Status};
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
@@ -48,6 +48,8 @@ impl Objects {
             self.linearizable().await?;
             let pod = self.get::<Pod>(namespace, name).await?;
             let pod = pod.ok_or_else(|| Status::not_found(&**kind, name))?;
+            super::delete::check(kind, &Typed(pod.clone()), options)?;
+            let mut options = DeleteOptions { uid: pod.metadata.uid.clone(), ..options.clone() };
             let budgets = self.list(&self.store.snapshot(), Some(namespace));
             match judge(&pod, &budgets, Timestamp::now()) {
                 Verdict::Refused(status) => return Err(status),
@@ -63,11 +65,11 @@ impl Objects {
                 match self.mark_disrupted(&pod, "EvictionByEvictionAPI", "Eviction API: evicting").await {
                     // Whoever writes it at the same time has the newer word.
                     Err(status) if status.reason == Reason::Conflict => {}
-                    marked => marked?,
+                    Err(status) => return Err(status),
+                    // The version that was asked for was the one that has been marked.
+                    Ok(()) => options.resource_version = None,
                 }
             }
-            let uid = options.uid.clone().or_else(|| pod.metadata.uid.clone());
-            let options = DeleteOptions { uid, ..options.clone() };
             self.delete_object(kind, namespace, name, &options, commit).await?;
             return Ok(pod);
         }

@@ -94,20 +94,32 @@ pub(super) async fn ensure(
     blobs: &Blobs,
     name: &RepositoryName,
     digest: &Digest,
-) -> Result<bool, Error> {
+) -> bool {
+    ensure_from(others, &mut others.addresses(), blobs, name, digest).await
+}
+
+/// The same of the members at `addresses`, from which those are taken that fail: they need not be asked for the next one.
+pub(super) async fn ensure_from(
+    others: &Arc<dyn Others>,
+    addresses: &mut Vec<String>,
+    blobs: &Blobs,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> bool {
     if touch(&blobs.path(digest)) {
-        return Ok(true);
+        return true;
     }
-    for address in others.addresses() {
+    for address in addresses.clone() {
         match fetch(others, &address, blobs, name, digest).await {
-            Ok(true) => return Ok(true),
+            Ok(true) => return true,
             Ok(false) => {}
             Err(error) => {
                 tracing::warn!(address, %digest, error, "registry: cannot fetch a blob from a member");
+                addresses.retain(|other| *other != address);
             }
         }
     }
-    Ok(false)
+    false
 }
 
 /// Fetches a blob from one member; `false` when it has none.

@@ -20,7 +20,7 @@ impl Registry {
     pub async fn keep_complete(self, mut members: watch::Receiver<Members>, shutdown: CancellationToken) {
         let rounds = async {
             loop {
-                if let Err(error) = self.gather().await {
+                if let Err(error) = self.gather(None).await {
                     tracing::debug!(error, "registry: missing blobs are fetched later");
                 }
                 if let Ok(Err(_)) = tokio::time::timeout(PERIOD, members.changed()).await {
@@ -33,15 +33,16 @@ impl Registry {
     }
 
     /// Returns when a majority of those who stay has all blobs that any member could give. `leaving` is the address of the
-    /// member that is to go; `None` when that is this one. The error is a sentence for the person who removes it.
-    pub(crate) async fn do_without(&self, leaving: Option<&str>) -> Result<(), String> {
+    /// member that is to go; `None` when that is this one. One that `answers` must give what only it has. The error is a sentence
+    /// for the person who removes it.
+    pub(crate) async fn do_without(&self, leaving: Option<&str>, answers: bool) -> Result<(), String> {
         let mut staying = self.others.addresses();
         if leaving.is_some_and(|leaving| !staying.iter().any(|address| address == leaving)) {
             // It has no vote, and no push has counted on it.
             return Ok(());
         }
         staying.retain(|address| Some(address.as_str()) != leaving);
-        let (here, name) = (self.gather().await?, RepositoryName::of_members());
+        let (here, name) = (self.gather(leaving.filter(|_| answers)).await?, RepositoryName::of_members());
         let give = |address| others::give(&self.others, address, &self.blobs, &name, &here);
         let given = join_all(staying.iter().map(String::as_str).map(give)).await;
         let own = usize::from(leaving.is_some());
@@ -54,15 +55,21 @@ impl Registry {
         }
     }
 
-    /// Fetches what is missing, and returns all that manifests name and that is here then.
-    async fn gather(&self) -> Result<Vec<Digest>, String> {
+    /// Fetches what is missing, and returns all that manifests name and that is here then. It is an error if the member at `needed`
+    /// fails to give something.
+    async fn gather(&self, needed: Option<&str>) -> Result<Vec<Digest>, String> {
         let named = self.catalog.named_blobs().await.map_err(|error| error.to_string())?;
         let (mut here, name) = (Vec::with_capacity(named.len()), RepositoryName::of_members());
+        let mut givers = self.others.addresses();
         for digest in named {
-            match others::ensure(&self.others, &self.blobs, &name, &digest).await {
-                Ok(true) => here.push(digest),
-                Ok(false) => tracing::warn!(%digest, "registry: no member that answers has this blob"),
-                Err(error) => return Err(error.message),
+            if others::ensure_from(&self.others, &mut givers, &self.blobs, &name, &digest).await {
+                here.push(digest);
+            } else if let Some(needed) = needed.filter(|needed| !givers.iter().any(|giver| giver == needed)) {
+                return Err(format!(
+                    "{digest} of the registry cannot be fetched from {needed}, which may be alone in having it: try again"
+                ));
+            } else {
+                tracing::warn!(%digest, "registry: no member that answers has this blob");
             }
         }
         Ok(here)

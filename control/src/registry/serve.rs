@@ -75,7 +75,7 @@ where
         }
         Operation::GetBlob { name, digest } => {
             if !query.is_from_member() {
-                others::ensure(&registry.others, &registry.blobs, &name, &digest).await?;
+                others::ensure(&registry.others, &registry.blobs, &name, &digest).await;
             }
             get_blob(registry, &digest, parts.method == Method::HEAD).await
         }
@@ -166,7 +166,7 @@ async fn check_manifest(
     let media_type = media_type.ok_or_else(|| Error::manifest_invalid("Content-Type is missing"))?;
     let blobs = super::catalog::blobs_of(&manifest)?;
     for digest in &blobs {
-        if !others::ensure(&registry.others, &registry.blobs, name, digest).await? {
+        if !others::ensure(&registry.others, &registry.blobs, name, digest).await {
             return Err(Error::manifest_blob_unknown(digest.as_str()));
         }
     }
@@ -246,7 +246,7 @@ where
 {
     if let Some(mounted) = query.get("mount") {
         let digest = Digest::parse(&mounted)?;
-        if others::ensure(&registry.others, &registry.blobs, name, &digest).await? {
+        if others::ensure(&registry.others, &registry.blobs, name, &digest).await {
             return Ok(created(&format!("/v2/{}/blobs/{digest}", name.as_str()), &digest));
         }
     }

@@ -103,7 +103,6 @@ fn go_on(config: &Config, mut folder: Folder) -> Result<Identity, StartError> {
     }
     let told = config.service_cidr.as_ref().or(folder.service_cidr.as_ref());
     let service_cidr = told.map_or(SERVICE_CIDR, String::as_str).to_owned();
-    folder.service_cidr = Some(service_cidr.clone());
     let authority = CertificateAuthority::load_or_create(&config.data_dir)?;
     Ok(Identity { folder, service_cidr, authority, began: Began::Continued })
 }

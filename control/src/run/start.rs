@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use isopod_raft_store::{Driver, Founding, OpenError, Store};
-use k8s_openapi::api::core::v1::Service;
 use prometheus_client::registry::Registry as Metrics;
 use tokio_util::sync::CancellationToken;
 
@@ -51,10 +50,6 @@ impl Member {
         let advertised = listening.as_ref().map(|listening| listening.advertised.clone());
         let Identity { mut folder, service_cidr, authority, began } =
             Box::pin(begin::begin(&config, &api.advertised, advertised.as_deref())).await?;
-        let service_range = match asked {
-            Some(range) => range,
-            None => service_cidr.parse()?,
-        };
         let authority = Arc::new(authority);
         let (issuer, member) = (Arc::clone(&authority), folder.member.0);
         let peer_tls = tls::peers(&authority, Own::new(ca::LIFE, move || issuer.issue_peer(member))?)?;
@@ -63,8 +58,9 @@ impl Member {
         if listening.is_none() && store.members().borrow().voters != [folder.member] {
             return Err(StartError::NotAlone { dir: config.data_dir });
         }
-        check_range(&store, service_range)?;
-        folder.had_store = true;
+        let service_range = service_range(&store, asked, &service_cidr)?;
+        let service_cidr = service_range.to_string();
+        (folder.service_cidr, folder.had_store) = (Some(service_cidr.clone()), true);
         folder.write(&config.data_dir)?;
         let follower = Follower {
             own: folder.member,
@@ -211,14 +207,16 @@ impl Parts<'_> {
     }
 }
 
-/// The Services that the store has must be of the range; a restored folder does not know theirs.
-fn check_range(store: &Store, range: ServiceRange) -> Result<(), StartError> {
-    let (state, key) =
-        (store.snapshot(), isopod_spec::registry::kind_of::<Service>().key("default", "kubernetes"));
-    let api = state.get(&key).and_then(|entry| objects::try_decode::<Service>(entry).ok());
-    match api.and_then(|api| api.spec?.cluster_ip?.parse().ok()) {
-        Some(first) if first != range.first() => Err(StartError::OtherRange { first, range }),
-        _ => Ok(()),
+/// The range that the store says, as that of a restored folder does; else the one that is asked for, or is `known` otherwise.
+fn service_range(
+    store: &Store,
+    asked: Option<ServiceRange>,
+    known: &str,
+) -> Result<ServiceRange, StartError> {
+    match (ServiceRange::stored(&store.snapshot()), asked) {
+        (Some(stored), Some(asked)) if stored != asked => Err(StartError::OtherRange { stored, asked }),
+        (Some(range), _) | (_, Some(range)) => Ok(range),
+        (None, None) => Ok(known.parse()?),
     }
 }
 

@@ -55,7 +55,7 @@ impl Activity {
     /// Counts a request until the guard is dropped.
     pub(super) fn begin(self: &Arc<Activity>) -> Open {
         self.open.fetch_add(1, Ordering::Relaxed);
-        Open { activity: Arc::clone(self), untaken: 0 }
+        Open { activity: Arc::clone(self), untaken: None }
     }
 
     /// Somebody on this connection has shown who they are; whether that is news.
@@ -81,7 +81,28 @@ impl Activity {
 /// A request that is not answered to its end.
 pub(super) struct Open {
     activity: Arc<Activity>,
-    untaken: usize,
+    untaken: Option<Untaken>,
+}
+
+/// So many bytes count against a stranger while this lives.
+struct Untaken(Arc<Activity>, usize);
+
+impl Drop for Untaken {
+    fn drop(&mut self) {
+        self.0.untaken.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+/// Bytes that count until they have left: HTTP/2 takes all of a body as soon as the client has room for one byte.
+struct Counted {
+    bytes: Bytes,
+    _untaken: Untaken,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 impl Open {
@@ -91,31 +112,31 @@ impl Open {
             return true;
         }
         let bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        self.untaken = bytes.clamp(ANSWER_BYTES_MIN, UNTAKEN_BYTES_MAX);
-        self.activity.untaken.fetch_add(self.untaken, Ordering::Relaxed) < UNTAKEN_BYTES_MAX
+        let bytes = bytes.clamp(ANSWER_BYTES_MIN, UNTAKEN_BYTES_MAX);
+        self.untaken = Some(Untaken(Arc::clone(&self.activity), bytes));
+        self.activity.untaken.fetch_add(bytes, Ordering::Relaxed) < UNTAKEN_BYTES_MAX
     }
 }
 
 impl Drop for Open {
     fn drop(&mut self) {
-        let Open { activity, untaken } = self;
+        let activity = &self.activity;
         let at = u64::try_from(activity.began.elapsed().as_millis()).unwrap_or(u64::MAX);
         activity.last.store(at, Ordering::Relaxed);
         activity.open.fetch_sub(1, Ordering::Relaxed);
-        activity.untaken.fetch_sub(*untaken, Ordering::Relaxed);
     }
 }
 
 /// The body of an answer, whose request is open until it was sent.
 pub(super) struct Attended {
     body: ResponseBody,
-    _open: Open,
+    open: Open,
 }
 
 impl Attended {
     /// This body of that request.
     pub(super) fn new(body: ResponseBody, open: Open) -> Attended {
-        Attended { body, _open: open }
+        Attended { body, open }
     }
 }
 
@@ -127,7 +148,13 @@ impl Body for Attended {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        polled.map_ok(|frame| {
+            frame.map_data(|bytes| match self.open.untaken.take() {
+                Some(_untaken) => Bytes::from_owner(Counted { bytes, _untaken }),
+                None => bytes,
+            })
+        })
     }
 
     fn is_end_stream(&self) -> bool {
@@ -161,14 +188,19 @@ mod tests {
         assert!(!is_idle(&activity).await, "who is known has more time");
     }
 
-    #[test]
-    fn a_stranger_may_leave_few_answers_untaken() {
+    #[tokio::test]
+    async fn a_stranger_may_leave_few_answers_untaken() {
         use http_body_util::{BodyExt as _, Full};
         let body = Full::new(Bytes::from(vec![0; UNTAKEN_BYTES_MAX / 2])).map_err(Into::into).boxed_unsync();
         let activity = Activity::new();
         let mut open = [(); 3].map(|()| activity.begin());
         assert_eq!(open.each_mut().map(|open| open.is_answered(&body)), [true, true, false]);
-        drop(open);
-        assert!(activity.begin().is_answered(&body));
+        let [first, second, third] = open;
+        let handed_on = Attended::new(body, first).frame().await;
+        drop(third);
+        let none = Full::new(Bytes::new()).map_err(Into::into).boxed_unsync();
+        assert!(!activity.begin().is_answered(&none), "its bytes have not left");
+        drop((handed_on, second));
+        assert!(activity.begin().is_answered(&none));
     }
 }

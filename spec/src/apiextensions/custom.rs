@@ -122,7 +122,7 @@ impl Version {
 }
 
 /// Numbers without a fraction become integers, as in Go, whose clients read no `1.0` into one.
-fn make_whole(value: &mut Value) {
+pub(super) fn make_whole(value: &mut Value) {
     match value {
         Value::Number(number) if number.is_f64() => {
             if let Some(whole) = whole(number) {
@@ -136,7 +136,7 @@ fn make_whole(value: &mut Value) {
 }
 
 /// Metadata is of a built-in type, and has its one spelling.
-fn read_metadata(metadata: &Value) -> Result<ObjectMeta, serde_json::Error> {
+pub(super) fn read_metadata(metadata: &Value) -> Result<ObjectMeta, serde_json::Error> {
     static MESSAGE: LazyLock<MessageRef<'static>> = LazyLock::new(|| {
         let mut all = schema::built_in().messages();
         all.find(|message| message.name().ends_with(".meta.v1.ObjectMeta")).expect("the table has it")

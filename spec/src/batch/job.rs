@@ -57,7 +57,8 @@ impl Resource for Job {
         let spec = self.spec.get_or_insert_default();
         default_spec(spec);
         let labels = spec.template.metadata.as_ref().and_then(|meta| meta.labels.clone());
-        if self.metadata.labels.as_ref().is_none_or(|own| own.is_empty()) {
+        // A Job without labels has those of its pods, once these have all of theirs.
+        if spec.selector.is_some() && self.metadata.labels.as_ref().is_none_or(|own| own.is_empty()) {
             self.metadata.labels = labels.filter(|labels| !labels.is_empty());
         }
         self.status.get_or_insert_default();
@@ -68,10 +69,6 @@ impl Resource for Job {
         if let Some(spec) = &mut self.spec
             && spec.manual_selector != Some(true)
         {
-            // A Job without labels of its own has those of its pods.
-            self.metadata.labels.take_if(|own| {
-                spec.template.metadata.as_ref().and_then(|meta| meta.labels.as_ref()) == Some(own)
-            });
             select_own_pods(spec, &self.metadata);
             self.set_defaults();
         }

@@ -90,7 +90,7 @@ fn validate_item(item: &LimitRangeItem, path: &Path<'_>, errors: &mut FieldError
     ];
     for (position, (field, what, amounts)) in bounds.into_iter().enumerate() {
         let (path, Some(amounts)) = (path.child(field), amounts) else { continue };
-        if item.type_ != "PersistentVolumeClaim" {
+        if matches!(item.type_.as_str(), "Container" | "Pod") {
             validate_amounts(amounts, &path, errors);
         }
         for (name, own) in amounts {

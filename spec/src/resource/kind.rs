@@ -419,7 +419,8 @@ fn has_too_many_items(json: &[u8]) -> bool {
     while let Some(&byte) = bytes.next() {
         match byte {
             b' ' | b'\t' | b'\r' | b'\n' => continue,
-            b'{' => items += usize::from(matches!(before, b'[' | b',')),
+            // A null becomes an empty object.
+            b'{' | b'n' => items += usize::from(matches!(before, b'[' | b',')),
             b'"' => {
                 while bytes.find(|byte| matches!(byte, b'"' | b'\\')) == Some(&b'\\') {
                     bytes.next();

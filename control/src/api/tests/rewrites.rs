@@ -66,6 +66,11 @@ async fn a_job_that_is_deleted_without_a_policy_leaves_its_pods() {
     member.created(JOBS, &job("j")).await;
     let deleted = member.delete(&format!("{JOBS}/j"), None).await.json();
     assert_eq!(deleted["metadata"]["finalizers"], json!(["orphan"]));
+    let mut decided = job("decided");
+    decided["metadata"]["finalizers"] = json!(["foregroundDeletion"]);
+    member.created(JOBS, &decided).await;
+    let deleted = member.delete(&format!("{JOBS}/decided"), None).await.json();
+    assert_eq!(deleted["metadata"]["finalizers"], decided["metadata"]["finalizers"]);
 }
 
 #[tokio::test]
@@ -168,8 +173,10 @@ async fn a_key_that_means_something_to_the_json_library_is_a_key() {
 #[tokio::test]
 async fn bodies_that_would_grow_without_measure_are_refused() {
     let member = Member::start().await;
-    let refused = member.post(PODS, &pod(json!({"volumes": vec![json!({}); 200_000]}))).await;
-    assert!(refused.status().contains("may hold 20000 objects together"), "{}", refused.text());
+    for item in [json!({}), Value::Null] {
+        let refused = member.post(PODS, &pod(json!({"volumes": vec![item; 200_000]}))).await;
+        assert!(refused.status().contains("may hold 20000 objects together"), "{}", refused.text());
+    }
     let braces = json!({"metadata": {"name": "a"}, "data": {"a": ",{\\\"".repeat(50_000)}});
     member.created("/api/v1/namespaces/default/configmaps", &braces).await;
 
@@ -185,4 +192,21 @@ async fn bodies_that_would_grow_without_measure_are_refused() {
     let mut widget = super::custom::widget("w");
     widget["spec"]["deep"] = json!({});
     assert_eq!(member.post(super::custom::WIDGETS, &widget).await.code, 413);
+}
+
+#[tokio::test]
+async fn an_eviction_of_another_pod_or_version_leaves_no_mark() {
+    let member = Member::start().await;
+    let made = member.created(PODS, &pod(json!({"nodeName": "n"}))).await;
+    let evict = async |preconditions: Value| {
+        let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"},
+            "deleteOptions": {"preconditions": preconditions}});
+        member.post(&format!("{PODS}/p/eviction"), &eviction).await.code
+    };
+    assert_eq!(
+        [evict(json!({"uid": "other"})).await, evict(json!({"resourceVersion": "1"})).await],
+        [409, 409]
+    );
+    assert_eq!(member.get(&format!("{PODS}/p")).await.json(), made);
+    assert_eq!(evict(json!({"resourceVersion": made["metadata"]["resourceVersion"]})).await, 201);
 }

@@ -34,14 +34,17 @@ impl Controller for EndpointsController {
 
     fn plan(&mut self, key: &ObjectKey, view: &View, _now: Timestamp) -> Planned<Action> {
         let service = view.services.get(key).filter(|service| is_kept(service));
-        let Some(service) = service.filter(|service| !facts::is_terminating(&service.metadata)) else {
+        let stored = view.endpoints.get(key);
+        // One that is being deleted may wait for its Endpoints to go.
+        let Some(service) =
+            service.filter(|service| stored.is_some() || !facts::is_terminating(&service.metadata))
+        else {
             return Planned::nothing();
         };
         let groups = desired::groups(service, &pods_of(service, view), &BTreeMap::new());
         // Endpoints know one family of addresses: the Service's first.
         let first = groups.first().map(|group| group.family);
         let groups: Vec<_> = groups.into_iter().filter(|group| Some(group.family) == first).collect();
-        let stored = view.endpoints.get(key);
         Planned { plan: plan(service, &groups, stored.map(|stored| &**stored)), again_after: None }
     }
 

@@ -37,9 +37,11 @@ fn what_is_not_leaving_yet_is_deleted_and_the_rest_is_told() {
         content(pods, "b", false, &["example.com/hold"]),
         content(maps, "c", false, &[]),
     ];
+    let without_pods = plan(&terminating(), content[2..].to_vec(), Timestamp::UNIX_EPOCH);
     let plan = plan(&terminating(), content, Timestamp::UNIX_EPOCH);
-    let deleted: Vec<&str> = plan.delete.iter().map(|object| object.key.name()).collect();
-    assert_eq!(deleted, ["b", "c"]);
+    for (plan, expected) in [(&plan, ["b"]), (&without_pods, ["c"])] {
+        assert_eq!(plan.delete.iter().map(|object| object.key.name()).collect::<Vec<_>>(), expected);
+    }
     assert!(!plan.is_empty);
     let conditions = plan.status.unwrap().conditions.unwrap();
     let told: Vec<String> = conditions

@@ -77,6 +77,8 @@ fn smallest(rules: &[PolicyRule]) -> Option<Vec<Permission<'_>>> {
         if small.len().checked_add(count)? > SMALLEST_MAX {
             return None;
         }
+        // Groups without resources give nothing, however many they are.
+        let groups = if things == 0 { BTreeSet::new() } else { groups };
         for verb in verbs {
             small.extend(urls.iter().map(|url| (verb, On::Url(url))));
             for (group, resource) in

@@ -5,11 +5,10 @@
 
 use std::collections::{HashMap, HashSet};
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde::Deserialize as _;
 use serde_json::{Map, Number, Value};
 
 use super::{Additional, Bounds, Edge, Kind, List, Node, format};
+use crate::apiextensions::custom::read_metadata;
 use crate::field_error::{FieldErrors, Path, Shown};
 
 /// Errors after which nothing more is looked for.
@@ -86,8 +85,8 @@ impl<'e> Checker<'e> {
                     self.errors.required(&path.child(name), "must not be empty");
                 }
             }
-            if let Some(metadata) = fields.get("metadata")
-                && let Err(error) = Option::<ObjectMeta>::deserialize(metadata)
+            if let Some(metadata) = fields.get("metadata").filter(|metadata| !metadata.is_null())
+                && let Err(error) = read_metadata(metadata)
             {
                 self.errors.invalid(&path.child("metadata"), measured(metadata), &error.to_string());
             }

@@ -88,7 +88,10 @@ impl Compiler<'_> {
             properties: self.properties(schema, path, inside),
             additional: self.additional(schema, path, inside),
             items: self.items(schema, path, inside),
-            default: schema.default.as_ref().map(|default| default.0.clone()),
+            default: schema.default.clone().map(|mut default| {
+                crate::apiextensions::custom::make_whole(&mut default.0);
+                default.0
+            }),
             list: match schema.x_kubernetes_list_type.as_deref() {
                 Some("set") => List::Set,
                 Some("map") => List::Map(schema.x_kubernetes_list_map_keys.clone().unwrap_or_default()),

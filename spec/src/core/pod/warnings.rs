@@ -17,6 +17,7 @@ pub(crate) fn of(spec: &PodSpec, path: &Path<'_>) -> Vec<String> {
         for (index, container) in list.iter().enumerate() {
             repeated_ports(container, &list_path.index(index), &mut warnings);
             repeated_variables(container, &list_path.index(index), &mut warnings);
+            own_restarts(container, field == "initContainers", &list_path.index(index), &mut warnings);
         }
     }
     if spec.resources.as_ref().is_some_and(|own| own.limits.is_some() || own.requests.is_some()) {
@@ -31,6 +32,20 @@ pub(crate) fn of(spec: &PodSpec, path: &Path<'_>) -> Vec<String> {
         ));
     }
     warnings
+}
+
+/// Of what a container says about its restarts, nodes heed only what makes an init container a sidecar.
+fn own_restarts(container: &Container, is_init: bool, path: &Path<'_>, warnings: &mut Vec<String>) {
+    let has_policy =
+        container.restart_policy.as_deref().is_some_and(|policy| !(is_init && policy == "Always"));
+    for (field, is_set) in
+        [("restartPolicy", has_policy), ("restartPolicyRules", container.restart_policy_rules.is_some())]
+    {
+        if is_set {
+            warnings
+                .push(format!("{}: has no effect yet; the pod's restartPolicy counts", path.child(field)));
+        }
+    }
 }
 
 fn repeated_ports(container: &Container, path: &Path<'_>, warnings: &mut Vec<String>) {
