@@ -15,6 +15,9 @@ use super::error::Error;
 use super::reference::{Digest, Reference, RepositoryName};
 use super::sweep::digests;
 
+/// How often the deletion of a manifest gives way to pushes.
+const DELETE_TRIES: usize = 8;
+
 /// A stored manifest.
 pub(super) struct Manifest {
     pub(super) digest: Digest,
@@ -47,11 +50,7 @@ impl Catalog {
         name: &RepositoryName,
         reference: &Reference,
     ) -> Result<Option<Manifest>, Error> {
-        let snapshot = self
-            .store
-            .linearizable()
-            .await
-            .map_err(|e| Error::internal("read the registry's catalog", &e))?;
+        let snapshot = self.newest().await?;
         let digest = resolve(&snapshot, name, reference)?;
         Ok(digest.and_then(|digest| stored(&snapshot, name, &digest)))
     }
@@ -86,24 +85,25 @@ impl Catalog {
 
     /// Removes a tag, or a manifest with all its tags. `false` when there is none.
     pub(super) async fn delete(&self, name: &RepositoryName, reference: &Reference) -> Result<bool, Error> {
-        let (present, mut ops) = match reference {
-            Reference::Tag(tag) => (tag_key(name, tag), vec![]),
-            Reference::Digest(digest) => {
-                let mut ops = self.untag(name, digest);
-                ops.push(Op::Delete(platform_key(name, digest)));
-                ops.push(Op::Delete(wants_key(name, digest)));
-                (manifest_key(name, digest), ops)
+        let digest = match reference {
+            Reference::Digest(digest) => digest,
+            Reference::Tag(tag) => {
+                let key = tag_key(name, tag);
+                let txn = Txn { compares: vec![Compare::Present(key.clone())], ops: vec![Op::Delete(key)] };
+                return self.commit(txn).await;
             }
         };
-        ops.push(Op::Delete(present.clone()));
-        self.commit(Txn { compares: vec![Compare::Present(present)], ops }).await
+        for _ in 0..DELETE_TRIES {
+            let Some(txn) = deletion(&self.newest().await?, name, digest) else { return Ok(false) };
+            if self.commit(txn).await? {
+                return Ok(true);
+            }
+        }
+        Err(Error::unavailable(format!("the tags of {digest} keep changing: try again")))
     }
 
-    fn untag(&self, name: &RepositoryName, digest: &Digest) -> Vec<Op> {
-        let snapshot = self.store.snapshot();
-        let tags = snapshot.range(&KeyRange::prefix(tag_prefix(name)));
-        let named = tags.filter(|(_, entry)| entry.value == digest.as_str().as_bytes());
-        named.map(|(key, _)| Op::Delete(key.clone())).collect()
+    async fn newest(&self) -> Result<Snapshot, Error> {
+        self.store.linearizable().await.map_err(|e| Error::internal("read the registry's catalog", &e))
     }
 
     async fn commit(&self, txn: Txn) -> Result<bool, Error> {
@@ -133,8 +133,8 @@ impl Catalog {
     }
 
     /// Tags of a repository in order; `None` when the repository is not known.
-    pub(super) fn tags(&self, name: &RepositoryName) -> Option<Vec<String>> {
-        let snapshot = self.store.snapshot();
+    pub(super) async fn tags(&self, name: &RepositoryName) -> Result<Option<Vec<String>>, Error> {
+        let snapshot = self.newest().await?;
         let prefix = tag_prefix(name);
         let tags: Vec<String> = snapshot
             .range(&KeyRange::prefix(prefix.clone()))
@@ -142,12 +142,12 @@ impl Catalog {
             .collect();
         let manifests = KeyRange::prefix(format!("{MANIFESTS}{}@", name.as_str()));
         let known = !tags.is_empty() || snapshot.range(&manifests).next().is_some();
-        known.then_some(tags)
+        Ok(known.then_some(tags))
     }
 
     /// All repositories in order.
-    pub(super) fn repositories(&self) -> Vec<String> {
-        let snapshot = self.store.snapshot();
+    pub(super) async fn repositories(&self) -> Result<Vec<String>, Error> {
+        let snapshot = self.newest().await?;
         let mut names: Vec<String> = snapshot
             .range(&KeyRange::prefix(MANIFESTS))
             .filter_map(|(key, _)| {
@@ -157,8 +157,23 @@ impl Catalog {
             .collect();
         names.sort();
         names.dedup();
-        names
+        Ok(names)
     }
+}
+
+/// What removes a manifest with the tags that name it, as long as they do; `None` when there is no such manifest.
+fn deletion(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> Option<Txn> {
+    let manifest = manifest_key(name, digest);
+    // A push that gives it another tag writes it anew.
+    let mut compares = vec![Compare::Modified(manifest.clone(), snapshot.get(&manifest)?.modified)];
+    let mut ops = [manifest, platform_key(name, digest), wants_key(name, digest)].map(Op::Delete).to_vec();
+    for (tag, entry) in snapshot.range(&KeyRange::prefix(tag_prefix(name))) {
+        if entry.value == digest.as_str().as_bytes() {
+            compares.push(Compare::Modified(tag.clone(), entry.modified));
+            ops.push(Op::Delete(tag.clone()));
+        }
+    }
+    Some(Txn { compares, ops })
 }
 
 /// The layers and the config that a manifest names.

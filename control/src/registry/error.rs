@@ -26,6 +26,10 @@ impl Error {
         Error::new(StatusCode::BAD_REQUEST, "DIGEST_INVALID", message)
     }
 
+    pub(super) fn is_digest_invalid(&self) -> bool {
+        self.code == "DIGEST_INVALID"
+    }
+
     pub(super) fn tag_invalid(tag: &str) -> Error {
         Error::new(StatusCode::BAD_REQUEST, "TAG_INVALID", format!("invalid tag or digest {tag:?}"))
     }

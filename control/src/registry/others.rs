@@ -122,7 +122,7 @@ pub(super) async fn ensure_from(
     false
 }
 
-/// Fetches a blob from one member; `false` when it has none.
+/// Fetches a blob from one member; `false` when it has none, or a damaged one.
 async fn fetch(
     others: &Arc<dyn Others>,
     address: &str,
@@ -147,8 +147,11 @@ async fn fetch(
     let received = tokio::time::timeout(transfer_timeout(length), receive).await;
     match received {
         Ok(Ok(())) => Ok(true),
+        Ok(Err(error)) if error.is_digest_invalid() => {
+            tracing::error!(address, %digest, "registry: a member's copy of a blob is damaged");
+            Ok(false)
+        }
         Ok(Err(error)) => {
-            // Ended already when the digest was wrong.
             blobs.cancel(&id).await.ok();
             Err(error.message.into())
         }
@@ -170,7 +173,7 @@ pub(super) async fn spread(
     let needed = addresses.len().div_ceil(2);
     let mut giving = Vec::with_capacity(addresses.len());
     for address in &addresses {
-        giving.push(give(others, address, blobs, name, digests));
+        giving.push(give_all(others, address, blobs, name, digests));
     }
     let given = join_all(giving).await;
     let holding = given.iter().filter(|given| given.is_ok()).count();
@@ -189,14 +192,28 @@ pub(super) async fn spread(
     Ok(())
 }
 
-/// Gives one member what it lacks.
-pub(super) async fn give(
+async fn give_all(
     others: &Arc<dyn Others>,
     address: &str,
     blobs: &Blobs,
     name: &RepositoryName,
     digests: &[Digest],
 ) -> Result<(), BoxError> {
+    match give(others, address, blobs, name, digests).await?.first() {
+        Some(digest) => Err(format!("it refused what is here as {digest}").into()),
+        None => Ok(()),
+    }
+}
+
+/// Gives one member what it lacks. Returns what it refused, as it does a damaged copy.
+pub(super) async fn give(
+    others: &Arc<dyn Others>,
+    address: &str,
+    blobs: &Blobs,
+    name: &RepositoryName,
+    digests: &[Digest],
+) -> Result<Vec<Digest>, BoxError> {
+    let mut refused = Vec::new();
     for digest in digests {
         let head = request(Method::HEAD, &blob_path(name, digest), empty());
         let head = tokio::time::timeout(ANSWER_TIMEOUT, others.ask(address.to_owned(), head)).await??;
@@ -208,11 +225,16 @@ pub(super) async fn give(
         let path = format!("/v2/{}/blobs/uploads/?digest={digest}", name.as_str());
         let upload = others.ask(address.to_owned(), request(Method::POST, &path, content));
         let answer = tokio::time::timeout(transfer_timeout(length), upload).await??;
-        if answer.status() != StatusCode::CREATED {
-            return Err(format!("it answered {} to the upload of {digest}", answer.status()).into());
+        match answer.status() {
+            StatusCode::CREATED => {}
+            StatusCode::BAD_REQUEST => {
+                tracing::error!(address, %digest, "registry: a member refuses a blob; the copy here may be damaged");
+                refused.push(digest.clone());
+            }
+            status => return Err(format!("it answered {status} to the upload of {digest}").into()),
         }
     }
-    Ok(())
+    Ok(refused)
 }
 
 fn transfer_timeout(bytes: u64) -> Duration {

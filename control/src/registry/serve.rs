@@ -54,11 +54,12 @@ where
     match route(&parts.method, parts.uri.path())? {
         Operation::Base => Ok(json(StatusCode::OK, &serde_json::json!({}))),
         Operation::Catalog => {
-            let (names, next) = query.page(parts.uri.path(), registry.catalog.repositories());
+            let (names, next) = query.page(parts.uri.path(), registry.catalog.repositories().await?);
             Ok(page(&serde_json::json!({ "repositories": names }), next))
         }
         Operation::Tags(name) => {
-            let tags = registry.catalog.tags(&name).ok_or_else(|| Error::name_unknown(name.as_str()))?;
+            let tags =
+                registry.catalog.tags(&name).await?.ok_or_else(|| Error::name_unknown(name.as_str()))?;
             let (tags, next) = query.page(parts.uri.path(), tags);
             Ok(page(&serde_json::json!({ "name": name.as_str(), "tags": tags }), next))
         }

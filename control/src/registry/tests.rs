@@ -301,3 +301,15 @@ async fn images_for_docker_are_told_from_webassembly() {
     fixture.send("DELETE", &format!("/v2/app/manifests/{digest}"), &[], b"").await;
     assert!(!runtimes.needs_docker("registry.local/app:linux"));
 }
+
+#[tokio::test]
+async fn a_damaged_blob_keeps_no_other_from_the_members_that_stay() {
+    let (mut own, near) = (fixture(Limits::default()).await, fixture(Limits::default()).await);
+    own.push_app("v1").await;
+    let mut blobs = [Digest::of(b"{}"), Digest::of(b"\0asm")];
+    blobs.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+    std::fs::write(own.registry.blobs.path(&blobs[0]), "damaged").expect("written");
+    own.registry = own.beside(vec![Some(near.registry.clone())]);
+    own.registry.do_without(None, true).await.expect("it may leave");
+    assert_eq!(blobs.map(|digest| near.registry.blobs.path(&digest).exists()), [false, true]);
+}
