@@ -52,7 +52,7 @@ impl Cluster {
             listen_peers: None,
             advertise: None,
             name: None,
-            service_cidr: Some(args.service_cidr.clone()),
+            service_cidr: args.service_cidr.clone(),
             node_certificate_life: LIFE,
             limits: Limits::default(),
         })

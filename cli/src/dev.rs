@@ -30,9 +30,9 @@ pub(crate) struct Args {
     /// Range of pod addresses, inside 127.0.0.0/8
     #[arg(long, env = "ISOPOD_POD_CIDR", value_name = "R", default_value = "127.42.0.0/16")]
     pub(crate) pod_cidr: String,
-    /// Range of Service addresses, inside 127.0.0.0/8
-    #[arg(long, env = "ISOPOD_SERVICE_CIDR", value_name = "R", default_value = "127.43.0.0/16")]
-    pub(crate) service_cidr: String,
+    /// Range of Service addresses, inside 127.0.0.0/8 [default: that of the folder's cluster, or 127.43.0.0/16]
+    #[arg(long, env = "ISOPOD_SERVICE_CIDR", value_name = "R")]
+    pub(crate) service_cidr: Option<String>,
     #[command(flatten)]
     pub(crate) network: network::Args,
     #[command(flatten)]

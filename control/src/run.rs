@@ -98,6 +98,16 @@ pub enum StartError {
         /// What this start was told.
         asked: ServiceRange,
     },
+    /// The store does not say its range, and this one cannot be it.
+    #[error(
+        "the Services of this cluster begin at {first}, which {range} does not: give their range with --service-cidr"
+    )]
+    OtherFirstAddress {
+        /// The address of `default/kubernetes`.
+        first: std::net::Ipv4Addr,
+        /// What this start was told, or the default.
+        range: ServiceRange,
+    },
     /// Its state is gone, and nobody else has it.
     #[error(
         "{} has lost its store, and there is no other member to fetch it from: restore a snapshot into an empty folder (isopod snapshot restore), or delete this one to begin anew",

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use isopod_raft_store::{Driver, Founding, OpenError, Store};
+use k8s_openapi::api::core::v1::Service;
 use prometheus_client::registry::Registry as Metrics;
 use tokio_util::sync::CancellationToken;
 
@@ -213,10 +214,22 @@ fn service_range(
     asked: Option<ServiceRange>,
     known: &str,
 ) -> Result<ServiceRange, StartError> {
-    match (ServiceRange::stored(&store.snapshot()), asked) {
-        (Some(stored), Some(asked)) if stored != asked => Err(StartError::OtherRange { stored, asked }),
-        (Some(range), _) | (_, Some(range)) => Ok(range),
-        (None, None) => Ok(known.parse()?),
+    let state = store.snapshot();
+    let range = match (ServiceRange::stored(&state), asked) {
+        (Some(stored), Some(asked)) if stored != asked => {
+            return Err(StartError::OtherRange { stored, asked });
+        }
+        (Some(range), _) | (_, Some(range)) => range,
+        (None, None) => known.parse()?,
+    };
+    // A store that does not say it yet still has a Service at the range's first address.
+    let key = isopod_spec::registry::kind_of::<Service>().key("default", "kubernetes");
+    let api = state.get(&key).and_then(|entry| objects::try_decode::<Service>(entry).ok());
+    match api.and_then(|api| api.spec?.cluster_ip?.parse().ok()) {
+        Some(first) if first != range.first() && ServiceRange::stored(&state).is_none() => {
+            Err(StartError::OtherFirstAddress { first, range })
+        }
+        _ => Ok(range),
     }
 }
 
