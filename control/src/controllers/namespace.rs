@@ -25,6 +25,8 @@ pub(crate) struct Content {
     /// Its deletion has begun: it waits for a grace period or finalizers.
     pub(crate) is_leaving: bool,
     pub(crate) finalizers: Vec<String>,
+    /// It is a pod that has ended and waits for finalizers alone, such as that of its Job.
+    pub(crate) has_ended: bool,
 }
 
 /// What to do about a namespace that is being deleted.
@@ -56,9 +58,9 @@ pub(crate) fn plan(namespace: &Namespace, content: Vec<Content>, now: Timestamp)
     let status = (namespace.status.as_ref() != Some(&status)).then_some(status);
     // Pods go first, and have their accounts and Secrets until they have ended.
     let is_pod = |object: &Content| Arc::ptr_eq(&object.kind, isopod_spec::registry::kind_of::<Pod>());
-    let has_pods = content.iter().any(is_pod);
+    let has_pods = content.iter().any(|object| is_pod(object) && !object.has_ended);
     let delete =
-        content.into_iter().filter(|object| !object.is_leaving && is_pod(object) == has_pods).collect();
+        content.into_iter().filter(|object| !object.is_leaving && (is_pod(object) || !has_pods)).collect();
     Plan { delete, status, is_empty: false }
 }
 

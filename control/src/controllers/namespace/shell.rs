@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use isopod_raft_store::{KeyRange, Snapshot};
-use isopod_spec::registry::Kinds;
+use isopod_spec::registry::{self, Kinds};
 use isopod_spec::resource::{Target, plain_metadata};
 use isopod_spec::status::Status;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::{Content, finalized, is_emptied, plan};
@@ -17,7 +17,7 @@ use crate::cache::{Change, ObjectKey, View};
 use crate::controllers::calm::Calm;
 use crate::controllers::runner::{Controller, Planned, Shell};
 use crate::controllers::{facts, outcome};
-use crate::objects::{Commit, DeleteOptions};
+use crate::objects::{Commit, DeleteOptions, try_decode};
 
 /// Deletions under way at the same time.
 const TOGETHER: usize = 256;
@@ -85,7 +85,10 @@ fn content(kinds: &Kinds, snapshot: &Snapshot, namespace: &str) -> Vec<Content> 
         let range = KeyRange::prefix(kind.prefix(Some(namespace)));
         for (_, entry) in snapshot.range(&range) {
             let meta: ObjectMeta = serde_json::from_slice(&plain_metadata(&entry.value)).unwrap_or_default();
+            let is_held_pod = Arc::ptr_eq(kind, registry::kind_of::<Pod>()) && meta.finalizers.is_some();
+            let phase = is_held_pod.then(|| try_decode::<Pod>(entry).ok()?.status?.phase).flatten();
             content.push(Content {
+                has_ended: matches!(phase.as_deref(), Some("Succeeded" | "Failed")),
                 kind: kind.clone(),
                 key: ObjectKey::of(&meta),
                 is_leaving: facts::is_terminating(&meta),

@@ -26,7 +26,13 @@ fn terminating() -> Namespace {
 
 fn content(kind: &Arc<Kind>, name: &str, is_leaving: bool, finalizers: &[&str]) -> Content {
     let finalizers = finalizers.iter().map(|finalizer| (*finalizer).to_owned()).collect();
-    Content { kind: kind.clone(), key: ObjectKey::new("shop", name), is_leaving, finalizers }
+    Content {
+        kind: kind.clone(),
+        key: ObjectKey::new("shop", name),
+        is_leaving,
+        finalizers,
+        has_ended: false,
+    }
 }
 
 #[test]
@@ -78,4 +84,15 @@ fn a_namespace_that_is_not_being_deleted_is_left_alone() {
     let plan =
         plan(&namespace, vec![content(registry::kind_of::<Pod>(), "a", false, &[])], Timestamp::UNIX_EPOCH);
     assert!(plan.delete.is_empty() && plan.status.is_none() && !plan.is_empty);
+}
+
+#[test]
+fn a_pod_that_has_ended_does_not_keep_the_job_that_holds_it() {
+    let job = content(registry::kind_of::<k8s_openapi::api::batch::v1::Job>(), "work", false, &[]);
+    let pod = content(registry::kind_of::<Pod>(), "work-0", true, &["batch.kubernetes.io/job-tracking"]);
+    let deleted = |has_ended| {
+        let content = vec![Content { has_ended, ..pod.clone() }, job.clone()];
+        plan(&terminating(), content, Timestamp::UNIX_EPOCH).delete.len()
+    };
+    assert_eq!((deleted(false), deleted(true)), (0, 1));
 }
