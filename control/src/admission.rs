@@ -1,8 +1,8 @@
 //! What happens between decoding and storing: defaults that need other objects, and checks against them.
 //!
-//! Admission reads the snapshot that its write is compared against: what it relied on becomes a compare of the
-//! write's transaction, so that no race makes it wrong. All of it is pure; the store is only read through the
-//! snapshot given.
+//! What must never be wrong (the namespace and the definition live, an address is free) becomes a compare of the write's
+//! transaction. Defaults and bounds, as of LimitRanges, are those that this member has seen, like upstream's. All of it is pure;
+//! the store is only read through the snapshot given.
 
 pub(crate) mod addresses;
 mod default_class;
@@ -53,8 +53,11 @@ pub(crate) struct Additions {
 const IMMORTAL: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
 
 /// Whether admission fills in something that another try must choose again.
-pub(crate) fn assigns(kind: &Kind) -> bool {
-    is_kind::<Service>(kind)
+pub(crate) fn fills_in(kind: &Kind) -> bool {
+    is_kind::<Pod>(kind)
+        || is_kind::<Service>(kind)
+        || is_kind::<PersistentVolumeClaim>(kind)
+        || is_kind::<Ingress>(kind)
 }
 
 /// Admits a new object, prepared and not yet validated. `seed` chooses among what is free.
@@ -134,10 +137,11 @@ pub(crate) fn delete(snapshot: &Snapshot, object: &dyn Object) -> Additions {
     let Some(service) = object.get::<Service>() else { return Additions::default() };
     let mut additions = addresses::release(service);
     let key = registry::kind_of::<Endpoints>().key(object.namespace(), object.name());
-    let stored = snapshot.get(&key).and_then(|entry| try_decode::<Endpoints>(entry).ok());
+    let Some(entry) = snapshot.get(&key) else { return additions };
     // Those with an owner or a finalizer go the way that these say.
     let is_free = |meta: ObjectMeta| meta.owner_references.is_none() && meta.finalizers.is_none();
-    if stored.is_some_and(|endpoints| is_free(endpoints.metadata)) {
+    if try_decode::<Endpoints>(entry).is_ok_and(|endpoints| is_free(endpoints.metadata)) {
+        additions.compares.push(Compare::Modified(key.clone().into(), entry.modified));
         additions.ops.push(Op::Delete(key.into()));
     }
     additions

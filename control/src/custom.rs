@@ -124,6 +124,18 @@ impl ServedKinds {
         self.current.load_full()
     }
 
+    /// The same for whoever cares about one definition alone: the others are not looked at while that one is as it was.
+    pub(crate) fn with_definition_at(&self, name: &str, snapshot: &Snapshot) -> Arc<Kinds> {
+        let key = registry::kind_of::<CustomResourceDefinition>().key("", name);
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let compiled = known.definitions.compiled.get(key.as_slice()).map(|compiled| compiled.modified);
+        drop(known);
+        match compiled == snapshot.get(&key).map(|entry| entry.modified) {
+            true => self.current(),
+            false => self.at(snapshot),
+        }
+    }
+
     /// The definitions as they were last seen.
     pub(crate) fn definitions(&self) -> Definitions {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).definitions.clone()

@@ -157,7 +157,11 @@ impl Fairness {
         let _seat = self.seat(account, share).await?;
         match tokio::time::timeout(allowed, work).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(Status::timeout("request did not complete within the allotted timeout", 1)),
+            Err(_) => {
+                // A write may land all the same, and must not be repeated blindly.
+                let retry_after = u32::from(share != Share::Write);
+                Err(Status::timeout("request did not complete within the allotted timeout", retry_after))
+            }
         }
     }
 

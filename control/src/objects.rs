@@ -117,6 +117,11 @@ impl Objects {
         self.kinds.at(&newest.unwrap_or_else(|_| self.store.snapshot()))
     }
 
+    /// The kinds, with those of the definition `name` as the newest state of the cluster has them.
+    pub(crate) async fn kinds_defined_now(&self, name: &str) -> Result<Arc<Kinds>, Status> {
+        Ok(self.kinds.with_definition_at(name, &self.linearizable().await?))
+    }
+
     /// The definitions of custom kinds, as this member last saw them.
     pub(crate) fn definitions(&self) -> Definitions {
         self.kinds.definitions()
@@ -268,7 +273,17 @@ impl Objects {
         Ok(if newest.get(key).is_some_and(|now| now.modified == modified) { Ok(()) } else { Err(newest) })
     }
 
-    async fn linearizable(&self) -> Result<Snapshot, Status> {
+    /// The state from which a write begins, and whether it is the newest. One that is stored is compared as it lands; a dry run
+    /// never is.
+    async fn first_look(&self, commit: Commit) -> Result<(Snapshot, bool), Status> {
+        match commit {
+            Commit::Write => Ok((self.store.snapshot(), false)),
+            Commit::DryRun => Ok((self.linearizable().await?, true)),
+        }
+    }
+
+    /// A state with every write that was acknowledged so far.
+    pub(crate) async fn linearizable(&self) -> Result<Snapshot, Status> {
         self.store.linearizable().await.map_err(|error| read_failed(&error))
     }
 }

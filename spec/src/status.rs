@@ -412,7 +412,12 @@ impl Status {
         Status::new(Reason::ServiceUnavailable, message.into()).with_retry_after(1)
     }
 
-    /// 504: the request took longer than it may; try again after `seconds`.
+    /// 503 for a write that may have happened. It invites no retry: client-go would repeat it without a word.
+    pub fn outcome_unknown(message: impl Into<String>) -> Status {
+        Status::new(Reason::ServiceUnavailable, message.into())
+    }
+
+    /// 504: the request took longer than it may; try again after `seconds`, unless that is 0.
     pub fn timeout(message: &str, seconds: u32) -> Status {
         Status::new(Reason::Timeout, format!("Timeout: {message}")).with_retry_after(seconds)
     }

@@ -52,9 +52,12 @@ pub(crate) async fn other<T: DeserializeOwned>(call: &mut Call, what: &str) -> R
         return Ok(None);
     }
     let decoded = serde_json::from_slice(&json);
-    decoded.map(Some).map_err(|error| {
-        Status::bad_request(format!("the object provided is unrecognized (must be of type {what}): {error}"))
-    })
+    decoded.map(Some).map_err(|error| unrecognized(what, &error))
+}
+
+/// A body that is no `what`.
+pub(crate) fn unrecognized(what: &str, error: &serde_json::Error) -> Status {
+    Status::bad_request(format!("the object provided is unrecognized (must be of type {what}): {error}"))
 }
 
 /// The body as JSON; `expected` names the kind in errors.

@@ -29,9 +29,10 @@ const DELETES_AT_ONCE: usize = 64;
 /// Deletes one object, or starts its deletion.
 pub(crate) async fn delete(api: &Api, on: &Addressed<'_>, call: &mut Call) -> Result<Reply, Status> {
     let view = view(on.kind, call)?;
-    let (options, commit) = delete_options(on.kind, call).await?;
+    let (mut options, commit) = delete_options(on.kind, call).await?;
     if call.identity.node().is_some() {
-        may_delete(api, on, api.caller(call))?;
+        let uid = may_delete(api, on, api.caller(call)).await?;
+        options.uid = options.uid.or(uid);
     }
     let deleted = api.objects.delete_object(on.kind, on.namespace, on.name, &options, commit).await?;
     if deleted.gone && !on.kind.delete_returns_object {
@@ -41,13 +42,13 @@ pub(crate) async fn delete(api: &Api, on: &Addressed<'_>, call: &mut Call) -> Re
     Ok(Reply::json(StatusCode::OK, view.single(&deleted.value, Some(deleted.revision))?))
 }
 
-/// A pod's node never changes once it has one, so looking before the deletion is enough.
-fn may_delete(api: &Api, on: &Addressed<'_>, caller: Caller<'_>) -> Result<(), Status> {
-    let snapshot = api.objects.store().snapshot();
-    match snapshot.get(&on.kind.key(on.namespace, on.name)) {
-        Some(entry) => caller.may_change(on.kind, decode_stored(on.kind, entry)?.as_ref()),
-        None => Ok(()),
-    }
+/// The uid of the object that the caller may delete. A pod's node never changes once it has one, but its name may pass to another.
+async fn may_delete(api: &Api, on: &Addressed<'_>, caller: Caller<'_>) -> Result<Option<String>, Status> {
+    let snapshot = api.objects.linearizable().await?;
+    let entry = snapshot.get(&on.kind.key(on.namespace, on.name));
+    let object = decode_stored(on.kind, entry.ok_or_else(|| Status::not_found(&**on.kind, on.name))?)?;
+    caller.may_change(on.kind, object.as_ref())?;
+    Ok(object.meta().uid.clone())
 }
 
 /// Deletes the selected objects of a namespace, or of all of them, or a page of these if that is asked, and

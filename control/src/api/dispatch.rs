@@ -104,13 +104,18 @@ async fn described(api: &Api, route: &Route, call: &Call) -> Result<Reply, Statu
     }
 }
 
-/// The kind that a path names. One that is not known may have been declared a moment ago, at another member.
-async fn kind(api: &Api, path: &ResourcePath) -> Result<Arc<Kind>, Status> {
+/// The kind that a path names. One that is not known may have been declared a moment ago, at another member; and a write by
+/// yesterday's schema would prune the fields that are new.
+async fn kind(api: &Api, path: &ResourcePath, verb: Verb) -> Result<Arc<Kind>, Status> {
     let find = |kinds: &Kinds| kinds.by_plural(&path.group, &path.version, &path.resource).cloned();
-    match find(&api.objects.kinds()) {
-        Some(kind) => Ok(kind),
-        None => find(&*api.objects.kinds_now().await).ok_or_else(Status::no_such_resource),
-    }
+    let kinds = match find(&api.objects.kinds()) {
+        Some(kind) => match &kind.defined_by {
+            Some(name) if verb.share() == Share::Write => api.objects.kinds_defined_now(name).await?,
+            _ => return Ok(kind),
+        },
+        None => api.objects.kinds_now().await,
+    };
+    find(&kinds).ok_or_else(Status::no_such_resource)
 }
 
 fn not_allowed(path: &ResourcePath, method: &Method) -> Status {
@@ -154,7 +159,7 @@ async fn allow_path(api: &Api, call: &Call) -> Result<(), Status> {
 
 /// Requests for objects, collections and subresources.
 async fn resource(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) -> Result<Reply, Status> {
-    let kind = &kind(api, path).await?;
+    let kind = &kind(api, path, verb).await?;
     let namespace = path.namespace.as_deref();
     let is_placed = kind.namespaced() == namespace.is_some();
     if path.name.is_some() && !is_placed || namespace.is_some() && !kind.namespaced() {

@@ -12,7 +12,6 @@ use k8s_openapi::api::authorization::v1::{
     ResourceRule, SelfSubjectAccessReview, SelfSubjectRulesReview, SubjectAccessReview,
     SubjectAccessReviewSpec, SubjectAccessReviewStatus, SubjectRulesReviewStatus,
 };
-use k8s_openapi::jiff::Timestamp;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -42,7 +41,7 @@ pub(crate) async fn answer(
         }
         "TokenReview" => {
             let mut review: TokenReview = question(kind, call).await?;
-            review.status = Some(of_token(api, &review.spec));
+            review.status = Some(of_token(api, &review.spec).await);
             reply(&review)
         }
         "SelfSubjectAccessReview" => {
@@ -99,11 +98,10 @@ pub(crate) fn user_info(identity: &Identity) -> UserInfo {
     }
 }
 
-fn of_token(api: &Api, spec: &TokenReviewSpec) -> TokenReviewStatus {
+async fn of_token(api: &Api, spec: &TokenReviewSpec) -> TokenReviewStatus {
     let given: Vec<&str> = spec.audiences.iter().flatten().map(String::as_str).collect();
     let audiences = if given.is_empty() { vec![ISSUER] } else { given };
-    let state = api.objects.store().snapshot();
-    match api.access.tokens().check(&spec.token, &audiences, &state, Timestamp::now()) {
+    match api.access.check_token(&spec.token, &audiences).await {
         Ok(accepted) => TokenReviewStatus {
             authenticated: Some(true),
             user: Some(user_info(&accepted.identity)),

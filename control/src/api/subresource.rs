@@ -52,8 +52,14 @@ pub(crate) async fn answer(
 
 /// Deletes a pod if its disruption budget allows.
 async fn evict(api: &Api, on: &Addressed<'_>, call: &mut Call) -> Result<Reply, Status> {
-    let eviction: Option<Eviction> = body::other(call, "Eviction").await?;
-    let eviction = eviction.ok_or_else(|| Status::bad_request("the body must hold an Eviction"))?;
+    let eviction: Option<serde_json::Value> = body::other(call, "Eviction").await?;
+    let mut eviction = eviction.ok_or_else(|| Status::bad_request("the body must hold an Eviction"))?;
+    // Older drain tools send the same under its earlier name, and upstream takes it.
+    if eviction["apiVersion"] == "policy/v1beta1" {
+        eviction["apiVersion"] = "policy/v1".into();
+    }
+    let eviction: Eviction =
+        serde_json::from_value(eviction).map_err(|error| body::unrecognized("Eviction", &error))?;
     let given = eviction.metadata.name.as_deref().unwrap_or_default();
     if !given.is_empty() && given != on.name {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));

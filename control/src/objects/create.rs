@@ -53,11 +53,11 @@ impl Objects {
         commit: Commit,
     ) -> Result<Written, Status> {
         let names = if object.name().is_empty() { NAMES_MAX } else { 1 };
-        // A try fills in a name or addresses; the next one must start from what the client sent.
+        // A try fills in a name, addresses or defaults; the next one must start from what the client sent.
         let mut draft = Draft::new(kind, object, names > 1);
-        let (mut snapshot, mut names_tried) = (self.store.snapshot(), 0);
+        let (mut snapshot, mut is_current) = self.first_look(commit).await?;
         // The same in each try: what an earlier one made of the object may name it.
-        let (uid, mut is_current) = (fresh_uid(), false);
+        let (uid, mut names_tried) = (fresh_uid(), 0);
         for _ in 0..TRIES_MAX {
             let prepared =
                 match self.prepare_create(kind, (namespace, &uid), draft.take(), ownership, &snapshot) {
@@ -132,7 +132,7 @@ impl Objects {
         if commit == Commit::DryRun {
             if snapshot.get(&key).is_some() {
                 draft.put_back(object);
-                return Ok(Tried::NameTaken(self.linearizable().await?));
+                return Ok(Tried::NameTaken(snapshot.clone()));
             }
             let object = at_revision(object, None);
             return Ok(Tried::Done(Box::new(Written { object, value, revision: None, created: true })));
@@ -171,7 +171,7 @@ struct Draft {
 
 impl Draft {
     fn new(kind: &Kind, object: Box<dyn Object>, has_generated_name: bool) -> Draft {
-        let original = (has_generated_name || admission::assigns(kind)).then(|| object.clone());
+        let original = (has_generated_name || admission::fills_in(kind)).then(|| object.clone());
         Draft { original, next: Some(object) }
     }
 

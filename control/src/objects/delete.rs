@@ -78,7 +78,7 @@ impl Objects {
         commit: Commit,
     ) -> Result<Deleted, Status> {
         let key = Bytes::from(kind.key(namespace, name));
-        let (mut snapshot, mut is_current) = (self.store.snapshot(), false);
+        let (mut snapshot, mut is_current) = self.first_look(commit).await?;
         for tried in 0..TRIES_MAX {
             let Some(entry) = snapshot.get(&key) else {
                 if is_current {
@@ -113,6 +113,7 @@ impl Objects {
                     deleted.gone = true;
                     let additions = admission::delete(&snapshot, deleted.object.as_ref());
                     txn.ops.push(Op::Delete(key.clone()));
+                    txn.compares.extend(additions.compares);
                     txn.ops.extend(additions.ops);
                 }
                 Step::Mark(object) => {

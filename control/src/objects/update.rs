@@ -92,7 +92,7 @@ impl Objects {
         mut make: impl FnMut(&Current<'_>) -> Result<Made, Status>,
     ) -> Result<Written, Status> {
         let key = change.kind.key(change.namespace, change.name);
-        let (mut snapshot, mut is_current) = (self.store.snapshot(), false);
+        let (mut snapshot, mut is_current) = self.first_look(change.commit).await?;
         for tried in 0..TRIES_MAX {
             let Some(entry) = snapshot.get(&key) else {
                 if is_current {

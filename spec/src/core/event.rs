@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::field_error::{FieldErrors, Path};
-use crate::resource::{Declaration, Resource};
+use crate::resource::{Declaration, NameRule, Resource};
 use crate::table::{Cell, Column, age};
 use crate::{meta, validation};
 
@@ -29,7 +29,12 @@ impl Resource for Event {
     ];
 
     fn declaration() -> Declaration {
-        Declaration { create_on_update: true, ..Declaration::of::<Self>("event").short_names(&["ev"]) }
+        // Recorders name an event after its object, whose name may have a colon in it.
+        Declaration {
+            create_on_update: true,
+            name_rule: NameRule::PathSegment,
+            ..Declaration::of::<Self>("event").short_names(&["ev"])
+        }
     }
 
     fn set_defaults(&mut self) {

@@ -247,3 +247,19 @@ async fn a_watch_ends_with_the_definition_that_it_shows_objects_by() {
     assert_eq!([frames.event().await, frames.event().await], ["ADDED a", "DELETED a"]);
     assert_eq!(frames.next().await, None);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_field_is_kept_as_soon_as_its_definition_has_it() {
+    let member = Member::start().await;
+    declare(&member, &definition()).await;
+    let path = format!("{DEFINITIONS}/widgets.example.com");
+    let mut definition = member.get(&path).await.json();
+    for field in (0..30).map(|number| format!("f{number}")) {
+        let schema = &mut definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+        schema["properties"]["spec"]["properties"][&field] = json!({"type": "string"});
+        definition = member.put(&path, &definition).await.json();
+        let mut widget = widget(&field);
+        widget["spec"][&field] = json!("kept");
+        assert_eq!(member.created(WIDGETS, &widget).await["spec"][&field], "kept", "{field}");
+    }
+}

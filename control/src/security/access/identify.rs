@@ -6,13 +6,14 @@
 use std::sync::Arc;
 
 use http::HeaderMap;
+use isopod_raft_store::Snapshot;
 use isopod_spec::status::{GroupResource, Status};
 use jiff::Timestamp;
 
 use super::Access;
 use crate::security::authorize::{Attributes, Decision, ResourceAttributes};
 use crate::security::identity::{ANONYMOUS, AUTHENTICATED, Identity, UNAUTHENTICATED};
-use crate::security::tokens::ISSUER;
+use crate::security::tokens::{Accepted, ISSUER, Refused};
 
 const USER: &str = "impersonate-user";
 const GROUP: &str = "impersonate-group";
@@ -27,7 +28,7 @@ impl Access {
         connection: &Arc<Identity>,
         headers: &HeaderMap,
     ) -> Result<Arc<Identity>, Status> {
-        let own = self.own(connection, headers)?;
+        let own = self.own(connection, headers).await?;
         match wanted(headers)? {
             None => Ok(own),
             Some(wanted) => self.impersonate(&own, wanted).await.map(Arc::new),
@@ -35,16 +36,24 @@ impl Access {
     }
 
     /// The certificate counts before a token, as upstream.
-    fn own(&self, connection: &Arc<Identity>, headers: &HeaderMap) -> Result<Arc<Identity>, Status> {
+    async fn own(&self, connection: &Arc<Identity>, headers: &HeaderMap) -> Result<Arc<Identity>, Status> {
         let Some(token) = bearer(headers).filter(|_| **connection == Identity::anonymous()) else {
             return Ok(Arc::clone(connection));
         };
-        let state = self.shared.store.snapshot();
-        let checked = self.shared.tokens.check(token, &[ISSUER], &state, Timestamp::now());
+        let checked = self.check_token(token, &[ISSUER]).await;
         checked.map(|accepted| Arc::new(accepted.identity)).map_err(|why| {
             tracing::debug!(%why, "a bearer token is refused");
             Status::unauthorized()
         })
+    }
+
+    /// Who the bearer of `token` is. What it is bound to may have been made a moment ago, at another member.
+    pub(crate) async fn check_token(&self, token: &str, audiences: &[&str]) -> Result<Accepted, Refused> {
+        let check = |state: Snapshot| self.shared.tokens.check(token, audiences, &state, Timestamp::now());
+        match check(self.shared.store.snapshot()) {
+            Err(gone @ Refused::Gone(_)) => check(self.shared.store.linearizable().await.map_err(|_| gone)?),
+            checked => checked,
+        }
     }
 
     async fn impersonate(&self, caller: &Identity, mut wanted: Identity) -> Result<Identity, Status> {
@@ -110,8 +119,8 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
 /// Whom the headers name; `None` when they name nobody.
 fn wanted(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     let text = |value: &http::HeaderValue| {
-        let text = value.to_str().map(str::to_owned);
-        text.map_err(|_| Status::bad_request("an Impersonate header is not plain text"))
+        let text = std::str::from_utf8(value.as_bytes()).map(str::to_owned);
+        text.map_err(|_| Status::bad_request("an Impersonate header is not UTF-8 text"))
     };
     let mut wanted = Identity::default();
     for (name, value) in headers {

@@ -56,7 +56,10 @@ fn of_people() -> Vec<ClusterRole> {
         role("system:public-info-viewer", vec![urls("get", "/healthz /livez /readyz /version /version/")]),
         role(
             "system:monitoring",
-            vec![urls("get", "/healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/*")],
+            vec![
+                urls("get", "/healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/*"),
+                rule("get", "", "nodes/metrics"),
+            ],
         ),
         role(
             "system:basic-user",
@@ -97,7 +100,11 @@ fn of_programs() -> Vec<ClusterRole> {
             vec![
                 rule("get list watch", "", "nodes"),
                 rule("proxy", "", "nodes"),
-                rule("*", "", "nodes/log nodes/metrics nodes/proxy nodes/stats"),
+                rule(
+                    "*",
+                    "",
+                    "nodes/configz nodes/healthz nodes/log nodes/metrics nodes/pods nodes/proxy nodes/stats",
+                ),
             ],
         ),
         role(
@@ -165,6 +172,13 @@ fn edit() -> Vec<PolicyRule> {
         ),
         rule(WRITE, "autoscaling", "horizontalpodautoscalers"),
         rule(WRITE, "batch", "cronjobs jobs"),
+        // Not served; but the Roles of charts still name the group, and nobody may grant what they do not have.
+        rule(
+            WRITE,
+            "extensions",
+            "daemonsets deployments deployments/rollback deployments/scale ingresses networkpolicies replicasets \
+             replicasets/scale replicationcontrollers/scale",
+        ),
         rule(WRITE, "networking.k8s.io", "ingresses networkpolicies"),
         rule(WRITE, "policy", "poddisruptionbudgets"),
         rule(READ_WRITE, "coordination.k8s.io", "leases"),
@@ -191,6 +205,12 @@ fn view() -> Vec<PolicyRule> {
         rule(READ, "batch", "cronjobs cronjobs/status jobs jobs/status"),
         rule(READ, "discovery.k8s.io", "endpointslices"),
         rule(READ, "events.k8s.io", "events"),
+        rule(
+            READ,
+            "extensions",
+            "daemonsets daemonsets/status deployments deployments/scale deployments/status ingresses ingresses/status \
+             networkpolicies replicasets replicasets/scale replicasets/status replicationcontrollers/scale",
+        ),
         rule(READ, "networking.k8s.io", "ingresses ingresses/status networkpolicies"),
         rule(READ, "policy", "poddisruptionbudgets poddisruptionbudgets/status"),
     ]
@@ -210,6 +230,7 @@ fn scheduler() -> Vec<PolicyRule> {
         ),
         rule("delete get list watch", "", "pods"),
         rule("create", "", "bindings pods/binding"),
+        rule("update", "", "pods/finalizers"),
         rule("patch update", "", "pods/status"),
         rule(READ, "apps", "replicasets statefulsets"),
         rule(READ, "policy", "poddisruptionbudgets"),
