@@ -9,6 +9,7 @@ mod archive;
 mod blobs;
 mod cluster;
 mod credentials;
+mod layer;
 mod layout;
 mod pull;
 mod reach;

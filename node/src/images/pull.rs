@@ -15,6 +15,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::blobs::{WriteError, digest_of};
 use super::cluster::ClusterRegistry;
+use super::layer::{LAYERS_MAX, each_entry};
 use super::layout::{self, Compression, Content, ImageConfig, Problem, Tar};
 use super::remote::RemoteRegistry;
 use super::{CLUSTER_REGISTRY, Credentials, Image, ImageError, Images, lock};
@@ -340,6 +341,9 @@ fn refused(name: &str, error: RegistryError) -> ImageError {
     }
 }
 
+/// Of the names of all files in the layers that a module is looked for in.
+const NAMES_BYTES_MAX: usize = 32 << 20;
+
 /// Finds the module in the layers: of two files of one name that of the later layer counts.
 fn unpack(
     archives: &[(Vec<u8>, Compression)],
@@ -348,9 +352,18 @@ fn unpack(
     limit: u64,
 ) -> Result<Vec<u8>, Problem> {
     let unreadable = |error: io::Error| Problem::Unclear(format!("its layers cannot be read: {error}"));
-    let mut names = Vec::new();
+    if archives.len() > LAYERS_MAX {
+        return Err(Problem::Unclear(format!("it has more than {LAYERS_MAX} layers")));
+    }
+    let (mut names, mut names_bytes) = (Vec::new(), 0);
     for (archive, compression) in archives {
         each_file(archive, *compression, limit, |name, _| {
+            names_bytes += name.len() + size_of::<String>();
+            if names_bytes > NAMES_BYTES_MAX {
+                return Err(io::Error::other(format!(
+                    "the names of their files take more than {NAMES_BYTES_MAX} bytes"
+                )));
+            }
             names.push(name.to_owned());
             Ok(())
         })
@@ -380,17 +393,11 @@ fn each_file(
     limit: u64,
     mut visit: impl FnMut(&str, &mut dyn Read) -> io::Result<()>,
 ) -> io::Result<()> {
-    let plain: Box<dyn Read> = match compression {
-        Compression::None => Box::new(archive),
-        Compression::Gzip => Box::new(flate2::read::MultiGzDecoder::new(archive)),
-    };
-    let mut archive = tar::Archive::new(plain.take(limit));
-    for entry in archive.entries()? {
-        let mut entry = entry?;
-        if entry.header().entry_type().is_file() {
+    each_entry(archive, compression, limit, |entry| match entry.header().entry_type().is_file() {
+        true => {
             let name = entry.path()?.to_string_lossy().into_owned();
-            visit(&name, &mut entry)?;
+            visit(&name, entry)
         }
-    }
-    Ok(())
+        false => Ok(()),
+    })
 }

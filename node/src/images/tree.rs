@@ -4,7 +4,7 @@
 //! one that the reference was last resolved to.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use oci_client::manifest::OciDescriptor;
 use tar::EntryType;
 
 use super::blobs::{RemoveOnDrop, digest_of};
+use super::layer::{self, Fenced};
 use super::layout::{self, Compression};
 use super::pull::Pull;
 use super::{Credentials, ImageError, Images, PullPolicy, reference};
@@ -22,8 +23,8 @@ use crate::machine;
 
 /// What an image may unpack to.
 const TREE_BYTES_MAX: u64 = 4 << 30;
-/// Files, folders and links that one layer may hold.
-const ENTRIES_MAX: usize = 1_000_000;
+/// What a file, folder or link counts beside its content: a block of the disk.
+const ENTRY_BYTES: u64 = 4096;
 /// The annotation of a layer that is a file, not an archive: its name.
 const TITLE: &str = "org.opencontainers.image.title";
 /// What the name of a file begins with that says what is gone of the layers below, and the rest of the one that says all.
@@ -171,8 +172,14 @@ fn add(root: &Path, layer: &OciDescriptor, mut file: File, left: u64) -> io::Res
     })?;
     let mut taken = 0;
     each_entry(&mut file, archive.compression, left, |entry| {
-        taken += entry.size();
-        let is_hidden = is_marker(&entry.path()?);
+        let path = inside(&entry.path()?);
+        // The folders on its way are made with it.
+        let made = path.ancestors().take_while(|part| fs::symlink_metadata(root.join(part)).is_err()).count();
+        taken = entry.size().saturating_add(made as u64 * ENTRY_BYTES).saturating_add(taken);
+        if taken > left {
+            return Err(io::Error::other(format!("more than {TREE_BYTES_MAX} bytes")));
+        }
+        let is_hidden = is_marker(&path);
         let kind = entry.header().entry_type();
         let is_wanted = matches!(
             kind,
@@ -211,24 +218,10 @@ fn each_entry(
     file: &mut File,
     compression: Compression,
     limit: u64,
-    mut visit: impl FnMut(&mut tar::Entry<'_, Box<dyn Read>>) -> io::Result<()>,
+    visit: impl FnMut(&mut tar::Entry<'_, Fenced<'static>>) -> io::Result<()>,
 ) -> io::Result<()> {
     io::Seek::rewind(file)?;
-    let plain = io::BufReader::new(file.try_clone()?);
-    let plain: Box<dyn Read> = match compression {
-        Compression::None => Box::new(plain.take(limit)),
-        Compression::Gzip => Box::new(flate2::read::MultiGzDecoder::new(plain).take(limit)),
-    };
-    let mut archive = tar::Archive::new(plain);
-    // Files stay with the users that the image gave them to, where that is allowed.
-    archive.set_preserve_ownerships(rustix::process::geteuid().is_root());
-    for (index, entry) in archive.entries()?.enumerate() {
-        if index == ENTRIES_MAX {
-            return Err(io::Error::other(format!("more than {ENTRIES_MAX} files in a layer")));
-        }
-        visit(&mut entry?)?;
-    }
-    Ok(())
+    layer::each_entry(io::BufReader::new(file.try_clone()?), compression, limit, visit)
 }
 
 fn is_marker(path: &Path) -> bool {
