@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use super::answer::{Answer, text};
 use super::endpoint::Endpoint;
 use super::facts::Policy;
-use super::headers::strip_connection;
+use super::headers::{strip_connection, strip_request};
 use super::path::DataPath;
 use super::remote::{ConnectError, Failed, Wire};
 use super::routes::Route;
@@ -55,7 +55,7 @@ impl DataPath {
         caller: Caller,
         mut request: Request<Body>,
     ) -> Response<Answer> {
-        strip_connection(request.headers_mut());
+        strip_request(&mut request);
         let stats = Arc::clone(&route.port.stats);
         let mut response = self.answer(route, caller, request).await;
         strip_connection(response.headers_mut());
@@ -122,7 +122,7 @@ impl DataPath {
         caller: Caller,
         mut request: Request<Body>,
     ) -> Response<Answer> {
-        strip_connection(request.headers_mut());
+        strip_request(&mut request);
         let about = About::Pod(endpoint);
         // As in balancing: a pod of this node is called in process or not at all.
         let outcome = if endpoint.is_called_in_process() {

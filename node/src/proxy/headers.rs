@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use http::header::{
-    CONNECTION, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE,
-    TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION,
+    TE, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{Method, Request, Uri, Version};
 
@@ -46,6 +46,18 @@ pub(crate) fn strip_connection(headers: &mut HeaderMap) {
     if headers.get(TE).is_some_and(|value| !value.as_bytes().eq_ignore_ascii_case(b"trailers")) {
         headers.remove(TE);
     }
+}
+
+/// Marks a request whose body came in chunks.
+#[derive(Clone, Copy)]
+struct Chunked;
+
+/// The same for a request that is handed on, which remembers how its body came.
+pub(crate) fn strip_request<B>(request: &mut Request<B>) {
+    if request.method() == Method::GET && request.headers().contains_key(TRANSFER_ENCODING) {
+        request.extensions_mut().insert(Chunked);
+    }
+    strip_connection(request.headers_mut());
 }
 
 fn of_connection(name: &HeaderName) -> bool {
@@ -93,8 +105,15 @@ pub(crate) fn add_forwarded(headers: &mut HeaderMap, client: IpAddr, host: Optio
     }
 }
 
-/// Makes a request fit for an HTTP/1.1 connection to a server: a path alone, and a `host`.
+/// Makes a request fit for an HTTP/1.1 connection to a server: a path alone, a `host`, and one line of cookies.
 pub(crate) fn to_origin_form<B>(request: &mut Request<B>) {
+    if request.version() == Version::HTTP_2 {
+        join_cookies(request.headers_mut());
+    }
+    // Unless it is said, hyper takes it that a GET has no body, and drops the one that it has.
+    if request.extensions().get::<Chunked>().is_some() {
+        request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
     if !request.headers().contains_key(HOST)
         && let Some(host) = request.uri().authority().and_then(|all| HeaderValue::from_str(all.as_str()).ok())
     {
@@ -105,6 +124,16 @@ pub(crate) fn to_origin_form<B>(request: &mut Request<B>) {
         *request.uri_mut() = path.parse().unwrap_or_else(|_| Uri::from_static("/"));
     }
     *request.version_mut() = Version::HTTP_11;
+}
+
+/// HTTP/2 may send each on a line of its own (RFC 9113 §8.2.3).
+fn join_cookies(headers: &mut HeaderMap) {
+    let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    if cookies.len() > 1
+        && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
+    {
+        headers.insert(COOKIE, joined);
+    }
 }
 
 #[cfg(test)]
@@ -190,5 +219,23 @@ mod tests {
             assert_eq!(request.version(), Version::HTTP_11);
             assert_eq!(request.headers().get("host").map(|host| host.to_str().unwrap()), expected);
         }
+    }
+
+    #[test]
+    fn cookies_of_http_2_become_one_line() {
+        let request =
+            Request::builder().version(Version::HTTP_2).header("cookie", "a=1").header("cookie", "b=2");
+        let mut request = request.body(()).unwrap();
+        to_origin_form(&mut request);
+        assert_eq!(request.headers().get_all("cookie").iter().collect::<Vec<_>>(), ["a=1; b=2"]);
+    }
+
+    #[test]
+    fn a_get_in_chunks_goes_on_in_chunks() {
+        let mut request = Request::builder().header("transfer-encoding", "chunked").body(()).unwrap();
+        strip_request(&mut request);
+        assert!(request.headers().is_empty(), "which a guest, or HTTP/2, must not be given");
+        to_origin_form(&mut request);
+        assert_eq!(request.headers()["transfer-encoding"], "chunked");
     }
 }

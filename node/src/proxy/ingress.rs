@@ -9,7 +9,7 @@ use http::{Request, Response, StatusCode, Version};
 
 use super::answer::{Answer, text};
 use super::facts::Reach;
-use super::headers::{add_forwarded, strip_connection};
+use super::headers::{add_forwarded, strip_request};
 use super::path::DataPath;
 use super::routes::{Route, Routes, ServiceRoute, Side};
 use crate::local::{Body, Caller};
@@ -32,7 +32,7 @@ pub(crate) async fn answer(path: &DataPath, caller: Caller, mut request: Request
     match found {
         Found::Route(route) => {
             // First, or the client could name what is added as a header of its connection, and so have it removed.
-            strip_connection(request.headers_mut());
+            strip_request(&mut request);
             add_forwarded(request.headers_mut(), caller.addr, host.as_deref());
             path.forward(route, caller, request).await
         }
