@@ -246,7 +246,7 @@ impl ContainerUse {
 }
 
 /// Memory that could still be used on this machine.
-pub(crate) fn available_bytes() -> u64 {
+pub(crate) fn available_bytes() -> Option<u64> {
     machine::used().available_bytes
 }
 
@@ -320,7 +320,7 @@ impl Usage {
             at: Timestamp::now(),
             began,
             machine: self.inner.machine.advance(began, used.counts),
-            available_bytes: used.available_bytes,
+            available_bytes: used.available_bytes.unwrap_or(0),
             pods: pods.collect(),
         }
     }

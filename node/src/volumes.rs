@@ -315,7 +315,7 @@ fn sub_path(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result
     };
     // An empty one counts as missing, as upstream: the path would be that of all whom it is meant to tell apart.
     let is_missing = Cell::new(false);
-    let path = env::expand(expression, &mut env::Room::new(), |name| {
+    let path = env::expand(expression, &mut env::Room::of_path(), |name| {
         let value = variables.get(name).filter(|value| !value.is_empty());
         is_missing.set(is_missing.get() || value.is_none());
         value.map(String::as_str)

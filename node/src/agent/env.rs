@@ -103,7 +103,11 @@ pub enum EnvError {
         key: String,
     },
     /// Variables, or the command line, are beyond all measure.
-    #[error("the variables or the command line take more than {} MiB once all $(NAME) are replaced", expand::BYTES_MAX >> 20)]
+    #[error(
+        "the variables or the command line take more than {} MiB, or than this container's part of the pod's {} MiB, once all $(NAME) are replaced",
+        expand::BYTES_MAX >> 20,
+        expand::POD_BYTES_MAX >> 20
+    )]
     TooLarge,
     /// A field or resource that pods do not have.
     #[error("{0}")]
@@ -128,12 +132,9 @@ pub fn references(container: &Container) -> Vec<Reference> {
 
 /// The environment of a container, by name.
 pub fn environment(inputs: &Inputs<'_>) -> Result<BTreeMap<String, String>, EnvError> {
-    let (mut env, mut room) = (BTreeMap::new(), Room::new());
+    let (mut env, mut room) = (BTreeMap::new(), Room::of(inputs.pod));
     for source in inputs.container.env_from.iter().flatten() {
-        let mut added = BTreeMap::new();
-        inputs.add_all(source, &mut added)?;
-        added.iter().try_for_each(|(name, value)| room.take(name).and_then(|()| room.take(value)))?;
-        env.extend(added);
+        inputs.add_all(source, &mut env, &mut room)?;
     }
     for variable in inputs.container.env.iter().flatten() {
         if let Some(value) = inputs.value(variable, &env, &mut room)? {
@@ -149,13 +150,13 @@ pub fn environment(inputs: &Inputs<'_>) -> Result<BTreeMap<String, String>, EnvE
 /// The program's name and its arguments. `command` replaces the image's entrypoint and, given alone, also its
 /// arguments; `args` replaces only those. A component is its own program: the first word is what it is told as its
 /// name (`argv[0]`), by default the container's.
-pub fn command_line(
+pub(crate) fn command_line(
     container: &Container,
     entrypoint: &[String],
     cmd: &[String],
     env: &BTreeMap<String, String>,
+    mut room: Room,
 ) -> Result<(String, Vec<String>), EnvError> {
-    let mut room = Room::new();
     let mut expanded = |words: &[String]| -> Result<Vec<String>, EnvError> {
         words.iter().map(|word| expand(word, &mut room, |name| env.get(name).map(String::as_str))).collect()
     };
@@ -182,12 +183,22 @@ impl Inputs<'_> {
         self.pod.metadata.namespace.clone().unwrap_or_default()
     }
 
-    fn add_all(&self, source: &EnvFromSource, env: &mut BTreeMap<String, String>) -> Result<(), EnvError> {
+    fn add_all(
+        &self,
+        source: &EnvFromSource,
+        env: &mut BTreeMap<String, String>,
+        room: &mut Room,
+    ) -> Result<(), EnvError> {
         let prefix = source.prefix.as_deref().unwrap_or_default();
+        let mut add = |key: &str, value: String| {
+            [prefix, key, &value].into_iter().try_for_each(|text| room.take(text))?;
+            env.insert(format!("{prefix}{key}"), value);
+            Ok(())
+        };
         if let Some(ConfigMapEnvSource { name, optional }) = &source.config_map_ref {
             match self.objects.config_maps.get(name) {
                 Some(map) => {
-                    env.extend(map.data.iter().flatten().map(|(k, v)| (format!("{prefix}{k}"), v.clone())))
+                    map.data.iter().flatten().try_for_each(|(key, value)| add(key, value.clone()))?
                 }
                 None if *optional == Some(true) => {}
                 None => return Err(EnvError::Missing { kind: "configmap", name: name.clone() }),
@@ -197,7 +208,7 @@ impl Inputs<'_> {
             match self.objects.secrets.get(name) {
                 Some(secret) => {
                     for (key, value) in secret.data.iter().flatten() {
-                        env.insert(format!("{prefix}{key}"), self.text(name, key, &value.0)?);
+                        add(key, self.text(name, key, &value.0)?)?;
                     }
                 }
                 None if *optional == Some(true) => {}

@@ -302,8 +302,9 @@ impl Starter {
             image: image_env,
         };
         let variables = env::environment(&inputs).map_err(|error| not_configured(error.to_string()))?;
-        let (program, args) = env::command_line(&request.declared, entrypoint, cmd, &variables)
-            .map_err(|error| not_configured(error.to_string()))?;
+        let (program, args) =
+            env::command_line(&request.declared, entrypoint, cmd, &variables, env::Room::of(&request.pod))
+                .map_err(|error| not_configured(error.to_string()))?;
         let mounts = self.volumes.mounts(&inputs, &variables, takes).await;
         let mounts = mounts.map_err(|error| self.not_mounted(request, &error))?;
         let config = config_values(&request.declared, &objects);

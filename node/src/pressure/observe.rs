@@ -32,7 +32,8 @@ impl Machine {
         });
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         Observed {
-            memory: Level { available: usage::available_bytes(), capacity: self.memory_bytes },
+            memory: usage::available_bytes()
+                .map_or_else(Level::default, |available| Level { available, capacity: self.memory_bytes }),
             storage,
             inodes,
             processes: processes(

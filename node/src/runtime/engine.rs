@@ -23,8 +23,6 @@ use super::offer;
 const KEPT_MEMORY_BYTES: usize = 64 * 1024;
 /// The same for tables.
 const KEPT_TABLE_BYTES: usize = 4096;
-/// Core instances of a live component on average; adapters and shims count.
-const CORE_INSTANCES: u32 = 8;
 /// Tables of a live component on average: its own, and that of its shims.
 const TABLES: u32 = 3;
 /// Core instances of one component at most. Interpreters come as some dozens of libraries.
@@ -135,11 +133,19 @@ fn names_wasi_3(outline: &Outline) -> bool {
     names.any(|name| name.starts_with("wasi:") && name.contains("@0.3."))
 }
 
+/// For how many usual instances one of this component takes room in the pools.
+pub(super) fn weight(component: &Component) -> usize {
+    let weight = component
+        .resources_required()
+        .map_or(MEMORIES_MAX, |needs| needs.num_memories.max(needs.num_tables.div_ceil(TABLES)));
+    weight.max(1) as usize
+}
+
 /// An engine with room for so many live instances.
 fn engine(abi: Abi, live_instances: u32) -> wasmtime::Result<Engine> {
     let mut pool = PoolingAllocationConfig::new();
     pool.total_component_instances(live_instances)
-        .total_core_instances(live_instances.saturating_mul(CORE_INSTANCES))
+        .total_core_instances(live_instances.saturating_mul(CORE_INSTANCES_MAX))
         .total_memories(live_instances)
         .total_tables(live_instances.saturating_mul(TABLES))
         .total_stacks(live_instances)

@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use tokio::runtime::Handle;
@@ -33,6 +34,8 @@ use crate::volumes::Held;
 /// Handles an instance may hold at once (streams, bodies, header sets, files): each costs the host memory that
 /// the instance's own limit does not count.
 const HANDLES: usize = 10_000;
+/// Files and folders that the instances of a container may have open together: each is a descriptor of the node's process.
+const FILES: usize = 4096;
 /// Bytes a guest may hand to the host in one call; they are copied. Streams take far less at a time.
 const CALL_BYTES: usize = 16 << 20;
 /// Random bytes a guest may ask for in one call.
@@ -130,6 +133,7 @@ pub(super) struct Guest {
     pub(super) open: HashMap<u32, Open>,
     /// The ports from which its streams send datagrams, by their handles.
     pub(super) senders: HashMap<u32, u16>,
+    files: OpenFiles,
     wasi: WasiCtx,
     http: WasiHttpCtx,
     outgoing: Outgoing,
@@ -151,25 +155,52 @@ impl Guest {
         let outgoing = Outgoing::new(grants.clone());
         let (wasi, http) = (wasi.build(), WasiHttpCtx::new());
         let (open, senders) = (HashMap::new(), HashMap::new());
-        let guest = Self { grants, memory, table, open, senders, wasi, http, outgoing };
+        let files = OpenFiles { meter: grants.meter.clone(), count: 0 };
+        let guest = Self { grants, memory, table, open, senders, files, wasi, http, outgoing };
         let mut store = Store::new(engine, guest);
         store.limiter_async(|guest| &mut guest.memory);
         store.set_hostcall_fuel(CALL_BYTES);
         store.set_epoch_deadline(1);
-        store.epoch_deadline_callback(|mut guest| match guest.data_mut().is_within_bounds() {
-            true => Ok(UpdateDeadline::Yield(1)),
-            false => Err(wasmtime::Error::msg("the host holds too much for the instance")),
+        store.epoch_deadline_callback(|mut guest| {
+            guest.data_mut().check_bounds().map(|()| UpdateDeadline::Yield(1))
         });
         store
     }
 }
 
 impl Guest {
-    /// Whether the host may go on holding what it does for the instance. Asked whenever the guest gives way to others: what
+    /// Fails unless the host may go on holding what it does for the instance. Asked whenever the guest gives way to others: what
     /// it can hand to the host meanwhile is little.
-    fn is_within_bounds(&mut self) -> bool {
+    fn check_bounds(&mut self) -> wasmtime::Result<()> {
         let held = HeldByHost::of(&mut self.table);
-        self.memory.hold(held)
+        if !self.memory.hold(held) {
+            wasmtime::bail!("the host holds too much for the instance");
+        }
+        let has_opened = held.files > self.files.count;
+        if self.files.set(held.files) > FILES && has_opened {
+            wasmtime::bail!("the container has more than {FILES} files and folders open");
+        }
+        Ok(())
+    }
+}
+
+/// One instance's part of the files that its container has open.
+struct OpenFiles {
+    meter: Arc<Meter>,
+    count: usize,
+}
+
+impl OpenFiles {
+    /// Returns those of the container.
+    fn set(&mut self, count: usize) -> usize {
+        let more = count.wrapping_sub(std::mem::replace(&mut self.count, count));
+        self.meter.files.fetch_add(more, Ordering::Relaxed).wrapping_add(more)
+    }
+}
+
+impl Drop for OpenFiles {
+    fn drop(&mut self) {
+        self.set(0);
     }
 }
 
@@ -210,7 +241,9 @@ impl preopens::Host for Guest {
     fn get_directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
         self.grants.fill_folders_now()?;
         let wasi = self.grants.open_folders()?;
-        preopens::Host::get_directories(&mut Folders { wasi, table: &mut self.table }.filesystem())
+        let folders =
+            preopens::Host::get_directories(&mut Folders { wasi, table: &mut self.table }.filesystem())?;
+        self.check_bounds().map(|()| folders)
     }
 }
 

@@ -1,11 +1,14 @@
-//! What the host holds on behalf of an instance, apart from its linear memory: sets of headers that the guest keeps, and
-//! bodies that it writes and nobody reads.
+//! What the host holds on behalf of an instance, apart from its linear memory: requests and sets of headers that the guest keeps,
+//! bodies that it writes and nobody reads, and open files.
 
 use std::any::Any;
 
 use http::HeaderMap;
 use wasmtime::component::ResourceTable;
+use wasmtime_wasi::filesystem::Descriptor;
+use wasmtime_wasi::p2::ReaddirIterator;
 use wasmtime_wasi_http::FieldMap;
+use wasmtime_wasi_http::p2::bindings::http::types::{Method, Scheme};
 use wasmtime_wasi_http::p2::body::HostOutgoingBody;
 use wasmtime_wasi_http::p2::types::{HostOutgoingRequest, HostOutgoingResponse};
 use wasmtime_wasi_http::p3;
@@ -20,10 +23,12 @@ const HELD_BYTES_MAX: usize = 256 << 20;
 /// Bytes, about.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct HeldByHost {
-    /// The guest filled them.
+    /// With the first lines of requests. The guest filled them.
     pub(super) headers: usize,
     /// What written bodies may take; how much of it they do is not known.
     pub(super) bodies: usize,
+    /// No bytes: files and folders that are open.
+    pub(super) files: usize,
 }
 
 impl HeldByHost {
@@ -39,7 +44,8 @@ impl HeldByHost {
             .or_else(|| Some(&entry.downcast_ref::<HostOutgoingResponse>()?.headers))
             .or_else(|| Some(&entry.downcast_ref::<p3::Request>()?.headers))
             .or_else(|| Some(&entry.downcast_ref::<p3::Response>()?.headers));
-        self.headers += headers.map_or(0, |headers| size(headers));
+        self.headers += headers.map_or(0, |headers| size(headers)) + first_line_size(entry);
+        self.files += usize::from(entry.is::<Descriptor>() || entry.is::<ReaddirIterator>());
         if entry.is::<HostOutgoingBody>() {
             self.bodies += BODY_CHUNKS * BODY_CHUNK_BYTES;
         }
@@ -50,6 +56,21 @@ impl HeldByHost {
     pub(super) fn is_too_much(self) -> bool {
         self.headers.saturating_add(self.bodies) > HELD_BYTES_MAX
     }
+}
+
+/// Of a request that is being made; 0 of anything else.
+fn first_line_size(entry: &dyn Any) -> usize {
+    if let Some(request) = entry.downcast_ref::<HostOutgoingRequest>() {
+        let method = if let Method::Other(name) = &request.method { name.len() } else { 0 };
+        let scheme = if let Some(Scheme::Other(name)) = &request.scheme { name.len() } else { 0 };
+        let place: usize = request.authority.iter().chain(&request.path_with_query).map(String::len).sum();
+        return method + scheme + place;
+    }
+    entry.downcast_ref::<p3::Request>().map_or(0, |request| {
+        let authority = request.authority.as_ref().map_or(0, |authority| authority.as_str().len());
+        let path = request.path_with_query.as_ref().map_or(0, |path| path.as_str().len());
+        request.method.as_str().len() + authority + path
+    })
 }
 
 fn size(headers: &HeaderMap) -> usize {
@@ -68,7 +89,22 @@ mod tests {
         table.push(FieldMap::default()).unwrap();
         table.push("something else").unwrap();
         assert_eq!(HeldByHost::of(&mut table), HeldByHost::default());
-        assert!(!HeldByHost { headers: HELD_BYTES_MAX, bodies: 0 }.is_too_much());
-        assert!(HeldByHost { headers: 1, bodies: HELD_BYTES_MAX }.is_too_much());
+        assert!(!HeldByHost { headers: HELD_BYTES_MAX, bodies: 0, files: 0 }.is_too_much());
+        assert!(HeldByHost { headers: 1, bodies: HELD_BYTES_MAX, files: 0 }.is_too_much());
+    }
+
+    #[test]
+    fn a_request_counts_with_its_method_and_path() {
+        let request = HostOutgoingRequest {
+            method: Method::Other("M".repeat(1000)),
+            scheme: None,
+            authority: None,
+            path_with_query: Some("/a".to_owned()),
+            headers: FieldMap::default(),
+            body: None,
+        };
+        let mut table = ResourceTable::new();
+        table.push(request).unwrap();
+        assert_eq!(HeldByHost::of(&mut table).headers, 1002);
     }
 }

@@ -91,12 +91,12 @@ impl HttpContainer {
             Instances::Reused(reuse) => Some(Pool::new(reuse)),
         };
         Arc::new(Self {
+            admission: Admission::new(component.weight()),
             host,
             component,
             pool,
             grants,
             traps,
-            admission: Admission::new(),
             guests: TaskTracker::new(),
             cancel: CancellationToken::new(),
         })

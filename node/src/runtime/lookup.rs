@@ -51,10 +51,14 @@ impl Pollable for Addresses {
     }
 }
 
+/// Of a name with its last dot (RFC 1035 §2.3.4).
+const NAME_BYTES_MAX: usize = 254;
+
 impl Guest {
     fn resolve(&self, name: &str) -> BoxFuture<'static, Found> {
         match name.trim_start_matches('[').trim_end_matches(']').parse() {
             Ok(addr) => Box::pin(std::future::ready(Some(vec![addr]))),
+            Err(_) if name.len() > NAME_BYTES_MAX => Box::pin(std::future::ready(None)),
             Err(_) => self.grants.outbound.resolve(&self.grants.pod, name),
         }
     }

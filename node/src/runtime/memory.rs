@@ -151,7 +151,7 @@ mod tests {
         let mut limit = MemoryLimit::new(Some(1000), Arc::default());
         let meter = limit.meter.clone();
         assert!(limit.memory_growing(0, 600, None).await.unwrap());
-        let held = |headers| HeldByHost { headers, bodies: 0 };
+        let held = |headers| HeldByHost { headers, ..HeldByHost::default() };
         assert!(limit.hold(held(400)) && limit.hold(held(300)));
         assert_eq!(meter.counts().working_set_bytes, 1000, "the most that it was");
         assert_eq!(meter.counts().working_set_bytes, 900);

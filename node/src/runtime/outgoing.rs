@@ -36,6 +36,9 @@ impl Outgoing {
     }
 }
 
+/// Of the method and the authority of a request together.
+const METHOD_AND_HOST_BYTES_MAX: usize = 4096;
+
 impl WasiHttpHooks for Outgoing {
     fn send_request(
         &mut self,
@@ -43,6 +46,11 @@ impl WasiHttpHooks for Outgoing {
         options: Option<RequestOptions>,
         _: Exchange,
     ) -> Box<dyn Future<Output = Result<(Response<WasiBody>, Exchange), Error>> + Send> {
+        // What is under way counts for nobody, so it must be small.
+        let authority = request.uri().authority().map_or(0, |authority| authority.as_str().len());
+        if request.method().as_str().len() + authority > METHOD_AND_HOST_BYTES_MAX {
+            return Box::new(std::future::ready(Err(Error::HttpRequestUriTooLong)));
+        }
         let request = request.map(|body| body.map_err(|error| Box::new(error) as BoxError).boxed_unsync());
         // What is asked may be a guest of this process, and one guest cannot run inside the turn of another.
         let Grants { background, meter, outbound, pod, .. } = &*self.grants;

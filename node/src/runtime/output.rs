@@ -6,6 +6,7 @@
 use std::cell::OnceCell;
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
@@ -14,31 +15,50 @@ use futures::future::BoxFuture;
 use tokio::io::AsyncWrite;
 use wasmtime_wasi::async_trait;
 use wasmtime_wasi::cli::{IsTerminal, StdoutStream};
-use wasmtime_wasi::p2::{OutputStream, Pollable, StreamResult};
+use wasmtime_wasi::p2::{OutputStream, Pollable, StreamError, StreamResult};
 
 use super::guest::Grants;
 use crate::logs::{LogSink, Stream, Writer};
 
 /// Granted to a write at most, so that what waits of one guest stays small.
 const WRITE_BYTES: usize = 64 * 1024;
+/// Of writes that wait, in all handles of a stream. Nothing but this holds a guest to what it was granted.
+const WAITING_BYTES_MAX: usize = 16 * WRITE_BYTES;
+
+/// What the handles of one stream share.
+struct Shared {
+    writer: Mutex<Writer>,
+    waiting_bytes: AtomicUsize,
+}
 
 /// One output stream of one instance. Costs nothing until the guest asks for it.
 pub(super) struct Output {
     logs: LogSink,
     stream: Stream,
     is_terminal: bool,
-    writer: OnceCell<Arc<Mutex<Writer>>>,
+    shared: OnceCell<Arc<Shared>>,
 }
 
 impl Output {
     pub(super) fn new(grants: &Grants, stream: Stream) -> Self {
         let is_terminal = grants.input.as_ref().is_some_and(|input| input.is_terminal());
-        Self { logs: grants.logs.clone(), stream, is_terminal, writer: OnceCell::new() }
+        Self { logs: grants.logs.clone(), stream, is_terminal, shared: OnceCell::new() }
     }
 
     fn handle(&self) -> Handle {
-        let writer = self.writer.get_or_init(|| Arc::new(Mutex::new(self.logs.writer(self.stream))));
-        Handle { logs: self.logs.clone(), writer: writer.clone(), rest: Bytes::new(), room: None }
+        let shared = self.shared.get_or_init(|| {
+            Arc::new(Shared {
+                writer: Mutex::new(self.logs.writer(self.stream)),
+                waiting_bytes: AtomicUsize::new(0),
+            })
+        });
+        Handle {
+            logs: self.logs.clone(),
+            shared: shared.clone(),
+            rest: Bytes::new(),
+            kept_bytes: 0,
+            room: None,
+        }
     }
 }
 
@@ -61,23 +81,36 @@ impl StdoutStream for Output {
 /// What the guest holds.
 struct Handle {
     logs: LogSink,
-    writer: Arc<Mutex<Writer>>,
+    shared: Arc<Shared>,
     /// Of a write that was granted more room than the log had when it came, because another wrote meanwhile.
     rest: Bytes,
+    /// That whole write, which its rest keeps in memory.
+    kept_bytes: usize,
     /// Being waited for, as an `AsyncWrite`. In a mutex only to be `Sync`.
     room: Option<Mutex<BoxFuture<'static, ()>>>,
 }
 
 impl Handle {
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn push(&mut self) {
         if !self.rest.is_empty() {
             let taken = self.writer().write(&self.rest);
             self.rest.advance(taken);
+            if self.rest.is_empty() {
+                self.keep(Bytes::new());
+            }
         }
+    }
+
+    /// Keeps `bytes` in the place of what it kept. Returns what all handles keep then.
+    fn keep(&mut self, bytes: Bytes) -> usize {
+        let waiting = &self.shared.waiting_bytes;
+        waiting.fetch_sub(self.kept_bytes, Ordering::Relaxed);
+        (self.kept_bytes, self.rest) = (bytes.len(), bytes);
+        waiting.fetch_add(self.kept_bytes, Ordering::Relaxed) + self.kept_bytes
     }
 }
 
@@ -94,7 +127,10 @@ impl Pollable for Handle {
 
 impl OutputStream for Handle {
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
-        self.rest = bytes;
+        if self.keep(bytes) > WAITING_BYTES_MAX {
+            self.keep(Bytes::new());
+            return Err(StreamError::trap("more was written than check-write permits"));
+        }
         self.push();
         Ok(())
     }
@@ -113,6 +149,7 @@ impl OutputStream for Handle {
 impl Drop for Handle {
     fn drop(&mut self) {
         self.push();
+        self.keep(Bytes::new());
     }
 }
 

@@ -102,6 +102,7 @@ fn by_policy(pod: &PodState, init: &[ContainerStatus], main: &[ContainerStatus])
     let roles = || pod.containers.iter().map(|container| container.role).zip(init);
     let init_failed = roles().any(|(role, status)| {
         role == Role::Init
+            && !is_running(status)
             && ended(status, Which::Now).or(ended(status, Which::Before)).is_some_and(|code| code != 0)
     });
     if init_failed && policy == RestartPolicy::Never {

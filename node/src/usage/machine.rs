@@ -10,10 +10,11 @@ use crate::docker::Cgroup;
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Used {
     pub(super) counts: Counts,
-    pub(super) available_bytes: u64,
+    /// `None` when the kernel cannot be asked, as without a free descriptor.
+    pub(super) available_bytes: Option<u64>,
 }
 
-/// Reads it from the kernel. What cannot be read is zero.
+/// Reads it from the kernel. A count that cannot be read is zero.
 pub(super) fn used() -> Used {
     let text = |path| fs::read_to_string(path).unwrap_or_default();
     let mut used =
@@ -23,7 +24,7 @@ pub(super) fn used() -> Used {
         // "max" means that there is no limit.
         if let Ok(limit) = text("/sys/fs/cgroup/memory.max").trim().parse::<u64>() {
             let left = limit.saturating_sub(used.counts.working_set_bytes);
-            used.available_bytes = used.available_bytes.min(left);
+            used.available_bytes = used.available_bytes.map(|bytes| bytes.min(left));
         }
     }
     used
@@ -48,7 +49,7 @@ fn used_of(stat: &str, meminfo: &str, ticks_per_second: u64) -> Used {
         cache_bytes: bytes("Cached"),
         ..Counts::default()
     };
-    Used { counts, available_bytes }
+    Used { counts, available_bytes: Some(available_bytes).filter(|_| bytes("MemTotal") > 0) }
 }
 
 #[cfg(test)]
@@ -62,7 +63,8 @@ mod tests {
             "MemTotal: 1000 kB\nMemFree: 1 kB\nMemAvailable:  600 kB\nCached: 50 kB\nAnonPages: 300 kB\n";
         let used = used_of(stat, meminfo, 100);
         assert_eq!(used.counts.cpu, Duration::from_millis(1630));
-        assert_eq!((used.counts.working_set_bytes, used.available_bytes), (400 << 10, 600 << 10));
+        assert_eq!((used.counts.working_set_bytes, used.available_bytes), (400 << 10, Some(600 << 10)));
+        assert_eq!(used_of("", "", 100).available_bytes, None, "which is not: nothing is left");
         assert_eq!((used.counts.resident_bytes, used.counts.cache_bytes), (300 << 10, 50 << 10));
         assert_eq!(used_of("", "", 100), Used::default());
     }

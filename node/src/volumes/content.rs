@@ -30,6 +30,8 @@ const RENEW_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Bytes of all files of a volume. One key may be named again and again, and each is a copy.
 const BYTES_MAX: usize = 32 << 20;
+/// What a file counts beside its name and content.
+const FILE_BYTES: usize = 256;
 
 /// Files of a volume, or of one of its sources.
 struct Part<'a> {
@@ -44,7 +46,8 @@ impl<'a> Part<'a> {
     }
 
     fn add(&mut self, path: &str, content: Vec<u8>, mode: i32) -> Result<(), String> {
-        if self.bytes.fetch_add(content.len(), Ordering::Relaxed) + content.len() > BYTES_MAX {
+        let bytes = content.len() + path.len() + FILE_BYTES;
+        if self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > BYTES_MAX {
             return Err(format!("its files take more than {} MiB", BYTES_MAX >> 20));
         }
         self.files

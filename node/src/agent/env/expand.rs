@@ -1,17 +1,33 @@
 //! `$(NAME)` in values, commands and arguments. `$$` is a dollar sign; what is not known stays as it is written.
 
+use k8s_openapi::api::core::v1::Pod;
+
 use super::EnvError;
 
 /// Bytes of one container's variables, and of its command line: twice what Linux starts a program with. Values that name each other
 /// multiply, and they do so in the node's memory.
 pub(super) const BYTES_MAX: usize = 4 << 20;
 
+/// Of the same in all containers of a pod, each of which has an equal part.
+pub(super) const POD_BYTES_MAX: usize = 16 << 20;
+
 /// What is left of [`BYTES_MAX`].
 pub(crate) struct Room(usize);
 
 impl Room {
-    pub(crate) fn new() -> Room {
-        Room(BYTES_MAX)
+    /// For one container of `pod`.
+    pub(crate) fn of(pod: &Pod) -> Room {
+        let containers = pod.spec.as_ref().map_or(0, |spec| {
+            spec.containers.len()
+                + spec.init_containers.as_ref().map_or(0, Vec::len)
+                + spec.ephemeral_containers.as_ref().map_or(0, Vec::len)
+        });
+        Room(BYTES_MAX.min(POD_BYTES_MAX / containers.max(1)))
+    }
+
+    /// For a path, which Linux takes no longer.
+    pub(crate) fn of_path() -> Room {
+        Room(4096)
     }
 
     pub(super) fn take(&mut self, text: &str) -> Result<(), EnvError> {
@@ -79,7 +95,7 @@ mod tests {
             ("$(A", "$(A"),
             ("é$(A)é", "éaé"),
         ] {
-            assert_eq!(expand(text, &mut Room::new(), known).unwrap(), want, "{text}");
+            assert_eq!(expand(text, &mut Room::of(&Pod::default()), known).unwrap(), want, "{text}");
         }
         assert_eq!(expand("$(B)$(B)", &mut Room(7), known), Err(EnvError::TooLarge));
     }

@@ -171,14 +171,20 @@ fn command_and_args_replace_what_the_image_says() {
             args: Some(words(args)),
             ..Default::default()
         };
-        let (program, rest) =
-            command_line(&container, &words(&["/app", "-x"]), &words(&["cmd"]), &env).unwrap();
+        let (program, rest) = command_line(
+            &container,
+            &words(&["/app", "-x"]),
+            &words(&["cmd"]),
+            &env,
+            Room::of(&Pod::default()),
+        )
+        .unwrap();
         let line: Vec<_> = std::iter::once(program).chain(rest).collect();
         assert_eq!(line, want, "{command:?} {args:?}");
     }
     let bare = Container { name: "c".into(), args: Some(words(&["1"])), ..Default::default() };
     assert_eq!(
-        command_line(&bare, &[], &[], &env).unwrap(),
+        command_line(&bare, &[], &[], &env, Room::of(&Pod::default())).unwrap(),
         ("c".to_owned(), words(&["1"])),
         "an artifact has no entrypoint"
     );

@@ -24,6 +24,8 @@ const CALLERS: usize = 64;
 /// The way in to one container.
 pub(super) struct Admission {
     all: Places,
+    /// Places that one caller may have.
+    of_one_caller: usize,
     callers: Mutex<HashMap<IpAddr, Arc<Places>>>,
 }
 
@@ -42,8 +44,13 @@ pub(super) struct Place {
 }
 
 impl Admission {
-    pub(super) fn new() -> Self {
-        Self { all: Places::new(CONCURRENT), callers: Mutex::default() }
+    /// For a component of which an instance takes the room of `weight` usual ones, and which gets no more of it for that.
+    pub(super) fn new(weight: usize) -> Self {
+        Self {
+            all: Places::new(CONCURRENT / weight),
+            of_one_caller: OF_ONE_CALLER / weight,
+            callers: Mutex::default(),
+        }
     }
 
     /// Waits for room, but not long, and not behind many. `None`: there is none, or nobody is let in any more.
@@ -64,7 +71,7 @@ impl Admission {
         if callers.len() >= CALLERS && !callers.contains_key(&caller) {
             callers.retain(|_, places| Arc::strong_count(places) > 1);
         }
-        callers.entry(caller).or_insert_with(|| Arc::new(Places::new(OF_ONE_CALLER))).clone()
+        callers.entry(caller).or_insert_with(|| Arc::new(Places::new(self.of_one_caller))).clone()
     }
 
     fn callers(&self) -> MutexGuard<'_, HashMap<IpAddr, Arc<Places>>> {
@@ -122,7 +129,7 @@ mod tests {
 
     #[tokio::test]
     async fn no_caller_has_all_places() {
-        let admission = Admission::new();
+        let admission = Admission::new(1);
         let mut inside = Vec::new();
         while let Some(entered) = admission.enter(caller(1)).now_or_never() {
             inside.push(entered.unwrap());
@@ -140,7 +147,7 @@ mod tests {
 
     #[tokio::test]
     async fn callers_that_are_gone_are_forgotten() {
-        let admission = Admission::new();
+        let admission = Admission::new(1);
         let stays = admission.enter(caller(0)).await;
         for number in 1..=255 {
             admission.enter(caller(number)).await.expect("there is room");

@@ -37,6 +37,14 @@ impl Linked {
         }
     }
 
+    /// For how many usual instances one of it takes room.
+    pub(super) fn weight(&self) -> usize {
+        crate::runtime::engine::weight(match self {
+            Self::P2(linked) => linked.instance_pre().component(),
+            Self::P3(linked) => linked.instance_pre().component(),
+        })
+    }
+
     /// Has a fresh instance answer one request, and do what it still wants to do afterwards.
     pub(super) async fn answer_once(
         &self,

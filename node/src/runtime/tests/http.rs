@@ -159,6 +159,7 @@ async fn the_stack_and_what_the_host_holds_are_limited() {
         ("/recurse", "wasm trap: call stack exhausted"),
         ("/host-memory?random", "requested len 1073741824 exceeds limit 1048576"),
         ("/host-memory?write", "too much data"),
+        ("/host-memory?unasked", "more was written than check-write permits"),
         ("/host-memory?headers", "total size of fields exceeds limit"),
     ];
     for (path, expected) in cases {

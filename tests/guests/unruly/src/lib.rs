@@ -156,6 +156,7 @@ impl Guest for Unruly {
                         let file = wasip2::cli::stdout::get_stdout();
                         let _ = file.write(&vec![b'x'; 64 << 20]);
                     }
+                    "unasked" => drop(wasip2::cli::stdout::get_stdout().write(&vec![b'x'; 2 << 20])),
                     "headers" => {
                         let headers = Fields::new();
                         for i in 0.. {
@@ -184,6 +185,13 @@ impl Guest for Unruly {
                 let mut kept = Vec::new();
                 loop {
                     kept.push(Fields::new());
+                }
+            }
+            // Opens its folders until the host has had enough.
+            "/folders" => {
+                let mut kept = Vec::new();
+                loop {
+                    kept.push(wasip2::filesystem::preopens::get_directories());
                 }
             }
             _ => Answer::text(out, "calm\n"),
