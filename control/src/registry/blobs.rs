@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use sha2::{Digest as _, Sha256};
 use tokio::fs;
-use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 
 use super::Limits;
 use super::error::Error;
@@ -74,6 +74,23 @@ impl Blobs {
     /// Length in bytes of a blob that is here.
     pub(super) async fn length(&self, digest: &Digest) -> Option<u64> {
         fs::metadata(self.path(digest)).await.ok().map(|metadata| metadata.len())
+    }
+
+    /// Reads a blob through, and removes it if the disk has changed it.
+    pub(super) async fn remove_if_damaged(&self, digest: &Digest) -> io::Result<()> {
+        let Ok(mut file) = fs::File::open(self.path(digest)).await else { return Ok(()) };
+        let (mut hasher, mut buffer) = (Sha256::new(), vec![0; 256 << 10]);
+        while let read @ 1.. = file.read(&mut buffer).await? {
+            hasher.update(&buffer[..read]);
+        }
+        if Digest::finish(hasher) == *digest {
+            return Ok(());
+        }
+        tracing::error!(%digest, "registry: a blob is damaged on the disk; it is removed, to be fetched from another member");
+        match fs::remove_file(self.path(digest)).await {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
     }
 
     fn upload_path(&self, id: &str) -> PathBuf {

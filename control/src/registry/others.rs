@@ -173,7 +173,7 @@ pub(super) async fn spread(
     let needed = addresses.len().div_ceil(2);
     let mut giving = Vec::with_capacity(addresses.len());
     for address in &addresses {
-        giving.push(give_all(others, address, blobs, name, digests));
+        giving.push(give(others, address, blobs, name, digests));
     }
     let given = join_all(giving).await;
     let holding = given.iter().filter(|given| given.is_ok()).count();
@@ -192,28 +192,14 @@ pub(super) async fn spread(
     Ok(())
 }
 
-async fn give_all(
-    others: &Arc<dyn Others>,
-    address: &str,
-    blobs: &Blobs,
-    name: &RepositoryName,
-    digests: &[Digest],
-) -> Result<(), BoxError> {
-    match give(others, address, blobs, name, digests).await?.first() {
-        Some(digest) => Err(format!("it refused what is here as {digest}").into()),
-        None => Ok(()),
-    }
-}
-
-/// Gives one member what it lacks. Returns what it refused, as it does a damaged copy.
+/// Gives one member what it lacks. A blob that it refuses because it is damaged here is not here any more afterwards.
 pub(super) async fn give(
     others: &Arc<dyn Others>,
     address: &str,
     blobs: &Blobs,
     name: &RepositoryName,
     digests: &[Digest],
-) -> Result<Vec<Digest>, BoxError> {
-    let mut refused = Vec::new();
+) -> Result<(), BoxError> {
     for digest in digests {
         let head = request(Method::HEAD, &blob_path(name, digest), empty());
         let head = tokio::time::timeout(ANSWER_TIMEOUT, others.ask(address.to_owned(), head)).await??;
@@ -225,16 +211,14 @@ pub(super) async fn give(
         let path = format!("/v2/{}/blobs/uploads/?digest={digest}", name.as_str());
         let upload = others.ask(address.to_owned(), request(Method::POST, &path, content));
         let answer = tokio::time::timeout(transfer_timeout(length), upload).await??;
-        match answer.status() {
-            StatusCode::CREATED => {}
-            StatusCode::BAD_REQUEST => {
-                tracing::error!(address, %digest, "registry: a member refuses a blob; the copy here may be damaged");
-                refused.push(digest.clone());
-            }
-            status => return Err(format!("it answered {status} to the upload of {digest}").into()),
+        if answer.status() == StatusCode::BAD_REQUEST {
+            blobs.remove_if_damaged(digest).await?;
+        }
+        if answer.status() != StatusCode::CREATED {
+            return Err(format!("it answered {} to the upload of {digest}", answer.status()).into());
         }
     }
-    Ok(refused)
+    Ok(())
 }
 
 fn transfer_timeout(bytes: u64) -> Duration {

@@ -13,6 +13,8 @@ use super::{Registry, others};
 
 /// From one look for blobs that are missing to the next, unless the members change.
 const PERIOD: Duration = Duration::from_secs(600);
+/// How often blobs are given anew because one was damaged; a disk may damage each that it is given.
+const ROUNDS_MAX: usize = 16;
 
 impl Registry {
     /// Fetches what manifests name and this member lacks: now, whenever the members change, and from time to time; until
@@ -42,9 +44,17 @@ impl Registry {
             return Ok(());
         }
         staying.retain(|address| Some(address.as_str()) != leaving);
-        let (here, name) = (self.gather(leaving.filter(|_| answers)).await?, RepositoryName::of_members());
-        let give = |address| others::give(&self.others, address, &self.blobs, &name, &here);
-        let given = join_all(staying.iter().map(String::as_str).map(give)).await;
+        let name = RepositoryName::of_members();
+        let mut rounds = 1..ROUNDS_MAX;
+        let given = loop {
+            let here = self.gather(leaving.filter(|_| answers)).await?;
+            let give = |address| others::give(&self.others, address, &self.blobs, &name, &here);
+            let given = join_all(staying.iter().map(String::as_str).map(give)).await;
+            // One that was found damaged is gone now, and another member may have a sound copy.
+            if here.iter().all(|digest| self.blobs.path(digest).exists()) || rounds.next().is_none() {
+                break given;
+            }
+        };
         let own = usize::from(leaving.is_some());
         let holding = own + given.iter().filter(|given| given.is_ok()).count();
         match staying.iter().zip(&given).find_map(|(address, given)| Some((address, given.as_ref().err()?))) {

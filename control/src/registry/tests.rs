@@ -313,3 +313,17 @@ async fn a_damaged_blob_keeps_no_other_from_the_members_that_stay() {
     own.registry.do_without(None, true).await.expect("it may leave");
     assert_eq!(blobs.map(|digest| near.registry.blobs.path(&digest).exists()), [false, true]);
 }
+
+#[tokio::test]
+async fn a_damaged_blob_is_replaced_by_that_of_the_member_that_leaves() {
+    let limits = Limits::default;
+    let (mut own, leaving, new) = (fixture(limits()).await, fixture(limits()).await, fixture(limits()).await);
+    own.push_app("v1").await;
+    let digest = leaving.push_blob(b"\0asm").await;
+    std::fs::write(own.registry.blobs.path(&digest), "damaged").expect("written");
+    own.registry = own.beside(vec![Some(leaving.registry.clone()), Some(new.registry.clone())]);
+    own.registry.do_without(Some("0"), true).await.expect("it may leave");
+    for member in [&own, &new] {
+        assert_eq!(std::fs::read(member.registry.blobs.path(&digest)).expect("it is there"), b"\0asm");
+    }
+}
