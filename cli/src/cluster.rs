@@ -45,6 +45,7 @@ impl Cluster {
         let started = Instant::now();
         let data_dir = std::path::absolute(args.data_dir.clone().unwrap_or_else(paths::data_dir))?;
         logging::to_file(&data_dir)?;
+        let is_noted = check_nodes(&data_dir, args.nodes)?;
         let member = Member::start(Config {
             data_dir: data_dir.clone(),
             beginning: Beginning::Found,
@@ -68,7 +69,6 @@ impl Cluster {
             tasks: JoinSet::new(),
             shutdown: CancellationToken::new(),
         };
-        let is_noted = check_nodes(&data_dir, args.nodes)?;
         let configs = node_configs(&args, &data_dir, &member)?;
         let member_shutdown = cluster.shutdown.clone();
         cluster.tasks.spawn(async move { member.run(member_shutdown).await.context("the member failed") });

@@ -258,7 +258,7 @@ fn a_hook_or_probe_that_cannot_run_here_says_so() {
     cluster.kubectl(&["delete", "pod", "exec", "--timeout=60s"]).ok();
     cluster.await_event("exec", "exec hooks are not available for WebAssembly containers");
 
-    let failing = "    lifecycle: {postStart: {httpGet: {path: '/read?/absent', port: web}}}";
+    let failing = "    lifecycle: {postStart: {httpGet: {path: /, port: absent}}}";
     serve(&cluster, "fails", "any", failing);
     cluster.await_event("fails", "FailedPostStartHook");
 }

@@ -96,7 +96,7 @@ fn waiting(node: &str) -> Vec<Case> {
     let mounts = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
     let slow = json!({"initContainers": [with(tool(&["sleep"], json!({})), json!({"name": "i"}))]});
     let key = json!({"env": [{"name": "A", "valueFrom": {"configMapKeyRef": {"name": "none", "key": "k"}}}]});
-    let hook = json!({"httpGet": {"path": "/read?/none", "port": 80}});
+    let hook = json!({"httpGet": {"path": "/", "port": "absent"}});
     let always = json!({"restartPolicy": "Always"});
     vec![
         case(
@@ -143,9 +143,12 @@ fn waiting(node: &str) -> Vec<Case> {
         ),
         case(
             "hook",
-            image("registry.local/unruly:v1", json!({"lifecycle": {"postStart": hook}})),
+            with(
+                image("registry.local/unruly:v1", json!({"lifecycle": {"postStart": hook}})),
+                always.clone(),
+            ),
             &["waiting PostStartHookError"],
-            "FailedPostStartHook: PostStartHook failed: HTTP probe failed with statuscode: 503",
+            "FailedPostStartHook: PostStartHook failed: the container declares no port of that name",
         ),
         case(
             "crash",
