@@ -57,12 +57,23 @@ pub(super) fn each_entry<'a>(
             return Err(io::Error::other(format!("more than {ENTRIES_MAX} files in a layer")));
         }
         let mut entry = entry?;
-        // They differ for a sparse file, and where an extended header overrules the plain one.
-        let stored = entry.size().min(entry.header().entry_size()?);
+        let stored = stored_bytes(&mut entry)?;
         fence.set(entry.raw_file_position().saturating_add(stored).saturating_add(HEADERS_BYTES_MAX));
         visit(&mut entry)?;
     }
     Ok(())
+}
+
+/// What an entry's content takes in the archive, which for a sparse file is less than its size.
+fn stored_bytes(entry: &mut tar::Entry<'_, Fenced<'_>>) -> io::Result<u64> {
+    if !entry.header().entry_type().is_gnu_sparse() {
+        return Ok(entry.size());
+    }
+    // One could overrule the plain header, and no tool writes both.
+    if entry.pax_extensions()?.is_some() {
+        return Err(io::Error::other("a sparse file has an extended header"));
+    }
+    entry.header().entry_size()
 }
 
 #[cfg(test)]
@@ -87,5 +98,18 @@ mod tests {
         };
         assert_eq!(walk(4000).unwrap(), 2 << 20);
         assert!(walk(300_000).unwrap_err().to_string().contains("name and attributes"));
+    }
+
+    #[test]
+    fn a_sparse_file_cannot_have_two_sizes() {
+        let mut archive = tar::Builder::new(Vec::new());
+        archive.append_pax_extensions([("size", &b"0"[..])]).unwrap();
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(tar::EntryType::GNUSparse);
+        header.set_size(1 << 30);
+        header.as_gnu_mut().unwrap().set_real_size(0);
+        archive.append_data(&mut header, "a", io::empty()).unwrap();
+        let walked = each_entry(&archive.into_inner().unwrap()[..], Compression::None, u64::MAX, |_| Ok(()));
+        assert_eq!(walked.unwrap_err().to_string(), "a sparse file has an extended header");
     }
 }

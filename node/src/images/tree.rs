@@ -162,7 +162,7 @@ fn add(root: &Path, layer: &OciDescriptor, mut file: File, left: u64) -> io::Res
         io::Seek::rewind(&mut file)?;
         let size = io::copy(&mut file, &mut create_over(root, &name)?)?;
         return left
-            .checked_sub(size)
+            .checked_sub(size + name.components().count() as u64 * ENTRY_BYTES)
             .ok_or_else(|| io::Error::other(format!("more than {TREE_BYTES_MAX} bytes")));
     };
     // What is gone of the layers below goes first, wherever in the archive that is said.
@@ -349,8 +349,8 @@ mod tests {
             io::Write::write_all(&mut file, b"bytes").unwrap();
             file
         };
-        assert_eq!(add(folder.path(), &named, file(), 100).unwrap(), 95);
-        add(folder.path(), &descriptor("application/octet-stream"), file(), 100).unwrap();
+        assert_eq!(add(folder.path(), &named, file(), 10_000).unwrap(), 10_000 - 5 - 2 * ENTRY_BYTES);
+        add(folder.path(), &descriptor("application/octet-stream"), file(), 10_000).unwrap();
         assert_eq!(names(folder.path()), ["models", "sha256-0"]);
         assert_eq!(fs::read(folder.path().join("models/a.bin")).unwrap(), b"bytes");
     }
@@ -366,7 +366,7 @@ mod tests {
             symlink(&kept, root.path().join("file")).unwrap();
             let mut named = descriptor("application/octet-stream");
             named.annotations = Some([(TITLE.to_owned(), title.to_owned())].into());
-            add(root.path(), &named, tempfile::tempfile().unwrap(), 100).unwrap();
+            add(root.path(), &named, tempfile::tempfile().unwrap(), 1 << 20).unwrap();
             assert_eq!(fs::read(root.path().join(title)).unwrap(), b"");
             assert_eq!(names(outside.path()), ["kept"]);
             assert_eq!(fs::read_to_string(&kept).unwrap(), "as it was");

@@ -26,8 +26,8 @@ use crate::local::{OutboundError, PodIdentity};
 
 /// Hosts outside to which the pods of this node send datagrams at a time.
 const DOORS: usize = 256;
-/// Those of one pod; for another, the one that it used longest ago is closed.
-const DOORS_OF_POD: usize = 32;
+/// Those of one pod.
+const DOORS_OF_POD: usize = 64;
 
 /// What an address is to datagrams.
 enum Taker {
@@ -108,10 +108,8 @@ impl Doors {
             return Ok(door.at);
         }
         doors.retain(|_, door| door.used.elapsed() < IDLE);
-        let own = || doors.iter().filter(|((of, _), _)| *of == pod);
-        let oldest = own().min_by_key(|(_, door)| door.used).map(|(key, _)| *key);
-        if let Some(oldest) = oldest.filter(|_| own().count() >= DOORS_OF_POD) {
-            doors.remove(&oldest);
+        if doors.keys().filter(|(of, _)| *of == pod).count() >= DOORS_OF_POD {
+            return Err(io::Error::other(format!("the pod sends datagrams to {DOORS_OF_POD} hosts outside")));
         }
         if doors.len() >= DOORS {
             return Err(io::Error::other(format!(

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use http::header::{
-    CONNECTION, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION,
-    TE, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_LENGTH, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE,
+    PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{Method, Request, Uri, Version};
 
@@ -48,13 +48,21 @@ pub(crate) fn strip_connection(headers: &mut HeaderMap) {
     }
 }
 
-/// Marks a request whose body came in chunks.
+/// Marks a GET with a body of unknown length.
 #[derive(Clone, Copy)]
 struct Chunked;
 
-/// The same for a request that is handed on, which remembers how its body came.
-pub(crate) fn strip_request<B>(request: &mut Request<B>) {
-    if request.method() == Method::GET && request.headers().contains_key(TRANSFER_ENCODING) {
+/// The same for a request that is handed on. It remembers how its body came, and has its cookies in one line.
+pub(crate) fn strip_request<B: http_body::Body>(request: &mut Request<B>) {
+    let is_http_2 = request.version() == Version::HTTP_2;
+    if is_http_2 {
+        join_cookies(request.headers_mut());
+    }
+    let is_streamed = |headers: &HeaderMap| match is_http_2 {
+        true => !headers.contains_key(CONTENT_LENGTH) && !request.body().is_end_stream(),
+        false => headers.contains_key(TRANSFER_ENCODING),
+    };
+    if request.method() == Method::GET && is_streamed(request.headers()) {
         request.extensions_mut().insert(Chunked);
     }
     strip_connection(request.headers_mut());
@@ -105,11 +113,8 @@ pub(crate) fn add_forwarded(headers: &mut HeaderMap, client: IpAddr, host: Optio
     }
 }
 
-/// Makes a request fit for an HTTP/1.1 connection to a server: a path alone, a `host`, and one line of cookies.
+/// Makes a request fit for an HTTP/1.1 connection to a server: a path alone, and a `host`.
 pub(crate) fn to_origin_form<B>(request: &mut Request<B>) {
-    if request.version() == Version::HTTP_2 {
-        join_cookies(request.headers_mut());
-    }
     // Unless it is said, hyper takes it that a GET has no body, and drops the one that it has.
     if request.extensions().get::<Chunked>().is_some() {
         request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
@@ -225,14 +230,15 @@ mod tests {
     fn cookies_of_http_2_become_one_line() {
         let request =
             Request::builder().version(Version::HTTP_2).header("cookie", "a=1").header("cookie", "b=2");
-        let mut request = request.body(()).unwrap();
-        to_origin_form(&mut request);
+        let mut request = request.body(String::new()).unwrap();
+        strip_request(&mut request);
         assert_eq!(request.headers().get_all("cookie").iter().collect::<Vec<_>>(), ["a=1; b=2"]);
     }
 
     #[test]
     fn a_get_in_chunks_goes_on_in_chunks() {
-        let mut request = Request::builder().header("transfer-encoding", "chunked").body(()).unwrap();
+        let mut request =
+            Request::builder().header("transfer-encoding", "chunked").body("a".to_owned()).unwrap();
         strip_request(&mut request);
         assert!(request.headers().is_empty(), "which a guest, or HTTP/2, must not be given");
         to_origin_form(&mut request);
