@@ -30,6 +30,7 @@ mod joining;
 mod kinds;
 mod kubectl;
 mod logs;
+mod member_artifacts;
 mod members;
 mod misuse;
 mod node_life;

@@ -219,16 +219,15 @@ fn service_range(
         (Some(stored), Some(asked)) if stored != asked => {
             return Err(StartError::OtherRange { stored, asked });
         }
-        (Some(range), _) | (_, Some(range)) => range,
+        (Some(stored), _) => return Ok(stored),
+        (None, Some(asked)) => asked,
         (None, None) => known.parse()?,
     };
     // A store that does not say it yet still has a Service at the range's first address.
     let key = isopod_spec::registry::kind_of::<Service>().key("default", "kubernetes");
     let api = state.get(&key).and_then(|entry| objects::try_decode::<Service>(entry).ok());
     match api.and_then(|api| api.spec?.cluster_ip?.parse().ok()) {
-        Some(first) if first != range.first() && ServiceRange::stored(&state).is_none() => {
-            Err(StartError::OtherFirstAddress { first, range })
-        }
+        Some(first) if first != range.first() => Err(StartError::OtherFirstAddress { first, range }),
         _ => Ok(range),
     }
 }

@@ -98,6 +98,17 @@ impl Node {
     }
 }
 
+/// A folder that a guest may read at `/data`.
+fn data(folder: &Path) -> Mount {
+    Mount {
+        host_path: folder.to_owned(),
+        guest_path: "/data".to_owned(),
+        access: Access::ReadOnly,
+        held: None,
+        filling: None,
+    }
+}
+
 fn pod() -> PodIdentity {
     let addr = "127.42.0.7".parse().unwrap();
     PodIdentity {

@@ -206,13 +206,7 @@ async fn a_container_has_only_so_many_descriptors() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let (node, folder) = (Node::new(), tempfile::tempdir().unwrap());
-    let mount = Mount {
-        host_path: folder.path().to_owned(),
-        guest_path: "/data".to_owned(),
-        access: Access::ReadOnly,
-        held: None,
-        filling: None,
-    };
+    let mount = data(folder.path());
     let container = node.start("unruly", |spec| spec.mounts = vec![mount]).await;
     let Err(CallError::Trap(message)) = get(&container, "/folders").await else { panic!("it is refused") };
     assert!(message.contains("more than 4096 files and folders"), "{message}");

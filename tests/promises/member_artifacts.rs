@@ -1,0 +1,34 @@
+//! What was pushed to the registry outlives the members that took it.
+
+use std::fs;
+
+use isopod_tests::control_plane::{ControlPlane, Server};
+
+const HELLO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../samples/hello/hello.wasm");
+
+#[test]
+fn an_artifact_that_was_pushed_to_one_member_outlives_it() {
+    let mut plane = ControlPlane::start(3);
+    plane.servers[0].isopod(&["push", HELLO, "registry.local/hello:v1"]).ok();
+    plane.servers[0].kill();
+    plane.servers[1..].iter().for_each(has_hello);
+}
+
+#[test]
+fn an_artifact_outlives_all_members_that_it_was_pushed_to() {
+    let mut plane = ControlPlane::start(1);
+    plane.servers[0].isopod(&["push", HELLO, "registry.local/hello:v1"]).ok();
+    plane.grow();
+    plane.servers[1].isopod(&["member", "remove", &plane.servers[0].name()]).ok();
+    assert!(!plane.servers[0].ended());
+    has_hello(&plane.servers[1]);
+}
+
+fn has_hello(server: &Server) {
+    let size = fs::metadata(HELLO).expect("the sample is built").len();
+    let manifest = server.kubectl(&["get", "--raw", "/v2/hello/manifests/v1"]).ok();
+    let manifest: serde_json::Value = serde_json::from_str(&manifest).expect("a manifest is JSON");
+    let digest = manifest["layers"][0]["digest"].as_str().expect("a manifest has layers");
+    let blob = server.kubectl_command().args(["get", "--raw", &format!("/v2/hello/blobs/{digest}")]).output();
+    assert_eq!(blob.expect("kubectl runs").stdout.len() as u64, size, "at {}", server.name());
+}
