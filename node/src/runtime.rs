@@ -10,13 +10,16 @@ mod artifact;
 mod background;
 mod cache;
 mod command;
+mod commons;
 mod compiler;
 mod console;
 mod container;
 mod cpu;
+mod descriptors;
 mod digest;
 mod engine;
 mod failure;
+mod files;
 mod filling;
 mod guest;
 mod held;
@@ -38,21 +41,24 @@ mod traps;
 use std::collections::HashSet;
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::watch;
 
 use self::artifact::{Artifacts, Compiling, Entry};
 use self::background::Background;
 use self::cache::CodeCache;
 use self::command::{Command, Report};
+use self::commons::Commons;
 use self::console::Input;
 use self::container::Kind;
+use self::descriptors::Descriptors;
 use self::engine::Engines;
+use self::files::OpenMounts;
 use self::guest::Grants;
 use self::host::Host;
 use self::http::HttpContainer;
@@ -74,6 +80,9 @@ pub use self::guest::{Access, Mount};
 pub use self::meter::{Latencies, Meter};
 pub use self::traps::Traps;
 
+/// Instances to which each container has a claim, however many others want.
+const OWN_INSTANCES: usize = 8;
+
 /// Settings of the runtime.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -81,6 +90,8 @@ pub struct Config {
     pub cache_dir: PathBuf,
     /// Instances that may live at once; the host's limits may allow fewer.
     pub live_instances: u32,
+    /// Files that this process may have open, of which guests get a part.
+    pub open_files: usize,
     /// Artifacts compiled at once.
     pub compile_parallel: usize,
     /// Size of an artifact at most.
@@ -92,13 +103,14 @@ pub struct Config {
 }
 
 impl Config {
-    /// The defaults, with compiled code kept in `cache_dir`.
+    /// The defaults, with compiled code kept in `cache_dir`. Raises this process' limit of open files as far as may be.
     pub fn new(cache_dir: PathBuf) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             cache_dir,
             // Each slot costs the idle process 2 KB. Instances live for milliseconds, except those of commands.
             live_instances: 2_000,
+            open_files: limits::raise_open_files(),
             // Half of the cores go on serving.
             compile_parallel: cores.div_ceil(2),
             // A Python interpreter with its libraries has 40 MB.
@@ -176,9 +188,8 @@ impl Runtime {
         });
         let host = Host {
             ticker: ticker.map_err(RuntimeError::Ticker)?,
-            instances: Arc::new(Semaphore::new(live_instances as usize)),
-            waiting: AtomicUsize::new(0),
-            wanted: Notify::new(),
+            instances: Commons::new(live_instances as usize, OWN_INSTANCES),
+            descriptors: Descriptors::new(config.open_files),
             trapped: AtomicU64::new(0),
             out_of_memory: AtomicU64::new(0),
             background,
@@ -232,7 +243,9 @@ impl Runtime {
             config: spec.config.into_iter().collect(),
             ports: spec.ports.into(),
             datagram_ports: spec.datagram_ports.into(),
+            open_mounts: OpenMounts::default(),
             sockets: OnceLock::new(),
+            descriptors: self.host.descriptors.quota(logs.clone()),
             outbound,
             background: self.host.background.clone(),
             meter: Arc::new(Meter::new(spec.cpu_limit_millis, spec.cpu_request_millis)),
@@ -246,7 +259,7 @@ impl Runtime {
                 Kind::Http(HttpContainer::new(host, component, grants, log, spec.instances))
             }
             Entry::Command(component) => {
-                let Ok(instance) = self.host.instances.clone().try_acquire_owned() else {
+                let Some(instance) = self.host.instances.all.try_take(component.weight()) else {
                     return Err(StartError::AtCapacity { live_instances: self.live_instances });
                 };
                 let (host, component) = (self.host.clone(), component.clone());
@@ -259,7 +272,7 @@ impl Runtime {
 
     /// Instances that live now: of commands that run, and of requests that are being answered.
     pub fn instances_in_use(&self) -> u32 {
-        let free = u32::try_from(self.host.instances.available_permits()).unwrap_or(u32::MAX);
+        let free = u32::try_from(self.host.instances.all.free.available_permits()).unwrap_or(u32::MAX);
         self.live_instances.saturating_sub(free)
     }
 

@@ -47,6 +47,14 @@ impl Process {
         }
     }
 
+    /// For how many usual instances it takes room.
+    pub(super) fn weight(&self) -> u32 {
+        super::engine::weight(match self {
+            Self::P2(linked) => linked.instance_pre().component(),
+            Self::P3(linked) => linked.instance_pre().component(),
+        })
+    }
+
     async fn run(&self, store: &mut Store<Guest>) -> wasmtime::Result<Result<(), ()>> {
         match self {
             Self::P2(linked) => {
@@ -160,7 +168,7 @@ impl Drop for Report {
 
 async fn execute(host: &Host, component: &Process, grants: Arc<Grants>) -> End {
     // A command is not begun where a folder is missing, whether it would look at it or not.
-    if let Err(error) = grants.fill_folders().await.and_then(|()| grants.open_folders().map(drop)) {
+    if let Err(error) = grants.fill_folders().await.and_then(|()| grants.check_folders()) {
         return End::NotBegun(format!("{error:#}"));
     }
     let meter = grants.meter.clone();

@@ -134,11 +134,11 @@ fn names_wasi_3(outline: &Outline) -> bool {
 }
 
 /// For how many usual instances one of this component takes room in the pools.
-pub(super) fn weight(component: &Component) -> usize {
+pub(super) fn weight(component: &Component) -> u32 {
     let weight = component
         .resources_required()
         .map_or(MEMORIES_MAX, |needs| needs.num_memories.max(needs.num_tables.div_ceil(TABLES)));
-    weight.max(1) as usize
+    weight.max(1)
 }
 
 /// An engine with room for so many live instances.

@@ -4,22 +4,23 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use tokio::runtime::Handle;
 use wasmtime::component::{HasData, Resource, ResourceTable};
 use wasmtime::{Engine, Store, UpdateDeadline};
-use wasmtime_wasi::filesystem::{Descriptor, WasiFilesystemView as _};
+use wasmtime_wasi::filesystem::Descriptor;
 use wasmtime_wasi::p2::bindings::cli::environment;
 use wasmtime_wasi::p2::bindings::filesystem::preopens;
 use wasmtime_wasi::p3::bindings as p3;
-use wasmtime_wasi::{FsPerms, WasiCtx, WasiCtxView, WasiView};
+use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 use wasmtime_wasi_config::WasiConfigVariables;
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
 use super::background::Background;
 use super::console::Input;
+use super::descriptors::Quota;
+use super::files::{OpenFiles, OpenMounts};
 use super::filling::Filling;
 use super::held::HeldByHost;
 use super::memory::MemoryLimit;
@@ -34,8 +35,6 @@ use crate::volumes::Held;
 /// Handles an instance may hold at once (streams, bodies, header sets, files): each costs the host memory that
 /// the instance's own limit does not count.
 const HANDLES: usize = 10_000;
-/// Files and folders that the instances of a container may have open together: each is a descriptor of the node's process.
-const FILES: usize = 4096;
 /// Bytes a guest may hand to the host in one call; they are copied. Streams take far less at a time.
 const CALL_BYTES: usize = 16 << 20;
 /// Random bytes a guest may ask for in one call.
@@ -71,6 +70,7 @@ pub(super) struct Grants {
     pub(super) args: Vec<String>,
     pub(super) env: Vec<(String, String)>,
     pub(super) mounts: Vec<Mount>,
+    pub(super) open_mounts: OpenMounts,
     pub(super) memory_limit_bytes: Option<u64>,
     pub(super) logs: LogSink,
     /// Of a command, where there is one.
@@ -82,6 +82,7 @@ pub(super) struct Grants {
     pub(super) datagram_ports: Arc<[DatagramPort]>,
     /// Made for the first socket.
     pub(super) sockets: OnceLock<Box<Sockets>>,
+    pub(super) descriptors: Arc<Quota>,
     pub(super) outbound: Arc<dyn Outbound>,
     pub(super) background: Arc<Background>,
     /// Counts what they use.
@@ -107,21 +108,6 @@ impl Grants {
         let filled = tokio::spawn(async move { grants.fill_folders().await });
         tokio::task::block_in_place(|| Handle::current().block_on(filled))?
     }
-
-    /// A context with nothing but the mounted folders. Fails when one cannot be opened.
-    pub(super) fn open_folders(&self) -> wasmtime::Result<WasiCtx> {
-        let mut folders = WasiCtx::builder();
-        for mount in &self.mounts {
-            let perms = match mount.access {
-                Access::ReadOnly => FsPerms::ReadOnly,
-                Access::ReadWrite => FsPerms::ReadWrite,
-            };
-            folders
-                .preopened_dir(&mount.host_path, &mount.guest_path, perms)
-                .map_err(|error| error.context(format!("cannot open {}", mount.host_path.display())))?;
-        }
-        Ok(folders.build())
-    }
 }
 
 /// The host's side of one instance.
@@ -133,7 +119,7 @@ pub(super) struct Guest {
     pub(super) open: HashMap<u32, Open>,
     /// The ports from which its streams send datagrams, by their handles.
     pub(super) senders: HashMap<u32, u16>,
-    files: OpenFiles,
+    pub(super) files: OpenFiles,
     wasi: WasiCtx,
     http: WasiHttpCtx,
     outgoing: Outgoing,
@@ -155,7 +141,7 @@ impl Guest {
         let outgoing = Outgoing::new(grants.clone());
         let (wasi, http) = (wasi.build(), WasiHttpCtx::new());
         let (open, senders) = (HashMap::new(), HashMap::new());
-        let files = OpenFiles { meter: grants.meter.clone(), count: 0 };
+        let files = OpenFiles::default();
         let guest = Self { grants, memory, table, open, senders, files, wasi, http, outgoing };
         let mut store = Store::new(engine, guest);
         store.limiter_async(|guest| &mut guest.memory);
@@ -166,9 +152,7 @@ impl Guest {
         });
         store
     }
-}
 
-impl Guest {
     /// Fails unless the host may go on holding what it does for the instance. Asked whenever the guest gives way to others: what
     /// it can hand to the host meanwhile is little.
     fn check_bounds(&mut self) -> wasmtime::Result<()> {
@@ -176,31 +160,7 @@ impl Guest {
         if !self.memory.hold(held) {
             wasmtime::bail!("the host holds too much for the instance");
         }
-        let has_opened = held.files > self.files.count;
-        if self.files.set(held.files) > FILES && has_opened {
-            wasmtime::bail!("the container has more than {FILES} files and folders open");
-        }
         Ok(())
-    }
-}
-
-/// One instance's part of the files that its container has open.
-struct OpenFiles {
-    meter: Arc<Meter>,
-    count: usize,
-}
-
-impl OpenFiles {
-    /// Returns those of the container.
-    fn set(&mut self, count: usize) -> usize {
-        let more = count.wrapping_sub(std::mem::replace(&mut self.count, count));
-        self.meter.files.fetch_add(more, Ordering::Relaxed).wrapping_add(more)
-    }
-}
-
-impl Drop for OpenFiles {
-    fn drop(&mut self) {
-        self.set(0);
     }
 }
 
@@ -223,27 +183,12 @@ impl HasData for HasGuest {
     type Data<'a> = &'a mut Guest;
 }
 
-/// The folders of a container, and the table in which a guest finds them.
-struct Folders<'a> {
-    wasi: WasiCtx,
-    table: &'a mut ResourceTable,
-}
-
-impl WasiView for Folders<'_> {
-    fn ctx(&mut self) -> WasiCtxView<'_> {
-        WasiCtxView { ctx: &mut self.wasi, table: self.table }
-    }
-}
-
 /// In the place of wasmtime's own, which wants all folders open before: every pod has one mounted, every request an
 /// instance of its own, and few of them ever look at a file. A folder that cannot be opened is a trap.
 impl preopens::Host for Guest {
     fn get_directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
         self.grants.fill_folders_now()?;
-        let wasi = self.grants.open_folders()?;
-        let folders =
-            preopens::Host::get_directories(&mut Folders { wasi, table: &mut self.table }.filesystem())?;
-        self.check_bounds().map(|()| folders)
+        self.mounted_folders()
     }
 }
 

@@ -1,12 +1,10 @@
 //! What the host holds on behalf of an instance, apart from its linear memory: requests and sets of headers that the guest keeps,
-//! bodies that it writes and nobody reads, and open files.
+//! and bodies that it writes and nobody reads.
 
 use std::any::Any;
 
 use http::HeaderMap;
 use wasmtime::component::ResourceTable;
-use wasmtime_wasi::filesystem::Descriptor;
-use wasmtime_wasi::p2::ReaddirIterator;
 use wasmtime_wasi_http::FieldMap;
 use wasmtime_wasi_http::p2::bindings::http::types::{Method, Scheme};
 use wasmtime_wasi_http::p2::body::HostOutgoingBody;
@@ -27,8 +25,6 @@ pub(super) struct HeldByHost {
     pub(super) headers: usize,
     /// What written bodies may take; how much of it they do is not known.
     pub(super) bodies: usize,
-    /// No bytes: files and folders that are open.
-    pub(super) files: usize,
 }
 
 impl HeldByHost {
@@ -45,7 +41,6 @@ impl HeldByHost {
             .or_else(|| Some(&entry.downcast_ref::<p3::Request>()?.headers))
             .or_else(|| Some(&entry.downcast_ref::<p3::Response>()?.headers));
         self.headers += headers.map_or(0, |headers| size(headers)) + first_line_size(entry);
-        self.files += usize::from(entry.is::<Descriptor>() || entry.is::<ReaddirIterator>());
         if entry.is::<HostOutgoingBody>() {
             self.bodies += BODY_CHUNKS * BODY_CHUNK_BYTES;
         }
@@ -73,7 +68,8 @@ fn first_line_size(entry: &dyn Any) -> usize {
     })
 }
 
-fn size(headers: &HeaderMap) -> usize {
+/// What they take in memory, about.
+pub(super) fn size(headers: &HeaderMap) -> usize {
     headers.iter().map(|(name, value)| name.as_str().len() + value.len() + ENTRY_BYTES).sum()
 }
 
@@ -89,8 +85,8 @@ mod tests {
         table.push(FieldMap::default()).unwrap();
         table.push("something else").unwrap();
         assert_eq!(HeldByHost::of(&mut table), HeldByHost::default());
-        assert!(!HeldByHost { headers: HELD_BYTES_MAX, bodies: 0, files: 0 }.is_too_much());
-        assert!(HeldByHost { headers: 1, bodies: HELD_BYTES_MAX, files: 0 }.is_too_much());
+        assert!(!HeldByHost { headers: HELD_BYTES_MAX, bodies: 0 }.is_too_much());
+        assert!(HeldByHost { headers: 1, bodies: HELD_BYTES_MAX }.is_too_much());
     }
 
     #[test]

@@ -1,23 +1,21 @@
 //! What all guests share of this process.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::AtomicU64;
 
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore};
 
 use super::background::Background;
+use super::commons::Commons;
+use super::descriptors::Descriptors;
 use super::ticker::Ticker;
 
 /// What the guests of this process share.
 pub(super) struct Host {
     pub(super) ticker: Ticker,
-    /// One permit for each instance that may live.
-    pub(super) instances: Arc<Semaphore>,
-    /// Requests that wait for one.
-    pub(super) waiting: AtomicUsize,
-    /// Told when one is wanted and none is free: an instance that is kept without a request then goes.
-    pub(super) wanted: Notify,
+    /// The instances that may live. One that is kept without a request goes when it is wanted.
+    pub(super) instances: Arc<Commons>,
+    pub(super) descriptors: Descriptors,
     /// Requests that failed by a trap, and those that failed for want of memory.
     pub(super) trapped: AtomicU64,
     pub(super) out_of_memory: AtomicU64,

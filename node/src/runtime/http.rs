@@ -24,7 +24,7 @@ use http::uri::Authority;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt as _;
 use isopod_spec::core::pod::annotations::Instances;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -32,12 +32,13 @@ use wasmtime::Store;
 use wasmtime_wasi_http::WasiBody;
 use wasmtime_wasi_http::p2::bindings::http::types::ErrorCode;
 
-use self::admission::{Admission, Place, acquire};
+use self::admission::{Admission, CONCURRENT, Place};
 use self::body::{GuestBody, SharedBody, whole};
 pub(super) use self::call::Linked;
 use self::call::ResponseSender;
 use self::reuse::{Asking, End, Pool};
 use super::background::{Guided, Tally};
+use super::commons::{Share, Taken};
 use super::failure::Failure;
 use super::guest::{Grants, Guest};
 use super::host::Host;
@@ -59,6 +60,7 @@ pub(super) struct HttpContainer {
     grants: Arc<Grants>,
     traps: TrapLog,
     admission: Admission,
+    instances: Share,
     guests: TaskTracker,
     cancel: CancellationToken,
 }
@@ -86,12 +88,14 @@ impl HttpContainer {
         traps: TrapLog,
         instances: Instances,
     ) -> Arc<Self> {
+        let weight = component.weight();
         let pool = match instances {
             Instances::Fresh => None,
-            Instances::Reused(reuse) => Some(Pool::new(reuse)),
+            Instances::Reused(reuse) => Some(Pool::new(reuse, CONCURRENT / weight as usize)),
         };
         Arc::new(Self {
-            admission: Admission::new(component.weight()),
+            admission: Admission::new(weight as usize),
+            instances: host.instances.share(weight),
             host,
             component,
             pool,
@@ -152,21 +156,13 @@ impl HttpContainer {
         response
     }
 
-    /// Waits for room for another instance.
-    async fn room(&self) -> Option<OwnedSemaphorePermit> {
-        if self.host.instances.available_permits() == 0 {
-            self.host.wanted.notify_one();
-        }
-        acquire(&self.host.instances, &self.host.waiting).await
-    }
-
     async fn serve_fresh(
         self: Arc<Self>,
         caller: Caller,
         request: Request<Body>,
         admitted: Admitted,
     ) -> Result<Response<Body>, CallError> {
-        let Some(instance) = self.room().await else {
+        let Some(instance) = self.instances.take().await else {
             return Err(CallError::Refused(Box::new(request)));
         };
         let (sender, receiver) = oneshot::channel();
@@ -221,7 +217,7 @@ impl HttpContainer {
             // Cancel-safe: a permit that came is given back, a notice that was not taken stays.
             let instance = tokio::select! {
                 biased;
-                instance = self.room() => instance,
+                instance = self.instances.take() => instance,
                 () = pool.freed.notified() => continue,
             };
             let Some(instance) = instance else {
@@ -358,7 +354,7 @@ struct Ended {
 /// guest ended.
 struct Left {
     _store: Store<Guest>,
-    _instance: OwnedSemaphorePermit,
+    _instance: Taken,
     _admitted: Admitted,
 }
 

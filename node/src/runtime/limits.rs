@@ -1,8 +1,10 @@
-//! What the host allows: how many instances can live at once.
+//! What the host allows: how many instances can live at once, and how many files be open.
 //!
 //! Each live instance costs memory maps and address space, and both run out before memory does. The cap is
 //! derived at start and every pool of the engines is sized by it, so that the limit is met as a refused request
 //! instead of a failed `mmap` somewhere else in the process.
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::engine::ENGINES;
 
@@ -31,7 +33,7 @@ impl HostLimits {
             .ok()
             .and_then(|text| text.trim().parse().ok())
             .unwrap_or(DEFAULT_MAX_MAPS);
-        let address_space_bytes = rustix::process::getrlimit(rustix::process::Resource::As).current;
+        let address_space_bytes = getrlimit(Resource::As).current;
         Self { max_maps, address_space_bytes }
     }
 
@@ -44,6 +46,14 @@ impl HostLimits {
         // All of them may be in one engine now, and in the other later: a slot keeps what it took.
         u32::try_from(by_maps.min(by_space) / ENGINES).unwrap_or(u32::MAX).min(wanted)
     }
+}
+
+/// How many files this process may have open, after it has asked for all it can: a shell and systemd begin with 1,024.
+pub(super) fn raise_open_files() -> usize {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    // If it is refused, the limit is what it was.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]

@@ -36,8 +36,6 @@ pub struct Meter {
     pub(super) lasting: AtomicUsize,
     /// Its instances that may do long copies which nothing interrupts: see [`super::memory`].
     pub(super) unwieldy: AtomicUsize,
-    /// Files and folders that its instances had open when each was last looked at.
-    pub(super) files: AtomicUsize,
     /// Made with the first request: most pods are idle.
     requests: OnceLock<Box<Requests>>,
 }
@@ -107,7 +105,6 @@ impl Meter {
             calls: AtomicUsize::new(0),
             computing: AtomicUsize::new(0),
             lasting: AtomicUsize::new(0),
-            files: AtomicUsize::new(0),
             unwieldy: AtomicUsize::new(0),
             requests: OnceLock::new(),
         }

@@ -1,19 +1,24 @@
 //! Outgoing HTTP requests of a guest: handed to the proxy with the pod's identity. Where they go, and whether they
 //! leave the process at all, is decided there.
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::uri::Scheme;
 use http::{Request, Response};
-use http_body::Body as _;
+use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, StreamBody};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
+use super::descriptors::Slot;
 use super::guest::Grants;
-use crate::local::{Body, BoxError, OutboundError};
+use super::held;
+use crate::local::{Body, BoxError, OutboundError, empty_body};
 
 /// What a guest may have written of a body without the receiver having taken it: this times the next.
 pub(super) const BODY_CHUNKS: usize = 4;
@@ -36,8 +41,15 @@ impl Outgoing {
     }
 }
 
-/// Of the method and the authority of a request together.
-const METHOD_AND_HOST_BYTES_MAX: usize = 4096;
+/// A request counts as one more for each of these in its head, until it is answered: nothing else bounds what is under way.
+const HEAD_BYTES: usize = 16 << 10;
+
+fn head_bytes(request: &Request<WasiBody>) -> usize {
+    let uri = request.uri();
+    let authority = uri.authority().map_or(0, |authority| authority.as_str().len());
+    let path = uri.path_and_query().map_or(0, |path| path.as_str().len());
+    request.method().as_str().len() + authority + path + held::size(request.headers())
+}
 
 impl WasiHttpHooks for Outgoing {
     fn send_request(
@@ -46,11 +58,12 @@ impl WasiHttpHooks for Outgoing {
         options: Option<RequestOptions>,
         _: Exchange,
     ) -> Box<dyn Future<Output = Result<(Response<WasiBody>, Exchange), Error>> + Send> {
-        // What is under way counts for nobody, so it must be small.
-        let authority = request.uri().authority().map_or(0, |authority| authority.as_str().len());
-        if request.method().as_str().len() + authority > METHOD_AND_HOST_BYTES_MAX {
-            return Box::new(std::future::ready(Err(Error::HttpRequestUriTooLong)));
-        }
+        // Whether it needs a connection is not known here.
+        let take = || self.grants.descriptors.take();
+        let for_head: Option<Vec<_>> = (0..head_bytes(&request) / HEAD_BYTES).map(|_| take()).collect();
+        let Some((slot, for_head)) = take().zip(for_head) else {
+            return Box::new(std::future::ready(Err(Error::ConnectionLimitReached)));
+        };
         let request = request.map(|body| body.map_err(|error| Box::new(error) as BoxError).boxed_unsync());
         // What is asked may be a guest of this process, and one guest cannot run inside the turn of another.
         let Grants { background, meter, outbound, pod, .. } = &*self.grants;
@@ -67,7 +80,8 @@ impl WasiHttpHooks for Outgoing {
                 .map_err(|_| Error::ConnectionReadTimeout)?
                 .map_err(|_| Error::ConnectionTerminated)?
                 .map_err(|error| error_code(&error))?;
-            let response = response.map(|body| apart(body).map_err(body_error).boxed_unsync());
+            drop(for_head);
+            let response = response.map(|body| Answer { body: apart(body), slot: Some(slot) }.boxed_unsync());
             Ok((response, Box::new(std::future::ready(Ok(()))) as Exchange))
         })
     }
@@ -83,6 +97,36 @@ impl WasiHttpHooks for Outgoing {
 
     fn p2_outgoing_body_chunk_size(&mut self) -> usize {
         BODY_CHUNK_BYTES
+    }
+}
+
+/// The body of a response, which may keep a connection open until it has been read.
+struct Answer {
+    body: Body,
+    slot: Option<Slot>,
+}
+
+impl http_body::Body for Answer {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if frame.is_none() {
+            (self.body, self.slot) = (empty_body(), None);
+        }
+        Poll::Ready(frame.map(|frame| frame.map_err(body_error)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }
 

@@ -32,11 +32,11 @@ use wasmtime_wasi::sockets::{
 
 use self::dial::Begun;
 use self::peers::Peers;
+use super::descriptors::{Quota, Slot};
 use super::guest::{Grants, Guest};
 use crate::local::{DatagramPort, Listening, OutboundError, PodIdentity, Port, Taking};
 
-/// Sockets that a container may have open at once: each is up to three open files of this process, which has some ten
-/// thousand.
+/// Sockets that a container may have open at once. Each needs a descriptor, and one that connects two more for its relay.
 const SOCKETS: usize = 512;
 
 /// What the sockets of one container share. Made for its first socket.
@@ -44,6 +44,9 @@ pub(super) struct Sockets {
     ctx: WasiSocketsCtx,
     rules: Arc<Rules>,
     free: Arc<Semaphore>,
+    descriptors: Arc<Quota>,
+    /// One for each socket that a listener of WASI 0.3 has accepted, whose handle is not known here.
+    accepted: Arc<Mutex<Vec<Permit>>>,
     ended: CancellationToken,
     _end: DropGuard,
 }
@@ -64,10 +67,16 @@ enum Kind {
     Datagrams,
 }
 
+/// Room for one socket.
+struct Permit {
+    _socket: OwnedSemaphorePermit,
+    _descriptor: Slot,
+}
+
 /// An open socket of a guest.
 #[derive(Default)]
 pub(super) struct Open {
-    _permit: Option<OwnedSemaphorePermit>,
+    _permit: Option<Permit>,
     /// Where it is connected to, as the guest asked for it.
     remote: Option<SocketAddr>,
     _listening: Option<Listening>,
@@ -77,7 +86,7 @@ pub(super) struct Open {
 }
 
 impl Open {
-    fn new(permit: OwnedSemaphorePermit) -> Self {
+    fn new(permit: Permit) -> Self {
         Self { _permit: Some(permit), ..Self::default() }
     }
 }
@@ -134,6 +143,8 @@ impl Sockets {
             ctx: context(move |addr, used| asked.check(addr, used)),
             rules,
             free: Arc::new(Semaphore::new(SOCKETS)),
+            descriptors: grants.descriptors.clone(),
+            accepted: Arc::default(),
             _end: ended.clone().drop_guard(),
             ended,
         }
@@ -237,8 +248,9 @@ fn again<T: 'static>(handle: &Resource<T>) -> Resource<T> {
 
 impl Guest {
     /// Room for one more socket, if there is some.
-    fn permit(&self) -> Option<OwnedSemaphorePermit> {
-        self.grants.sockets().free.clone().try_acquire_owned().ok()
+    fn permit(&self) -> Option<Permit> {
+        let socket = self.grants.sockets().free.clone().try_acquire_owned().ok()?;
+        Some(Permit { _socket: socket, _descriptor: self.grants.descriptors.take()? })
     }
 
     /// Notes that a socket is bound: the container's own may send to it, and others where the port is declared.

@@ -1,6 +1,7 @@
 //! Real guests in a real engine, in this process. The guests are in `tests/guests` and `samples`, prebuilt.
 
 mod command;
+mod commons;
 mod console;
 mod hostile;
 mod http;

@@ -2,37 +2,26 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::local::Caller;
+use crate::runtime::commons::Stock;
 
 /// Requests one container works on at once.
-const CONCURRENT: usize = 512;
+pub(super) const CONCURRENT: usize = 512;
 /// How many of them may be one caller's. The others are let in however many that one sends.
 const OF_ONE_CALLER: usize = 448;
-/// Requests that wait for one of these to end; the next is refused, to be tried elsewhere.
-const WAITING: usize = 512;
-/// How long they wait.
-const WAIT: Duration = Duration::from_secs(2);
 /// When so many callers are known, those that ask for nothing now are forgotten.
 const CALLERS: usize = 64;
 
 /// The way in to one container.
 pub(super) struct Admission {
-    all: Places,
+    all: Stock,
     /// Places that one caller may have.
     of_one_caller: usize,
-    callers: Mutex<HashMap<IpAddr, Arc<Places>>>,
-}
-
-/// Places for requests, and how many wait for one.
-struct Places {
-    free: Arc<Semaphore>,
-    waiting: AtomicUsize,
+    callers: Mutex<HashMap<IpAddr, Arc<Stock>>>,
 }
 
 /// A request's place, until it is dropped.
@@ -40,14 +29,14 @@ pub(super) struct Place {
     _of_all: OwnedSemaphorePermit,
     _of_caller: OwnedSemaphorePermit,
     /// Keeps the caller known.
-    _caller: Arc<Places>,
+    _caller: Arc<Stock>,
 }
 
 impl Admission {
     /// For a component of which an instance takes the room of `weight` usual ones, and which gets no more of it for that.
     pub(super) fn new(weight: usize) -> Self {
         Self {
-            all: Places::new(CONCURRENT / weight),
+            all: Stock::new(CONCURRENT / weight),
             of_one_caller: OF_ONE_CALLER / weight,
             callers: Mutex::default(),
         }
@@ -56,8 +45,8 @@ impl Admission {
     /// Waits for room, but not long, and not behind many. `None`: there is none, or nobody is let in any more.
     pub(super) async fn enter(&self, caller: Caller) -> Option<Place> {
         let caller = self.places_of(caller.addr);
-        let of_caller = caller.take().await?;
-        Some(Place { _of_all: self.all.take().await?, _of_caller: of_caller, _caller: caller })
+        let of_caller = caller.take(1).await?;
+        Some(Place { _of_all: self.all.take(1).await?, _of_caller: of_caller, _caller: caller })
     }
 
     /// Lets nobody in from now on.
@@ -66,54 +55,16 @@ impl Admission {
         self.callers().values().for_each(|places| places.free.close());
     }
 
-    fn places_of(&self, caller: IpAddr) -> Arc<Places> {
+    fn places_of(&self, caller: IpAddr) -> Arc<Stock> {
         let mut callers = self.callers();
         if callers.len() >= CALLERS && !callers.contains_key(&caller) {
             callers.retain(|_, places| Arc::strong_count(places) > 1);
         }
-        callers.entry(caller).or_insert_with(|| Arc::new(Places::new(self.of_one_caller))).clone()
+        callers.entry(caller).or_insert_with(|| Arc::new(Stock::new(self.of_one_caller))).clone()
     }
 
-    fn callers(&self) -> MutexGuard<'_, HashMap<IpAddr, Arc<Places>>> {
+    fn callers(&self) -> MutexGuard<'_, HashMap<IpAddr, Arc<Stock>>> {
         self.callers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Places {
-    fn new(count: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(count)), waiting: AtomicUsize::new(0) }
-    }
-
-    async fn take(&self) -> Option<OwnedSemaphorePermit> {
-        acquire(&self.free, &self.waiting).await
-    }
-}
-
-/// Takes one of what there is so much of, or waits for it. `None`: too many wait already, it takes too long, or there will
-/// be no more.
-pub(super) async fn acquire(
-    semaphore: &Arc<Semaphore>,
-    waiting: &AtomicUsize,
-) -> Option<OwnedSemaphorePermit> {
-    if let Ok(permit) = semaphore.clone().try_acquire_owned() {
-        return Some(permit);
-    }
-    if semaphore.is_closed() || waiting.fetch_add(1, Ordering::Relaxed) >= WAITING {
-        waiting.fetch_sub(1, Ordering::Relaxed);
-        return None;
-    }
-    let waited = Waiting(waiting);
-    let permit = tokio::time::timeout(WAIT, semaphore.clone().acquire_owned()).await;
-    drop(waited);
-    permit.ok()?.ok()
-}
-
-/// One who waits, also if it gives up by being dropped.
-struct Waiting<'a>(&'a AtomicUsize);
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -38,7 +38,7 @@ impl Linked {
     }
 
     /// For how many usual instances one of it takes room.
-    pub(super) fn weight(&self) -> usize {
+    pub(super) fn weight(&self) -> u32 {
         crate::runtime::engine::weight(match self {
             Self::P2(linked) => linked.instance_pre().component(),
             Self::P3(linked) => linked.instance_pre().component(),

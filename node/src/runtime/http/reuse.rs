@@ -22,6 +22,8 @@ pub(super) struct Pool {
     pub(super) reuse: Reuse,
     /// Told when an instance has room again.
     pub(super) freed: Notify,
+    /// Instances at most: one may go on when its response has been taken, and another request is let in.
+    most: usize,
     seats: Mutex<Seats>,
 }
 
@@ -108,8 +110,8 @@ pub(super) struct Seated {
 }
 
 impl Pool {
-    pub(super) fn new(reuse: Reuse) -> Arc<Self> {
-        Arc::new(Self { reuse, freed: Notify::new(), seats: Mutex::default() })
+    pub(super) fn new(reuse: Reuse, most: usize) -> Arc<Self> {
+        Arc::new(Self { reuse, freed: Notify::new(), most, seats: Mutex::default() })
     }
 
     fn seats(&self) -> MutexGuard<'_, Seats> {
@@ -140,7 +142,11 @@ impl Pool {
         sender: ResponseSender,
     ) -> Result<(Asking, Seated), Back> {
         let mut seats = self.seats();
-        if seats.closed {
+        // One that has answered its last is about to go.
+        let has_work = |seat: &&Seat| seat.working_on > 0;
+        if seats.closed
+            || (seats.all.len() >= self.most && seats.all.iter().filter(has_work).count() >= self.most)
+        {
             return Err(Box::new((request, sender)));
         }
         let id = seats.next_id;

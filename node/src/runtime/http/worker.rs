@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use wasmtime::Store;
 use wasmtime::component::Accessor;
@@ -16,6 +16,7 @@ use super::HttpContainer;
 use super::call::{Linked, answer_alone, answer_beside_others};
 use super::reuse::{Job, Pool, Seated};
 use crate::runtime::background::Tally;
+use crate::runtime::commons::Taken;
 use crate::runtime::failure::Failure;
 use crate::runtime::guest::Guest;
 use crate::runtime::host::Host;
@@ -26,11 +27,12 @@ pub(super) async fn run(
     pool: Arc<Pool>,
     seated: Seated,
     tally: Tally,
-    _instance: OwnedSemaphorePermit,
+    instance: Taken,
 ) {
     let Seated { id, mut jobs, deadline, ended } = seated;
     let mut store = Guest::store(container.component.engine(), container.grants.clone());
-    let worker = Worker { component: &container.component, host: &container.host, pool: &pool, id, tally };
+    let (component, host) = (&container.component, &container.host);
+    let worker = Worker { component, host, instance: &instance, pool: &pool, id, tally };
     let work = container.grants.meter.cpu.run(&container.host.ticker, worker.work(&mut store, &mut jobs));
     let result = tokio::select! {
         biased;
@@ -76,6 +78,7 @@ async fn passed(mut deadline: watch::Receiver<Option<Instant>>) {
 struct Worker<'a> {
     component: &'a Linked,
     host: &'a Host,
+    instance: &'a Taken,
     pool: &'a Pool,
     id: u64,
     tally: Tally,
@@ -150,7 +153,7 @@ impl Worker<'_> {
                 biased;
                 job = jobs.recv() => return job,
                 () = tokio::time::sleep(self.pool.reuse.idle) => {}
-                () = self.host.wanted.notified() => {}
+                () = self.host.instances.wanted(self.instance) => {}
             }
             if self.pool.leave(self.id) {
                 return None;

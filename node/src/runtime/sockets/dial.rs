@@ -44,7 +44,10 @@ impl Sockets {
         remote: SocketAddr,
     ) -> io::Result<SocketAddr> {
         let (pod, begun, ended) = (&self.rules.pod, self.rules.begun.clone(), self.ended.clone());
-        let permit = begun.relays.clone().try_acquire_owned().map_err(|_| rustix::io::Errno::MFILE)?;
+        let permit = begun.relays.clone().try_acquire_owned().ok();
+        // Its two ends.
+        let slots = self.descriptors.take().zip(self.descriptors.take());
+        let permit = permit.zip(slots).ok_or(rustix::io::Errno::MFILE)?;
         let waiting = tokio::net::TcpSocket::new_v4()?;
         waiting.bind(SocketAddr::new(pod.addr, 0))?;
         let at = waiting.local_addr()?;

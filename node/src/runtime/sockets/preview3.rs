@@ -16,7 +16,7 @@ use wasmtime_wasi::sockets::{
     WasiSocketsView as _,
 };
 
-use super::{Kind, Open, SOCKETS, Sockets, again, context, is_nowhere, view};
+use super::{Kind, Open, Permit, SOCKETS, Sockets, again, context, is_nowhere, view};
 use crate::local::Port;
 use crate::runtime::guest::Guest;
 
@@ -25,11 +25,18 @@ impl Sockets {
     /// open until both are gone, and what was accepted there.
     fn of_listener(&self) -> WasiSocketsCtx {
         let (rules, free, listening) = (self.rules.clone(), self.free.clone(), Mutex::new(None));
+        let (descriptors, accepted) = (self.descriptors.clone(), self.accepted.clone());
         context(move |addr, used| match used {
-            // A connection waits until there is room for it; `drop_tcp` makes some.
+            // A connection waits until there is room for a socket, which `drop_tcp3` makes; without a descriptor it is closed.
             SocketAddrUse::TcpAccept => {
-                let free = free.clone();
-                Box::pin(async move { free.acquire_owned().await.map(|permit| permit.forget()).is_ok() })
+                let (free, descriptors, accepted) = (free.clone(), descriptors.clone(), accepted.clone());
+                Box::pin(async move {
+                    let Ok(socket) = free.acquire_owned().await else { return false };
+                    let Some(slot) = descriptors.take() else { return false };
+                    let permit = Permit { _socket: socket, _descriptor: slot };
+                    accepted.lock().unwrap_or_else(PoisonError::into_inner).push(permit);
+                    true
+                })
             }
             SocketAddrUse::TcpListen if rules.may_listen(addr) => {
                 let port = rules.port(addr.port()).map(Port::listening);
@@ -43,7 +50,9 @@ impl Sockets {
 }
 
 fn too_many() -> ErrorCode {
-    ErrorCode::Other(Some(format!("a container may have {SOCKETS} sockets open")))
+    ErrorCode::Other(Some(format!(
+        "a container may have {SOCKETS} sockets open, if the node has descriptors left"
+    )))
 }
 
 /// An operation of wasmtime that has nothing to wait for, as our checks answer at once.
@@ -63,8 +72,7 @@ impl Guest {
 
     fn drop_tcp3(&mut self, rep: u32) -> wasmtime::Result<()> {
         if self.open.remove(&rep).is_none() {
-            // It was accepted.
-            self.grants.sockets().free.add_permits(1);
+            self.grants.sockets().accepted.lock().unwrap_or_else(PoisonError::into_inner).pop();
         }
         HostTcpSocket::drop(&mut view(self), Resource::new_own(rep))
     }

@@ -159,7 +159,7 @@ async fn a_stopped_command_ends_whether_it_spins_or_waits() {
         assert_eq!(end(&container).await, (143, Reason::Error, "stopped".into()), "{args}");
         // All instances are free again.
         let all = node.runtime.live_instances();
-        let _all = node.runtime.host.instances.acquire_many(all).await.unwrap();
+        let _all = node.runtime.host.instances.all.free.acquire_many(all).await.unwrap();
     }
 }
 

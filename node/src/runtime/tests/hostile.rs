@@ -195,26 +195,6 @@ async fn containers_made_and_ended_by_the_thousand_leave_nothing() {
     assert!(grown < 64 << 20, "{grown} bytes more after 1,800 containers");
     // Other tests of this process open some at the same time.
     assert!(files() < 1000, "{} open files", files());
-    let _all = node.runtime.host.instances.acquire_many(node.runtime.live_instances()).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_container_has_only_so_many_descriptors() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-    // As a node does when it starts.
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
-    let (node, folder) = (Node::new(), tempfile::tempdir().unwrap());
-    let mount = data(folder.path());
-    let container = node.start("unruly", |spec| spec.mounts = vec![mount]).await;
-    let Err(CallError::Trap(message)) = get(&container, "/folders").await else { panic!("it is refused") };
-    assert!(message.contains("more than 4096 files and folders"), "{message}");
-    // The instance goes a moment after its failure is told.
-    let given_back = async {
-        while get(&container, "/list?/data").await.is_err() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), given_back).await.expect("they are given back");
+    let _all =
+        node.runtime.host.instances.all.free.acquire_many(node.runtime.live_instances()).await.unwrap();
 }

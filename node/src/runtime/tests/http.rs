@@ -194,7 +194,8 @@ async fn spinning_guests_hold_up_nobody() {
     // Those who give up take their guests with them.
     spinners.iter().for_each(tokio::task::JoinHandle::abort);
     tokio::time::timeout(DEADLINE, spinning.stop(Duration::ZERO)).await.expect("it stops");
-    let _all = node.runtime.host.instances.acquire_many(node.runtime.live_instances()).await.unwrap();
+    let _all =
+        node.runtime.host.instances.all.free.acquire_many(node.runtime.live_instances()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -229,7 +230,7 @@ async fn stopping_drains_then_cancels() {
     let handler = container.handler().unwrap();
     let caller = Caller { addr: "127.0.0.1".parse().unwrap() };
     let spinner = tokio::spawn(handler.call(caller, request("/spin", empty_body())));
-    while node.runtime.host.instances.available_permits() == node.runtime.live_instances() as usize {
+    while node.runtime.host.instances.all.free.available_permits() == node.runtime.live_instances() as usize {
         tokio::task::yield_now().await;
     }
     container.stop(Duration::ZERO).await;
@@ -335,7 +336,7 @@ async fn requests_beyond_the_instances_wait_for_one() {
     let node = Node::with(|config| config.live_instances = 2);
     let container = Arc::new(node.start("hello", |_| ()).await);
     let host = &node.runtime.host;
-    let all = host.instances.clone().acquire_many_owned(2).await.unwrap();
+    let all = host.instances.all.free.clone().acquire_many_owned(2).await.unwrap();
     let ask = || {
         let container = container.clone();
         tokio::spawn(async move { get(&container, "/").await })
@@ -343,8 +344,8 @@ async fn requests_beyond_the_instances_wait_for_one() {
     // Nobody waits for ever: the request comes back whole, so that another pod can have it.
     let Err(CallError::Refused(request)) = ask().await.unwrap() else { panic!("there is no instance") };
     assert_eq!(request.uri(), "/");
-    let answers: Vec<_> = (0..12).map(|_| ask()).collect();
-    while host.waiting.load(Ordering::Relaxed) < answers.len() {
+    let answers: Vec<_> = (0..OWN_INSTANCES).map(|_| ask()).collect();
+    while host.instances.all.waiting.load(Ordering::Relaxed) < answers.len() {
         tokio::task::yield_now().await;
     }
     drop(all);

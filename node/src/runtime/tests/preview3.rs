@@ -32,7 +32,8 @@ async fn a_service_of_wasi_0_3_answers_fresh_and_reused() {
         assert_eq!(text(get(container, "/").await.unwrap()).await, "calm\n");
         container.stop(DEADLINE).await;
     }
-    let _all = node.runtime.host.instances.acquire_many(node.runtime.live_instances()).await.unwrap();
+    let _all =
+        node.runtime.host.instances.all.free.acquire_many(node.runtime.live_instances()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -126,7 +127,8 @@ async fn as_many_requests_as_allowed_share_an_instance_and_no_more() {
         let body = http_body_util::StreamBody::new(body).boxed_unsync();
         let response = ask(&container, request("/echo", body)).await.unwrap();
         under_way.push((sender, response));
-        let live = node.runtime.live_instances() as usize - node.runtime.host.instances.available_permits();
+        let live =
+            node.runtime.live_instances() as usize - node.runtime.host.instances.all.free.available_permits();
         assert_eq!(live, requests.div_ceil(2), "{requests} requests");
     }
     for (sender, response) in under_way {

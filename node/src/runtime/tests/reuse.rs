@@ -37,7 +37,8 @@ async fn requests_at_the_same_time_have_instances_of_their_own() {
     }
     container.stop(DEADLINE).await;
     assert_eq!(end(&container).await, (0, Reason::Completed, String::new()));
-    let _all = node.runtime.host.instances.acquire_many(node.runtime.live_instances()).await.unwrap();
+    let _all =
+        node.runtime.host.instances.all.free.acquire_many(node.runtime.live_instances()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -64,7 +65,7 @@ async fn a_guest_that_spins_after_its_caller_has_gone_is_ended() {
         tokio::task::yield_now().await;
     }
     spinner.abort();
-    let all = node.runtime.host.instances.acquire_many(node.runtime.live_instances());
+    let all = node.runtime.host.instances.all.free.acquire_many(node.runtime.live_instances());
     drop(tokio::time::timeout(DEADLINE, all).await.expect("its instance is free again").unwrap());
     assert_eq!(count(&container).await, "0\n");
 }
@@ -104,7 +105,7 @@ async fn an_instance_that_nobody_asks_ends_after_its_idle_time() {
         })
         .await;
     assert_eq!(count(&container).await, "0\n");
-    let all = node.runtime.host.instances.acquire_many(node.runtime.live_instances());
+    let all = node.runtime.host.instances.all.free.acquire_many(node.runtime.live_instances());
     drop(tokio::time::timeout(DEADLINE, all).await.expect("no instance is left").unwrap());
     assert_eq!(count(&container).await, "0\n");
 }

@@ -1,4 +1,5 @@
 //! A command of WASI 0.3: writes what it was given, and does as its first argument says.
+mod files;
 mod network;
 
 use wasip3::wit_stream;
@@ -16,6 +17,7 @@ impl wasip3::exports::cli::run::Guest for Command {
             ["tell", target, text] => Some(network::tell(target, text).await),
             ["answer", addr] => Some(network::answer(addr).await),
             ["sockets"] => Some(Ok(network::sockets())),
+            ["files"] => Some(files::hoard().await),
             _ => None,
         };
         if let Some(said) = said {

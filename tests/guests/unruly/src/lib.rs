@@ -194,6 +194,15 @@ impl Guest for Unruly {
                     kept.push(wasip2::filesystem::preopens::get_directories());
                 }
             }
+            // Opens what the query says until it may not, says how often, and keeps it for as long as the answer is not read.
+            "/open" => {
+                let kept = open_all(query);
+                let mut answer = Answer::start(out, &[]);
+                answer.write(format!("{}\n", kept.len()).as_bytes());
+                loop {
+                    answer.write(&[b'x'; 1024]);
+                }
+            }
             _ => Answer::text(out, "calm\n"),
         }
     }
@@ -290,6 +299,32 @@ fn storm(count: u32) -> String {
         answered += usize::from(matches!(response.get(), Some(Ok(Ok(_)))));
     }
     format!("{answered} answered\n")
+}
+
+/// As many as it gets of the first folder's file `f`, of streams from it alone, of the folder's listings, of sockets or of requests.
+fn open_all(what: &str) -> Vec<Box<dyn std::any::Any>> {
+    use wasip2::filesystem::types::{DescriptorFlags, OpenFlags, PathFlags};
+    use wasip2::sockets::{network::IpAddressFamily, tcp_create_socket::create_tcp_socket};
+
+    let folder = wasip2::filesystem::preopens::get_directories().remove(0).0;
+    let open = || folder.open_at(PathFlags::empty(), "f", OpenFlags::empty(), DescriptorFlags::READ).ok();
+    let next = || -> Option<Box<dyn std::any::Any>> {
+        Some(match what {
+            "files" => Box::new(open()?),
+            "streams" => Box::new(open()?.read_via_stream(0).ok()?),
+            "listings" => Box::new(folder.read_directory().ok().filter(|names| names.read_directory_entry().is_ok())?),
+            "sockets" => Box::new(create_tcp_socket(IpAddressFamily::Ipv4).ok()?),
+            _ => {
+                let request = OutgoingRequest::new(Fields::new());
+                request.set_path_with_query(Some("/")).ok()?;
+                request.set_authority(Some("back.ns")).ok()?;
+                let response = outgoing_handler::handle(request, None).ok()?;
+                response.subscribe().block();
+                Box::new(response.get()?.ok()?.ok()?)
+            }
+        })
+    };
+    std::iter::from_fn(next).collect()
 }
 
 /// Names in a folder, without those that begin with two dots.
