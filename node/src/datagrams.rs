@@ -43,14 +43,15 @@ struct Session {
 
 /// Carries the datagrams that arrive at `near`, for as long as it is polled. `open` says where those of a client go.
 pub(crate) async fn carry(near: UdpSocket, open: impl Fn(SocketAddr) -> Opening) {
-    carry_on(near, None, open).await;
+    carry_on(near, None, open, || ()).await;
 }
 
-/// The same, after a datagram that has arrived already, with the client that sent it.
+/// The same, after a datagram that has arrived already, with the client that sent it. `carried` is told of each.
 pub(crate) async fn carry_on(
     near: UdpSocket,
     mut first: Option<(Vec<u8>, SocketAddr)>,
     open: impl Fn(SocketAddr) -> Opening,
+    carried: impl Fn(),
 ) {
     let (near, start) = (Arc::new(near), Instant::now());
     let mut sessions: HashMap<SocketAddr, Session> = HashMap::new();
@@ -90,6 +91,7 @@ pub(crate) async fn carry_on(
         }
         let Some(session) = sessions.get(&client) else { continue };
         session.used.store(since(start), Ordering::Relaxed);
+        carried();
         // Whoever was there may have gone: the next datagram looks again.
         if let Err(error) = session.far.send(&datagram).await {
             tracing::debug!(%client, %error, "a datagram was not taken");

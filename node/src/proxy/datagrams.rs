@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
+use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -21,7 +22,7 @@ use super::listen::{RETRY, Sharing, explain};
 use super::outbound::Out;
 use super::path::DataPath;
 use super::report::{Report, Reporter, Subject};
-use crate::datagrams::{IDLE, Opening, carry};
+use crate::datagrams::{IDLE, Opening, carry, carry_on};
 use crate::local::{OutboundError, PodIdentity};
 
 /// Hosts outside to which the pods of this node send datagrams at a time.
@@ -96,7 +97,8 @@ pub(super) struct Doors(Mutex<HashMap<(IpAddr, SocketAddr), Door>>);
 
 struct Door {
     at: SocketAddr,
-    used: Instant,
+    /// A socket that is connected asks for the door once, and then only sends.
+    used: watch::Sender<Instant>,
     _carry: AbortOnDropHandle<()>,
 }
 
@@ -104,10 +106,10 @@ impl Doors {
     fn to(&self, pod: IpAddr, to: SocketAddr) -> io::Result<SocketAddr> {
         let mut doors = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(door) = doors.get_mut(&(pod, to)) {
-            door.used = Instant::now();
+            door.used.send_replace(Instant::now());
             return Ok(door.at);
         }
-        doors.retain(|_, door| door.used.elapsed() < IDLE);
+        doors.retain(|_, door| door.used.borrow().elapsed() < IDLE);
         if doors.keys().filter(|(of, _)| *of == pod).count() >= DOORS_OF_POD {
             return Err(io::Error::other(format!("the pod sends datagrams to {DOORS_OF_POD} hosts outside")));
         }
@@ -118,7 +120,9 @@ impl Doors {
         }
         let near = open(SocketAddr::new(pod, 0), Sharing::Alone)?;
         let at = near.local_addr()?;
-        let carry = carry(near, move |client| {
+        let used = watch::Sender::new(Instant::now());
+        let sent = used.clone();
+        let open = move |client: SocketAddr| -> Opening {
             Box::pin(async move {
                 // Others of this machine may find the door; it is not theirs.
                 if client.ip() != pod {
@@ -126,9 +130,10 @@ impl Doors {
                 }
                 connected(None, to).await
             })
-        });
+        };
+        let carry = carry_on(near, None, open, move || _ = sent.send_replace(Instant::now()));
         let carry = AbortOnDropHandle::new(tokio::spawn(carry));
-        doors.insert((pod, to), Door { at, used: Instant::now(), _carry: carry });
+        doors.insert((pod, to), Door { at, used, _carry: carry });
         Ok(at)
     }
 }

@@ -97,7 +97,7 @@ impl Datagrams {
             let source = pod.addr;
             Box::pin(async move { connected(Some(source), real?).await })
         };
-        let carry = carry_on(near, Some((datagram.bytes, datagram.from)), open);
+        let carry = carry_on(near, Some((datagram.bytes, datagram.from)), open, || ());
         Ok(AbortOnDropHandle::new(tokio::spawn(carry)))
     }
 }
