@@ -191,7 +191,7 @@ impl Inputs<'_> {
     ) -> Result<(), EnvError> {
         let prefix = source.prefix.as_deref().unwrap_or_default();
         let mut add = |key: &str, value: String| {
-            [prefix, key, &value].into_iter().try_for_each(|text| room.take(text))?;
+            room.take_variable(&[prefix, key, &value])?;
             env.insert(format!("{prefix}{key}"), value);
             Ok(())
         };

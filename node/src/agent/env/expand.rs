@@ -11,6 +11,9 @@ pub(super) const BYTES_MAX: usize = 4 << 20;
 /// Of the same in all containers of a pod, each of which has an equal part.
 pub(super) const POD_BYTES_MAX: usize = 16 << 20;
 
+/// What a variable takes in memory beside its name and value, about.
+const VARIABLE_BYTES: usize = 64;
+
 /// What is left of [`BYTES_MAX`].
 pub(crate) struct Room(usize);
 
@@ -31,7 +34,16 @@ impl Room {
     }
 
     pub(super) fn take(&mut self, text: &str) -> Result<(), EnvError> {
-        self.0 = self.0.checked_sub(text.len()).ok_or(EnvError::TooLarge)?;
+        self.take_bytes(text.len())
+    }
+
+    /// For a variable that is made of these, and costs something however short they are.
+    pub(super) fn take_variable(&mut self, parts: &[&str]) -> Result<(), EnvError> {
+        self.take_bytes(VARIABLE_BYTES + parts.iter().map(|part| part.len()).sum::<usize>())
+    }
+
+    fn take_bytes(&mut self, bytes: usize) -> Result<(), EnvError> {
+        self.0 = self.0.checked_sub(bytes).ok_or(EnvError::TooLarge)?;
         Ok(())
     }
 }
