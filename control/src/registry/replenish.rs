@@ -45,6 +45,11 @@ impl Registry {
         }
         staying.retain(|address| Some(address.as_str()) != leaving);
         let name = RepositoryName::of_members();
+        for digest in self.catalog.named_blobs().await.map_err(|error| error.to_string())? {
+            // The sound copy may be on the member that leaves.
+            let checked = self.blobs.remove_if_damaged(&digest).await;
+            checked.map_err(|error| format!("{digest} of the registry cannot be read: {error}"))?;
+        }
         let mut rounds = 1..ROUNDS_MAX;
         let given = loop {
             let here = self.gather(leaving.filter(|_| answers)).await?;
