@@ -26,9 +26,11 @@ impl Member {
     /// Tells who leads.
     pub(super) fn observe_leadership(&mut self) {
         let raft = &self.node.raft;
-        let leader = (raft.leader_id != raft::INVALID_ID).then_some(MemberId(raft.leader_id));
+        // While something waits for space no letter is read, and the others may go on without this member.
+        let hears = self.unwritten.is_none() || self.is_sole_voter();
+        let leader = (hears && raft.leader_id != raft::INVALID_ID).then_some(MemberId(raft.leader_id));
         // The first entry of its own term is applied, so everything committed before is too (Raft §8).
-        let is_leader = raft.state == StateRole::Leader && self.applied.term == raft.term;
+        let is_leader = hears && raft.state == StateRole::Leader && self.applied.term == raft.term;
         if is_leader && self.is_sole_voter() {
             self.shared.set_sole_voter(true);
         }

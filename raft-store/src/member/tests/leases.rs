@@ -175,6 +175,20 @@ fn a_leader_with_a_full_disk_lets_another_one_lead() {
 }
 
 #[test]
+fn a_member_that_cannot_write_what_it_was_sent_knows_no_leader() {
+    let mut cluster = Cluster::new();
+    let leader = cluster.leader();
+    let full = (leader + 1) % 3;
+    let knows_one = |cluster: &Cluster| cluster.nodes[full].shared.leadership.borrow().leader.is_some();
+    cluster.nodes[full].disk.set_faults(Faults { full_for_overwrites: true, ..Faults::default() });
+    cluster.put(leader, "/a", "1").expect("two are enough");
+    assert!(!knows_one(&cluster));
+    cluster.nodes[full].disk.set_faults(Faults::default());
+    cluster.everyone_agrees();
+    assert!(knows_one(&cluster));
+}
+
+#[test]
 fn a_leader_with_a_lease_answers_the_others_at_once() {
     let (mut cluster, leader) = with_lease();
     let (reader, third) = ((leader + 1) % 3, (leader + 2) % 3);
