@@ -145,7 +145,7 @@ pub(crate) async fn run(bench: &Bench, Args { words, turns }: &Args) -> anyhow::
     let (quiet, other) = (hello("quiet").await?, hello("other").await?);
     let (asked, other) = (handler(&quiet)?, handler(&other)?);
     let mut figures = Vec::new();
-    let [mut slowest_stop, mut longest_wait] = [(Duration::ZERO, ""); 2];
+    let [mut usual_stop, mut slowest_stop, mut longest_wait] = [(Duration::ZERO, ""); 3];
     for attack @ Attack { name: what, .. } in attacks {
         let target = if attack.calls_the_quiet_pod { &asked } else { &other };
         let component = attack.wat.map(wat::parse_str).transpose()?.map_or(HOSTILE.into(), Bytes::from);
@@ -153,7 +153,7 @@ pub(crate) async fn run(bench: &Bench, Args { words, turns }: &Args) -> anyhow::
             (spec.instances, spec.cpu_limit_millis) = (attack.instances, attack.cpu_limit_millis);
             spec.memory_limit_bytes = Some(attack.memory_limit_bytes);
         };
-        let [mut calm, mut attacked] = [const { Vec::new() }; 2];
+        let [mut calm, mut attacked, mut stops] = [const { Vec::new() }; 3];
         for turn in 0..*turns {
             // Each beside a calm time of its own: other programs of the machine are not the same all the time.
             calm.push(wait_times(&asked).await?.p99());
@@ -164,7 +164,10 @@ pub(crate) async fn run(bench: &Bench, Args { words, turns }: &Args) -> anyhow::
             longest_wait = longest_wait.max((during.max(), what));
             attacked.push(during.p99());
             slowest_stop = slowest_stop.max((stop, what));
+            stops.push(stop);
         }
+        stops.sort_unstable();
+        usual_stop = usual_stop.max((stops[stops.len() / 2], what));
         let [calm_ms, attacked_ms] = [calm, attacked].map(|turns| Latencies::new(turns).p50_ms());
         figures.push(
             Figure::new(format!("hello beside {what}, p99"), attacked_ms, Unit::Milliseconds)
@@ -176,7 +179,8 @@ pub(crate) async fn run(bench: &Bench, Args { words, turns }: &Args) -> anyhow::
         Figure::new(format!("{name}: {what}"), time.as_secs_f64() * 1000.0, Unit::Milliseconds)
     };
     figures.push(worst("the longest wait", longest_wait));
-    figures.push(worst("the slowest to be stopped", slowest_stop).goal(STOP_MS));
+    figures.push(worst("the slowest to be stopped, median", usual_stop).goal(STOP_MS));
+    figures.push(worst("the slowest single stop", slowest_stop).goal(STOP_MS));
     Ok(figures)
 }
 

@@ -7,6 +7,7 @@
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -121,6 +122,7 @@ impl<T: Send + 'static> Guided<T> {
 
     /// Goes on with the work. Once it has ended, it stays pending.
     pub(in crate::runtime) fn poll(&mut self, background: &Background, cx: &mut Context<'_>) -> Poll<T> {
+        self.must_leave |= matches!(self.place, Place::Here(..)) && self.is_throttled_by_long_work();
         loop {
             match &mut self.place {
                 Place::Nowhere => return Poll::Pending,
@@ -157,6 +159,11 @@ impl<T: Send + 'static> Guided<T> {
                 }
             }
         }
+    }
+
+    /// Then it has to wait in any case, and its turn would most likely be as long as those of the others were.
+    fn is_throttled_by_long_work(&self) -> bool {
+        self.meter.lasting.load(Ordering::Relaxed) > 0 && self.meter.cpu.is_overdrawn()
     }
 
     fn done(&mut self, done: T, weight: Duration) -> Poll<T> {
