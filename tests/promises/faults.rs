@@ -3,12 +3,11 @@
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use isopod_tests::command::is_root;
 use isopod_tests::control_plane::{Begin, ControlPlane, Server};
 use isopod_tests::disk::SmallDisk;
-use isopod_tests::{Outcome, eventually, memory, run};
+use isopod_tests::{Outcome, eventually, memory};
 
 use super::history::History;
 use super::members::assert_kept;
@@ -36,21 +35,21 @@ fn a_leader_that_was_stopped_and_goes_on_serves_nothing_stale() {
     let history = History::begin(&plane.servers);
     for round in 0..3 {
         let leader = plane.leader();
-        signal(&plane.servers[leader], "STOP");
+        plane.servers[leader].signal("STOP");
         history.await_writes();
         let other = &plane.servers[(leader + 1) % 3];
         let value = format!("--from-literal=round={round}");
         other.kubectl(&["create", "configmap", &format!("round-{round}"), &value]).ok();
-        signal(&plane.servers[leader], "CONT");
+        plane.servers[leader].signal("CONT");
         // Its lease is over, whatever its clock said while it slept: it must not answer from what it had.
         let found = plane.servers[leader].kubectl(&["get", "configmap", &format!("round-{round}")]);
         assert!(found.success, "round {round}: {}", found.stderr);
         plane.servers[leader].await_voters(3);
         // One that follows is not waited for, however long it sleeps.
         let follower = (plane.leader() + 1) % 3;
-        signal(&plane.servers[follower], "STOP");
+        plane.servers[follower].signal("STOP");
         (0..5).for_each(|_| history.await_writes());
-        signal(&plane.servers[follower], "CONT");
+        plane.servers[follower].signal("CONT");
         plane.servers[follower].await_voters(3);
     }
     history.end();
@@ -184,10 +183,6 @@ fn fill<T>(server: &Server, mut seen: impl FnMut(Outcome) -> Option<T>) -> T {
         seen(server.kubectl(&["create", "-n", "kube-public", "configmap", &name, &from_file]))
     });
     found.expect("the disk is full at last")
-}
-
-fn signal(server: &Server, name: &str) {
-    run(Command::new("kill").args([&format!("-{name}"), &server.pid().to_string()]), "").ok();
 }
 
 fn largest_log(store: &Path) -> PathBuf {

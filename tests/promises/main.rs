@@ -29,6 +29,7 @@ mod instances;
 mod joining;
 mod kinds;
 mod kubectl;
+mod lagging;
 mod logs;
 mod member_artifacts;
 mod members;

@@ -114,6 +114,12 @@ impl Server {
         self.child.id()
     }
 
+    /// Sends it a signal by its name, as `STOP`.
+    #[track_caller]
+    pub fn signal(&self, name: &str) {
+        run(Command::new("kill").args([&format!("-{name}"), &self.pid().to_string()]), "").ok();
+    }
+
     /// SIGKILL, and waits until the process is gone.
     pub fn kill(&mut self) {
         // The process may have ended by itself, which is what was wanted.

@@ -1,0 +1,139 @@
+//! A member that lags behind the others is asked something: what the cluster had acknowledged before counts for its answer.
+//!
+//! It is stopped while the leader takes writes, and finds the request waiting beside the leader's messages when it goes on.
+
+use isopod_tests::client::client;
+use isopod_tests::control_plane::ControlPlane;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::serde::de::DeserializeOwned;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
+use kube::{Api, Client};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+/// Whether the request or the leader's messages are read first is the kernel's choice.
+const ROUNDS: usize = 4;
+
+struct Stage {
+    plane: ControlPlane,
+    leader: usize,
+    runtime: Runtime,
+}
+
+impl Stage {
+    fn new() -> Stage {
+        let plane = ControlPlane::start(3);
+        Stage { leader: plane.leader(), plane, runtime: Runtime::new().expect("a runtime") }
+    }
+
+    /// Through the leader.
+    fn apply(&self, object: &Value) {
+        self.plane.servers[self.leader].kubectl_with(&["apply", "-f", "-"], &object.to_string()).ok();
+    }
+
+    fn field(&self, object: &str, path: &str) -> String {
+        self.plane.servers[self.leader].kubectl(&["get", object, "-o", &format!("jsonpath={path}")]).ok()
+    }
+
+    /// The answer of a member that has not heard yet that the `missed` objects were applied.
+    fn ask<F>(&self, missed: &[Value], ask: impl FnOnce(Client) -> F) -> F::Output
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let lagging = &self.plane.servers[(self.leader + 1) % 3];
+        let client = self.runtime.block_on(async {
+            let client = client(&lagging.kubeconfig()).await;
+            // It knows all that was before, and the connection is there.
+            Api::<ConfigMap>::default_namespaced(client.clone()).get_opt("none").await.expect("an answer");
+            client
+        });
+        lagging.signal("STOP");
+        missed.iter().for_each(|object| self.apply(object));
+        let answer = self.runtime.spawn(ask(client));
+        // Meanwhile the request is sent.
+        self.field("namespace/default", "{.kind}");
+        lagging.signal("CONT");
+        self.runtime.block_on(answer).expect("no panic")
+    }
+}
+
+fn typed<T: DeserializeOwned>(object: Value) -> T {
+    serde_json::from_value(object).expect("an object of that kind")
+}
+
+fn config_map(name: &str, value: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"a": value}})
+}
+
+#[test]
+fn a_lagging_member_does_not_take_a_change_back_for_no_change() {
+    let stage = Stage::new();
+    stage.apply(&config_map("map", "old"));
+    for _ in 0..ROUNDS {
+        let patched = stage.ask(&[config_map("map", "new")], |client| async move {
+            let back = Patch::Merge(json!({"data": {"a": "old"}}));
+            Api::<ConfigMap>::default_namespaced(client).patch("map", &PatchParams::default(), &back).await
+        });
+        patched.expect("it is taken");
+        assert_eq!(stage.field("configmap/map", "{.data.a}"), "old");
+    }
+}
+
+#[test]
+fn a_lagging_member_prunes_by_the_newest_schema() {
+    let stage = Stage::new();
+    let definition = |fields: usize| {
+        let known: Value =
+            (0..=fields).map(|field| (format!("f{field}"), json!({"type": "string"}))).collect();
+        let schema =
+            json!({"type": "object", "properties": {"spec": {"type": "object", "properties": known}}});
+        json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+            "metadata": {"name": "widgets.example.com"},
+            "spec": {"group": "example.com", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
+                "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]}})
+    };
+    stage.apply(&definition(0));
+    let established = ["wait", "crd/widgets.example.com", "--for=condition=Established"];
+    stage.plane.servers[stage.leader].kubectl(&established).ok();
+    for round in 1..=ROUNDS {
+        let spec = json!({format!("f{round}"): "kept"});
+        let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"generateName": "w-"}, "spec": spec});
+        let created = stage.ask(&[definition(round)], |client| async move {
+            let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("example.com", "v1", "Widget"));
+            Api::<DynamicObject>::default_namespaced_with(client, &kind)
+                .create(&PostParams::default(), &typed(widget))
+                .await
+        });
+        assert_eq!(created.expect("it is taken").data["spec"], spec);
+    }
+}
+
+#[test]
+fn a_lagging_member_gives_no_token_to_a_pod_whose_account_wants_none() {
+    let stage = Stage::new();
+    for round in 0..ROUNDS {
+        let name = format!("round-{round}");
+        let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name},
+            "automountServiceAccountToken": false});
+        let pod = json!({"metadata": {"name": name},
+            "spec": {"serviceAccountName": name, "containers": [{"name": "c", "image": "any"}]}});
+        let created = stage.ask(&[account], |client| async move {
+            Api::<Pod>::default_namespaced(client).create(&PostParams::default(), &typed(pod)).await
+        });
+        assert_eq!(created.expect("it is taken").spec.and_then(|spec| spec.volumes), None);
+    }
+}
+
+#[test]
+fn a_dry_run_at_a_lagging_member_knows_what_exists() {
+    let stage = Stage::new();
+    for round in 0..ROUNDS {
+        let map = config_map(&format!("round-{round}"), "");
+        let again = typed(map.clone());
+        let tried = stage.ask(&[map], |client| async move {
+            let dry = PostParams { dry_run: true, ..PostParams::default() };
+            Api::<ConfigMap>::default_namespaced(client).create(&dry, &again).await
+        });
+        assert!(matches!(&tried, Err(kube::Error::Api(status)) if status.code == 409), "{tried:?}");
+    }
+}
