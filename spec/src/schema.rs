@@ -97,7 +97,7 @@ pub struct Field {
     pub pointer: bool,
     /// Upstream writes the field even when its value is zero or empty; that is what none means.
     pub always: bool,
-    /// How server-side apply merges the list. `None`: nothing was said, which means atomic.
+    /// How server-side apply merges the list, or those that are the values of the map. `None`: nothing was said, which means atomic.
     pub list: Option<ListType>,
     /// How server-side apply merges the map or object, where it differs from the default, field by field.
     pub map: Option<MapType>,

@@ -178,6 +178,7 @@ fn validated(given: meta::DeleteOptions) -> Result<DeleteOptions, Status> {
     Ok(DeleteOptions {
         grace_period_seconds: given.grace_period_seconds,
         propagation,
+        keeps_earlier_policy: false,
         uid: preconditions.uid,
         resource_version: preconditions.resource_version,
     })

@@ -1,8 +1,9 @@
 //! Deleting: at once, after a grace period, or once the last finalizer is gone.
 //!
 //! [`plan`] decides and is pure; its rules are those of upstream's generic registry. A deletion only ever moves
-//! forward: a second request may shorten a grace period, never lengthen it or take the deletion back.
+//! forward: a second request may shorten a grace period or change the policy, never lengthen it or take the deletion back.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -36,6 +37,8 @@ pub struct DeleteOptions {
     pub grace_period_seconds: Option<i64>,
     /// What becomes of dependents; what the object's finalizers say when absent.
     pub propagation: Option<Propagation>,
+    /// A deletion that has begun keeps its policy: a controller may not have seen what a person chose.
+    pub keeps_earlier_policy: bool,
     /// Only if the object still has this uid.
     pub uid: Option<String>,
     /// Only if the object is still at this resourceVersion.
@@ -181,13 +184,22 @@ fn plan_again(
     old.meta().deletion_timestamp.as_ref()?;
     let left = old.meta().deletion_grace_period_seconds.unwrap_or(0);
     let shortens = kind.graceful_delete && options.grace_period_seconds.is_some() && grace < left;
-    if !shortens {
+    if !shortens && left > 0 {
         return Some(Step::Stand);
     }
-    if grace == 0 && !is_held(old) {
+    let mut object = old.boxed_clone();
+    // Who waits for dependents that never go is freed by a deletion in the background.
+    let propagation = options.propagation.filter(|_| !options.keeps_earlier_policy);
+    object.meta_mut().finalizers = finalizers(old.meta(), propagation);
+    let names =
+        |object: &dyn Object| object.meta().finalizers.iter().flatten().cloned().collect::<BTreeSet<_>>();
+    if !shortens && names(object.as_ref()) == names(old) {
+        return Some(Step::Stand);
+    }
+    let grace = if shortens { grace } else { 0 };
+    if grace == 0 && !is_held(object.as_ref()) {
         return Some(Step::Remove);
     }
-    let mut object = old.boxed_clone();
     let meta = object.meta_mut();
     let began = meta.deletion_timestamp.as_ref().map_or(now, |end| end.0 - span(left));
     meta.deletion_timestamp = Some(Time(began + span(grace)));

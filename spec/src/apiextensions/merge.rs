@@ -54,16 +54,8 @@ impl Builder {
     }
 
     fn field(&mut self, name: &str, node: &Node) -> Field {
-        let list = match (&node.kind, &node.list) {
-            (Some(Kind::Array), List::Atomic) => Some(ListType::Atomic),
-            (Some(Kind::Array), List::Set) => Some(ListType::Set),
-            (Some(Kind::Array), List::Map(keys)) => {
-                Some(ListType::Map(keys.iter().map(|key| key.as_str().into()).collect()))
-            }
-            _ => None,
-        };
         Field {
-            list,
+            list: list_type(node),
             map: node.is_atomic.then_some(MapType::Atomic),
             default: node.default.as_ref().map(|default| default.to_string().into()),
             ..field(name, self.kind(node))
@@ -90,6 +82,12 @@ impl Builder {
 
     fn object(&mut self, node: &Node) -> Type {
         match &node.additional {
+            // Only a field or a message can say that it is atomic.
+            Additional::Of(values) if values.is_atomic => {
+                let position = self.reserve();
+                self.put(position, message("", Vec::new(), true).atomic());
+                return Type::Map(Box::new(Type::Message(MessageId::at(position))));
+            }
             Additional::Of(values) => return Type::Map(Box::new(self.kind(values))),
             Additional::Any if node.properties.is_empty() => return Type::Map(Box::new(Type::Json)),
             Additional::Any | Additional::Unsaid => {}
@@ -138,6 +136,19 @@ impl Builder {
             Type::Map(values) => Type::Map(Box::new(self.copy_type(of, values))),
             other => other.clone(),
         }
+    }
+}
+
+/// Of a list, or of the lists in a map.
+fn list_type(node: &Node) -> Option<ListType> {
+    match (&node.kind, &node.list, &node.additional) {
+        (Some(Kind::Array), List::Atomic, _) => Some(ListType::Atomic),
+        (Some(Kind::Array), List::Set, _) => Some(ListType::Set),
+        (Some(Kind::Array), List::Map(keys), _) => {
+            Some(ListType::Map(keys.iter().map(|key| key.as_str().into()).collect()))
+        }
+        (_, _, Additional::Of(values)) => list_type(values),
+        _ => None,
     }
 }
 

@@ -155,7 +155,10 @@ impl Resource for Pod {
         validate_annotations(self, errors);
         match &self.spec {
             None => errors.required(&SPEC.child("containers"), ""),
-            Some(spec) => validate::spec(spec, &SPEC, errors),
+            Some(spec) => {
+                validate::spec(spec, &SPEC, errors);
+                validate::images(spec, &SPEC, errors);
+            }
         }
     }
 

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::element::Element;
 use super::level::{Member, items, members, start};
 use crate::decode::cursor::Start;
-use crate::schema::{Field, Form, ListType, MapType, MessageRef, Type};
+use crate::schema::{Form, ListType, MapType, MessageRef, Type};
 
 /// How a value is divided.
 #[derive(Clone, Copy, Debug)]
@@ -14,8 +14,8 @@ pub(crate) enum Shape<'s> {
     Leaf,
     /// Field by field.
     Object(MessageRef<'s>),
-    /// Key by key; all values are of one type of the message's schema.
-    Map(MessageRef<'s>, &'s Type),
+    /// Key by key; all values are of one type of the message's schema, and lists among them are merged in one way.
+    Map(MessageRef<'s>, &'s Type, Option<&'s ListType>),
     /// Item by item, told apart by the fields named.
     Keyed {
         /// The message that has the list, into whose schema the type refers.
@@ -69,16 +69,20 @@ pub enum ItemError {
 
 impl<'s> Shape<'s> {
     /// The shape of a value of type `kind`, whose references are to the schema of `message`.
-    fn of(message: MessageRef<'s>, kind: &'s Type, field: Option<&'s Field>) -> Shape<'s> {
-        let map = field.and_then(|field| field.map);
+    fn of(
+        message: MessageRef<'s>,
+        kind: &'s Type,
+        list: Option<&'s ListType>,
+        map: Option<MapType>,
+    ) -> Shape<'s> {
         match kind {
             Type::Message(id) => {
                 let own = message.get(*id);
                 let is_atomic = map == Some(MapType::Atomic) || map.is_none() && own.is_atomic();
                 if is_atomic || own.form() == Form::Union { Shape::Leaf } else { Shape::Object(own) }
             }
-            Type::Map(values) if map != Some(MapType::Atomic) => Shape::Map(message, values),
-            Type::List(item) => match field.and_then(|field| field.list.as_ref()) {
+            Type::Map(values) if map != Some(MapType::Atomic) => Shape::Map(message, values, list),
+            Type::List(item) => match list {
                 Some(ListType::Map(keys)) => Shape::Keyed { owner: message, item, keys },
                 Some(ListType::Set) => Shape::Set,
                 _ => Shape::Leaf,
@@ -92,10 +96,10 @@ impl<'s> Shape<'s> {
     pub(crate) fn member(self, name: &str) -> (Shape<'s>, bool) {
         match self {
             Shape::Object(message) => match message.field(name) {
-                Some(field) => (Shape::of(message, &field.kind, Some(field)), true),
+                Some(field) => (Shape::of(message, &field.kind, field.list.as_ref(), field.map), true),
                 None => (Shape::Free, false),
             },
-            Shape::Map(message, values) => (Shape::of(message, values, None), false),
+            Shape::Map(message, values, list) => (Shape::of(message, values, list, None), false),
             _ => (Shape::Free, false),
         }
     }
@@ -103,7 +107,7 @@ impl<'s> Shape<'s> {
     /// The shape of each item.
     pub(crate) fn item(self) -> Shape<'s> {
         match self {
-            Shape::Keyed { owner, item, .. } => Shape::of(owner, item, None),
+            Shape::Keyed { owner, item, .. } => Shape::of(owner, item, None, None),
             _ => Shape::Leaf,
         }
     }

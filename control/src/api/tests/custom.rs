@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use super::harness::{Member, revision};
+use super::harness::{Answer, Member, revision};
 
 pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 pub(super) const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
@@ -148,20 +148,46 @@ async fn nothing_is_created_of_a_kind_that_is_going() {
     assert_eq!(member.get("/apis/example.com/v1").await.code, 404);
 }
 
+/// Applies this spec to the widget `a`.
+async fn apply_spec(member: &Member, query: &str, spec: Value) -> Answer {
+    let mut object = widget("a");
+    object["spec"] = spec;
+    let headers = [("content-type", "application/apply-patch+yaml")];
+    member.send(Method::PATCH, &format!("{WIDGETS}/a?{query}"), &headers, object.to_string().as_bytes()).await
+}
+
+#[tokio::test]
+async fn the_values_of_a_map_are_merged_as_their_schema_says() {
+    let member = Member::start().await;
+    let mut definition = definition();
+    let map_of = |values: Value| json!({"type": "object", "additionalProperties": values});
+    let port = json!({"type": "object", "required": ["name"], "properties": {"name": {"type": "string"}}});
+    let mut atomic = map_of(json!({"type": "string"}));
+    atomic["x-kubernetes-map-type"] = json!("atomic");
+    definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"] = json!({
+        "sets": map_of(map_of(json!({"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"}))),
+        "ports": map_of(json!({"type": "array", "items": port, "x-kubernetes-list-type": "map",
+            "x-kubernetes-list-map-keys": ["name"]})),
+        "wholes": map_of(atomic)});
+    declare(&member, &definition).await;
+    let spec = |own: &str| json!({"sets": {"k": {"l": [own]}}, "ports": {"k": [{"name": own}]}});
+    apply_spec(&member, "fieldManager=one", spec("a")).await;
+    let merged = apply_spec(&member, "fieldManager=two", spec("b")).await.json();
+    assert_eq!(
+        merged["spec"],
+        json!({"sets": {"k": {"l": ["a", "b"]}}, "ports": {"k": [{"name": "a"}, {"name": "b"}]}})
+    );
+    let left = apply_spec(&member, "fieldManager=one", json!({"wholes": {"k": {"a": "1"}}})).await.json();
+    assert_eq!((&left["spec"]["sets"], &left["spec"]["ports"]), (&spec("b")["sets"], &spec("b")["ports"]));
+    let refused = apply_spec(&member, "fieldManager=two", json!({"wholes": {"k": {"b": "2"}}})).await;
+    assert!(refused.status().ends_with("conflict with \"one\": .spec.wholes.k"), "{}", refused.text());
+}
+
 #[tokio::test]
 async fn an_atomic_map_is_applied_as_a_whole() {
     let member = Member::start().await;
     declare(&member, &definition()).await;
-    let apply = |query: &str, spec: Value| {
-        let path = format!("{WIDGETS}/a?{query}");
-        let mut object = widget("a");
-        object["spec"] = spec;
-        let member = &member;
-        async move {
-            let headers = [("content-type", "application/apply-patch+yaml")];
-            member.send(Method::PATCH, &path, &headers, object.to_string().as_bytes()).await
-        }
-    };
+    let apply = async |query: &str, spec: Value| apply_spec(&member, query, spec).await;
     let both = json!({"labels": {"a": "1"}, "selector": {"a": "1"}});
     let made = apply("fieldManager=one", both).await;
     assert_eq!(made.code, 201, "{}", made.text());

@@ -101,6 +101,7 @@ async fn delete(shell: &Shell, acting: &Acting<'_>, job: &Job) -> Result<(), Sta
     let options = DeleteOptions {
         uid: job.metadata.uid.clone(),
         propagation: Some(Propagation::Background),
+        keeps_earlier_policy: true,
         ..DeleteOptions::default()
     };
     let (namespace, name) = (facts::namespace(&job.metadata), facts::name(&job.metadata));

@@ -138,7 +138,12 @@ fn is_collected(kind: &Arc<Kind>) -> bool {
 }
 
 async fn delete(shell: &Shell, target: &Identity, propagation: Option<Propagation>) -> Result<(), Status> {
-    let options = DeleteOptions { uid: Some(target.uid.clone()), propagation, ..DeleteOptions::default() };
+    let options = DeleteOptions {
+        uid: Some(target.uid.clone()),
+        propagation,
+        keeps_earlier_policy: true,
+        ..DeleteOptions::default()
+    };
     let (namespace, name) = (target.key.namespace(), target.key.name());
     shell.objects.delete_object(&target.kind, namespace, name, &options, Commit::Write).await.map(drop)
 }

@@ -151,6 +151,7 @@ async fn carry_out(shell: &Shell, acting: &Acting<'_>, job: &Job, action: Action
             let options = DeleteOptions {
                 uid: meta.uid.clone(),
                 propagation: Some(Propagation::Foreground),
+                keeps_earlier_policy: true,
                 ..DeleteOptions::default()
             };
             let (namespace, name) = (facts::namespace(meta), facts::name(meta));

@@ -103,6 +103,31 @@ fn propagation_becomes_finalizers() {
 }
 
 #[test]
+fn a_second_request_may_change_what_becomes_of_dependents() {
+    for (finalizers, propagation, expected) in [
+        (json!(["foregroundDeletion"]), None, "stand"),
+        (json!(["foregroundDeletion", "a/b"]), Some(Propagation::Foreground), "stand"),
+        (json!(["foregroundDeletion"]), Some(Propagation::Background), "remove"),
+        (
+            json!(["foregroundDeletion"]),
+            Some(Propagation::Orphan),
+            "grace=0 ends=-5 generation=0 finalizers=orphan",
+        ),
+        (
+            json!(["a/b", "orphan"]),
+            Some(Propagation::Background),
+            "grace=0 ends=-5 generation=0 finalizers=a/b",
+        ),
+    ] {
+        let meta = json!({"finalizers": finalizers, "deletionTimestamp": after(-5), "deletionGracePeriodSeconds": 0});
+        let map: ConfigMap = serde_json::from_value(json!({"metadata": meta})).expect("a map");
+        let options = DeleteOptions { propagation, ..DeleteOptions::default() };
+        let shown = shown(registry::kind_of::<ConfigMap>(), &Typed(map), &options);
+        assert_eq!(shown, expected, "{finalizers} {propagation:?}");
+    }
+}
+
+#[test]
 fn a_namespace_is_held_by_its_content() {
     let namespace = |meta: Value, held: Value| -> Typed<Namespace> {
         let whole = json!({"metadata": meta, "spec": {"finalizers": held}, "status": {"phase": "Active"}});

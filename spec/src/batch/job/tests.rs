@@ -118,7 +118,6 @@ spec:
 ",
         expect![[r#"
             spec.backoffLimitPerIndex: Invalid value: 1: requires indexed completion mode
-            spec.template.spec.restartPolicy: Invalid value: "OnFailure": only "Never" is supported when backoffLimitPerIndex is specified
             spec.successPolicy: Invalid value: {"rules":[{"succeededCount":1}]}: requires indexed completion mode"#]],
     );
     check_invalid::<Job>(

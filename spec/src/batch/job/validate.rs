@@ -75,13 +75,6 @@ fn by_index(spec: &JobSpec, path: &Path<'_>, errors: &mut FieldErrors) {
             errors.invalid(&path.child("maxFailedIndexes"), max, detail);
         }
     }
-    let restarts = spec.template.spec.as_ref().and_then(|pod| pod.restart_policy.as_deref());
-    if limit.is_some() && restarts != Some("Never") {
-        let (template, detail) =
-            (path.child("template"), r#"only "Never" is supported when backoffLimitPerIndex is specified"#);
-        let pod = template.child("spec");
-        errors.invalid(&pod.child("restartPolicy"), restarts.unwrap_or_default(), detail);
-    }
     if let Some(policy) = &spec.success_policy {
         let path = path.child("successPolicy");
         match is_indexed(spec) {

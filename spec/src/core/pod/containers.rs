@@ -18,17 +18,21 @@ const PULL_POLICIES: &[&str] = &["Always", "IfNotPresent", "Never"];
 const MESSAGE_POLICIES: &[&str] = &["File", "FallbackToLogsOnError"];
 const PROPAGATIONS: &[&str] = &["Bidirectional", "HostToContainer", "None"];
 
+/// Only in a pod: a template may hold a blank, for something else to fill in.
+pub(super) fn image(container: &Container, path: &Path<'_>, errors: &mut FieldErrors) {
+    if let Some(image) = container.image.as_deref().filter(|image| image.trim() != *image) {
+        errors.invalid(&path.child("image"), image, "must not have leading or trailing whitespace");
+    }
+}
+
 /// Checks a container by itself and against the pod's volumes.
 pub(super) fn one(container: &Container, volumes: &[Volume], path: &Path<'_>, errors: &mut FieldErrors) {
     match container.name.as_str() {
         "" => errors.required(&path.child("name"), ""),
         name => validation::syntax(&path.child("name"), name, meta::dns_1123_label_faults, errors),
     }
-    let image = container.image.as_deref().unwrap_or_default();
-    if image.is_empty() {
+    if container.image.as_deref().unwrap_or_default().is_empty() {
         errors.required(&path.child("image"), "");
-    } else if image.trim() != image {
-        errors.invalid(&path.child("image"), image, "must not have leading or trailing whitespace");
     }
     let policy = container.termination_message_policy.as_ref();
     validation::required_word(&path.child("terminationMessagePolicy"), policy, MESSAGE_POLICIES, errors);

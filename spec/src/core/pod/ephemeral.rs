@@ -64,6 +64,7 @@ pub(super) fn all(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
         let path = list.index(index);
         let container = as_container(ephemeral);
         containers::one(&container, spec.volumes.as_deref().unwrap_or_default(), &path, errors);
+        containers::image(&container, &path, errors);
         let is_taken = others().any(|other| other.name == container.name)
             || own[..index].iter().any(|other| other.name == container.name);
         if is_taken && !container.name.is_empty() {

@@ -34,7 +34,6 @@ spec:
   - {name: A}
 ",
         expect![[r#"
-            spec.containers[1].image: Invalid value: " hello": must not have leading or trailing whitespace
             spec.containers[1].name: Duplicate value: "web"
             spec.containers[2].name: Required value
             spec.containers[2].terminationMessagePolicy: Unsupported value: "Loud": supported values: "File", "FallbackToLogsOnError"
@@ -55,7 +54,8 @@ spec:
             spec.hostAliases[0].ip: Invalid value: "x": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)
             spec.hostAliases[0].hostnames[0]: Invalid value: "A": a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')
             spec.overhead[cpu]: Invalid value: "-1": must be greater than or equal to 0
-            spec.securityContext.runAsUser: Invalid value: -1: must be between 0 and 2147483647, inclusive"#]],
+            spec.securityContext.runAsUser: Invalid value: -1: must be between 0 and 2147483647, inclusive
+            spec.containers[1].image: Invalid value: " hello": must not have leading or trailing whitespace"#]],
     );
 }
 
