@@ -1,7 +1,8 @@
 //! The Kubernetes API over HTTP.
 //!
 //! Data goes one way: route → authorize → decode → admit → store → encode. A verb is a function from a [`Call`] to a
-//! [`Reply`] or a [`Status`], generic over every kind; what is special about a kind is in its declaration.
+//! [`Reply`] or a [`Status`], generic over every kind; what is special about a kind is in its declaration,
+//! and what of that needs other objects in the one table of `admission/hooks.rs`.
 
 mod apply;
 mod body;

@@ -24,13 +24,13 @@ use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1 as apiregistrat
 
 use crate::events;
 use crate::metrics;
-use crate::resource::{Kind, Resource};
+use crate::resource::{Kind, Question, Resource};
 use crate::reviews;
 
 /// The kinds of this build. **A new kind is one line here.**
 fn builtin_kinds() -> Kinds {
     let kinds = Kinds::default()
-        .with_kind(reviews::kind::<core::Binding>())
+        .with_kind(reviews::kind::<core::Binding>(Question::Binding))
         .with::<core::ComponentStatus>()
         .with::<core::ConfigMap>()
         .with::<core::Endpoints>()

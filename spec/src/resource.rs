@@ -27,7 +27,9 @@ mod part;
 mod stored;
 pub mod write;
 
-pub use declaration::{Declaration, KnownScope, NameRule, Origin, Scope, Subresource, VERBS};
+pub use declaration::{
+    Declaration, Handler, KnownScope, NameRule, Origin, Question, Scope, Subresource, VERBS,
+};
 pub use kind::{Codec, CustomSchema, Kind};
 pub use part::Part;
 pub use stored::{

@@ -9,27 +9,27 @@ use k8s_openapi::api::authorization::v1::{
 };
 use serde::de::Error as _;
 
-use crate::resource::{Codec, Declaration, Kind, KnownScope, Object};
+use crate::resource::{Codec, Declaration, Kind, KnownScope, Object, Question};
 
 /// The kinds, sorted by group.
 pub(crate) fn kinds() -> [Kind; 6] {
     [
-        kind::<SelfSubjectReview>(),
-        kind::<TokenReview>(),
-        kind::<LocalSubjectAccessReview>(),
-        kind::<SelfSubjectAccessReview>(),
-        kind::<SelfSubjectRulesReview>(),
-        kind::<SubjectAccessReview>(),
+        kind::<SelfSubjectReview>(Question::OwnIdentity),
+        kind::<TokenReview>(Question::Token),
+        kind::<LocalSubjectAccessReview>(Question::LocalAccess),
+        kind::<SelfSubjectAccessReview>(Question::OwnAccess),
+        kind::<SelfSubjectRulesReview>(Question::OwnRules),
+        kind::<SubjectAccessReview>(Question::Access),
     ]
 }
 
 /// A kind whose objects are taken and not kept.
-pub(crate) fn kind<T>() -> Kind
+pub(crate) fn kind<T>(question: Question) -> Kind
 where
     T: Resource,
     T::Scope: KnownScope,
 {
-    Kind::new(Declaration::of_review::<T>(), Vec::new(), Vec::new(), Box::new(Unstored))
+    Kind::new(Declaration::of_review::<T>(question), Vec::new(), Vec::new(), Box::new(Unstored))
 }
 
 /// There are no objects to read.

@@ -7,7 +7,7 @@ use std::cell::LazyCell;
 
 use isopod_raft_store::Store;
 use isopod_spec::resource::Object;
-use k8s_openapi::api::core::v1::{Container, PodSpec, SecurityContext};
+use k8s_openapi::api::core::v1::{Container, PodDNSConfig, PodSpec, SecurityContext};
 
 use super::imports::pod_spec;
 use crate::registry::is_component;
@@ -68,6 +68,9 @@ fn of_pod(spec: &PodSpec) -> Vec<&'static str> {
         (spec.host_pid == Some(true), "hostPID"),
         (spec.host_ipc == Some(true), "hostIPC"),
         (spec.share_process_namespace == Some(true), "shareProcessNamespace"),
+        (spec.host_aliases.as_ref().is_some_and(|aliases| !aliases.is_empty()), "hostAliases"),
+        (spec.dns_config.as_ref().is_some_and(|config| *config != PodDNSConfig::default()), "dnsConfig"),
+        (matches!(spec.dns_policy.as_deref(), Some("None" | "Default")), "dnsPolicy"),
         (context.is_some_and(|context| context.run_as_user.is_some()), "securityContext.runAsUser"),
         (context.is_some_and(|context| context.run_as_group.is_some()), "securityContext.runAsGroup"),
         (

@@ -5,10 +5,12 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use isopod_spec::decode::protobuf::protobuf_to_json;
-use isopod_spec::decode::strict::{Finding, Findings, duplicate_check};
+use isopod_spec::decode::strict::{Finding, Findings, duplicate_check, strict_check};
 use isopod_spec::decode::yaml::yaml_to_json;
 use isopod_spec::resource::{Kind, Object};
+use isopod_spec::schema;
 use isopod_spec::status::Status;
+use k8s_openapi::Resource;
 use serde::de::DeserializeOwned;
 
 use super::call::{Call, FieldValidation};
@@ -31,28 +33,52 @@ pub(crate) async fn object(call: &mut Call, kind: &Kind) -> Result<Decoded, Stat
 
 /// Decodes an object: its fields are checked against the schema, then it becomes its type.
 pub(crate) fn decode(kind: &Kind, json: &[u8], validation: FieldValidation) -> Result<Decoded, Status> {
-    let Checked { json, mut warnings } = check_fields(kind, json, validation).map_err(|mut status| {
-        if status.message.starts_with("strict decoding error") {
-            let (name, version) = (&kind.kind, &kind.version);
-            let what = format!("{name} in version {version:?} cannot be handled as a {name}");
-            status.message = format!("{what}: {}", status.message);
-        }
-        status
-    })?;
+    let Checked { json, mut warnings } =
+        check_fields(kind, json, validation).map_err(|status| naming(&kind.kind, &kind.version, status))?;
     let object = kind.decode(&json)?;
     warnings.extend(object.warnings());
     warnings.extend(kind.inert.map(str::to_owned));
     Ok(Decoded { object, warnings })
 }
 
-/// Reads a body that is no stored object (`DeleteOptions`, `Scale`, `Binding`); `None` when there is none.
-pub(crate) async fn other<T: DeserializeOwned>(call: &mut Call, what: &str) -> Result<Option<T>, Status> {
-    let json = json(call, what).await?;
+/// A strict decoding error of a whole body says what that was to be.
+fn naming(kind: &str, version: &str, mut status: Status) -> Status {
+    if status.message.starts_with("strict decoding error") {
+        let what = format!("{kind} in version {version:?} cannot be handled as a {kind}");
+        status.message = format!("{what}: {}", status.message);
+    }
+    status
+}
+
+/// Reads a body that is no stored object (`Scale`, `Binding`); `None` when there is none. Its fields are checked as those
+/// of an object, and the warnings left with the call.
+pub(crate) async fn other<T: Resource + DeserializeOwned>(call: &mut Call) -> Result<Option<T>, Status> {
+    other_as::<T, T>(call).await
+}
+
+/// The same where a body of the kind `T` is wanted as another type.
+pub(crate) async fn other_as<T: Resource, As: DeserializeOwned>(
+    call: &mut Call,
+) -> Result<Option<As>, Status> {
+    let validation = call.field_validation()?;
+    let json = json(call, T::KIND).await?;
+    if !json.is_empty() {
+        let checked = check_other::<T>(&json, validation);
+        call.warnings.extend(checked.map_err(|status| naming(T::KIND, T::VERSION, status))?);
+    }
+    parse(&json, T::KIND)
+}
+
+/// Reads options, for which there is no `fieldValidation`; `None` when there is no body.
+pub(crate) async fn options<T: DeserializeOwned>(call: &mut Call, what: &str) -> Result<Option<T>, Status> {
+    parse(&json(call, what).await?, what)
+}
+
+fn parse<T: DeserializeOwned>(json: &[u8], what: &str) -> Result<Option<T>, Status> {
     if json.is_empty() {
         return Ok(None);
     }
-    let decoded = serde_json::from_slice(&json);
-    decoded.map(Some).map_err(|error| unrecognized(what, &error))
+    serde_json::from_slice(json).map(Some).map_err(|error| unrecognized(what, &error))
 }
 
 /// A body that is no `what`.
@@ -97,6 +123,17 @@ pub(crate) fn check_fields<'j>(
     let warnings = report(&findings, validation)?;
     let json = findings.repaired.map_or(Cow::Borrowed(json), Cow::Owned);
     Ok(Checked { json, warnings })
+}
+
+/// As [`check_fields`], for what is no stored object. Gives the warnings.
+pub(crate) fn check_other<T: Resource>(
+    json: &[u8],
+    validation: FieldValidation,
+) -> Result<Vec<String>, Status> {
+    let Some(message) = schema::message(T::GROUP, T::VERSION, T::KIND) else { return Ok(Vec::new()) };
+    let findings = strict_check(json, message)
+        .map_err(|error| Status::bad_request(error.message(T::KIND, Some((T::KIND, T::VERSION)), json)))?;
+    report(&findings, validation)
 }
 
 /// Fields of a patch that occur twice, as warnings or under `Strict` as an error.

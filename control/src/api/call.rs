@@ -50,6 +50,8 @@ pub(crate) struct Call {
     pub(crate) upgrade: Option<OnUpgrade>,
     /// What is held for the caller; `None` until it is known who that is.
     pub(crate) account: Option<Arc<Account>>,
+    /// What the caller is to be told of its body, with the answer.
+    pub(crate) warnings: Vec<String>,
     /// The body, counted until the request is answered.
     held: Option<Held>,
     body: Body,
@@ -95,6 +97,7 @@ impl Call {
             uri: parts.uri,
             headers: parts.headers,
             account: None,
+            warnings: Vec::new(),
             held: None,
             body: Body::Unread(body),
             body_within,
@@ -137,7 +140,10 @@ impl Call {
 
     /// A node may ask for the metadata of objects whose content it must not see.
     fn allowed(&self, form: Form) -> Form {
-        if form == Form::Partial && self.identity.node().is_some() { Form::Names } else { form }
+        match form {
+            Form::Partial(meta) if self.identity.node().is_some() => Form::Names(meta),
+            _ => form,
+        }
     }
 
     fn included(&self) -> Result<IncludeObject, Status> {

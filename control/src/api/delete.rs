@@ -29,7 +29,11 @@ const DELETES_AT_ONCE: usize = 64;
 /// Deletes one object, or starts its deletion.
 pub(crate) async fn delete(api: &Api, on: &Addressed<'_>, call: &mut Call) -> Result<Reply, Status> {
     let view = view(on.kind, call)?;
-    let (mut options, commit) = delete_options(on.kind, call).await?;
+    let given = given(call).await?;
+    // Only who asks in the old way is told by the code that the object is still there, as by upstream.
+    let while_held =
+        if given.orphan_dependents == Some(false) { StatusCode::ACCEPTED } else { StatusCode::OK };
+    let (mut options, commit) = delete_options(on.kind, given, call)?;
     if call.identity.node().is_some() {
         let uid = may_delete(api, on, api.caller(call)).await?;
         options.uid = options.uid.or(uid);
@@ -39,7 +43,8 @@ pub(crate) async fn delete(api: &Api, on: &Addressed<'_>, call: &mut Call) -> Re
         let uid = deleted.object.meta().uid.as_deref().unwrap_or_default();
         return Ok(Reply::json(StatusCode::OK, status::success(&**on.kind, on.name, uid)));
     }
-    Ok(Reply::json(StatusCode::OK, view.single(&deleted.value, Some(deleted.revision))?))
+    let code = if deleted.gone { StatusCode::OK } else { while_held };
+    Ok(Reply::json(code, view.single(&deleted.value, Some(deleted.revision))?))
 }
 
 /// The uid of the object that the caller may delete. A pod's node never changes once it has one, but its name may pass to another.
@@ -62,7 +67,7 @@ pub(crate) async fn delete_collection(
     let view = view(kind, call)?;
     let listed = options::list(&call.query)?;
     let selection = Selection::parse(kind, &call.query)?;
-    let (options, commit) = delete_options(kind, call).await?;
+    let (options, commit) = delete_options(kind, given(call).await?, call)?;
     let (head, cursor) = list::page(api, kind, namespace, &listed, selection).await?;
     let names = names(cursor).await?;
     let mut gone: Vec<Deleted> = Vec::new();
@@ -113,12 +118,16 @@ fn list_of(api: &Api, view: &View, head: ListHead, objects: &[Deleted]) -> Resul
 }
 
 /// The options of the body, or of the query when there is no body.
-async fn delete_options(kind: &Kind, call: &mut Call) -> Result<(DeleteOptions, Commit), Status> {
-    let given: Option<meta::DeleteOptions> = body::other(call, "DeleteOptions").await?;
-    let given = match given {
-        Some(given) => given,
-        None => from_query(&call.query)?,
-    };
+async fn given(call: &mut Call) -> Result<meta::DeleteOptions, Status> {
+    body::options(call, "DeleteOptions").await?.map_or_else(|| from_query(&call.query), Ok)
+}
+
+/// What they mean for objects of `kind`.
+fn delete_options(
+    kind: &Kind,
+    given: meta::DeleteOptions,
+    call: &Call,
+) -> Result<(DeleteOptions, Commit), Status> {
     let (mut options, commit) = resolve(given, call)?;
     options.propagation =
         options.propagation.or(kind.orphans_by_default.then_some(Propagation::OrphanUnlessSaid));

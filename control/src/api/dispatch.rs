@@ -130,7 +130,8 @@ async fn allow_resource(api: &Api, call: &Call, path: &ResourcePath, verb: Verb)
     let lists = matches!(verb, Verb::List | Verb::Watch);
     let selected = |field| call.query.selected(field).filter(|_| lists).unwrap_or_default();
     let name = path.name.as_deref().unwrap_or_else(|| selected("metadata.name"));
-    // A namespace is in itself, so that rights in a namespace may cover it.
+    // A namespace is in itself, so that rights in a namespace may cover it. Told by the path: no kind is looked up for
+    // a caller who is not yet allowed.
     let own = if path.resource == "namespaces" && path.group.is_empty() { name } else { "" };
     let attributes = Attributes::Resource(ResourceAttributes {
         verb: verb.as_str(),
@@ -140,7 +141,7 @@ async fn allow_resource(api: &Api, call: &Call, path: &ResourcePath, verb: Verb)
         namespace: path.namespace.as_deref().unwrap_or(own),
         name,
         of_node: selected("spec.nodeName"),
-        metadata_only: matches!(call.form(), Ok((Form::Names, _))),
+        metadata_only: matches!(call.form(), Ok((Form::Names(_), _))),
     });
     match api.access.authorize(&call.identity, &attributes).await {
         Decision::Allow => Ok(()),
@@ -179,7 +180,7 @@ async fn resource(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) -
             }
         }
     };
-    Ok(reply.warn(kind.deprecation.iter().cloned().collect()))
+    Ok(reply.warn(std::mem::take(&mut call.warnings)).warn(kind.deprecation.iter().cloned().collect()))
 }
 
 async fn collection(
@@ -198,11 +199,12 @@ async fn collection(
         Verb::List => list::list(api, kind, namespace, call).await,
         Verb::Watch => watch::watch(api, kind, namespace, call).await,
         Verb::DeleteCollection => delete::delete_collection(api, kind, namespace, call).await,
-        Verb::Create if kind.namespaced() == namespace.is_some() && kind.origin == Origin::Asked => {
-            review::answer(api, kind, namespace.unwrap_or_default(), call).await
-        }
         Verb::Create if kind.namespaced() == namespace.is_some() => {
-            create::create(api, kind, namespace.unwrap_or_default(), call).await
+            let namespace = namespace.unwrap_or_default();
+            match kind.origin {
+                Origin::Asked(question) => review::answer(api, kind, question, namespace, call).await,
+                _ => create::create(api, kind, namespace, call).await,
+            }
         }
         _ => Err(Status::method_not_allowed(&**kind, verb.as_str())),
     }

@@ -9,11 +9,30 @@ pub(crate) enum Form {
     /// As they are.
     Object,
     /// `as=Table`
-    Table,
+    Table(Meta),
     /// `as=PartialObjectMetadata` and `…List`
-    Partial,
+    Partial(Meta),
     /// What a node gets for that: only which object it is. Annotations may hold all of a Secret, as `kubectl apply` leaves them.
-    Names,
+    Names(Meta),
+}
+
+/// The version of `meta.k8s.io` in which a form is asked for. They differ in name only.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Meta {
+    /// `v=v1`
+    V1,
+    /// `v=v1beta1`
+    V1Beta1,
+}
+
+impl Meta {
+    /// What answers have as their `apiVersion`.
+    pub(crate) fn api_version(self) -> &'static str {
+        match self {
+            Meta::V1 => "meta.k8s.io/v1",
+            Meta::V1Beta1 => "meta.k8s.io/v1beta1",
+        }
+    }
 }
 
 /// How much of each object goes with a Table's row (`includeObject`).
@@ -93,11 +112,15 @@ impl<'a> Range<'a> {
         if !self.takes_json() {
             return None;
         }
-        let meta = self.parameter("g") == "meta.k8s.io" && matches!(self.parameter("v"), "v1" | "v1beta1");
+        let meta = match (self.parameter("g"), self.parameter("v")) {
+            ("meta.k8s.io", "v1") => Some(Meta::V1),
+            ("meta.k8s.io", "v1beta1") => Some(Meta::V1Beta1),
+            _ => None,
+        };
         match self.parameter("as") {
             "" => Some(Form::Object),
-            "Table" if meta => Some(Form::Table),
-            "PartialObjectMetadata" | "PartialObjectMetadataList" if meta => Some(Form::Partial),
+            "Table" => meta.map(Form::Table),
+            "PartialObjectMetadata" | "PartialObjectMetadataList" => meta.map(Form::Partial),
             _ => None,
         }
     }
@@ -213,7 +236,7 @@ mod tests {
             (Some("application/vnd.kubernetes.protobuf, */*"), Some(Form::Object)),
             (Some("application/vnd.kubernetes.protobuf"), None),
             (Some("text/html"), None),
-            (Some(kubectl), Some(Form::Table)),
+            (Some(kubectl), Some(Form::Table(Meta::V1))),
             (Some("application/json;as=Table;v=v2;g=meta.k8s.io"), None),
             (Some("application/json;as=Table;v=v2;g=meta.k8s.io,application/json"), Some(Form::Object)),
             (
@@ -221,11 +244,11 @@ mod tests {
                     "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,\
                      application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json",
                 ),
-                Some(Form::Partial),
+                Some(Form::Partial(Meta::V1)),
             ),
             (
                 Some("application/json;q=0.1,application/json;as=Table;g=meta.k8s.io;v=v1;q=0.9"),
-                Some(Form::Table),
+                Some(Form::Table(Meta::V1)),
             ),
             (Some("application/json;q=0"), None),
             (Some("text/html,application/xhtml+xml,*/*;q=0.8"), Some(Form::Object)),

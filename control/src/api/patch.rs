@@ -91,6 +91,11 @@ impl Patch {
         }
     }
 
+    /// Its fields that occur twice, as warnings or under `Strict` as an error.
+    pub(crate) fn check(&self, validation: FieldValidation) -> Result<Vec<String>, Status> {
+        body::check_patch(&self.bytes, validation)
+    }
+
     /// The patched object.
     fn object(
         &self,
@@ -99,7 +104,7 @@ impl Patch {
         reach: Reach,
         validation: FieldValidation,
     ) -> Result<Decoded, Status> {
-        let mut warnings = body::check_patch(&self.bytes, validation)?;
+        let mut warnings = self.check(validation)?;
         // Nearly no patch speaks of managed fields, and reading them takes as long as the rest.
         let stored = if self.reaches_managed_fields() { &current.entry.value[..] } else { current.plain };
         let mut read = |stored: &[u8]| {

@@ -2,8 +2,9 @@
 
 use http::{StatusCode, header};
 use isopod_spec::field_error::{FieldErrors, Path};
-use isopod_spec::resource::Kind;
+use isopod_spec::resource::{Kind, Question};
 use isopod_spec::status::Status;
+use k8s_openapi::Resource;
 use k8s_openapi::api::authentication::v1::{
     SelfSubjectReview, SelfSubjectReviewStatus, TokenReview, TokenReviewSpec, TokenReviewStatus, UserInfo,
 };
@@ -26,6 +27,7 @@ use crate::security::{Attributes, Identity, ResourceAttributes};
 pub(crate) async fn answer(
     api: &Api,
     kind: &Kind,
+    question: Question,
     namespace: &str,
     call: &mut Call,
 ) -> Result<Reply, Status> {
@@ -33,39 +35,39 @@ pub(crate) async fn answer(
     if !negotiate::takes_objects(call.header(&header::ACCEPT)) {
         return Err(Status::not_acceptable(&negotiate::ANSWERS));
     }
-    match kind.kind.as_str() {
-        "SelfSubjectReview" => {
-            let mut review: SelfSubjectReview = question(kind, call).await?;
+    match question {
+        Question::OwnIdentity => {
+            let mut review: SelfSubjectReview = read(call).await?;
             review.status = Some(SelfSubjectReviewStatus { user_info: Some(user_info(&call.identity)) });
             reply(&review)
         }
-        "TokenReview" => {
-            let mut review: TokenReview = question(kind, call).await?;
+        Question::Token => {
+            let mut review: TokenReview = read(call).await?;
             review.status = Some(of_token(api, &review.spec).await);
             reply(&review)
         }
-        "SelfSubjectAccessReview" => {
-            let mut review: SelfSubjectAccessReview = question(kind, call).await?;
+        Question::OwnAccess => {
+            let mut review: SelfSubjectAccessReview = read(call).await?;
             let spec = &review.spec;
             let asked = asked(spec.resource_attributes.as_ref(), spec.non_resource_attributes.as_ref());
             let asked = asked.map_err(|errors| Status::invalid(kind, "", &errors))?;
             review.status = Some(status(api, &call.identity, &asked).await);
             reply(&review)
         }
-        "SubjectAccessReview" => {
-            let mut review: SubjectAccessReview = question(kind, call).await?;
+        Question::Access => {
+            let mut review: SubjectAccessReview = read(call).await?;
             review.status = Some(of_subject(api, kind, &review.spec).await?);
             reply(&review)
         }
-        "LocalSubjectAccessReview" => {
-            let mut review: LocalSubjectAccessReview = question(kind, call).await?;
+        Question::LocalAccess => {
+            let mut review: LocalSubjectAccessReview = read(call).await?;
             is_local(&review.spec, namespace).map_err(|errors| Status::invalid(kind, "", &errors))?;
             review.metadata.namespace = Some(namespace.to_owned());
             review.status = Some(of_subject(api, kind, &review.spec).await?);
             reply(&review)
         }
-        "SelfSubjectRulesReview" => {
-            let mut review: SelfSubjectRulesReview = question(kind, call).await?;
+        Question::OwnRules => {
+            let mut review: SelfSubjectRulesReview = read(call).await?;
             let namespace = review.spec.namespace.as_deref().unwrap_or_default();
             if namespace.is_empty() {
                 return Err(Status::bad_request("no namespace on request"));
@@ -73,14 +75,13 @@ pub(crate) async fn answer(
             review.status = Some(rules(api, &call.identity, namespace).await);
             reply(&review)
         }
-        "Binding" => subresource::bind(api, namespace, None, call).await,
-        _ => Err(Status::no_such_resource()),
+        Question::Binding => subresource::bind(api, namespace, None, call).await,
     }
 }
 
-async fn question<T: DeserializeOwned>(kind: &Kind, call: &mut Call) -> Result<T, Status> {
-    let found = body::other(call, &kind.kind).await?;
-    found.ok_or_else(|| Status::bad_request(format!("the body must hold a {}", kind.kind)))
+async fn read<T: Resource + DeserializeOwned>(call: &mut Call) -> Result<T, Status> {
+    let found = body::other(call).await?;
+    found.ok_or_else(|| Status::bad_request(format!("the body must hold a {}", T::KIND)))
 }
 
 fn reply<T: Serialize>(review: &T) -> Result<Reply, Status> {

@@ -7,7 +7,7 @@ use isopod_spec::schema;
 use isopod_spec::status::{GroupKind, Status};
 use k8s_openapi::api::autoscaling::v1::Scale;
 
-use super::call::Call;
+use super::call::{Call, FieldValidation};
 use super::patch::{self, Patch};
 use super::reply::Reply;
 use super::{Addressed, Api, apply, body, options};
@@ -26,7 +26,7 @@ pub(crate) async fn get(api: &Api, on: &Addressed<'_>, call: &Call) -> Result<Re
 
 /// Sets the number of replicas to that of the body.
 pub(crate) async fn update(api: &Api, on: &Addressed<'_>, call: &mut Call) -> Result<Reply, Status> {
-    let scale: Option<Scale> = body::other(call, "Scale").await?;
+    let scale: Option<Scale> = body::other(call).await?;
     let scale = scale.ok_or_else(|| Status::bad_request("the body must hold a Scale"))?;
     write(api, on, call, |_| Ok(scale.clone())).await
 }
@@ -36,21 +36,36 @@ pub(crate) async fn patch(api: &Api, on: &Addressed<'_>, call: &mut Call) -> Res
     if patch::is_apply(call) {
         return apply::scale(api, on, call).await;
     }
+    let validation = call.field_validation()?;
     let patch = patch::read(call).await?;
-    write(api, on, call, |current| patched(&patch, current)).await
+    let (twice, mut unknown) = (patch.check(validation)?, Vec::new());
+    let reply = write(api, on, call, |current| {
+        let (scale, found) = patched(&patch, current, validation)?;
+        unknown = found;
+        Ok(scale)
+    })
+    .await?;
+    Ok(reply.warn(twice).warn(unknown))
 }
 
-fn patched(patch: &Patch, current: Scale) -> Result<Scale, Status> {
+/// The patched scale, and warnings about its fields.
+fn patched(
+    patch: &Patch,
+    current: Scale,
+    validation: FieldValidation,
+) -> Result<(Scale, Vec<String>), Status> {
     let current = serde_json::to_string(&current).map_err(|error| corrupt(&error))?;
     let patched = patch.apply(schema::message("autoscaling", "v1", "Scale"), &current)?;
-    serde_json::from_str(&patched).map_err(|error| Status::bad_request(error.to_string()))
+    let warnings = body::check_other::<Scale>(patched.as_bytes(), validation)?;
+    let scale = serde_json::from_str(&patched).map_err(|error| Status::bad_request(error.to_string()))?;
+    Ok((scale, warnings))
 }
 
 async fn write(
     api: &Api,
     on: &Addressed<'_>,
     call: &Call,
-    wanted: impl Fn(Scale) -> Result<Scale, Status>,
+    mut wanted: impl FnMut(Scale) -> Result<Scale, Status>,
 ) -> Result<Reply, Status> {
     let commit = call.commit()?;
     let change =

@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use isopod_spec::registry;
-use isopod_spec::resource::Target;
+use isopod_spec::resource::Handler;
 use isopod_spec::status::{self, GroupResource, Status};
 use k8s_openapi::api::core::v1::{Binding, Pod};
 use k8s_openapi::api::policy::v1::Eviction;
@@ -30,29 +30,27 @@ pub(crate) async fn answer(
     if !declared.verbs.contains(&verb.as_str()) {
         return Err(not_allowed());
     }
-    match (declared.target, verb) {
-        (Some(Target::Scale), Verb::Get) => scale::get(api, on, call).await,
-        (Some(Target::Scale), Verb::Update) => scale::update(api, on, call).await,
-        (Some(Target::Scale), Verb::Patch) => scale::patch(api, on, call).await,
-        (Some(Target::Binding), Verb::Create) => bind(api, on.namespace, Some(on.name), call).await,
-        (Some(_), Verb::Get) => read::get(api, on, call).await,
-        (Some(target), Verb::Update) => update::update(api, on, target, call).await,
-        (Some(target), Verb::Patch) => patch::patch(api, on, target, call).await,
-        (None, Verb::Create) if name == "token" => token::create(api, on, call).await,
-        (None, Verb::Get) if name == "log" => log::get(api, on, call).await,
-        (None, Verb::Get) if name == "proxy" && !on.kind.namespaced() => proxy::node(api, on, call).await,
-        (None, _) if name == "proxy" => proxy::pod(api, on, call).await,
-        (None, Verb::Get | Verb::Create) if matches!(name, "attach" | "exec" | "portforward") => {
-            connect::connect(api, on, name, verb, call).await
-        }
-        (None, Verb::Create) if name == "eviction" => evict(api, on, call).await,
-        _ => Err(not_allowed()),
+    match (declared.handler, verb) {
+        (Handler::Part(_), Verb::Get) => read::get(api, on, call).await,
+        (Handler::Part(target), Verb::Update) => update::update(api, on, target, call).await,
+        (Handler::Part(target), Verb::Patch) => patch::patch(api, on, target, call).await,
+        (Handler::Scale, Verb::Get) => scale::get(api, on, call).await,
+        (Handler::Scale, Verb::Update) => scale::update(api, on, call).await,
+        (Handler::Scale, Verb::Patch) => scale::patch(api, on, call).await,
+        (Handler::Binding, _) => bind(api, on.namespace, Some(on.name), call).await,
+        (Handler::Eviction, _) => evict(api, on, call).await,
+        (Handler::Token, _) => token::create(api, on, call).await,
+        (Handler::Log, _) => log::get(api, on, call).await,
+        (Handler::NodeProxy, _) => proxy::node(api, on, call).await,
+        (Handler::PodProxy, _) => proxy::pod(api, on, call).await,
+        (Handler::Connect, _) => connect::connect(api, on, name, verb, call).await,
+        (Handler::Part(_) | Handler::Scale, _) => Err(not_allowed()),
     }
 }
 
 /// Deletes a pod if its disruption budget allows.
 async fn evict(api: &Api, on: &Addressed<'_>, call: &mut Call) -> Result<Reply, Status> {
-    let eviction: Option<serde_json::Value> = body::other(call, "Eviction").await?;
+    let eviction: Option<serde_json::Value> = body::other_as::<Eviction, _>(call).await?;
     let mut eviction = eviction.ok_or_else(|| Status::bad_request("the body must hold an Eviction"))?;
     // Older drain tools send the same under its earlier name, and upstream takes it.
     if eviction["apiVersion"] == "policy/v1beta1" {
@@ -78,7 +76,7 @@ pub(crate) async fn bind(
     call: &mut Call,
 ) -> Result<Reply, Status> {
     let commit = call.commit()?;
-    let binding: Option<Binding> = body::other(call, "Binding").await?;
+    let binding: Option<Binding> = body::other(call).await?;
     let mut binding = binding.ok_or_else(|| Status::bad_request("the body must hold a Binding"))?;
     let given = binding.metadata.name.get_or_insert_default();
     match name {

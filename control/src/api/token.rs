@@ -35,7 +35,7 @@ const POD_REAL_SECONDS: i64 = 365 * 24 * 3600;
 /// Makes a token.
 pub(crate) async fn create(api: &Api, on: &Addressed<'_>, call: &mut Call) -> Result<Reply, Status> {
     let commit = call.commit()?;
-    let request: Option<TokenRequest> = body::other(call, "TokenRequest").await?;
+    let request: Option<TokenRequest> = body::other(call).await?;
     let mut request = request.unwrap_or_default();
     let mut spec = request.spec.take().unwrap_or_default();
     complete(&mut spec);

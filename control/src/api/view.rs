@@ -11,7 +11,7 @@ use isopod_spec::resource::{Kind, Object};
 use isopod_spec::status::Status;
 use k8s_openapi::jiff::Timestamp;
 
-use super::negotiate::{Form, IncludeObject};
+use super::negotiate::{Form, IncludeObject, Meta};
 use crate::objects::{corrupt, stored};
 
 /// A kind's objects in one form.
@@ -72,8 +72,8 @@ impl View {
     pub(crate) fn write_list_head(&self, out: &mut Vec<u8>, head: &ListHead) {
         let (kind, api_version) = match self.form {
             Form::Object => (self.kind.list_kind.as_str(), self.kind.api_version()),
-            Form::Table => ("Table", META),
-            Form::Partial | Form::Names => ("PartialObjectMetadataList", META),
+            Form::Table(meta) => ("Table", meta.api_version()),
+            Form::Partial(meta) | Form::Names(meta) => ("PartialObjectMetadataList", meta.api_version()),
         };
         put(out, format_args!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{{"#));
         put(out, format_args!(r#""resourceVersion":"{}""#, head.revision.0));
@@ -85,11 +85,11 @@ impl View {
         }
         out.extend_from_slice(b"},");
         match self.form {
-            Form::Table => {
+            Form::Table(_) => {
                 self.write_columns(out);
                 out.extend_from_slice(b"\"rows\":[");
             }
-            Form::Object | Form::Partial | Form::Names => out.extend_from_slice(b"\"items\":["),
+            Form::Object | Form::Partial(_) | Form::Names(_) => out.extend_from_slice(b"\"items\":["),
         }
     }
 
@@ -100,7 +100,7 @@ impl View {
 
     /// Whether showing an object takes more than its bytes.
     pub(crate) fn needs_object(&self) -> bool {
-        self.form == Form::Table
+        matches!(self.form, Form::Table(_))
     }
 
     /// Appends one item of a list.
@@ -113,10 +113,10 @@ impl View {
     ) -> Result<(), Status> {
         match self.form {
             Form::Object => self.kind.append_list_item(out, value, revision.0),
-            Form::Partial => stored::write_partial(out, value, Some(revision)),
-            Form::Names => stored::write_names(out, value, Some(revision)),
-            Form::Table => {
-                self.write_row(out, Item { value, revision: Some(revision), object: None }, now)?
+            Form::Partial(meta) => stored::write_partial(out, meta.api_version(), value, Some(revision)),
+            Form::Names(meta) => stored::write_names(out, meta.api_version(), value, Some(revision)),
+            Form::Table(meta) => {
+                self.write_row(out, meta, Item { value, revision: Some(revision), object: None }, now)?
             }
         }
         Ok(())
@@ -133,10 +133,11 @@ impl View {
         let Item { value, revision, .. } = item;
         match self.form {
             Form::Object => self.kind.append_object(out, value, revision.map(|revision| revision.0)),
-            Form::Partial => stored::write_partial(out, value, revision),
-            Form::Names => stored::write_names(out, value, revision),
-            Form::Table => {
-                put(out, format_args!(r#"{{"kind":"Table","apiVersion":"{META}","metadata":{{"#));
+            Form::Partial(meta) => stored::write_partial(out, meta.api_version(), value, revision),
+            Form::Names(meta) => stored::write_names(out, meta.api_version(), value, revision),
+            Form::Table(meta) => {
+                let api_version = meta.api_version();
+                put(out, format_args!(r#"{{"kind":"Table","apiVersion":"{api_version}","metadata":{{"#));
                 if let Some(Revision(revision)) = revision {
                     put(out, format_args!(r#""resourceVersion":"{revision}""#));
                 }
@@ -146,7 +147,7 @@ impl View {
                     Columns::Known => out.extend_from_slice(b"\"columnDefinitions\":null,"),
                 }
                 out.extend_from_slice(b"\"rows\":[");
-                self.write_row(out, item, now)?;
+                self.write_row(out, meta, item, now)?;
                 out.extend_from_slice(b"]}");
             }
         }
@@ -162,13 +163,13 @@ impl View {
         let meta = format!(r#"{{"resourceVersion":"{}","creationTimestamp":null{annotations}}}"#, revision.0);
         let (kind, api_version) = match self.form {
             Form::Object => (self.kind.kind.as_str(), self.kind.api_version()),
-            Form::Partial | Form::Names | Form::Table => (PARTIAL, META),
+            Form::Partial(meta) | Form::Names(meta) | Form::Table(meta) => (PARTIAL, meta.api_version()),
         };
         let object = format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{meta}}}"#);
         match self.form {
-            Form::Object | Form::Partial | Form::Names => out.extend_from_slice(object.as_bytes()),
-            Form::Table => {
-                put(out, format_args!(r#"{{"kind":"Table","apiVersion":"{META}","#));
+            Form::Object | Form::Partial(_) | Form::Names(_) => out.extend_from_slice(object.as_bytes()),
+            Form::Table(_) => {
+                put(out, format_args!(r#"{{"kind":"Table","apiVersion":"{api_version}","#));
                 put(out, format_args!(r#""metadata":{{"resourceVersion":"{}"}},"#, revision.0));
                 self.write_columns(out);
                 put(out, format_args!(r#""rows":[{{"cells":[],"object":{object}}}]}}"#));
@@ -182,7 +183,7 @@ impl View {
         out.push(b',');
     }
 
-    fn write_row(&self, out: &mut Vec<u8>, item: Item<'_>, now: Timestamp) -> Result<(), Status> {
+    fn write_row(&self, out: &mut Vec<u8>, meta: Meta, item: Item<'_>, now: Timestamp) -> Result<(), Status> {
         let Item { value, revision, object } = item;
         let decoded;
         let object = match object {
@@ -203,7 +204,7 @@ impl View {
         out.extend_from_slice(b",\"object\":");
         match self.include {
             IncludeObject::None => out.extend_from_slice(b"null"),
-            IncludeObject::Metadata => stored::write_partial(out, value, revision),
+            IncludeObject::Metadata => stored::write_partial(out, meta.api_version(), value, revision),
             IncludeObject::Object => self.kind.append_object(out, value, revision.map(|revision| revision.0)),
         }
         out.push(b'}');
@@ -229,7 +230,6 @@ pub(crate) enum Bookmark {
     InitialEventsEnd,
 }
 
-const META: &str = "meta.k8s.io/v1";
 const PARTIAL: &str = "PartialObjectMetadata";
 
 fn put(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {

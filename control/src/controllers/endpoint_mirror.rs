@@ -11,7 +11,7 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::endpoint_slice::desired::Family;
-use super::endpoint_slice::shell::EndpointSliceController;
+use super::endpoint_slice::shell::write;
 use super::endpoint_slice::{Action, MANAGED_BY, SERVICE_NAME};
 use super::facts;
 use super::runner::{Controller, Planned, Shell};
@@ -55,7 +55,7 @@ impl Controller for EndpointMirror {
     }
 
     async fn apply(shell: Shell, actions: Vec<Action>) -> Result<(), Status> {
-        EndpointSliceController::apply(shell, actions).await
+        write(&shell, actions).await
     }
 }
 

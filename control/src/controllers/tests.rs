@@ -65,6 +65,13 @@ async fn rolled_out(cluster: &Cluster, name: &str, replicas: i32) -> Deployment 
         .await
 }
 
+/// Waits for an event with this reason in the namespace `default`.
+async fn event(cluster: &Cluster, reason: &str) -> Event {
+    let has_reason = |event: &Event| event.reason.as_deref() == Some(reason);
+    let found = async || cluster.list::<Event>("default").into_iter().find(has_reason);
+    cluster.until(&format!("there is an event {reason}"), found).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_hundred_pods_are_created_bound_and_counted_once() {
     let cluster = Cluster::start(20).await;
@@ -113,6 +120,7 @@ async fn a_rolling_update_replaces_all_pods_and_comes_to_rest() {
         .collect();
     assert_eq!(images, ["v2"; 10]);
     assert_eq!(cluster.list::<ReplicaSet>("default").len(), 2);
+    assert_eq!(event(&cluster, "SuccessfulDelete").await.involved_object.kind.as_deref(), Some("ReplicaSet"));
     cluster.comes_to_rest().await;
     cluster.stop().await;
 }
@@ -129,6 +137,7 @@ async fn a_pod_that_fits_nowhere_is_told_so_and_bound_when_a_node_comes() {
         })
         .await;
     cluster.add_node("late").await;
+    assert_eq!(event(&cluster, "RegisteredNode").await.involved_object.name.as_deref(), Some("late"));
     rolled_out(&cluster, "web", 1).await;
     cluster.stop().await;
 }

@@ -114,7 +114,7 @@ impl Objects {
                 }
                 Step::Remove => {
                     deleted.gone = true;
-                    let additions = admission::delete(&snapshot, deleted.object.as_ref());
+                    let additions = admission::delete(&snapshot, kind, deleted.object.as_ref());
                     txn.ops.push(Op::Delete(key.clone()));
                     txn.compares.extend(additions.compares);
                     txn.ops.extend(additions.ops);

@@ -11,19 +11,19 @@ use isopod_raft_store::Revision;
 use isopod_spec::resource::{self, STORED_PREFIX};
 use serde::Deserialize;
 
-/// Appends the object's metadata as a `PartialObjectMetadata`.
-pub(crate) fn write_partial(out: &mut Vec<u8>, value: &[u8], revision: Option<Revision>) {
-    put(out, format_args!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1","#));
+/// Appends the object's metadata as a `PartialObjectMetadata` of `api_version`.
+pub(crate) fn write_partial(out: &mut Vec<u8>, api_version: &str, value: &[u8], revision: Option<Revision>) {
+    put(out, format_args!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"{api_version}","#));
     let end = STORED_PREFIX.len() - 1 + resource::metadata(value).len();
     write_rest(out, &value[..end], revision);
     out.push(b'}');
 }
 
 /// The same with nothing but its name, namespace and uid.
-pub(crate) fn write_names(out: &mut Vec<u8>, value: &[u8], revision: Option<Revision>) {
+pub(crate) fn write_names(out: &mut Vec<u8>, api_version: &str, value: &[u8], revision: Option<Revision>) {
     let MetadataView { name, namespace, uid, .. } = MetadataView::of(value);
     let names = serde_json::json!({ "metadata": { "name": name, "namespace": namespace, "uid": uid } });
-    write_partial(out, names.to_string().as_bytes(), revision);
+    write_partial(out, api_version, names.to_string().as_bytes(), revision);
 }
 
 fn write_rest(out: &mut Vec<u8>, value: &[u8], revision: Option<Revision>) {
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn metadata_is_shown_alone() {
         let mut out = Vec::new();
-        write_partial(&mut out, VALUE, Some(Revision(7)));
+        write_partial(&mut out, "meta.k8s.io/v1", VALUE, Some(Revision(7)));
         assert_eq!(
             String::from_utf8(out).expect("UTF-8"),
             r#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1","metadata":{"resourceVersion":"7","name":"a","annotations":{"x":"}\"{"},"labels":{"l":"1"},"uid":"u"}}"#

@@ -147,7 +147,7 @@ impl Objects {
             self.stored_form(change, object.as_ref(), given, &ownership, &Stored { managed, plain: &plain })?;
         let mut written = Written { object, value, revision: Some(entry.modified), created: false };
         if may_vanish(old.as_ref(), written.object.as_ref()) {
-            return Ok(Decided::Remove(written, admission::delete(snapshot, old.as_ref())));
+            return Ok(Decided::Remove(written, admission::delete(snapshot, kind, old.as_ref())));
         }
         if written.value == entry.value {
             written.object = at_revision(written.object, written.revision);

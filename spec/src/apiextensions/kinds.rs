@@ -120,6 +120,7 @@ fn declaration(
         delete_returns_object: false,
         graceful_delete: false,
         orphans_by_default: false,
+        undeletable: &[],
         inert: None,
         deprecation: (version.deprecated == Some(true)).then(|| deprecation(definition, version)),
         origin: Origin::Stored,

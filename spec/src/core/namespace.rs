@@ -25,6 +25,7 @@ impl Resource for Namespace {
         Declaration {
             name_rule: NameRule::Dns1123Label,
             delete_returns_object: true,
+            undeletable: &["default", "kube-system", "kube-public", "kube-node-lease"],
             verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
             ..Declaration::of::<Self>("namespace")
                 .short_names(&["ns"])

@@ -19,11 +19,30 @@ pub enum Origin {
     /// From the store, where clients and controllers put them.
     Stored,
     /// They are questions: answered at once, and never stored.
-    Asked,
+    Asked(Question),
     /// They are measured whenever somebody reads them.
     Measured,
     /// They say how the member is that is asked.
     Checked,
+}
+
+/// What an object asks that is never stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Question {
+    /// Who am I?
+    OwnIdentity,
+    /// Whose is this token?
+    Token,
+    /// May I?
+    OwnAccess,
+    /// May somebody else?
+    Access,
+    /// May somebody else, in this namespace?
+    LocalAccess,
+    /// What may I do in a namespace?
+    OwnRules,
+    /// That a pod be given its node.
+    Binding,
 }
 
 /// What a name of this kind must look like.
@@ -43,13 +62,36 @@ pub enum NameRule {
 pub const VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
+/// What answers a path below an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Handler {
+    /// The verbs of the object itself, whose writes then change this part only.
+    Part(Target),
+    /// Shows and sets the number of replicas.
+    Scale,
+    /// Gives a pod its node.
+    Binding,
+    /// Deletes a pod as far as its disruption budget allows.
+    Eviction,
+    /// Makes a token.
+    Token,
+    /// Fetches the output of a container.
+    Log,
+    /// Hands the request on to a node.
+    NodeProxy,
+    /// Hands the request on to a pod: the one named, or one of a Service.
+    PodProxy,
+    /// Joins the client's connection to a pod.
+    Connect,
+}
+
 /// A path below an object: `pods/x/status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Subresource {
     /// The path segment.
     pub name: &'static str,
-    /// What a write through it changes; `None` when it writes nothing to the object (`log`).
-    pub target: Option<Target>,
+    /// What answers it.
+    pub handler: Handler,
     /// Verbs, sorted.
     pub verbs: &'static [&'static str],
     /// Group, version and kind of its bodies, where they differ from the object's.
@@ -62,7 +104,7 @@ impl Subresource {
     /// The observed state, written by controllers and agents.
     pub const STATUS: Subresource = Subresource {
         name: "status",
-        target: Some(Target::Status),
+        handler: Handler::Part(Target::Status),
         verbs: &["get", "patch", "update"],
         body: None,
         streams: false,
@@ -71,7 +113,7 @@ impl Subresource {
     /// The number of replicas of a workload.
     pub const SCALE: Subresource = Subresource {
         name: "scale",
-        target: Some(Target::Scale),
+        handler: Handler::Scale,
         verbs: &["get", "patch", "update"],
         body: Some(("autoscaling", "v1", "Scale")),
         streams: false,
@@ -80,7 +122,7 @@ impl Subresource {
     /// A token that says who the bearer is.
     pub const TOKEN: Subresource = Subresource {
         name: "token",
-        target: None,
+        handler: Handler::Token,
         verbs: &["create"],
         body: Some(("authentication.k8s.io", "v1", "TokenRequest")),
         streams: false,
@@ -89,7 +131,7 @@ impl Subresource {
     /// What a node's own server answers.
     pub const NODE_PROXY: Subresource = Subresource {
         name: "proxy",
-        target: None,
+        handler: Handler::NodeProxy,
         verbs: &["get"],
         body: Some(("", "v1", "NodeProxyOptions")),
         streams: true,
@@ -97,6 +139,7 @@ impl Subresource {
 
     /// What a pod serves over HTTP.
     pub const POD_PROXY: Subresource = Subresource {
+        handler: Handler::PodProxy,
         verbs: &["create", "delete", "get", "patch", "update"],
         body: Some(("", "v1", "PodProxyOptions")),
         ..Subresource::NODE_PROXY
@@ -108,12 +151,12 @@ impl Subresource {
 
     /// Output of a container.
     pub const LOG: Subresource =
-        Subresource { name: "log", target: None, verbs: &["get"], body: None, streams: true };
+        Subresource { name: "log", handler: Handler::Log, verbs: &["get"], body: None, streams: true };
 
     /// Connections into the pod, over an upgraded connection of the client.
     pub const PORT_FORWARD: Subresource = Subresource {
         name: "portforward",
-        target: None,
+        handler: Handler::Connect,
         verbs: &["create", "get"],
         body: Some(("", "v1", "PodPortForwardOptions")),
         streams: true,
@@ -122,7 +165,7 @@ impl Subresource {
     /// A command that is run in a container, over an upgraded connection of the client.
     pub const EXEC: Subresource = Subresource {
         name: "exec",
-        target: None,
+        handler: Handler::Connect,
         verbs: &["create", "get"],
         body: Some(("", "v1", "PodExecOptions")),
         streams: true,
@@ -131,7 +174,7 @@ impl Subresource {
     /// The standard streams of a container, over an upgraded connection of the client.
     pub const ATTACH: Subresource = Subresource {
         name: "attach",
-        target: None,
+        handler: Handler::Connect,
         verbs: &["create", "get"],
         body: Some(("", "v1", "PodAttachOptions")),
         streams: true,
@@ -140,7 +183,7 @@ impl Subresource {
     /// The scheduler's decision.
     pub const BINDING: Subresource = Subresource {
         name: "binding",
-        target: Some(Target::Binding),
+        handler: Handler::Binding,
         verbs: &["create"],
         body: Some(("", "v1", "Binding")),
         streams: false,
@@ -149,7 +192,7 @@ impl Subresource {
     /// Deleting the pod as far as its disruption budget allows.
     pub const EVICTION: Subresource = Subresource {
         name: "eviction",
-        target: None,
+        handler: Handler::Eviction,
         verbs: &["create"],
         body: Some(("policy", "v1", "Eviction")),
         streams: false,
@@ -158,7 +201,7 @@ impl Subresource {
     /// Containers that join the pod while it runs.
     pub const EPHEMERAL_CONTAINERS: Subresource = Subresource {
         name: "ephemeralcontainers",
-        target: Some(Target::EphemeralContainers),
+        handler: Handler::Part(Target::EphemeralContainers),
         verbs: &["get", "patch", "update"],
         body: None,
         streams: false,
@@ -167,7 +210,7 @@ impl Subresource {
     /// Whether a certificate is to be signed.
     pub const APPROVAL: Subresource = Subresource {
         name: "approval",
-        target: Some(Target::Approval),
+        handler: Handler::Part(Target::Approval),
         verbs: &["get", "patch", "update"],
         body: None,
         streams: false,
@@ -176,7 +219,7 @@ impl Subresource {
     /// The finalizers that hold a namespace until its content is gone.
     pub const FINALIZE: Subresource = Subresource {
         name: "finalize",
-        target: Some(Target::Finalize),
+        handler: Handler::Part(Target::Finalize),
         verbs: &["update"],
         body: None,
         streams: false,
@@ -224,6 +267,8 @@ pub struct Declaration {
     pub graceful_delete: bool,
     /// A DELETE that names no propagation policy leaves the object's dependents (the oldest workloads).
     pub orphans_by_default: bool,
+    /// Names of the objects that live as long as the cluster: DELETE refuses them.
+    pub undeletable: &'static [&'static str],
     /// Warning for clients: stored, without effect yet.
     pub inert: Option<&'static str>,
     /// Warning with every answer: something else has taken its place.
@@ -249,14 +294,14 @@ impl Declaration {
     }
 
     /// A kind of questions, from the upstream type.
-    pub fn of_review<T>() -> Declaration
+    pub fn of_review<T>(question: Question) -> Declaration
     where
         T: Resource,
         T::Scope: KnownScope,
     {
         Declaration {
             verbs: &["create"],
-            origin: Origin::Asked,
+            origin: Origin::Asked(question),
             ..Declaration::named::<T>(T::KIND.to_lowercase())
         }
     }
@@ -286,6 +331,7 @@ impl Declaration {
             delete_returns_object: false,
             graceful_delete: false,
             orphans_by_default: false,
+            undeletable: &[],
             inert: None,
             deprecation: None,
             origin: Origin::Stored,

@@ -131,3 +131,24 @@ async fn a_namespace_goes_when_its_content_is_said_to_be_gone() {
     assert_eq!(finalized.code, 200, "{}", finalized.text());
     assert_eq!(member.get(path).await.code, 404);
 }
+
+#[tokio::test]
+async fn what_lives_on_is_accepted_for_those_who_say_not_to_orphan_in_the_old_way() {
+    let member = Member::start().await;
+    member.created(MAPS, &json!({"metadata": {"name": "held", "finalizers": ["example.com/hold"]}})).await;
+    member.config_map("free", json!({})).await;
+    member
+        .created("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "free"}}))
+        .await;
+    for (path, options, code) in [
+        ("configmaps/held", Some(json!({"orphanDependents": false})), 202),
+        ("configmaps/held?orphanDependents=false", None, 202),
+        ("configmaps/held?propagationPolicy=Background", None, 200),
+        ("configmaps/held?orphanDependents=true", None, 200),
+        ("configmaps/free?orphanDependents=false", None, 200),
+        ("serviceaccounts/free?orphanDependents=false", None, 200),
+    ] {
+        let answer = member.delete(&format!("/api/v1/namespaces/default/{path}"), options).await;
+        assert_eq!(answer.code, code, "{path}: {}", answer.text());
+    }
+}

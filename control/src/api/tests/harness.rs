@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::Policy;
 use crate::api::{Api, Build, Config, NodeApi, NodeUnreachable, RequestBody, ResponseBody, Times, handle};
-use crate::fairness::Limits;
+use crate::fairness::{Lasting, Limits};
 use crate::objects::Objects;
 use crate::security::{Access, Identity, SigningKey};
 
@@ -225,6 +225,12 @@ impl Member {
     pub(super) async fn config_map(&self, name: &str, labels: Value) -> Value {
         let body = json!({"metadata": {"name": name, "labels": labels}, "data": {"k": name}});
         self.created("/api/v1/namespaces/default/configmaps", &body).await
+    }
+
+    /// As if the caller had as many watches and logs open as may be.
+    pub(super) fn take_all_lasting(&self) -> Vec<Lasting> {
+        let account = self.api.fairness.account(&Identity::control_plane());
+        std::iter::from_fn(|| account.lasting()).collect()
     }
 
     /// Opens a watch.

@@ -8,8 +8,17 @@ use super::harness::{Member, revision};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const MAP: &str = "/api/v1/namespaces/default/configmaps/a";
+const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const JSON: &str = "application/json";
 const MERGE: &str = "application/merge-patch+json";
+
+async fn create_web(member: &Member) {
+    let labels = json!({"app": "web"});
+    let containers = json!([{"name": "a", "image": "i"}]);
+    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": containers}});
+    let spec = json!({"replicas": 1, "selector": {"matchLabels": labels}, "template": template});
+    member.created(DEPLOYMENTS, &json!({"metadata": {"name": "web"}, "spec": spec})).await;
+}
 
 #[tokio::test]
 async fn a_dry_run_is_of_all_or_refused_whatever_the_verb() {
@@ -36,12 +45,7 @@ async fn a_dry_run_is_of_all_or_refused_whatever_the_verb() {
 #[tokio::test]
 async fn a_dry_run_shows_a_change_and_stores_nothing_whatever_is_changed_and_how() {
     let member = Member::start().await;
-    let deployments = "/apis/apps/v1/namespaces/default/deployments";
-    let labels = json!({"app": "web"});
-    let containers = json!([{"name": "a", "image": "i"}]);
-    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": containers}});
-    let spec = json!({"replicas": 1, "selector": {"matchLabels": labels}, "template": template});
-    member.created(deployments, &json!({"metadata": {"name": "web"}, "spec": spec})).await;
+    create_web(&member).await;
     let before = member.objects.store().snapshot().revision();
     let step = r#"[{"op":"replace","path":"/spec/replicas","value":5}]"#;
     let wanted = r#"{"metadata":{"name":"web"},"spec":{"replicas":5}}"#;
@@ -55,7 +59,7 @@ async fn a_dry_run_shows_a_change_and_stores_nothing_whatever_is_changed_and_how
         (Method::PATCH, "/status", MERGE, seen, "status"),
         (Method::PUT, "/status", JSON, seen, "status"),
     ] {
-        let path = format!("{deployments}/web{below}?dryRun=All");
+        let path = format!("{DEPLOYMENTS}/web{below}?dryRun=All");
         let answer = member.send(method, &path, &[("content-type", content_type)], body.as_bytes()).await;
         assert_eq!(answer.json()[part]["replicas"], 5, "{below} {content_type}: {}", answer.text());
         assert_eq!(member.objects.store().snapshot().revision(), before, "{below} {content_type}");
@@ -99,5 +103,69 @@ async fn fields_that_are_unknown_or_come_twice_are_told_refused_or_ignored() {
         let answer = put(validation).await;
         assert_eq!((answer.code, &answer.json()["data"]), (200, &json!({"k": "2"})), "{validation}");
         assert_eq!(answer.warnings(), warnings, "{validation}");
+    }
+}
+
+#[tokio::test]
+async fn fields_of_bodies_that_are_not_stored_are_checked_too() {
+    let member = Member::start().await;
+    create_web(&member).await;
+    let core = "/api/v1/namespaces/default";
+    let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "a", "image": "i"}]}});
+    member.created(&format!("{core}/pods"), &pod).await;
+    member.created(&format!("{core}/serviceaccounts"), &json!({"metadata": {"name": "robot"}})).await;
+    let (scale, pod) = (format!("{DEPLOYMENTS}/web/scale"), format!("{core}/pods/p"));
+    let (token, reviews) =
+        (format!("{core}/serviceaccounts/robot/token"), "/apis/authentication.k8s.io/v1/tokenreviews");
+    let (unknown, twice) = (r#"unknown field "spec.replica""#, r#"duplicate field "spec.replicas""#);
+    let odd = r#"unknown field "odd""#;
+    for (method, path, body, found) in [
+        (Method::PUT, &*scale, r#"{"spec":{"replica":5}}"#, unknown),
+        (Method::PATCH, &scale, r#"{"spec":{"replica":5}}"#, unknown),
+        (Method::PATCH, &scale, r#"{"spec":{"replicas":5,"replicas":5}}"#, twice),
+        (Method::POST, &format!("{pod}/binding"), r#"{"target":{"kind":"Node","name":"n1"},"odd":1}"#, odd),
+        (Method::POST, &format!("{pod}/eviction"), r#"{"apiVersion":"policy/v1beta1","odd":1}"#, odd),
+        (Method::POST, &token, r#"{"spec":{},"odd":1}"#, odd),
+        (Method::POST, reviews, r#"{"spec":{"token":"t"},"odd":1}"#, odd),
+    ] {
+        let headers = [("content-type", if method == Method::PATCH { MERGE } else { JSON })];
+        let send = async |query: &str| {
+            member.send(method.clone(), &format!("{path}?{query}"), &headers, body.as_bytes()).await
+        };
+        let refused = send("fieldValidation=Strict").await.status();
+        let why = format!("strict decoding error: {found}");
+        assert!(refused.starts_with("400 BadRequest: ") && refused.ends_with(&why), "{path}: {refused}");
+        let told = format!("299 - {found:?}");
+        for (query, warnings) in [("dryRun=All", &[&*told][..]), ("dryRun=All&fieldValidation=Ignore", &[])] {
+            let answer = send(query).await;
+            assert!(matches!(answer.code, 200 | 201), "{path}?{query}: {}", answer.text());
+            assert_eq!(answer.warnings(), warnings, "{path}?{query}");
+        }
+    }
+    assert_eq!(member.get(&scale).await.json()["spec"]["replicas"], 1);
+}
+
+#[tokio::test]
+async fn tables_and_metadata_are_of_the_version_that_was_asked_for() {
+    let member = Member::start().await;
+    let before = revision(&member.config_map("b", json!({})).await);
+    member.config_map("a", json!({})).await;
+    // Watchers share frames, and those of one version must not get the other's.
+    for version in ["v1", "v1beta1"] {
+        let expected = format!("meta.k8s.io/{version}");
+        for (form, path, inner) in [
+            ("Table", MAPS, "/rows/0/object"),
+            ("Table", MAP, "/rows/0/object"),
+            ("PartialObjectMetadataList", MAPS, "/items/0"),
+            ("PartialObjectMetadata", MAP, ""),
+        ] {
+            let accept = format!("application/json;as={form};v={version};g=meta.k8s.io");
+            let answer = member.get_as(path, &accept).await.json();
+            assert_eq!(answer["apiVersion"], expected, "{accept}");
+            assert_eq!(answer.pointer(inner).expect("an object")["apiVersion"], expected, "{accept}");
+            let mut frames =
+                member.watch_as(&format!("{MAPS}?watch=1&resourceVersion={before}"), &accept).await;
+            assert_eq!(frames.next().await.expect("an event")["object"]["apiVersion"], expected, "{accept}");
+        }
     }
 }

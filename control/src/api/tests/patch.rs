@@ -232,3 +232,25 @@ async fn yaml_bodies_are_read_too() {
     assert_eq!(made.code, 201, "{}", made.text());
     assert_eq!(made.json()["data"], json!({"k": "v"}));
 }
+
+#[tokio::test]
+async fn every_patch_of_a_kind_without_effect_is_told_so() {
+    let member = Member::start().await;
+    let path = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies/closed?fieldManager=test";
+    let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": "closed"}, "spec": {"policyTypes": ["Ingress"]}});
+    let warning =
+        r#"299 - "NetworkPolicy has no effect yet: it is stored only, and no traffic is kept away""#;
+    for (form, body, code) in [
+        ("apply-patch+yaml", policy.clone(), 201),
+        ("apply-patch+yaml", policy, 200),
+        ("merge-patch+json", json!({"metadata": {"labels": {"a": "b"}}}), 200),
+        ("strategic-merge-patch+json", json!({"spec": {"policyTypes": ["Egress"]}}), 200),
+        ("json-patch+json", json!([{"op": "add", "path": "/spec/policyTypes/-", "value": "Ingress"}]), 200),
+    ] {
+        let content_type = format!("application/{form}");
+        let headers = [("content-type", content_type.as_str())];
+        let answer = member.send(Method::PATCH, path, &headers, body.to_string().as_bytes()).await;
+        assert_eq!((answer.code, answer.warnings()), (code, vec![warning]), "{form}: {}", answer.text());
+    }
+}

@@ -129,6 +129,28 @@ async fn a_token_of_a_pod_ends_with_it_and_is_for_its_node_only() {
 }
 
 #[tokio::test]
+async fn only_the_token_that_pods_ask_for_outlives_its_hour() {
+    let member = Member::start().await;
+    account(&member).await;
+    let spec = json!({"serviceAccountName": "robot", "containers": [{"name": "c", "image": "i"}]});
+    member
+        .created("/api/v1/namespaces/default/pods", &json!({"metadata": {"name": "p"}, "spec": spec}))
+        .await;
+    let pod = json!({"kind": "Pod", "apiVersion": "v1", "name": "p"});
+    for (spec, lives, warns_after) in [
+        (json!({"expirationSeconds": 3607, "boundObjectRef": pod}), 365 * 24 * 3600, Some(3607)),
+        (json!({"expirationSeconds": 3607, "boundObjectRef": pod, "audiences": ["vault"]}), 3607, None),
+        (json!({"expirationSeconds": 3607}), 3607, None),
+        (json!({"boundObjectRef": pod}), 3600, None),
+    ] {
+        let token = token(&member, spec.clone()).await;
+        let claims = member.api.access.tokens().verified(&token).expect("it was signed here");
+        let since_made = [claims.exp, claims.bound.warnafter].map(|time| time.map(|time| time - claims.iat));
+        assert_eq!(since_made, [Some(lives), warns_after], "{spec}");
+    }
+}
+
+#[tokio::test]
 async fn others_learn_how_to_check_tokens() {
     let member = Member::start().await;
     let configuration = member.get("/.well-known/openid-configuration").await.json();

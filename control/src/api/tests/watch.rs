@@ -214,3 +214,20 @@ async fn an_offer_to_upgrade_does_not_take_the_body_of_a_request() {
     member.send(http::Method::DELETE, &format!("{MAPS}/a"), &headers, br#"{"dryRun":["All"]}"#).await;
     assert_eq!(member.get(&format!("{MAPS}/a")).await.code, 200);
 }
+
+#[tokio::test]
+async fn one_watch_too_many_is_turned_away_until_another_ends() {
+    let member = Member::start().await;
+    let watch = format!("{MAPS}?watch=1");
+    let mut taken = member.take_all_lasting();
+    taken.pop();
+    let last = member.watch(&watch).await;
+    for path in [watch.as_str(), "/api/v1/namespaces/default/pods/p/proxy/"] {
+        let refused = member.get(path).await;
+        assert_eq!((refused.code, refused.header("retry-after").as_str()), (429, "1"), "{path}");
+        assert!(refused.status().ends_with("as many watches and logs are open as may be"), "{refused:?}");
+    }
+    assert_eq!(member.get(MAPS).await.code, 200, "what does not last is answered");
+    drop(last);
+    member.watch(&watch).await;
+}

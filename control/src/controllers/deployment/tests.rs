@@ -293,11 +293,30 @@ fn a_paused_deployment_scales_but_does_not_roll() {
 }
 
 #[test]
+fn until_pods_come_the_condition_tells_what_was_found_or_resumed() {
+    let mut world = world(1);
+    world.apply(world.plan());
+    world.deployment.status = None;
+    for (paused, expected) in [
+        (false, "Progressing=True FoundNewReplicaSet"),
+        (true, "Progressing=Unknown DeploymentPaused"),
+        (false, "Progressing=Unknown DeploymentResumed"),
+    ] {
+        world.spec().paused = Some(paused);
+        let plan = world.plan();
+        let told = world.describe(&plan);
+        assert!(told.contains(expected), "{expected}: {told}");
+        world.apply(plan);
+    }
+}
+
+#[test]
 fn no_progress_until_the_deadline_is_a_failure_and_progress_ends_it() {
     let mut world = world(1);
     world.apply(world.plan());
     world.run_pods(|_, _| 0);
     world.apply(world.plan());
+    assert_eq!(world.deployment.status.as_ref().unwrap().unavailable_replicas, Some(1));
     let waiting = world.plan();
     assert_eq!((waiting.actions.len(), &waiting.status), (0, &None));
     let again = waiting.again_after.expect("the deadline has to be watched");

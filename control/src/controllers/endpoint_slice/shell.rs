@@ -11,8 +11,10 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use super::{Action, MANAGED_BY, MANAGER, Observed, SERVICE_NAME, is_kept, plan};
 use crate::cache::{Change, Delta, ObjectKey, View};
+use crate::controllers::pods::Acting;
 use crate::controllers::runner::{Controller, Planned, Shell};
 use crate::controllers::{facts, outcome};
+use crate::events::Level;
 use crate::objects::DeleteOptions;
 
 /// Label of a node with its zone.
@@ -24,7 +26,7 @@ pub(crate) struct EndpointSliceController;
 
 impl Controller for EndpointSliceController {
     const NAME: &'static str = "endpoint-slice-controller";
-    type Plan = Vec<Action>;
+    type Plan = (Arc<Service>, Vec<Action>);
     // A hundred pods that become ready together are one write or two, and nobody waits long for the first.
     const REST: Duration = Duration::from_millis(10);
 
@@ -35,7 +37,7 @@ impl Controller for EndpointSliceController {
         }
     }
 
-    fn plan(&mut self, key: &ObjectKey, view: &View, _now: Timestamp) -> Planned<Vec<Action>> {
+    fn plan(&mut self, key: &ObjectKey, view: &View, _now: Timestamp) -> Planned<Self::Plan> {
         let Some(service) = view.services.get(key).filter(|service| is_kept(service)) else {
             return Planned::nothing();
         };
@@ -44,27 +46,40 @@ impl Controller for EndpointSliceController {
         let place = key.to_string();
         let slices = view.endpoint_slices.in_place(&place).filter(|slice| is_ours(slice)).cloned().collect();
         let actions = plan(service, &Observed { pods, zones, slices });
-        Planned { plan: (!actions.is_empty()).then_some(actions), again_after: None }
+        Planned { plan: (!actions.is_empty()).then(|| (Arc::clone(service), actions)), again_after: None }
     }
 
-    async fn apply(shell: Shell, actions: Vec<Action>) -> Result<(), Status> {
-        for action in actions {
-            match action {
-                Action::Create { slice } => match shell.objects.create(*slice).await {
-                    Err(status) if outcome::is_namespace_going(&status) => {}
-                    created => drop(created?),
-                },
-                Action::Update { slice } => drop(shell.objects.update(&*slice).await?),
-                Action::Delete { slice } => {
-                    let meta = &slice.metadata;
-                    let options = DeleteOptions { uid: meta.uid.clone(), ..DeleteOptions::default() };
-                    let (namespace, name) = (facts::namespace(meta), facts::name(meta));
-                    outcome::settled(shell.objects.delete::<EndpointSlice>(namespace, name, &options).await)?;
-                }
+    async fn apply(shell: Shell, (service, actions): Self::Plan) -> Result<(), Status> {
+        write(&shell, actions).await.inspect_err(|status| {
+            // A slice that somebody changed meanwhile is no news: the next plan sees it.
+            if !outcome::is_conflict(status) && !outcome::is_gone(status) {
+                let key = ObjectKey::of(&service.metadata);
+                let message = format!("Error updating Endpoint Slices for Service {key}: {status}");
+                let acting = Acting::of(&shell, Self::NAME, &*service);
+                acting.tell(Level::Warning, "FailedToUpdateEndpointSlices", message);
+            }
+        })
+    }
+}
+
+/// Carries out actions, up to the first that fails.
+pub(crate) async fn write(shell: &Shell, actions: Vec<Action>) -> Result<(), Status> {
+    for action in actions {
+        match action {
+            Action::Create { slice } => match shell.objects.create(*slice).await {
+                Err(status) if outcome::is_namespace_going(&status) => {}
+                created => drop(created?),
+            },
+            Action::Update { slice } => drop(shell.objects.update(&*slice).await?),
+            Action::Delete { slice } => {
+                let meta = &slice.metadata;
+                let options = DeleteOptions { uid: meta.uid.clone(), ..DeleteOptions::default() };
+                let (namespace, name) = (facts::namespace(meta), facts::name(meta));
+                outcome::settled(shell.objects.delete::<EndpointSlice>(namespace, name, &options).await)?;
             }
         }
-        Ok(())
     }
+    Ok(())
 }
 
 fn is_ours(slice: &EndpointSlice) -> bool {

@@ -109,6 +109,7 @@ async fn a_taint_without_a_time_is_tolerated_for_a_while_and_its_eviction_is_a_d
     let conditions = cluster.until("it leaves", leaves).await.status.unwrap().conditions.unwrap();
     let disrupted = conditions.iter().find(|condition| condition.type_ == "DisruptionTarget");
     assert_eq!(disrupted.and_then(|condition| condition.reason.as_deref()), Some("DeletionByTaintManager"));
+    assert_eq!(event(&cluster, "TaintManagerEviction").await.involved_object.name.as_deref(), Some("guest"));
     cluster.stop().await;
 }
 
@@ -147,5 +148,29 @@ async fn endpoints_of_a_service_without_a_selector_become_slices() {
     cluster.until("they follow", async || are(&["192.0.2.3=true"]).await).await;
     cluster.delete::<Service>("default", "db", None).await;
     cluster.until("they go with the Service", async || are(&[]).await).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_whose_slices_are_refused_is_told_why() {
+    let cluster = Cluster::start(0).await;
+    create::<Service>(
+        &cluster,
+        "web",
+        json!({"spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}}),
+    )
+    .await;
+    // Bound, so that the scheduler leaves it alone. A pod may have a link-local address, and an endpoint may not.
+    cluster.add_node("quiet").await;
+    cluster.silence("quiet");
+    let spec = json!({"nodeName": "quiet", "containers": [{"name": "c", "image": "v1"}]});
+    let mut pod = create::<Pod>(&cluster, "odd", json!({"spec": spec})).await;
+    pod.status.get_or_insert_default().pod_ip = Some("169.254.0.1".into());
+    cluster.objects().update_status(&pod).await.unwrap();
+    let labels = Some([("app".to_owned(), "web".to_owned())].into());
+    cluster.change::<Pod>("default", "odd", |pod| pod.metadata.labels.clone_from(&labels)).await;
+    let told = event(&cluster, "FailedToUpdateEndpointSlices").await;
+    assert_eq!((told.type_.as_deref(), told.involved_object.name.as_deref()), (Some("Warning"), Some("web")));
+    assert!(told.message.as_ref().unwrap().contains("169.254.0.1"), "{:?}", told.message);
     cluster.stop().await;
 }

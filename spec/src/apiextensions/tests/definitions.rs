@@ -119,6 +119,9 @@ fn names_are_accepted_when_they_are_free() {
         "{spec: {group: a.b, names: {plural: xs, singular: x, kind: X, listKind: XList, shortNames: [s]}}}",
     );
     let status = one.next(std::iter::empty(), builtin(), now()).unwrap();
+    let reasons: Vec<_> =
+        status.conditions.iter().flatten().filter_map(|own| own.reason.as_deref()).collect();
+    assert_eq!(reasons, ["NoConflicts", "InitialNamesAccepted"]);
     let one = Outline { status, ..one };
     assert_eq!(one.next(std::iter::empty(), builtin(), now()), None, "a met state stands");
     let two = outline(

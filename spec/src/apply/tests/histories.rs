@@ -115,16 +115,45 @@ impl Shape {
 enum Step {
     Apply { manager: u8, wanted: Texts, force: bool },
     Update { manager: u8, wanted: Texts },
+    ClientSideApply { wanted: Texts },
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let wanted = || prop::collection::btree_map("[a-d]", "[12]", 0..4);
-    let step = prop_oneof![
+/// Steps name their managers by the place here.
+const MANAGERS: [&str; 5] = ["m0", "m1", "m2", "kubectl", "kubectl-client-side-apply"];
+const SERVER_SIDE: u8 = 3;
+const CLIENT_SIDE: u8 = 4;
+
+fn name(manager: u8) -> &'static str {
+    MANAGERS[usize::from(manager)]
+}
+
+fn shapes() -> impl Strategy<Value = Shape> {
+    prop::sample::select(vec![Shape::Map, Shape::Set, Shape::Items, Shape::Atomic])
+}
+
+fn wanted() -> impl Strategy<Value = Texts> {
+    prop::collection::btree_map("[a-d]", "[12]", 0..4)
+}
+
+/// A step of somebody who is not kubectl.
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
         3 => (0..3_u8, wanted(), any::<bool>())
             .prop_map(|(manager, wanted, force)| Step::Apply { manager, wanted, force }),
         1 => (0..3_u8, wanted()).prop_map(|(manager, wanted)| Step::Update { manager, wanted }),
+    ]
+}
+
+/// A history that begins with client-side apply, and in which kubectl applies in both ways among others.
+fn migration() -> impl Strategy<Value = Vec<Step>> {
+    let client_side = || wanted().prop_map(|wanted| Step::ClientSideApply { wanted });
+    let later = prop_oneof![
+        3 => wanted().prop_map(|wanted| Step::Apply { manager: SERVER_SIDE, wanted, force: false }),
+        2 => step(),
+        1 => client_side(),
     ];
-    prop::collection::vec(step, 1..12)
+    (client_side(), prop::collection::vec(later, 1..12))
+        .prop_map(|(first, rest)| [vec![first], rest].concat())
 }
 
 type Owner = (u8, Operation);
@@ -132,7 +161,7 @@ type Owner = (u8, Operation);
 /// An owner, as messages name it.
 fn in_words((manager, operation): Owner) -> String {
     let version = if operation == Operation::Update { " using apps/v1" } else { "" };
-    format!("\"m{manager}\"{version}")
+    format!("{:?}{version}", name(manager))
 }
 
 /// The conflicts that the caller is told of: each owner with the path of each field.
@@ -152,11 +181,19 @@ struct Model(BTreeMap<String, (String, BTreeSet<Owner>)>);
 
 impl Model {
     /// The conflicts for which nothing was done: parts that others own with other values, and their owners.
-    fn apply(&mut self, manager: u8, wanted: &Texts, force: bool) -> BTreeSet<(String, Owner)> {
+    /// What still is as in `known`, the parts that the manager's annotation names, is no conflict.
+    fn apply(
+        &mut self,
+        manager: u8,
+        wanted: &Texts,
+        known: &Texts,
+        force: bool,
+    ) -> BTreeSet<(String, Owner)> {
         let me = (manager, Operation::Apply);
         let mut conflicts = BTreeSet::new();
         for (key, value) in wanted {
-            if let Some((_, owners)) = self.0.get(key).filter(|(live, _)| live != value) {
+            let differs = |live: &String| live != value && known.get(key) != Some(live);
+            if let Some((_, owners)) = self.0.get(key).filter(|(live, _)| differs(live)) {
                 let others = owners.iter().filter(|owner| **owner != me);
                 conflicts.extend(others.map(|owner| (key.clone(), *owner)));
             }
@@ -197,50 +234,71 @@ impl Model {
     }
 }
 
-proptest! {
-    #[test]
-    fn random_histories_are_as_the_model_has_them(
-        shape in prop::sample::select(vec![Shape::Map, Shape::Set, Shape::Items, Shape::Atomic]),
-        steps in steps(),
-    ) {
-        let (mut state, mut model) = (State::default(), Model::default());
-        state.update("maker", spec(json!({"replicas": 1})));
-        for step in &steps {
-            match step {
-                Step::Apply { manager, wanted, force } => {
-                    let how = if *force { OnConflict::Take } else { OnConflict::Refuse };
-                    let config = shape.put(labels(json!({})), wanted);
-                    let name = format!("m{manager}");
-                    let done = state.apply(&name, &config, how);
-                    let conflicts = model.apply(*manager, &shape.parts(wanted), *force);
-                    let expected: BTreeSet<(String, String)> =
-                        conflicts.iter().map(|(part, owner)| (in_words(*owner), shape.path(part))).collect();
-                    prop_assert_eq!(told(&done), expected, "{:?}", shape);
-                    if done.is_ok() {
-                        let before = state.clone();
-                        state.apply(&name, &config, OnConflict::Refuse).expect("what is applied has no conflict");
-                        prop_assert_eq!(&state.object, &before.object);
-                        prop_assert_eq!(&state.managed, &before.managed);
+/// Goes through a history, and compares with the model after each step.
+fn check(shape: Shape, steps: &[Step]) -> Result<(), TestCaseError> {
+    let (mut state, mut model) = (State::default(), Model::default());
+    let config = |wanted: &Texts| shape.put(labels(json!({})), wanted);
+    let annotation = |wanted: &Texts| json!(format!("{}\n", config(wanted)));
+    let mut last_applied: Option<&Texts> = None;
+    state.update("maker", spec(json!({"replicas": 1})));
+    for step in steps {
+        match step {
+            Step::Apply { manager, wanted, force } => {
+                let how = if *force { OnConflict::Take } else { OnConflict::Refuse };
+                let done = state.apply(name(*manager), &config(wanted), how);
+                let known = last_applied.filter(|_| *manager == SERVER_SIDE).map(|last| shape.parts(last));
+                let conflicts =
+                    model.apply(*manager, &shape.parts(wanted), &known.unwrap_or_default(), *force);
+                let expected: BTreeSet<(String, String)> =
+                    conflicts.iter().map(|(part, owner)| (in_words(*owner), shape.path(part))).collect();
+                prop_assert_eq!(told(&done), expected, "{:?}", shape);
+                if done.is_ok() {
+                    let before = state.clone();
+                    state.ok(name(*manager), config(wanted));
+                    prop_assert_eq!(&state.object, &before.object);
+                    prop_assert_eq!(&state.managed, &before.managed);
+                    if *manager == SERVER_SIDE {
+                        last_applied = last_applied.and(Some(wanted));
                     }
                 }
-                Step::Update { manager, wanted } => {
-                    let object = shape.put(state.object.clone().expect("made"), wanted);
-                    state.update(&format!("m{manager}"), object);
-                    model.update(*manager, &shape.parts(wanted));
-                }
             }
-            prop_assert_eq!(shape.live(&state), model.parts(), "{:?} after {:?}", shape, step);
-            for owner in (0..3_u8).flat_map(|own| [(own, Operation::Apply), (own, Operation::Update)]) {
-                let mut paths = state.owned(&format!("m{}", owner.0), owner.1);
-                // The name of an item belongs to whoever the item does.
-                paths.retain(|path| path.starts_with(shape.root()) && !path.ends_with(".name"));
-                let own: BTreeSet<String> = paths.into_iter().collect();
-                let expected: BTreeSet<String> = model.0.iter()
-                    .filter(|(_, (_, owners))| owners.contains(&owner))
-                    .map(|(part, _)| shape.path(part))
-                    .collect();
-                prop_assert_eq!(own, expected, "{:?} of {:?} after {:?}", shape, owner, step);
+            Step::Update { manager, wanted } => {
+                let object = shape.put(state.object.clone().expect("made"), wanted);
+                state.update(name(*manager), object);
+                model.update(*manager, &shape.parts(wanted));
+            }
+            Step::ClientSideApply { wanted } => {
+                let mut object = shape.put(state.object.clone().expect("made"), wanted);
+                object["metadata"]["annotations"][LAST_APPLIED] = annotation(wanted);
+                state.update(name(CLIENT_SIDE), object);
+                model.update(CLIENT_SIDE, &shape.parts(wanted));
+                last_applied = Some(wanted);
             }
         }
+        prop_assert_eq!(shape.live(&state), model.parts(), "{:?} after {:?}", shape, step);
+        let kept = state.at("/metadata/annotations").get(LAST_APPLIED).cloned();
+        prop_assert_eq!(kept, last_applied.map(annotation), "{:?} after {:?}", shape, step);
+        for owner in (0..=CLIENT_SIDE).flat_map(|own| [(own, Operation::Apply), (own, Operation::Update)]) {
+            let mut paths = state.owned(name(owner.0), owner.1);
+            // The name of an item belongs to whoever the item does.
+            paths.retain(|path| path.starts_with(shape.root()) && !path.ends_with(".name"));
+            let own: BTreeSet<String> = paths.into_iter().collect();
+            let parts = model.0.iter().filter(|(_, (_, owners))| owners.contains(&owner));
+            let expected: BTreeSet<String> = parts.map(|(part, _)| shape.path(part)).collect();
+            prop_assert_eq!(own, expected, "{:?} of {:?} after {:?}", shape, owner, step);
+        }
+    }
+    Ok(())
+}
+
+proptest! {
+    #[test]
+    fn random_histories_are_as_the_model_has_them(shape in shapes(), steps in prop::collection::vec(step(), 1..12)) {
+        check(shape, &steps)?;
+    }
+
+    #[test]
+    fn kubectl_conflicts_only_over_what_differs_from_its_annotation(shape in shapes(), steps in migration()) {
+        check(shape, &steps)?;
     }
 }
