@@ -8,6 +8,7 @@ mod activity;
 mod connection;
 mod gather;
 mod patience;
+mod stall;
 pub(crate) mod strangers;
 
 use std::io;

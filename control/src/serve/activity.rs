@@ -14,6 +14,7 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use tokio::time::Instant;
 
+use super::stall::{Answers, Chunk, Progress};
 use crate::api::{BoxError, ResponseBody};
 
 /// What a stranger may leave untaken on one connection, and what the shortest answer counts as.
@@ -38,6 +39,8 @@ pub(super) struct Activity {
     is_known: AtomicBool,
     /// Bytes of answers to a stranger that were not sent to their end.
     untaken: AtomicUsize,
+    /// How its answers get on.
+    pub(super) answers: Answers,
 }
 
 impl Activity {
@@ -49,6 +52,7 @@ impl Activity {
             last: AtomicU64::new(0),
             is_known: AtomicBool::new(false),
             untaken: AtomicUsize::new(0),
+            answers: Answers::default(),
         })
     }
 
@@ -131,28 +135,37 @@ impl Drop for Open {
 pub(super) struct Attended {
     body: ResponseBody,
     open: Open,
+    progress: Arc<Progress>,
 }
 
 impl Attended {
     /// This body of that request.
     pub(super) fn new(body: ResponseBody, open: Open) -> Attended {
-        Attended { body, open }
+        Attended { body, progress: open.activity.answers.begin(), open }
+    }
+
+    /// The same for an answer that may stand still for as long as its reader likes.
+    pub(super) fn unhurried(body: ResponseBody, open: Open) -> Attended {
+        Attended { body, progress: Arc::default(), open }
     }
 }
 
 impl Body for Attended {
-    type Data = Bytes;
+    type Data = Chunk;
     type Error = BoxError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    ) -> Poll<Option<Result<Frame<Chunk>, BoxError>>> {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         polled.map_ok(|frame| {
-            frame.map_data(|bytes| match self.open.untaken.take() {
-                Some(_untaken) => Bytes::from_owner(Counted { bytes, _untaken }),
-                None => bytes,
+            frame.map_data(|bytes| {
+                let bytes = match self.open.untaken.take() {
+                    Some(_untaken) => Bytes::from_owner(Counted { bytes, _untaken }),
+                    None => bytes,
+                };
+                Chunk::new(bytes, &self.progress)
             })
         })
     }

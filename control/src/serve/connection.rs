@@ -38,7 +38,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(32);
 const IDLE: Idle = Idle { known: Duration::from_secs(90), stranger: Duration::from_secs(10) };
 /// What is left of a connection that has nothing to do, or whose place is needed, gets so long to end in good order.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
-/// A client that takes nothing of what it is sent for so long is cut off.
+/// A client that takes nothing of what it is sent, or of one answer, for so long is cut off.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// After so long without a sign of life the kernel asks whether the client's machine is there.
 const PROBE_AFTER: Duration = Duration::from_secs(30);
@@ -46,7 +46,7 @@ const PROBE_EVERY: Duration = Duration::from_secs(10);
 const PROBES: u32 = 3;
 
 /// Streams of one HTTP/2 connection: informers of a large operator are some tens, load tests some hundreds.
-const STREAMS_MAX: u32 = 1024;
+pub(super) const STREAMS_MAX: u32 = 1024;
 /// Streams that the client took back before they were looked at; more end the connection ("rapid reset").
 const RESETS_MAX: usize = 20;
 /// Header fields of one request over HTTP/1, and their bytes over either.
@@ -86,7 +86,8 @@ pub(super) async fn run(
             if !open.is_answered(response.body()) {
                 guest.must_go.cancel();
             }
-            Ok::<_, Infallible>(response.map(|body| Attended::new(body, open)))
+            let attend = if is_log(&response) { Attended::unhurried } else { Attended::new };
+            Ok::<_, Infallible>(response.map(|body| attend(body, open)))
         }
     });
     let builder = builder();
@@ -113,6 +114,13 @@ pub(super) async fn run(
     if let Err(error) = Turns::count(turns.as_ref(), ended).await {
         tracing::debug!(%peer, error, "connection ended with an error");
     }
+}
+
+/// Text without a known end, which a person may read in a pager. A caller has only so many such answers open.
+fn is_log(response: &http::Response<ResponseBody>) -> bool {
+    let kind = response.headers().get(http::header::CONTENT_TYPE);
+    kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"))
+        && http_body::Body::size_hint(response.body()).upper().is_none()
 }
 
 /// Who is at the other end, and what they do.
@@ -169,6 +177,7 @@ impl Guest {
         tokio::select! {
             () = shutdown.cancelled() => Reason::Shutdown,
             () = self.activity.idle(IDLE) => Reason::Unwanted,
+            () = self.activity.answers.stalled(WRITE_TIMEOUT) => Reason::Unwanted,
             () = self.must_go.cancelled() => Reason::Unwanted,
             () = expired => Reason::Unwanted,
         }
@@ -179,7 +188,7 @@ impl Guest {
 enum Reason {
     /// The member stops, and knows how long it waits.
     Shutdown,
-    /// It has nothing to do, a stranger's place is needed, or its certificate has ended.
+    /// It has nothing to do, an answer is not taken, a stranger's place is needed, or its certificate has ended.
     Unwanted,
 }
 

@@ -3,6 +3,7 @@
 
 mod raw;
 
+use std::iter::once;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,9 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
-use self::raw::{Frame, PREFACE};
+use self::raw::{ENHANCE_YOUR_CALM, End, Frame, PREFACE, REFUSED_STREAM};
+use super::STRANGERS_MAX;
+use super::connection::STREAMS_MAX;
 use crate::membership::token::AuthorityHash;
 use crate::run::{Beginning, Config, Limits, Member};
 use crate::security::CertificateAuthority;
@@ -111,14 +114,36 @@ impl Host {
         let stream = self.connect(self.tls(Some(&Subject::admin()), b"http/1.1")).await;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let connection = tokio::spawn(connection);
-        let request = Request::get(path).header("host", "isopod").body(Empty::<bytes::Bytes>::new());
-        let answer = sender.send_request(request.expect("a request")).await?;
-        let status = answer.status();
-        answer.into_body().collect().await?;
+        let status = get(&mut sender, path).await?;
         drop(sender);
         connection.await.expect("no panic")?;
         Ok(status)
     }
+
+    /// What the member ends first when it is sent these frames. They are the administrator's, who is not closed for
+    /// being a stranger.
+    async fn end_after(&self, frames: impl Iterator<Item = Frame>) -> End {
+        let mut stream = self.connect(self.tls(Some(&Subject::admin()), b"h2")).await;
+        let said: Vec<u8> = PREFACE.iter().copied().chain(frames.flat_map(|frame| frame.bytes())).collect();
+        // The member may close before it has taken everything.
+        drop(stream.write_all(&said).await);
+        drop(stream.flush().await);
+        let end = tokio::time::timeout(DEADLINE, End::first(&mut stream)).await;
+        end.expect("the member ends something").expect("it says why")
+    }
+}
+
+/// Asks, and reads the answer to its end.
+async fn get(
+    sender: &mut http1::SendRequest<Empty<bytes::Bytes>>,
+    path: &str,
+) -> Result<StatusCode, hyper::Error> {
+    let request = Request::get(path).header("host", "isopod").body(Empty::new());
+    sender.ready().await?;
+    let answer = sender.send_request(request.expect("a request")).await?;
+    let status = answer.status();
+    answer.into_body().collect().await?;
+    Ok(status)
 }
 
 /// Reads until the member closes the connection; what came.
@@ -193,23 +218,32 @@ async fn floods_of_headers_are_refused() {
         let answer = String::from_utf8_lossy(&closed(&mut stream).await).into_owned();
         assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 431"), "{answer}");
     }
-    // Continuations without an end.
-    let mut stream = host.stranger(b"h2").await;
-    let begin = [PREFACE, &Frame::settings().bytes(), &Frame::unended_headers(1).bytes()].concat();
-    stream.write_all(&begin).await.expect("taken");
-    let part = Frame::continuation(1, 16 << 10).bytes();
-    for _ in 0..10_000 {
-        if stream.write_all(&part).await.is_err() {
-            break;
-        }
-    }
-    closed(&mut stream).await;
+    // Continuations without an end, of twice the bytes that a header may have.
+    let parts = (0..8).map(|_| Frame::continuation(1, 16 << 10));
+    let frames = [Frame::settings(), Frame::unended_headers(1)].into_iter().chain(parts);
+    assert_eq!(host.end_after(frames).await, End::Connection { code: ENHANCE_YOUR_CALM });
     assert_eq!(host.ask("/readyz").await, Some(StatusCode::OK));
     host.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stream_too_many_is_refused_and_too_many_taken_back_end_the_connection() {
+    let host = Host::start().await;
+    let ids = (1..).step_by(2);
+    // No answer can end, so that every stream stays open.
+    let requests = ids.clone().take(STREAMS_MAX as usize + 1).map(Frame::get_root);
+    let end = host.end_after(once(Frame::shut_windows()).chain(requests)).await;
+    assert_eq!(end, End::Stream { id: 2 * STREAMS_MAX + 1, code: REFUSED_STREAM });
+    let taken_back = ids.take(100).flat_map(|id| [Frame::get_root(id), Frame::reset(id)]);
+    let end = host.end_after(once(Frame::settings()).chain(taken_back)).await;
+    assert_eq!(end, End::Connection { code: ENHANCE_YOUR_CALM });
+    host.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn floods_of_frames_keep_nobody_from_being_served() {
+    /// More than the kernel holds of one connection, both ways.
+    const TAKEN_BYTES_MAX: usize = 64 << 20;
     let host = Host::start().await;
     let resets = |stream: u32| {
         let id = 2 * stream + 1;
@@ -221,17 +255,18 @@ async fn floods_of_frames_keep_nobody_from_being_served() {
     let floods = join_all(floods.map(|frame| {
         let host = &host;
         async move {
-            let (mut reader, mut writer) = tokio::io::split(host.stranger(b"h2").await);
+            let mut stream = host.stranger(b"h2").await;
+            // It never pauses and reads nothing: the member must stop taking what it cannot answer, and cut it off.
             let flood = async {
-                writer.write_all(&[PREFACE, &Frame::settings().bytes()].concat()).await?;
-                for number in 0..20_000 {
-                    writer.write_all(&frame(number)).await?;
+                let (mut next, mut numbers, mut taken) =
+                    ([PREFACE, &Frame::settings().bytes()].concat(), 0.., 0);
+                while stream.write_all(&next).await.is_ok() {
+                    taken += next.len();
+                    assert!(taken < TAKEN_BYTES_MAX, "the member takes a flood without end");
+                    next = numbers.by_ref().take(1000).flat_map(frame).collect();
                 }
-                writer.flush().await
             };
-            // The member ends it in the middle, or when nothing comes any more.
-            let (_, answers) = tokio::join!(flood, closed(&mut reader));
-            assert!(answers.len() < 4 << 20, "{} bytes for a flood", answers.len());
+            tokio::time::timeout(DEADLINE, flood).await.expect("a write fails");
         }
     }));
     let served = async {
@@ -246,12 +281,20 @@ async fn floods_of_frames_keep_nobody_from_being_served() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_oldest_of_too_many_strangers_are_pushed_out_and_others_come_in() {
     let host = Host::start().await;
+    let stream = TokioIo::new(host.stranger(b"http/1.1").await);
+    let (mut oldest, connection) = http1::handshake(stream).await.expect("HTTP/1 works");
+    tokio::spawn(connection);
+    // The oldest keeps asking, so that it is never closed for having nothing to do.
     let mut silent = Vec::new();
-    for _ in 0..super::STRANGERS_MAX + 50 {
+    for number in 0..STRANGERS_MAX + 50 {
+        if number < STRANGERS_MAX && number % 64 == 63 {
+            assert_eq!(get(&mut oldest, "/version").await.expect("there is room"), StatusCode::OK);
+        }
         silent.push(TcpStream::connect(host.address).await.expect("it listens"));
     }
     assert_eq!(host.ask("/readyz").await, Some(StatusCode::OK));
-    closed(&mut silent[0]).await;
+    let served = async { while get(&mut oldest, "/version").await.is_ok() {} };
+    tokio::time::timeout(DEADLINE, served).await.expect("the oldest is pushed out");
     drop(silent);
     host.stop().await;
 }

@@ -1,18 +1,49 @@
 //! Frames of HTTP/2 as no client library would send them (RFC 9113, section 4).
 
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
 /// What a client says first.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// Error codes (section 7).
+pub(super) const REFUSED_STREAM: u32 = 7;
+pub(super) const ENHANCE_YOUR_CALM: u32 = 11;
 
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
+const GOAWAY: u8 = 7;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 /// GET of `/` over https, all from the static table (RFC 7541, appendix A).
 const GET_ROOT: &[u8] = &[0x82, 0x84, 0x87];
+
+/// How the member ends something, with the code of the error.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum End {
+    Stream { id: u32, code: u32 },
+    Connection { code: u32 },
+}
+
+impl End {
+    /// Reads up to the first frame that ends something.
+    pub(super) async fn first(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<End> {
+        loop {
+            let [a, b, c, kind] = from.read_u32().await?.to_be_bytes();
+            let (_flags, id) = (from.read_u8().await?, from.read_u32().await?);
+            let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
+            from.read_exact(&mut payload).await?;
+            match kind {
+                RST_STREAM => return Ok(End::Stream { id, code: (&payload[..]).read_u32().await? }),
+                GOAWAY => return Ok(End::Connection { code: (&payload[4..]).read_u32().await? }),
+                _ => {}
+            }
+        }
+    }
+}
 
 pub(super) struct Frame {
     kind: u8,
@@ -24,6 +55,11 @@ pub(super) struct Frame {
 impl Frame {
     pub(super) fn settings() -> Frame {
         Frame { kind: SETTINGS, flags: 0, stream: 0, payload: Vec::new() }
+    }
+
+    /// Settings by which no stream has room for a byte of its answer.
+    pub(super) fn shut_windows() -> Frame {
+        Frame { payload: vec![0, 4, 0, 0, 0, 0], ..Frame::settings() }
     }
 
     pub(super) fn ping() -> Frame {
