@@ -1,6 +1,6 @@
-//! Every verb on every resource and subresource that is served, for every kind of caller, at the choke point: what is
-//! allowed is what is listed here and nothing else. The resources come from the registry, so that a new kind is in
-//! the matrix from its first day.
+//! Every verb on every resource and subresource that is served, and on paths, for every kind of caller, at the choke
+//! point: what is allowed is what is listed here and nothing else. The resources come from the registry, so that a new
+//! kind is in the matrix from its first day.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +18,21 @@ use crate::security::rbac::defaults;
 /// Verbs that only rules know.
 const SPECIAL: [&str; 4] = ["bind", "escalate", "impersonate", "use"];
 /// Resources of which some are not served, and none by these names: rules with wildcards must not let anybody in.
-const STRANGE: [(&str, &str, &str); 3] =
-    [("", "nodes", "proxy"), ("example.org", "things", ""), ("", "users", "")];
+const STRANGE: [(&str, &str, &str); 6] = [
+    ("", "nodes", "metrics"),
+    ("", "users", ""),
+    ("example.org", "things", ""),
+    ("example.org", "pods", ""),
+    ("isopod.dev", "members", ""),
+    ("isopod.dev", "snapshot", ""),
+];
+/// Where things are asked for: the namespace of the bindings and the pod, another, the cluster.
+const PLACES: [&str; 3] = ["shop", "kube-node-lease", ""];
+/// By which names: that of the pod and what it uses, that of its node, none.
+const NAMES: [&str; 3] = ["x", "n1", ""];
+
+const READ: &str = "get list watch";
+const WRITE: &str = "create delete deletecollection patch update";
 
 /// The default roles, with `view`, `edit` and `admin` bound in the namespace `shop`.
 fn policy() -> Policy {
@@ -60,7 +73,7 @@ fn pods() -> Pods {
     pods
 }
 
-/// Everything that can be asked for, once for each place: `shop`, another namespace, the cluster.
+/// Everything that can be asked for, once for each place and name.
 fn for_each(mut ask: impl FnMut(&ResourceAttributes<'_>)) {
     let served = registry::builtin().iter().flat_map(|kind: &std::sync::Arc<Kind>| {
         let below = kind.subresources.iter().map(|below| below.name);
@@ -71,8 +84,8 @@ fn for_each(mut ask: impl FnMut(&ResourceAttributes<'_>)) {
     });
     for (group, resource, subresource) in served.chain(STRANGE) {
         for verb in VERBS.iter().copied().chain(SPECIAL) {
-            for namespace in ["shop", "other", ""] {
-                for name in ["x", ""] {
+            for namespace in PLACES {
+                for name in NAMES {
                     ask(&ResourceAttributes {
                         verb,
                         group,
@@ -88,36 +101,75 @@ fn for_each(mut ask: impl FnMut(&ResourceAttributes<'_>)) {
     }
 }
 
-/// What the caller may do, as `verb resource[/subresource] namespace`.
+fn is_allowed(policy: &Policy, pods: &Pods, identity: &Identity, asked: &Attributes<'_>) -> bool {
+    let is_allowed = authorize(policy, pods, identity, asked) == Decision::Allow;
+    // The reason that reviews give must be there exactly when the request is let through.
+    assert_eq!(grant(policy, pods, identity, asked).is_some(), is_allowed, "{asked:?}");
+    is_allowed
+}
+
+fn line(verb: &str, group: &str, resource: &str, place: &str, name: &str) -> String {
+    format!("{verb} {resource} of {group:?} in {place:?} named {name:?}")
+}
+
+/// What the caller may do, a [`line`] for each.
 fn allowed(identity: &Identity) -> BTreeSet<String> {
     let (policy, pods) = (policy(), pods());
     let mut allowed = BTreeSet::new();
     for_each(|on| {
-        let decision = authorize(&policy, &pods, identity, &Attributes::Resource(*on));
-        // The reason that reviews give must be there exactly when the request is let through.
-        let told = grant(&policy, &pods, identity, &Attributes::Resource(*on));
-        assert_eq!(told.is_some(), decision == Decision::Allow, "{on:?}");
-        if decision == Decision::Allow {
-            let slash = if on.subresource.is_empty() { "" } else { "/" };
-            let place = if on.namespace.is_empty() { "-" } else { on.namespace };
-            allowed.insert(format!("{} {}{slash}{} {place}", on.verb, on.resource, on.subresource));
+        if is_allowed(&policy, &pods, identity, &Attributes::Resource(*on)) {
+            let resource = format!("{}/{}", on.resource, on.subresource);
+            allowed.insert(line(on.verb, on.group, resource.trim_end_matches('/'), on.namespace, on.name));
         }
     });
     allowed
+}
+
+/// Verbs, an API group, and resources of it.
+type Rights = [(&'static str, &'static str, &'static str)];
+
+/// The lines of these rights, in each of the places and by each of the names.
+fn lines(rights: &Rights, places: &[&str], names: &[&str]) -> BTreeSet<String> {
+    let mut lines = BTreeSet::new();
+    for (verbs, group, resources) in rights {
+        for (verb, resource) in pairs(verbs, resources) {
+            for place in places {
+                lines.extend(names.iter().map(|name| line(verb, group, resource, place, name)));
+            }
+        }
+    }
+    lines
+}
+
+/// Each word of the one with each word of the other.
+fn pairs<'a>(left: &'a str, right: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
+    left.split_whitespace().flat_map(move |left| right.split_whitespace().map(move |right| (left, right)))
+}
+
+/// The caller may do this, and what everybody who is known may: ask about oneself.
+#[track_caller]
+fn check(caller: &Identity, own: &[BTreeSet<String>]) {
+    const REVIEWS: &Rights = &[
+        ("create", "authentication.k8s.io", "selfsubjectreviews"),
+        ("create", "authorization.k8s.io", "selfsubjectaccessreviews selfsubjectrulesreviews"),
+    ];
+    let mut expected = lines(REVIEWS, &PLACES, &NAMES);
+    expected.extend(own.iter().flatten().cloned());
+    let allowed = allowed(caller);
+    let (more, less) = (&allowed - &expected, &expected - &allowed);
+    assert!(more.is_empty() && less.is_empty(), "{caller:?} may also {more:#?}, and may not {less:#?}");
 }
 
 fn known(user: &str) -> Identity {
     Identity::named(user, &[AUTHENTICATED])
 }
 
-/// What everybody who is known may ask.
-const OWN_REVIEWS: [&str; 3] = ["selfsubjectaccessreviews", "selfsubjectreviews", "selfsubjectrulesreviews"];
+fn node(name: &str) -> Identity {
+    Identity::named(&format!("system:node:{name}"), &[NODES, AUTHENTICATED])
+}
 
-/// The same without what everybody may: the reviews of oneself.
-fn own(identity: &Identity) -> BTreeSet<String> {
-    let mut own = allowed(identity);
-    own.retain(|line| !OWN_REVIEWS.iter().any(|review| line.starts_with(&format!("create {review} "))));
-    own
+fn monitor() -> Identity {
+    Identity::named("prometheus", &["system:monitoring", AUTHENTICATED])
 }
 
 #[test]
@@ -130,8 +182,7 @@ fn strangers_may_do_nothing_and_known_callers_ask_about_themselves() {
         // As its certificate says: it speaks to its peers, and uses the API as the control plane that it is.
         Identity::named("system:member:1", &[MEMBERS, AUTHENTICATED]),
     ] {
-        assert_eq!(own(&caller), BTreeSet::new(), "{caller:?}");
-        assert_eq!(allowed(&caller).len(), 3 * OWN_REVIEWS.len());
+        check(&caller, &[]);
     }
 }
 
@@ -148,145 +199,140 @@ fn masters_may_do_everything_by_group_and_by_role() {
     });
 }
 
-/// What viewers read in a namespace. Of nodes that is what they use, in the group of metrics.
-const VIEWED: &str = "\
-    bindings configmaps controllerrevisions cronjobs cronjobs/status daemonsets daemonsets/status \
-    deployments deployments/scale deployments/status endpoints endpointslices events \
-    horizontalpodautoscalers horizontalpodautoscalers/status ingresses ingresses/status jobs jobs/status \
-    limitranges namespaces namespaces/status networkpolicies nodes persistentvolumeclaims \
-    persistentvolumeclaims/status poddisruptionbudgets poddisruptionbudgets/status pods pods/log \
-    pods/status replicasets replicasets/scale replicasets/status replicationcontrollers \
-    replicationcontrollers/scale replicationcontrollers/status resourcequotas resourcequotas/status \
-    serviceaccounts services services/status statefulsets statefulsets/scale statefulsets/status";
+/// What viewers do in a namespace.
+const VIEWED: &Rights = &[
+    (
+        READ,
+        "",
+        "bindings configmaps endpoints events limitranges namespaces namespaces/status persistentvolumeclaims \
+         persistentvolumeclaims/status pods pods/log pods/status replicationcontrollers replicationcontrollers/scale \
+         replicationcontrollers/status resourcequotas resourcequotas/status serviceaccounts services services/status",
+    ),
+    (
+        READ,
+        "apps",
+        "controllerrevisions daemonsets daemonsets/status deployments deployments/scale deployments/status \
+         replicasets replicasets/scale replicasets/status statefulsets statefulsets/scale statefulsets/status",
+    ),
+    (READ, "autoscaling", "horizontalpodautoscalers horizontalpodautoscalers/status"),
+    (READ, "batch", "cronjobs cronjobs/status jobs jobs/status"),
+    (READ, "discovery.k8s.io", "endpointslices"),
+    (READ, "events.k8s.io", "events"),
+    (READ, "metrics.k8s.io", "nodes pods"),
+    (READ, "networking.k8s.io", "ingresses ingresses/status networkpolicies"),
+    (READ, "policy", "poddisruptionbudgets poddisruptionbudgets/status"),
+];
 
-/// What editors read besides.
-const EDITED: &str = "leases pods/attach pods/exec pods/portforward pods/proxy secrets services/proxy";
+/// What editors do besides.
+const EDITED: &Rights = &[
+    (READ, "", "pods/attach pods/exec pods/portforward pods/proxy secrets services/proxy"),
+    (
+        WRITE,
+        "",
+        "configmaps events persistentvolumeclaims pods pods/attach pods/exec pods/portforward pods/proxy \
+         replicationcontrollers replicationcontrollers/scale secrets serviceaccounts services services/proxy",
+    ),
+    ("create", "", "pods/eviction serviceaccounts/token"),
+    ("impersonate", "", "serviceaccounts"),
+    (
+        WRITE,
+        "apps",
+        "daemonsets deployments deployments/scale replicasets replicasets/scale statefulsets statefulsets/scale",
+    ),
+    (WRITE, "autoscaling", "horizontalpodautoscalers"),
+    (WRITE, "batch", "cronjobs jobs"),
+    (READ, "coordination.k8s.io", "leases"),
+    (WRITE, "coordination.k8s.io", "leases"),
+    (WRITE, "networking.k8s.io", "ingresses networkpolicies"),
+    (WRITE, "policy", "poddisruptionbudgets"),
+];
 
-fn words(text: &str) -> BTreeSet<&str> {
-    text.split_whitespace().collect()
-}
-
-fn is_read(verb: &str) -> bool {
-    matches!(verb, "get" | "list" | "watch")
-}
-
-/// The resources that the caller may read, of all that it may do.
-fn read(may: &BTreeSet<String>) -> BTreeSet<&str> {
-    let parts = may.iter().map(|line| line.split(' ').collect::<Vec<_>>());
-    parts.filter(|parts| is_read(parts[0])).map(|parts| parts[1]).collect()
+fn in_shop(rights: &Rights) -> BTreeSet<String> {
+    lines(rights, &["shop"], &NAMES)
 }
 
 #[test]
 fn viewers_read_the_namespace_without_its_secrets() {
-    let may = own(&known("view"));
-    assert!(may.contains("list pods shop") && may.contains("get pods/log shop"));
-    assert_eq!(read(&may), words(VIEWED));
-    for line in &may {
-        let parts: Vec<&str> = line.split(' ').collect();
-        assert!(is_read(parts[0]), "{line}");
-        assert_eq!(parts[2], "shop", "{line}");
-    }
+    check(&known("view"), &[in_shop(VIEWED)]);
 }
 
 #[test]
 fn editors_write_the_namespace_but_hand_on_no_rights() {
-    let (view, edit) = (own(&known("view")), own(&known("edit")));
-    assert!(view.is_subset(&edit));
-    assert!(edit.contains("create pods shop") && edit.contains("get secrets shop"));
-    assert_eq!(read(&edit), &words(VIEWED) | &words(EDITED));
-    for line in &edit {
-        let parts: Vec<&str> = line.split(' ').collect();
-        assert_eq!(parts[2], "shop", "{line}");
-        assert!(!matches!(parts[0], "bind" | "escalate" | "use"), "{line}");
-        assert!(parts[0] != "impersonate" || parts[1] == "serviceaccounts", "{line}");
-        assert!(is_read(parts[0]) || is_written_by_editors(parts[1]), "{line}");
-    }
-}
-
-fn is_written_by_editors(resource: &str) -> bool {
-    const WRITTEN: [&str; 30] = [
-        "configmaps",
-        "cronjobs",
-        "daemonsets",
-        "deployments",
-        "deployments/scale",
-        "events",
-        "horizontalpodautoscalers",
-        "ingresses",
-        "jobs",
-        "leases",
-        "networkpolicies",
-        "persistentvolumeclaims",
-        "poddisruptionbudgets",
-        "pods",
-        "pods/attach",
-        "pods/eviction",
-        "pods/exec",
-        "pods/portforward",
-        "pods/proxy",
-        "replicasets",
-        "replicasets/scale",
-        "replicationcontrollers",
-        "replicationcontrollers/scale",
-        "secrets",
-        "serviceaccounts",
-        "serviceaccounts/token",
-        "services",
-        "services/proxy",
-        "statefulsets",
-        "statefulsets/scale",
-    ];
-    WRITTEN.contains(&resource)
+    check(&known("edit"), &[VIEWED, EDITED].map(in_shop));
 }
 
 #[test]
 fn administrators_of_a_namespace_add_roles_and_questions_to_what_editors_do() {
-    let (edit, admin) = (own(&known("edit")), own(&known("admin")));
-    assert!(edit.is_subset(&admin));
-    let more: BTreeSet<String> = admin.difference(&edit).cloned().collect();
-    let verbs = |resource: &'static str| VERBS.iter().map(move |verb| format!("{verb} {resource} shop"));
-    let expected: BTreeSet<String> = verbs("roles")
-        .chain(verbs("rolebindings"))
-        .chain(["create localsubjectaccessreviews shop".to_owned()])
-        .collect();
-    assert_eq!(more, expected);
+    const MORE: &Rights = &[
+        (READ, "rbac.authorization.k8s.io", "roles rolebindings"),
+        (WRITE, "rbac.authorization.k8s.io", "roles rolebindings"),
+        ("create", "authorization.k8s.io", "localsubjectaccessreviews"),
+    ];
+    check(&known("admin"), &[VIEWED, EDITED, MORE].map(in_shop));
+}
+
+#[test]
+fn monitors_read_the_metrics_of_nodes_and_no_object() {
+    check(&monitor(), &[lines(&[("get", "", "nodes/metrics")], &PLACES, &NAMES)]);
 }
 
 #[test]
 fn nodes_reach_what_their_pods_name_and_other_nodes_do_not() {
-    let node = |name: &str| Identity::named(&format!("system:node:{name}"), &[NODES, AUTHENTICATED]);
-    let (own_node, other) = (own(&node("n1")), own(&node("n2")));
-    let through_pods: BTreeSet<String> = [
-        "create serviceaccounts/token shop",
-        "delete pods shop",
-        "get configmaps shop",
-        "get pods shop",
-        "get pods/status shop",
-        "get secrets shop",
-        "get serviceaccounts shop",
-        "list configmaps shop",
-        "list secrets shop",
-        "patch pods/status shop",
-        "update pods/status shop",
-        "watch configmaps shop",
-        "watch secrets shop",
-    ]
-    .into_iter()
-    .map(str::to_owned)
-    .collect();
-    assert_eq!(own_node.difference(&other).cloned().collect::<BTreeSet<_>>(), through_pods);
-    for line in &other {
-        let parts: Vec<&str> = line.split(' ').collect();
-        let (verb, resource) = (parts[0], parts[1]);
-        let expected = match resource {
-            "services" | "endpointslices" => matches!(verb, "get" | "list" | "watch"),
-            "events" => matches!(verb, "create" | "update" | "patch" | "get" | "list"),
-            // They say where data is and what runs a pod, and hold no secret.
-            "persistentvolumes" | "runtimeclasses" => verb == "get",
-            // Which node's is in the body; the verb looks at it.
-            "nodes" | "leases" => verb == "create",
-            _ => false,
-        };
-        assert!(expected, "{line}");
+    const OF_ALL: &Rights = &[
+        (READ, "", "services"),
+        (READ, "discovery.k8s.io", "endpointslices"),
+        ("create get list patch update", "", "events"),
+        ("create patch update", "events.k8s.io", "events"),
+        // They say where data is and what runs a pod, and hold no secret.
+        ("get", "", "persistentvolumes"),
+        ("get", "node.k8s.io", "runtimeclasses"),
+        // Which node's is in the body, as with a lease; the verb looks at it.
+        ("create", "", "nodes"),
+    ];
+    const OF_ITSELF: &Rights =
+        &[("get list patch update watch", "", "nodes"), ("get patch update", "", "nodes/status")];
+    const OF_ITS_POD: &Rights = &[
+        ("delete get", "", "pods"),
+        ("get patch update", "", "pods/status"),
+        (READ, "", "configmaps secrets"),
+        ("get", "", "serviceaccounts"),
+        ("create", "", "serviceaccounts/token"),
+    ];
+    let leases = |verbs, names: &[&str]| {
+        lines(&[(verbs, "coordination.k8s.io", "leases")], &["kube-node-lease"], names)
+    };
+    let of_all = &lines(OF_ALL, &PLACES, &NAMES) | &leases("create", &NAMES);
+    check(&node("n2"), std::slice::from_ref(&of_all));
+    let of_itself = &lines(OF_ITSELF, &PLACES, &["n1"]) | &leases("get patch update", &["n1"]);
+    check(&node("n1"), &[of_all, of_itself, lines(OF_ITS_POD, &["shop"], &["x"])]);
+}
+
+#[test]
+fn paths_are_read_by_those_who_need_them_and_written_by_masters_only() {
+    const METHODS: &str = "delete get head patch post put";
+    const HEALTH: &str = "/healthz /livez /readyz /readyz/ping /version";
+    const DISCOVERY: &str = "/api /api/v1 /apis /apis/apps /openapi/v3";
+    const ISSUER: &str = "/.well-known/openid-configuration /openid/v1/jwks";
+    const METRICS: &str = "/metrics /metrics/slis";
+    const REGISTRY: &str = "/v2/ /v2/shop/manifests/latest";
+    const OTHERS: &str = "/ /apiserver /debug/pprof /healthzz /logs /metrics/other";
+    let all = [HEALTH, DISCOVERY, ISSUER, METRICS, REGISTRY, OTHERS].join(" ");
+    let discovers = ("get", DISCOVERY);
+    let (policy, pods) = (policy(), pods());
+    for (caller, own) in [
+        (Identity::anonymous(), vec![]),
+        (known("jane"), vec![discovers]),
+        (known("admin"), vec![discovers]),
+        (Identity::named("system:member:1", &[MEMBERS, AUTHENTICATED]), vec![discovers]),
+        (Identity::service_account("shop", "x"), vec![discovers, ("get", ISSUER)]),
+        (monitor(), vec![discovers, ("get", METRICS)]),
+        (node("n1"), vec![("get head", DISCOVERY), ("get head", REGISTRY)]),
+        (Identity::named("m", &[MASTERS]), vec![(METHODS, all.as_str())]),
+    ] {
+        let own = own.into_iter().chain([("get head", HEALTH)]);
+        let expected: BTreeSet<_> = own.flat_map(|(verbs, paths)| pairs(verbs, paths)).collect();
+        let allowed = pairs(METHODS, &all)
+            .filter(|&(verb, path)| is_allowed(&policy, &pods, &caller, &Attributes::Path { verb, path }));
+        assert_eq!(allowed.collect::<BTreeSet<_>>(), expected, "{caller:?}");
     }
 }

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use isopod_spec::certificates::certificate_signing_request::CLIENT_SIGNER;
 use isopod_spec::metrics;
 use isopod_spec::rbac::GROUP;
 use k8s_openapi::Resource as _;
@@ -24,13 +23,15 @@ const AGGREGATE_TO: &str = "rbac.authorization.k8s.io/aggregate-to-";
 /// Who may read metrics.
 const MONITORING: &str = "system:monitoring";
 
+const CERTIFICATES: &str = "certificates.k8s.io";
+
 const READ: &str = "get list watch";
 const WRITE: &str = "create delete deletecollection patch update";
 const READ_WRITE: &str = "create delete deletecollection get list patch update watch";
 
 /// The roles.
 pub(crate) fn roles() -> Vec<ClusterRole> {
-    [of_people(), of_programs()].concat()
+    [of_people(), of_programs(), of_nodes(), of_approvers()].concat()
 }
 
 fn of_people() -> Vec<ClusterRole> {
@@ -80,11 +81,6 @@ fn of_people() -> Vec<ClusterRole> {
 
 /// Roles that nobody has at first: charts and guides bind them to the programs that they bring.
 fn of_programs() -> Vec<ClusterRole> {
-    let writes_events = || rule("create patch update", "", "events");
-    let approves = PolicyRule {
-        resource_names: Some(vec![CLIENT_SIGNER.to_owned()]),
-        ..rule("approve", "certificates.k8s.io", "signers")
-    };
     vec![
         role(
             "system:auth-delegator",
@@ -93,7 +89,11 @@ fn of_programs() -> Vec<ClusterRole> {
                 rule("create", "authorization.k8s.io", "subjectaccessreviews"),
             ],
         ),
-        role("system:certificates.k8s.io:kube-apiserver-client-approver", vec![approves]),
+        role(
+            "system:heapster",
+            vec![rule(READ, "", "events namespaces nodes pods"), rule(READ, "extensions", "deployments")],
+        ),
+        role("system:kube-aggregator", vec![rule(READ, "", "endpoints services")]),
         role("system:kube-dns", vec![rule("list watch", "", "endpoints services")]),
         role(
             "system:kubelet-api-admin",
@@ -131,6 +131,47 @@ fn of_programs() -> Vec<ClusterRole> {
             ],
         ),
     ]
+}
+
+/// Roles for what runs on a machine. Nobody has them at first: the cluster's own nodes may do less, and by no role.
+fn of_nodes() -> Vec<ClusterRole> {
+    let requests = |verbs, resource| vec![rule(verbs, CERTIFICATES, resource)];
+    vec![
+        role("system:node", node()),
+        role(
+            "system:node-proxier",
+            vec![
+                rule("list watch", "", "endpoints services"),
+                rule(READ, "", "nodes"),
+                rule("list watch", "discovery.k8s.io", "endpointslices"),
+                rule("list watch", "networking.k8s.io", "servicecidrs"),
+                writes_events(),
+            ],
+        ),
+        role("system:node-bootstrapper", requests("create get list watch", "certificatesigningrequests")),
+        role(
+            "system:certificates.k8s.io:certificatesigningrequests:nodeclient",
+            requests("create", "certificatesigningrequests/nodeclient"),
+        ),
+        role(
+            "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient",
+            requests("create", "certificatesigningrequests/selfnodeclient"),
+        ),
+    ]
+}
+
+/// For each signer of Kubernetes, the role of those who approve requests to it.
+fn of_approvers() -> Vec<ClusterRole> {
+    let approver = |signer: &str| {
+        let approves = PolicyRule {
+            resource_names: Some(vec![format!("kubernetes.io/{signer}")]),
+            ..rule("approve", CERTIFICATES, "signers")
+        };
+        role(&format!("system:{CERTIFICATES}:{signer}-approver"), vec![approves])
+    };
+    ["kube-apiserver-client", "kube-apiserver-client-kubelet", "kubelet-serving", "legacy-unknown"]
+        .map(approver)
+        .into()
 }
 
 /// Who has them.
@@ -219,10 +260,12 @@ fn view() -> Vec<PolicyRule> {
 /// For schedulers that people run beside the cluster's own.
 fn scheduler() -> Vec<PolicyRule> {
     vec![
-        rule("create patch update", "events.k8s.io", "events"),
-        rule("create patch update", "", "events"),
+        writes_events(),
         rule("create", "coordination.k8s.io", "leases"),
-        rule("get list update watch", "coordination.k8s.io", "leases"),
+        PolicyRule {
+            resource_names: Some(vec!["kube-scheduler".to_owned()]),
+            ..rule("get list update watch", "coordination.k8s.io", "leases")
+        },
         rule(
             READ,
             "",
@@ -242,6 +285,33 @@ fn scheduler() -> Vec<PolicyRule> {
         rule("create", "authentication.k8s.io", "tokenreviews"),
         rule("create", "authorization.k8s.io", "subjectaccessreviews"),
     ]
+}
+
+/// For programs that stand in for a kubelet, on any node.
+fn node() -> Vec<PolicyRule> {
+    vec![
+        rule("create", "authentication.k8s.io", "tokenreviews"),
+        rule("create", "authorization.k8s.io", "localsubjectaccessreviews subjectaccessreviews"),
+        rule(READ, "", "configmaps secrets services"),
+        rule("create get list patch update watch", "", "nodes"),
+        rule("patch update", "", "nodes/status pods/status"),
+        rule("create delete get list watch", "", "pods"),
+        rule("create", "", "pods/eviction serviceaccounts/token"),
+        rule("get", "", "endpoints persistentvolumeclaims persistentvolumes serviceaccounts"),
+        rule("get patch update", "", "persistentvolumeclaims/status"),
+        writes_events(),
+        rule("create get list watch", CERTIFICATES, "certificatesigningrequests"),
+        rule("create delete get patch update", "coordination.k8s.io", "leases"),
+        rule(READ, "node.k8s.io", "runtimeclasses"),
+        rule(READ, "storage.k8s.io", "csidrivers"),
+        rule("create delete get patch update", "storage.k8s.io", "csinodes"),
+        rule("get", "storage.k8s.io", "volumeattachments"),
+    ]
+}
+
+fn writes_events() -> PolicyRule {
+    let groups = vec![String::new(), "events.k8s.io".to_owned()];
+    PolicyRule { api_groups: Some(groups), ..rule("create patch update", "", "events") }
 }
 
 fn words(text: &str) -> Vec<String> {
@@ -309,5 +379,35 @@ fn binding(name: &str, groups: &[&str]) -> ClusterRoleBinding {
             name: name.to_owned(),
         },
         subjects: Some(groups.iter().map(subject).collect()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BOUND: &str = "cluster-admin system:basic-user system:discovery system:monitoring system:public-info-viewer \
+        system:service-account-issuer-discovery";
+    const UNBOUND: &str = "admin edit view system:aggregate-to-admin system:aggregate-to-edit system:aggregate-to-view \
+        system:aggregated-metrics-reader system:auth-delegator system:heapster system:kube-aggregator system:kube-dns \
+        system:kube-scheduler system:kubelet-api-admin system:node system:node-bootstrapper \
+        system:node-problem-detector system:node-proxier system:persistent-volume-provisioner system:volume-scheduler \
+        system:certificates.k8s.io:certificatesigningrequests:nodeclient \
+        system:certificates.k8s.io:certificatesigningrequests:selfnodeclient \
+        system:certificates.k8s.io:kube-apiserver-client-approver \
+        system:certificates.k8s.io:kube-apiserver-client-kubelet-approver \
+        system:certificates.k8s.io:kubelet-serving-approver system:certificates.k8s.io:legacy-unknown-approver";
+
+    fn sorted(names: impl IntoIterator<Item = String>) -> Vec<String> {
+        let mut names = Vec::from_iter(names);
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn the_roles_that_charts_bind_exist_and_few_are_bound_at_first() {
+        let names = roles().into_iter().filter_map(|role| role.metadata.name);
+        assert_eq!(sorted(names), sorted([words(BOUND), words(UNBOUND)].concat()));
+        assert_eq!(sorted(bindings().into_iter().map(|binding| binding.role_ref.name)), words(BOUND));
     }
 }
