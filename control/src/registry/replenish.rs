@@ -45,10 +45,8 @@ impl Registry {
         }
         staying.retain(|address| Some(address.as_str()) != leaving);
         let name = RepositoryName::of_members();
-        for digest in self.catalog.named_blobs().await.map_err(|error| error.to_string())? {
-            // The sound copy may be on the member that leaves.
-            let checked = self.blobs.remove_if_damaged(&digest).await;
-            checked.map_err(|error| format!("{digest} of the registry cannot be read: {error}"))?;
+        if leaving.is_some() && answers {
+            self.remove_damaged().await?;
         }
         let mut rounds = 1..ROUNDS_MAX;
         let given = loop {
@@ -68,6 +66,16 @@ impl Registry {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// The only sound copy of a blob may be on the member that leaves.
+    async fn remove_damaged(&self) -> Result<(), String> {
+        for digest in self.catalog.named_blobs().await.map_err(|error| error.to_string())? {
+            if let Err(error) = self.blobs.remove_if_damaged(&digest).await {
+                tracing::error!(%digest, %error, "registry: a blob cannot be read");
+            }
+        }
+        Ok(())
     }
 
     /// Fetches what is missing, and returns all that manifests name and that is here then. It is an error if the member at `needed`
