@@ -11,6 +11,7 @@ pub(crate) mod volumes;
 
 use std::fmt;
 
+use jiff::Timestamp;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
@@ -24,17 +25,31 @@ use crate::runtime::Runtime;
 /// The media type of [`text`], in the words of whoever asks for it: to older readers it is Prometheus' own format, of
 /// which the text makes no use that the newer one forbids.
 pub(crate) fn content_type(accept: &str) -> &'static str {
-    if accept.contains("application/openmetrics-text") {
+    if is_open_metrics(accept) {
         "application/openmetrics-text; version=1.0.0; charset=utf-8"
     } else {
         "text/plain; version=0.0.4; charset=utf-8"
     }
 }
 
+fn is_open_metrics(accept: &str) -> bool {
+    accept.contains("application/openmetrics-text")
+}
+
+/// [`text`] with the time of measuring after each sample: in milliseconds in Prometheus' own format, in seconds in the
+/// newer one. The encoder writes none.
+pub(crate) fn stamped(text: &str, at: Timestamp, accept: &str) -> String {
+    let ms = at.as_millisecond();
+    let end =
+        if is_open_metrics(accept) { format!(" {:.3}\n", ms as f64 / 1000.0) } else { format!(" {ms}\n") };
+    text.lines().flat_map(|line| [line, if line.starts_with('#') { "\n" } else { end.as_str() }]).collect()
+}
+
 /// A registry with what the runtime counts. Nodes of one process may share a runtime; then each tells of all of it.
 pub(crate) fn registry(runtime: &Runtime) -> Registry {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Counted(runtime.clone())));
+    runtime.register_preparations(&mut registry);
     registry
 }
 

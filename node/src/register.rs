@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use http::{Request, header};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{ContainerImage, Node};
 use kube::Api;
 use kube::api::PostParams;
 use kube::runtime::WatchStreamExt;
@@ -58,12 +58,16 @@ pub struct Facts {
     pub pod_cidr: String,
     /// Pods it takes at most.
     pub pods: u32,
+    /// Instances of components that can live at once.
+    pub instances: u32,
     /// Where it makes volumes.
     pub volumes: PathBuf,
     /// The machine.
     pub machine: Machine,
     /// It runs containers, too.
     pub has_docker: bool,
+    /// What its Docker daemon had when it last told.
+    pub docker_images: Vec<ContainerImage>,
 }
 
 /// A registered node, to be kept alive.
@@ -93,6 +97,7 @@ impl Registration {
         let (client, health) = (client.clone(), health.clone());
         let (uid, reported) = (String::new(), Value::Null);
         let mut registration = Self { facts, client, images, docker, events, health, uid, reported };
+        registration.look_at_docker().await;
         let give_up = Instant::now() + API_PATIENCE;
         while let Err(error) = registration.introduce().await {
             if !may_pass(&error) || Instant::now() >= give_up {
@@ -189,10 +194,18 @@ impl Registration {
     }
 
     async fn changed(&mut self) -> bool {
-        if let Some(docker) = &self.docker {
-            self.facts.has_docker = docker.answers().await;
-        }
+        self.look_at_docker().await;
         object::status(&self.facts, &self.images.all()) != self.reported
+    }
+
+    async fn look_at_docker(&mut self) {
+        let Some(docker) = &self.docker else { return };
+        let (answers, images) = tokio::join!(docker.answers(), docker.images());
+        self.facts.has_docker = answers;
+        // A daemon that is slow to tell still has them.
+        if let Some(images) = images {
+            self.facts.docker_images = images;
+        }
     }
 
     async fn report_again(&mut self) -> Result<(), kube::Error> {

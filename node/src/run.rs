@@ -372,9 +372,11 @@ fn facts(
         server,
         pod_cidr: config.pod_cidr.clone(),
         pods: addresses.capacity().min(PODS),
+        instances: config.runtime.live_instances(),
         volumes: claims.root().to_owned(),
         machine,
         has_docker,
+        docker_images: Vec::new(),
     }
 }
 

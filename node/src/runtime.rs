@@ -32,6 +32,7 @@ mod meter;
 mod offer;
 mod outgoing;
 mod output;
+mod preparations;
 mod remarks;
 mod sockets;
 mod terminal;
@@ -259,7 +260,7 @@ impl Runtime {
                 Kind::Http(HttpContainer::new(host, component, grants, log, spec.instances))
             }
             Entry::Command(component) => {
-                let Some(instance) = self.host.instances.all.try_take(component.weight()) else {
+                let Some(instance) = self.host.instances.share(component.weight()).try_take() else {
                     return Err(StartError::AtCapacity { live_instances: self.live_instances });
                 };
                 let (host, component) = (self.host.clone(), component.clone());

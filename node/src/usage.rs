@@ -33,8 +33,7 @@ pub struct Counts {
     pub cpu: Duration,
     /// Time for which it had to wait because it had used up its limit.
     pub throttled: Duration,
-    /// Periods of the kernel in which it ran under a limit, and those in which it used that up. The runtime's own limits
-    /// know no periods.
+    /// Periods of 100 ms in which it ran under a limit, and those in which it used that up.
     pub periods: u64,
     /// See `periods`.
     pub throttled_periods: u64,
@@ -147,7 +146,7 @@ impl Declared {
 pub(crate) struct Watched {
     pub(crate) declared: Declared,
     pub(crate) started_at: Timestamp,
-    source: Source,
+    pub(crate) source: Source,
     mark: Mark,
 }
 

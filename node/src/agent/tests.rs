@@ -1,6 +1,7 @@
 //! The agent with the real runtime, against a tiny API server.
 
 mod api;
+mod granted;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -56,6 +57,7 @@ struct Fixture {
     folder: TempDir,
     local: LocalPods,
     logs: Logs,
+    ask: Ask,
     stop: CancellationToken,
     agent: tokio::task::JoinHandle<()>,
 }
@@ -71,9 +73,9 @@ impl Fixture {
         let folder = tempfile::tempdir().unwrap();
         let (local, logs) = (LocalPods::default(), Logs::new(folder.path().join("logs")));
         let stop = CancellationToken::new();
-        let agent =
-            tokio::spawn(run(address, folder.path().to_owned(), local.clone(), logs.clone(), stop.clone()));
-        Self { api, address, folder, local, logs, stop, agent }
+        let ((ask, asked), path) = (questions(), folder.path().to_owned());
+        let agent = tokio::spawn(run(address, path, local.clone(), logs.clone(), asked, stop.clone()));
+        Self { api, address, folder, local, logs, ask, stop, agent }
     }
 
     async fn restart(&mut self) {
@@ -83,7 +85,10 @@ impl Fixture {
         self.logs = Logs::new(self.folder.path().join("logs"));
         self.stop = CancellationToken::new();
         let (folder, stop) = (self.folder.path().to_owned(), self.stop.clone());
-        self.agent = tokio::spawn(run(self.address, folder, self.local.clone(), self.logs.clone(), stop));
+        let (ask, asked) = questions();
+        self.ask = ask;
+        self.agent =
+            tokio::spawn(run(self.address, folder, self.local.clone(), self.logs.clone(), asked, stop));
     }
 
     async fn ask(&self, pod: &Value, port: u16) -> Option<String> {
@@ -119,6 +124,7 @@ async fn run(
     folder: std::path::PathBuf,
     local: LocalPods,
     logs: Logs,
+    asked: Asked,
     stop: CancellationToken,
 ) {
     rustls::crypto::ring::default_provider().install_default().ok();
@@ -147,7 +153,6 @@ async fn run(
         events,
         host,
     );
-    let (_ask, asked) = questions();
     let addresses = Addresses::new(&"127.42.251.0/28".parse().unwrap()).unwrap();
     let agent = Agent::new("node".into(), client, Arc::new(starter), addresses, asked);
     tokio::join!(

@@ -225,17 +225,21 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub(in crate::docker) fn made(
-        spec: Value,
-        container_spec: Value,
-        image: Image,
-    ) -> Result<ContainerCreateBody, String> {
+    fn pod(spec: Value, container_spec: Value) -> Pod {
         let mut declared = json!({"name": "c"});
         declared.as_object_mut().unwrap().extend(container_spec.as_object().unwrap().clone());
         let mut whole = json!({"containers": [declared]});
         whole.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
         let meta = json!({"name": "p", "namespace": "ns", "uid": "u"});
-        let pod: Pod = serde_json::from_value(json!({"metadata": meta, "spec": whole})).unwrap();
+        serde_json::from_value(json!({"metadata": meta, "spec": whole})).unwrap()
+    }
+
+    pub(in crate::docker) fn made(
+        spec: Value,
+        container_spec: Value,
+        image: Image,
+    ) -> Result<ContainerCreateBody, String> {
+        let pod = pod(spec, container_spec);
         let folder = Mount {
             host_path: "/v".into(),
             guest_path: "/data".into(),
@@ -285,5 +289,45 @@ pub(super) mod tests {
         assert_eq!(host.group_add.unwrap(), ["9"]);
         assert_eq!(host.security_opt.unwrap(), ["no-new-privileges", "seccomp=unconfined"]);
         assert_eq!(host.binds.unwrap(), ["/home/u/c-2:/dev/termination-log:rw", "/v:/data:ro"]);
+        assert_eq!(host.oom_score_adj, Some(7));
+    }
+
+    #[test]
+    fn privilege_folder_and_stop_signal_are_asked_for_only_where_the_container_names_them() {
+        let all = json!({"securityContext": {"privileged": true}, "workingDir": "/srv",
+            "lifecycle": {"stopSignal": "SIGQUIT"}});
+        for (own, want) in [
+            (all, (Some(true), Some("/srv"), Some("SIGQUIT"))),
+            (json!({"securityContext": {"privileged": false}, "workingDir": ""}), (Some(false), None, None)),
+            (json!({}), (None, None, None)),
+        ] {
+            let body = made(json!({}), own, Image::default()).unwrap();
+            let privileged = body.host_config.unwrap().privileged;
+            assert_eq!((privileged, body.working_dir.as_deref(), body.stop_signal.as_deref()), want);
+        }
+    }
+
+    #[test]
+    fn containers_have_the_ipc_of_their_sandbox_which_may_be_that_of_the_machine() {
+        for (of_pod, want) in [(json!({}), "shareable"), (json!({"hostIPC": true}), "host")] {
+            let held = sandbox(&pod(of_pod.clone(), json!({})), Path::new("/home"), Network::BySandbox);
+            assert_eq!(held.host_config.unwrap().ipc_mode.as_deref(), Some(want));
+            let own = made(of_pod, json!({}), Image::default()).unwrap();
+            assert_eq!(own.host_config.unwrap().ipc_mode.as_deref(), Some("container:sandbox"));
+        }
+    }
+
+    #[test]
+    fn sysctls_are_set_on_the_sandbox_and_those_of_a_network_need_one_of_the_daemon() {
+        for (name, network, mode) in [
+            ("kernel.shm_rmid_forced", Network::BySandbox, "host"),
+            ("net.ipv4.tcp_syncookies", Network::ByDaemon, "none"),
+        ] {
+            let pod = pod(json!({"securityContext": {"sysctls": [{"name": name, "value": "1"}]}}), json!({}));
+            assert_eq!(Network::of(&pod), network);
+            let host = sandbox(&pod, Path::new("/home"), network).host_config.unwrap();
+            assert_eq!(host.sysctls, Some([(name.to_owned(), "1".to_owned())].into()));
+            assert_eq!(host.network_mode.as_deref(), Some(mode));
+        }
     }
 }

@@ -2,14 +2,18 @@
 
 use bollard::auth::DockerCredentials;
 use bollard::errors::Error as ApiError;
-use bollard::query_parameters::{CreateImageOptions, ImportImageOptionsBuilder};
+use bollard::query_parameters::{CreateImageOptions, ImportImageOptionsBuilder, ListImagesOptions};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use k8s_openapi::api::core::v1::ContainerImage;
 use thiserror::Error;
 use tokio::time::Instant;
 
 use super::pull::{SILENCE, Watch};
-use super::{Docker, DockerError, is_missing, told};
+use super::{Docker, DockerError, PING_PATIENCE, is_missing, told};
+
+/// Names of one image that a Node lists, as upstream.
+const NAMES: usize = 5;
 
 /// An image that is in the daemon.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -68,6 +72,13 @@ impl Docker {
             user: config.user.unwrap_or_default(),
             platform,
         }))
+    }
+
+    /// All images of the daemon that have a name; `None` if it does not tell soon.
+    pub(crate) async fn images(&self) -> Option<Vec<ContainerImage>> {
+        let all = self.inner.client.list_images(None::<ListImagesOptions>);
+        let all = tokio::time::timeout(PING_PATIENCE, all).await.ok()?.ok()?;
+        Some(all.into_iter().filter_map(|one| listed(one.repo_tags, one.repo_digests, one.size)).collect())
     }
 
     /// Has the daemon pull an image. `login` is the user and password for its registry; `tell` hears how far a long
@@ -139,6 +150,15 @@ impl Docker {
     }
 }
 
+/// An image as a Node lists it. Tags come first, as pods name those; the daemon's own order may change.
+fn listed(mut tags: Vec<String>, mut digests: Vec<String>, size: i64) -> Option<ContainerImage> {
+    tags.sort_unstable();
+    digests.sort_unstable();
+    let names = tags.into_iter().chain(digests).filter(|name| !name.starts_with("<none>"));
+    let names: Vec<_> = names.take(NAMES).collect();
+    (!names.is_empty()).then_some(ContainerImage { names: Some(names), size_bytes: Some(size) })
+}
+
 fn refused(error: ApiError) -> PullError {
     let text = told(&error);
     let text = match &error {
@@ -184,6 +204,20 @@ fn split(name: &str) -> (&str, &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_image_is_listed_by_a_few_names_in_one_order() {
+        let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+        for (tags, digests, want) in [
+            ("b:1 a:1", "a@0", Some("a:1 b:1 a@0")),
+            ("a:6 a:5 a:4 a:3 a:2 a:1", "a@0", Some("a:1 a:2 a:3 a:4 a:5")),
+            ("<none>:<none>", "<none>@<none>", None),
+            ("", "", None),
+        ] {
+            let names = listed(words(tags), words(digests), 7).and_then(|image| image.names);
+            assert_eq!(names, want.map(words));
+        }
+    }
 
     #[test]
     fn names_are_told_from_tags() {

@@ -34,14 +34,14 @@ struct Shared {
     slots: RwLock<HashMap<SocketAddr, Weak<Slot>>>,
     /// Pods with a network of their own. Locked before `slots` where both are.
     housed: RwLock<Housed>,
-    /// Moves with `housed`.
+    /// Moves with `housed`, and with the sockets that guests of those pods listen by.
     houses: watch::Sender<u64>,
     /// Pods on the machine's own network.
     on_host: RwLock<HashSet<IpAddr>>,
     /// What the pods receive and send.
     traffic: RwLock<HashMap<IpAddr, Arc<Traffic>>>,
-    /// Where containers take datagrams.
-    datagrams: RwLock<HashSet<SocketAddr>>,
+    /// Where containers take datagrams, and whether by the socket of a WebAssembly guest.
+    datagrams: RwLock<HashMap<SocketAddr, bool>>,
     changed: Mutex<HashSet<SocketAddr>>,
     wake: Notify,
 }
@@ -183,11 +183,20 @@ impl LocalPods {
 
     /// The addresses at which something of this pod answers in process.
     pub(crate) fn registered_at(&self, addr: IpAddr) -> Vec<SocketAddr> {
+        self.addresses_at(addr, Slot::is_registered)
+    }
+
+    /// Those at which its guests listen by sockets of their own.
+    pub(crate) fn listening_at(&self, addr: IpAddr) -> Vec<SocketAddr> {
+        self.addresses_at(addr, Slot::is_listening)
+    }
+
+    fn addresses_at(&self, addr: IpAddr, is_wanted: fn(&Slot) -> bool) -> Vec<SocketAddr> {
         let slots = self.shared.slots.read().unwrap_or_else(PoisonError::into_inner);
         let of_pod = slots.iter().filter(|(at, _)| at.ip() == addr);
         let held: Vec<Arc<Slot>> = of_pod.filter_map(|(_, slot)| slot.upgrade()).collect();
         drop(slots);
-        held.iter().filter(|slot| slot.is_registered()).map(|slot| slot.addr).collect()
+        held.iter().filter(|slot| is_wanted(slot)).map(|slot| slot.addr).collect()
     }
 
     /// Waits for registrations or their ends, and takes the addresses concerned: look at each slot for what is
@@ -237,6 +246,13 @@ impl Shared {
         }
         drop(housed);
         self.houses.send_modify(|changes| *changes += 1);
+    }
+
+    /// Something else is to be open in the network of this pod, if it has one.
+    fn refurnish(&self, addr: IpAddr) {
+        if self.housed().contains_key(&addr) {
+            self.houses.send_modify(|changes| *changes += 1);
+        }
     }
 
     fn changes(&self) -> std::sync::MutexGuard<'_, HashSet<SocketAddr>> {

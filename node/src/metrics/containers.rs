@@ -46,6 +46,10 @@ impl<'a> Running<'a> {
         &self.container.now.counts
     }
 
+    fn has_periods(&self) -> bool {
+        self.declared.cpu_limit.is_some() || self.counts().periods > 0
+    }
+
     fn labels(&self) -> [(&'static str, &'a str); 6] {
         let id = &*self.declared.id;
         [
@@ -116,10 +120,10 @@ fn processor<'a>() -> [Number<Running<'a>>; 6] {
             Some(one.counts().cpu.as_secs_f64())
         }),
         counter("container_cpu_cfs_periods", "Periods in which a container with a limit ran", |one| {
-            Some(one.counts().periods as f64).filter(|periods| *periods > 0.0)
+            Some(one.counts().periods as f64).filter(|_| one.has_periods())
         }),
         counter("container_cpu_cfs_throttled_periods", "Periods in which it used up its limit", |one| {
-            Some(one.counts().throttled_periods as f64).filter(|_| one.counts().periods > 0)
+            Some(one.counts().throttled_periods as f64).filter(|_| one.has_periods())
         }),
         counter("container_cpu_cfs_throttled_seconds", "Time spent waiting for more of the limit", |one| {
             one.declared.cpu_limit.map(|_| one.counts().throttled.as_secs_f64())

@@ -122,7 +122,16 @@ impl Work {
 
     /// A container was started, or could not be.
     pub(crate) fn container_started(&self, took: Duration, well: bool) {
-        let operation = Operation { operation_type: "start_container" };
+        self.operated("start_container", took, well);
+    }
+
+    /// A registry was asked for the image of a container, which has it now, or not.
+    pub(crate) fn image_pulled(&self, took: Duration, well: bool) {
+        self.operated("pull_image", took, well);
+    }
+
+    fn operated(&self, operation_type: &'static str, took: Duration, well: bool) {
+        let operation = Operation { operation_type };
         self.operations.get_or_create(&operation).inc();
         if !well {
             self.failed.get_or_create(&operation).inc();

@@ -69,7 +69,7 @@ impl Steering {
         self.set(&self.listeners, &Key::of(at), listener.as_fd().as_raw_fd())
     }
 
-    /// Leads connections to any port of `address` to `listener`, unless another is led there.
+    /// Leads connections to any port of `address` to `listener`, unless another is led there, or they come from `address` itself.
     pub(crate) fn lead_all(&self, address: Ipv4Addr, listener: &impl AsFd) -> io::Result<()> {
         self.set(&self.listeners, &Key::of(SocketAddrV4::new(address, 0)), listener.as_fd().as_raw_fd())
     }
@@ -169,6 +169,7 @@ const SET: u8 = 0xb7;
 const SET_WIDE: u8 = 0x18;
 const ADD: u8 = 0x07;
 const OR: u8 = 0x4f;
+const XOR: u8 = 0xaf;
 const AND_32: u8 = 0x54;
 const READ: u8 = 0x61;
 const WRITE: u8 = 0x63;
@@ -184,6 +185,7 @@ const SK_ASSIGN: i32 = 124;
 // Where `struct bpf_sk_lookup` has them.
 const FAMILY: i16 = 8;
 const PROTOCOL: i16 = 12;
+const REMOTE_ADDRESS: i16 = 16;
 const LOCAL_ADDRESS: i16 = 40;
 const LOCAL_PORT: i16 = 60;
 // What the program returns.
@@ -277,6 +279,10 @@ fn program(listeners: RawFd, refused: RawFd, own: Ipv4Addr) -> Vec<u64> {
     code.jump(UNLESS_SAME, 0, 0, Label::Found);
     look_up(&mut code, refused);
     code.jump(UNLESS_SAME, 0, 0, Label::Refuse);
+    // Who speaks to its own address means a socket that is bound there: those of a pod's WebAssembly guests are on the machine.
+    code.step(READ, 2, 6, REMOTE_ADDRESS, 0);
+    code.step(XOR, 2, 8, 0, 0);
+    code.jump(IF_SAME, 2, 0, Label::Pass);
     // Any port of the address.
     code.step(WRITE, 10, 9, KEY_PORT, 0);
     look_up(&mut code, listeners);

@@ -4,6 +4,8 @@
 //! Level-driven as the listeners outside: whatever changed, each network has a listener for each Service address and
 //! for each port that a WebAssembly container of the same pod answers, one for connections that go anywhere else, and no other.
 
+mod guests;
+
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -16,6 +18,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::guests::Guests;
 use super::connection::{Server, Target, serve};
 use super::datagrams::to_service;
 use super::facts::Place;
@@ -57,6 +60,7 @@ struct House {
     refused: HashSet<SocketAddr>,
     /// Where Services take datagrams.
     datagrams: HashMap<SocketAddr, AbortOnDropHandle<()>>,
+    guests: Guests,
     names: Option<[AbortOnDropHandle<()>; 2]>,
     others: Option<(DropGuard, AbortOnDropHandle<()>)>,
 }
@@ -78,6 +82,7 @@ impl House {
             open: HashMap::new(),
             refused: HashSet::new(),
             datagrams: HashMap::new(),
+            guests: Guests::default(),
             names: None,
             others: None,
         }
@@ -214,6 +219,7 @@ impl Inside {
                 Err(error) => tracing::debug!(pod = house.pod.name, %addr, %error, "not open inside the pod"),
             }
         }
+        self.lead_to_guests(house).await;
         self.take_datagrams(house).await;
         self.answer_names(house).await;
         self.take_others(house).await;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use isopod_spec::node::runtime_class::{DOCKER, WASM};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, NodeCondition};
+use k8s_openapi::api::core::v1::{ContainerImage, Node, NodeCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
@@ -44,6 +44,7 @@ pub(super) fn status(facts: &Facts, images: &[Arc<Image>]) -> Value {
         "memory": format!("{}Ki", machine.memory_bytes / 1024),
         "ephemeral-storage": format!("{}Ki", machine.storage_bytes / 1024),
         "pods": facts.pods.to_string(),
+        "isopod.dev/instances": facts.instances.to_string(),
     });
     let runtimes = [WASM].into_iter().chain(facts.has_docker.then_some(DOCKER));
     let runtimes: Vec<_> = runtimes.map(|name| json!({"name": name})).collect();
@@ -68,18 +69,22 @@ pub(super) fn status(facts: &Facts, images: &[Arc<Image>]) -> Value {
             "osImage": machine.os_image,
             "systemUUID": machine.machine_id,
         },
-        "images": image_list(images),
+        "images": image_list(images, &facts.docker_images),
     })
 }
 
-fn image_list(images: &[Arc<Image>]) -> Vec<Value> {
-    let mut images: Vec<_> = images.iter().collect();
-    images.sort_by(|one, other| other.size.cmp(&one.size).then_with(|| one.reference.cmp(&other.reference)));
+/// The largest of both stores, always in the same order: another would have the object written again.
+fn image_list(own: &[Arc<Image>], of_docker: &[ContainerImage]) -> Vec<ContainerImage> {
+    let own = own.iter().map(|image| ContainerImage {
+        names: Some(vec![image.id.clone(), image.reference.clone()]),
+        size_bytes: i64::try_from(image.size).ok(),
+    });
+    let mut images: Vec<_> = own.chain(of_docker.iter().cloned()).collect();
+    images.sort_by(|one, other| {
+        other.size_bytes.cmp(&one.size_bytes).then_with(|| one.names.cmp(&other.names))
+    });
+    images.truncate(IMAGES);
     images
-        .into_iter()
-        .take(IMAGES)
-        .map(|image| json!({"names": [image.id, image.reference], "sizeBytes": image.size}))
-        .collect()
 }
 
 /// A condition, in upstream's words.
@@ -193,10 +198,16 @@ mod tests {
             server: "127.0.0.1:4321".parse().unwrap(),
             pod_cidr: "127.42.0.0/16".into(),
             pods: 10_000,
+            instances: 2_000,
             volumes: "/data/claims".into(),
             machine,
             has_docker: true,
+            docker_images: vec![of_docker("small:1", 3), of_docker("large:1", 9)],
         }
+    }
+
+    fn of_docker(name: &str, size: i64) -> ContainerImage {
+        ContainerImage { names: Some(vec![name.to_owned()]), size_bytes: Some(size) }
     }
 
     fn at(text: &str) -> Timestamp {
@@ -219,10 +230,21 @@ mod tests {
         assert_eq!((allocatable["cpu"].0.as_str(), allocatable["memory"].0.as_str()), ("2", "2Ki"));
         assert_eq!(allocatable["pods"].0, "10000");
         assert_eq!(status.daemon_endpoints.unwrap().kubelet_endpoint.unwrap().port, 4321);
-        assert_eq!(status.images.unwrap()[0].size_bytes, Some(7));
+        assert_eq!(status.capacity.unwrap()["isopod.dev/instances"].0, "2000");
+        let sizes = status.images.unwrap().into_iter().filter_map(|image| image.size_bytes);
+        assert_eq!(sizes.collect::<Vec<_>>(), [9, 7, 3]);
         let runtimes = status.runtime_handlers.unwrap().into_iter().filter_map(|runtime| runtime.name);
         assert_eq!(runtimes.collect::<Vec<_>>(), ["wasm", "docker"]);
         assert_eq!(node(&facts()).spec.unwrap().pod_cidr.as_deref(), Some("127.42.0.0/16"));
+    }
+
+    #[test]
+    fn the_largest_images_are_listed_in_whatever_order_they_come() {
+        let mut images: Vec<_> = (0..80).map(|n| of_docker(&format!("i:{n}"), n / 2)).collect();
+        let listed = image_list(&[], &images);
+        assert_eq!((listed.len(), &listed[0]), (IMAGES, &of_docker("i:78", 39)));
+        images.reverse();
+        assert_eq!(image_list(&[], &images), listed);
     }
 
     #[test]

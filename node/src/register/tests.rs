@@ -97,9 +97,11 @@ async fn registered() -> Fixture {
         server: "127.0.0.1:1".parse().unwrap(),
         pod_cidr: "127.42.0.0/16".into(),
         pods: 10,
+        instances: 10,
         volumes: "/data/claims".into(),
         machine: Machine::default(),
         has_docker: false,
+        docker_images: Vec::new(),
     };
     let health = health::Shared::default();
     let registration = Registration::register(facts, &client, images, None, events, &health).await.unwrap();

@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use isopod_spec::component::{
@@ -25,6 +25,7 @@ use super::digest::Digest;
 use super::engine::{self, Engines};
 use super::guest::Guest;
 use super::http::Linked;
+use super::preparations::Preparations;
 
 /// Artifacts kept although no container runs them now, because the next one is likely to be soon.
 const KEPT: usize = 32;
@@ -147,6 +148,7 @@ struct Inner {
     how: Compiling,
     compiling: Arc<Semaphore>,
     known: Mutex<Known>,
+    preparations: Preparations,
 }
 
 #[derive(Default)]
@@ -161,8 +163,19 @@ type Slot = tokio::sync::Mutex<Weak<Artifact>>;
 impl Artifacts {
     pub(super) fn new(engines: Arc<Engines>, cache: Option<CodeCache>, how: Compiling) -> Self {
         let compiling = Arc::new(Semaphore::new(how.parallel));
-        let inner = Inner { engines, cache, how, compiling, known: Mutex::default() };
+        let inner = Inner {
+            engines,
+            cache,
+            how,
+            compiling,
+            known: Mutex::default(),
+            preparations: Preparations::default(),
+        };
         Self { inner: Arc::new(inner) }
+    }
+
+    pub(super) fn preparations(&self) -> &Preparations {
+        &self.inner.preparations
     }
 
     /// The artifact if it is at hand in memory.
@@ -212,7 +225,11 @@ impl Artifacts {
             let component = inner.cache.as_ref()?.load(&inner.engines, &digest)?;
             inner.link(digest, &component).ok()
         });
-        loaded.await.ok().flatten()
+        let loaded = loaded.await.ok().flatten();
+        let Preparations { hits, misses, .. } = self.preparations();
+        let counted = if loaded.is_some() { hits } else { misses };
+        counted.inc();
+        loaded
     }
 
     /// Compiles on a thread of its own: never on those that serve, and no more at once than allowed.
@@ -231,8 +248,11 @@ impl Artifacts {
             .spawn(move || {
                 compiler::give_way();
                 let _runtime = handle.enter();
+                let began = Instant::now();
+                let built = inner.build(digest, &bytes);
+                inner.preparations.compiling.observe(began.elapsed().as_secs_f64());
                 // Nobody may wait any more, after the timeout.
-                let _ = sender.send(inner.build(digest, &bytes));
+                let _ = sender.send(built);
                 // Only now: a compilation that nobody waits for counts as long as it runs.
                 drop(permit);
             })

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use wasmtime::{Engine, Store};
 use wasmtime_wasi::I32Exit;
@@ -11,6 +11,7 @@ use wasmtime_wasi::p2::bindings::CommandPre;
 use wasmtime_wasi::p3::bindings as p3;
 
 use super::background::Guided;
+use super::commons::Taken;
 use super::container::{Reason, State};
 use super::failure::Failure;
 use super::guest::{Grants, Guest};
@@ -101,7 +102,7 @@ impl Command {
         component: Process,
         grants: Arc<Grants>,
         report: Report,
-        instance: OwnedSemaphorePermit,
+        instance: Taken,
     ) -> Self {
         let cancel = CancellationToken::new();
         let cancelled = cancel.clone();

@@ -1,7 +1,7 @@
 //! What the containers of a node have only so much of together: instances, and descriptors.
 //!
-//! The first few that a container takes are its own. For each one beyond them it needs a second permit, of which there are
-//! fewer than of the thing itself. So however much some containers want, a part is left for those that want little.
+//! Three quarters go to whoever comes first. The last quarter is for a few that each container has a claim to: so however much
+//! some containers want, a part is left for those that want little.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +14,7 @@ const KEPT_FRACTION: usize = 4;
 /// Those who wait for a permit of one [`Stock`]; the next is refused, to try elsewhere.
 const WAITING: usize = 512;
 /// How long they wait.
-const WAIT: Duration = Duration::from_secs(2);
+pub(super) const WAIT: Duration = Duration::from_secs(2);
 
 /// Permits, and those who wait for one.
 pub(super) struct Stock {
@@ -58,13 +58,13 @@ impl Drop for Waiting<'_> {
 /// All that there is of one thing.
 pub(super) struct Commons {
     pub(super) all: Stock,
-    /// For those that containers hold beyond their own.
-    beyond: Stock,
-    /// How many of them are a container's own.
+    /// Each needs a second permit: one of these, which are fewer, or else one of its container's own.
+    common: Stock,
+    /// How many of its own a container has.
     own: usize,
     /// Told when the one or the other has run out: who holds one without need then lets it go.
     wanted: Notify,
-    wanted_beyond: Notify,
+    wanted_common: Notify,
 }
 
 /// One container's way to them.
@@ -87,10 +87,10 @@ impl Commons {
     pub(super) fn new(total: usize, own: usize) -> Arc<Self> {
         Arc::new(Self {
             all: Stock::new(total),
-            beyond: Stock::new(total - total / KEPT_FRACTION),
+            common: Stock::new(total - total / KEPT_FRACTION),
             own,
             wanted: Notify::new(),
-            wanted_beyond: Notify::new(),
+            wanted_common: Notify::new(),
         })
     }
 
@@ -104,7 +104,7 @@ impl Commons {
     pub(super) async fn wanted(&self, taken: &Taken) {
         tokio::select! {
             () = self.wanted.notified() => {}
-            () = self.wanted_beyond.notified(), if !taken.is_own => {}
+            () = self.wanted_common.notified(), if !taken.is_own => {}
         }
     }
 }
@@ -118,16 +118,16 @@ impl Share {
 
     /// The same, and waits as [`Stock::take`] does. Cancel-safe.
     pub(super) async fn take(&self) -> Option<Taken> {
-        let Commons { all, beyond, wanted, wanted_beyond, .. } = &*self.commons;
+        let Commons { all, common, wanted, wanted_common, .. } = &*self.commons;
         let (second, is_own) = match self.try_second() {
             Some(second) => second,
             None => {
-                (0..self.weight).for_each(|_| wanted_beyond.notify_one());
+                (0..self.weight).for_each(|_| wanted_common.notify_one());
                 // Boxed: it would make the future of every request larger.
                 Box::pin(async {
                     tokio::select! {
                         own = self.own.clone().acquire_many_owned(self.weight) => Some((own.ok()?, true)),
-                        beyond = beyond.take(self.weight) => Some((beyond?, false)),
+                        common = common.take(self.weight) => Some((common?, false)),
                     }
                 })
                 .await?
@@ -138,9 +138,9 @@ impl Share {
     }
 
     fn try_second(&self) -> Option<(OwnedSemaphorePermit, bool)> {
-        match self.own.clone().try_acquire_many_owned(self.weight) {
-            Ok(own) => Some((own, true)),
-            Err(_) => Some((self.commons.beyond.try_take(self.weight)?, false)),
+        match self.commons.common.try_take(self.weight) {
+            Some(common) => Some((common, false)),
+            None => Some((self.own.clone().try_acquire_many_owned(self.weight).ok()?, true)),
         }
     }
 }
@@ -172,14 +172,14 @@ mod tests {
         let (mut many, one) = (all_of(&greedy), all_of(&modest));
         let mut second = Box::pin(modest.take());
         assert!((&mut second).now_or_never().is_none());
-        assert!(commons.wanted(&many[0]).now_or_never().is_none(), "its going would not help");
+        assert!(commons.wanted(&one[0]).now_or_never().is_none(), "its going would not help");
         assert!(commons.wanted(&many[1]).now_or_never().is_some());
         drop(one);
         let second = second.await.expect("its own");
 
         let mut third = Box::pin(modest.take());
         assert!((&mut third).now_or_never().is_none());
-        many.pop();
+        many.remove(0);
         assert!(second.is_own && !third.await.expect("the other's").is_own);
     }
 }

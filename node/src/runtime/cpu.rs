@@ -86,6 +86,9 @@ pub(super) struct Cpu {
     used_ns: AtomicU64,
     waited_ns: AtomicU64,
     limit: Option<Limit>,
+    /// Those in which its guests wanted to run, and those in which they had to wait. Counted under a limit only.
+    wanted: Periods,
+    throttled: Periods,
     /// What its last guests took each, weighted.
     usual_ns: AtomicU64,
     computes: AtomicBool,
@@ -95,7 +98,7 @@ pub(super) struct Cpu {
 /// What a container may have of processors that others want, too.
 #[derive(Debug)]
 pub(super) struct Share {
-    weight: u64,
+    pub(super) weight: u64,
     relative_ns: AtomicU64,
 }
 
@@ -105,6 +108,14 @@ pub(super) struct Share {
 struct Limit {
     millis: u64,
     paid_until_ns: AtomicU64,
+}
+
+/// Counts the periods in which something happened, each of them once.
+#[derive(Default)]
+struct Periods {
+    /// The number of the first that may still be counted.
+    next: AtomicU64,
+    count: AtomicU64,
 }
 
 /// Time that many draw on. Nobody waits for it: who finds it spent does without.
@@ -164,6 +175,8 @@ impl Cpu {
             used_ns: AtomicU64::new(0),
             waited_ns: AtomicU64::new(0),
             limit,
+            wanted: Periods::default(),
+            throttled: Periods::default(),
             usual_ns: AtomicU64::new(0),
             computes: AtomicBool::new(false),
             share: Share::new(request_millis),
@@ -178,6 +191,14 @@ impl Cpu {
     /// How long its guests had to wait because the account was overdrawn, all together.
     pub(super) fn waited(&self) -> Duration {
         Duration::from_nanos(self.waited_ns.load(Ordering::Relaxed))
+    }
+
+    /// Periods in which its guests wanted to run under its limit, and those of them in which they had to wait.
+    pub(super) fn periods(&self) -> (u64, u64) {
+        let [wanted, throttled] =
+            [&self.wanted, &self.throttled].map(|periods| periods.count.load(Ordering::Relaxed));
+        // One may be counted between the two looks.
+        (wanted, throttled.min(wanted))
     }
 
     /// Whether its guests must wait now. Their turns are short then, whatever they have to do.
@@ -222,7 +243,11 @@ impl Cpu {
         cx: &mut Context<'_>,
     ) -> Poll<F::Output> {
         while let Some(limit) = &self.limit {
-            let Some(wait) = limit.wait(ns(self.opened.elapsed())) else { break };
+            let now_ns = ns(self.opened.elapsed());
+            let wait = limit.wait(now_ns);
+            self.wanted.note(now_ns, wait.unwrap_or_default());
+            let Some(wait) = wait else { break };
+            self.throttled.note(now_ns, wait);
             self.waited_ns.fetch_add(ns(wait), Ordering::Relaxed);
             let sleep = waiting.insert(Box::pin(tokio::time::sleep(wait)));
             std::task::ready!(sleep.as_mut().poll(cx));
@@ -284,6 +309,17 @@ impl Limit {
     }
 }
 
+impl Periods {
+    /// Something happens from now on, for so long.
+    fn note(&self, now_ns: u64, lasts: Duration) {
+        let (first, end) = (now_ns / ns(PERIOD), now_ns.saturating_add(ns(lasts)) / ns(PERIOD) + 1);
+        if self.next.load(Ordering::Relaxed) < end {
+            let next = self.next.fetch_max(end, Ordering::Relaxed);
+            self.count.fetch_add(end.saturating_sub(next.max(first)), Ordering::Relaxed);
+        }
+    }
+}
+
 fn ns(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -310,6 +346,30 @@ mod tests {
         half.charge(now, 10 * MS);
         assert_eq!(half.wait(now), Some(Duration::from_millis(20)));
         assert_eq!(half.wait(now + 20 * MS), None);
+    }
+
+    #[test]
+    fn a_period_is_counted_once_and_only_if_something_happens_in_it() {
+        let periods = Periods::default();
+        for (now, lasts, count) in
+            [(0, 0, 1), (99, 0, 1), (100, 0, 2), (950, 200, 5), (1_000, 10, 5), (1_150, 60, 6)]
+        {
+            periods.note(now * MS, Duration::from_millis(lasts));
+            assert_eq!(periods.count.load(Ordering::Relaxed), count, "at {now} ms");
+        }
+    }
+
+    #[tokio::test]
+    async fn periods_are_counted_under_a_limit_and_throttled_ones_in_debt() {
+        let ticker = Ticker::start(|| ()).unwrap();
+        let [free, within, in_debt] = [None, Some(500), Some(500)].map(|limit| Cpu::new(limit, None));
+        in_debt.limit.as_ref().unwrap().charge(0, 3_600_000 * MS);
+        let ran = [&free, &within, &in_debt]
+            .map(|cpu| futures::FutureExt::now_or_never(cpu.run(&ticker, async {})).is_some());
+        assert_eq!(ran, [true, true, false]);
+        assert_eq!([free.periods(), within.periods()], [(0, 0), (1, 0)]);
+        let (wanted, throttled) = in_debt.periods();
+        assert!(wanted > 0 && throttled == wanted, "{throttled} of {wanted}");
     }
 
     #[test]

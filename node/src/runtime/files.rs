@@ -40,7 +40,7 @@ pub(super) struct OpenFiles {
 
 impl OpenFiles {
     /// Gives back the slots of those that are closed.
-    fn sweep(&mut self) {
+    pub(super) fn sweep(&mut self) {
         self.opened.retain(|(file, _)| file.strong_count() > 0);
     }
 }

@@ -35,6 +35,8 @@ use crate::volumes::Held;
 /// Handles an instance may hold at once (streams, bodies, header sets, files): each costs the host memory that
 /// the instance's own limit does not count.
 const HANDLES: usize = 10_000;
+/// The same for the tasks, streams and futures of WASI 0.3, each of which takes several.
+const STREAM_HANDLES: usize = 10 * HANDLES;
 /// Bytes a guest may hand to the host in one call; they are copied. Streams take far less at a time.
 const CALL_BYTES: usize = 16 << 20;
 /// Random bytes a guest may ask for in one call.
@@ -145,6 +147,9 @@ impl Guest {
         let guest = Self { grants, memory, table, open, senders, files, wasi, http, outgoing };
         let mut store = Store::new(engine, guest);
         store.limiter_async(|guest| &mut guest.memory);
+        if let Some(table) = store.concurrent_resource_table() {
+            table.set_max_capacity(STREAM_HANDLES);
+        }
         store.set_hostcall_fuel(CALL_BYTES);
         store.set_epoch_deadline(1);
         store.epoch_deadline_callback(|mut guest| {
@@ -156,6 +161,7 @@ impl Guest {
     /// Fails unless the host may go on holding what it does for the instance. Asked whenever the guest gives way to others: what
     /// it can hand to the host meanwhile is little.
     fn check_bounds(&mut self) -> wasmtime::Result<()> {
+        self.files.sweep();
         let held = HeldByHost::of(&mut self.table);
         if !self.memory.hold(held) {
             wasmtime::bail!("the host holds too much for the instance");

@@ -38,7 +38,7 @@ pub(super) use self::call::Linked;
 use self::call::ResponseSender;
 use self::reuse::{Asking, End, Pool};
 use super::background::{Guided, Tally};
-use super::commons::{Share, Taken};
+use super::commons::{Share, Taken, WAIT};
 use super::failure::Failure;
 use super::guest::{Grants, Guest};
 use super::host::Host;
@@ -208,12 +208,19 @@ impl HttpContainer {
         admitted: Admitted,
     ) -> Result<Response<Body>, CallError> {
         let (sender, receiver) = oneshot::channel();
-        let mut asked = (request, sender);
+        let (mut asked, mut until) = ((request, sender), None);
         let asking = loop {
             asked = match pool.give(asked.0, asked.1) {
                 Ok(asking) => break asking,
                 Err(back) => *back,
             };
+            if pool.is_full() {
+                let until = *until.get_or_insert_with(|| tokio::time::Instant::now() + WAIT);
+                match Box::pin(tokio::time::timeout_at(until, pool.freed.notified())).await {
+                    Ok(()) => continue,
+                    Err(_) => return Err(CallError::Refused(Box::new(asked.0))),
+                }
+            }
             // Cancel-safe: a permit that came is given back, a notice that was not taken stays.
             let instance = tokio::select! {
                 biased;
@@ -233,6 +240,7 @@ impl HttpContainer {
                     self.host.handle.spawn(work);
                     break asking;
                 }
+                Err(back) if pool.is_full() => asked = *back,
                 Err(back) => return Err(CallError::Refused(Box::new(back.0))),
             }
         };

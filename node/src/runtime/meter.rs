@@ -110,6 +110,12 @@ impl Meter {
         }
     }
 
+    /// Its share of processors that others want, too: 1024 for a core.
+    #[cfg(test)]
+    pub(crate) fn cpu_weight(&self) -> u64 {
+        self.cpu.share.weight
+    }
+
     /// Whether one of its instances is unwieldy.
     pub(super) fn is_unwieldy(&self) -> bool {
         self.unwieldy.load(Ordering::Relaxed) > 0
@@ -128,7 +134,10 @@ impl Meter {
     /// for less than a millisecond, and would hardly ever be met.
     pub fn counts(&self) -> Counts {
         let memory_bytes = self.memory.take_most();
+        let (periods, throttled_periods) = self.cpu.periods();
         Counts {
+            periods,
+            throttled_periods,
             cpu: self.cpu.used(),
             throttled: self.cpu.waited(),
             working_set_bytes: memory_bytes,

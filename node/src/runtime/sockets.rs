@@ -45,7 +45,7 @@ pub(super) struct Sockets {
     rules: Arc<Rules>,
     free: Arc<Semaphore>,
     descriptors: Arc<Quota>,
-    /// One for each socket that a listener of WASI 0.3 has accepted, whose handle is not known here.
+    /// One for each socket that a listener of WASI 0.3 has accepted, until the guest does something with its handle.
     accepted: Arc<Mutex<Vec<Permit>>>,
     ended: CancellationToken,
     _end: DropGuard,
@@ -76,7 +76,8 @@ struct Permit {
 /// An open socket of a guest.
 #[derive(Default)]
 pub(super) struct Open {
-    _permit: Option<Permit>,
+    /// Streams of WASI 0.3 share it, which keep the socket open when its handle is gone.
+    permit: Option<Arc<Permit>>,
     /// Where it is connected to, as the guest asked for it.
     remote: Option<SocketAddr>,
     _listening: Option<Listening>,
@@ -87,7 +88,7 @@ pub(super) struct Open {
 
 impl Open {
     fn new(permit: Permit) -> Self {
-        Self { _permit: Some(permit), ..Self::default() }
+        Self { permit: Some(Arc::new(permit)), ..Self::default() }
     }
 }
 
@@ -248,7 +249,8 @@ fn again<T: 'static>(handle: &Resource<T>) -> Resource<T> {
 
 impl Guest {
     /// Room for one more socket, if there is some.
-    fn permit(&self) -> Option<Permit> {
+    fn permit(&mut self) -> Option<Permit> {
+        self.files.sweep();
         let socket = self.grants.sockets().free.clone().try_acquire_owned().ok()?;
         Some(Permit { _socket: socket, _descriptor: self.grants.descriptors.take()? })
     }
@@ -257,7 +259,7 @@ impl Guest {
     fn takes_datagrams(&mut self, socket: u32, addr: SocketAddr) {
         let rules = &self.grants.sockets().rules;
         rules.peers().hears(addr);
-        let taking = rules.datagram_port(addr.port()).map(DatagramPort::taking);
+        let taking = rules.datagram_port(addr.port()).map(DatagramPort::taking_by_guest);
         if let Some(open) = self.open.get_mut(&socket) {
             open._taking = taking;
         }

@@ -67,8 +67,11 @@ async fn detailed(numbers: &Numbers, accept: &str) -> Result<Response<Body>, End
 
 async fn brief(numbers: &Numbers, accept: &str) -> Result<Response<Body>, Ended> {
     let mut containers = Registry::default();
-    containers.register_collector(Box::new(Brief(numbers.usage.latest().await?)));
-    Ok(exposed(&[&containers], accept))
+    let round = numbers.usage.latest().await?;
+    let at = round.at;
+    containers.register_collector(Box::new(Brief(round)));
+    // metrics-server drops a sample that does not say when it was taken.
+    Ok(encoded(metrics::text(&[&containers]).map(|text| metrics::stamped(&text, at, accept)), accept))
 }
 
 async fn summarized(numbers: &Numbers) -> Result<Response<Body>, Ended> {
@@ -92,7 +95,11 @@ async fn pods(numbers: &Numbers) -> Response<Body> {
 }
 
 fn exposed(registries: &[&Registry], accept: &str) -> Response<Body> {
-    match metrics::text(registries) {
+    encoded(metrics::text(registries), accept)
+}
+
+fn encoded(counted: Result<String, std::fmt::Error>, accept: &str) -> Response<Body> {
+    match counted {
         Ok(counted) => with_type(text(StatusCode::OK, counted), metrics::content_type(accept)),
         Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "metrics cannot be encoded"),
     }

@@ -4,7 +4,6 @@ use rcgen::{CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
 use isopod_spec::stats::{PodReference, Summary};
 use k8s_openapi::api::core::v1::Pod;
-use prometheus_client::registry::Registry;
 
 use super::*;
 use crate::agent::env::Host;
@@ -18,6 +17,7 @@ use crate::logs::{PodRef, Stream};
 use crate::machine::Machine;
 use crate::metrics::kubelet::Work;
 use crate::probe::Purpose;
+use crate::runtime::{self, Runtime};
 use crate::usage::{Declared, Source, Usage, Watched};
 use crate::volumes::Volumes;
 
@@ -60,12 +60,15 @@ impl Fixture {
             pods: "127.42.0.0/16".parse().unwrap(),
             local: LocalPods::default(),
         };
-        let mut registry = Registry::default();
+        let runtime =
+            runtime::Config { live_instances: 1, ..runtime::Config::new(folder.path().join("code")) };
+        let mut registry = crate::metrics::registry(&Runtime::new(runtime).unwrap());
         let work = Work::default();
         work.register(&mut registry);
         work.evicted("memory.available");
         work.pod_looked_at(Duration::ZERO);
         work.container_started(Duration::ZERO, false);
+        work.image_pulled(Duration::ZERO, true);
         // Nothing here asks the API.
         let nobody = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
         let nobody = kube::Client::try_from(nobody).unwrap();
@@ -97,9 +100,18 @@ impl Fixture {
     }
 
     async fn get(&self, identity: &Identity, path: &str) -> Result<(StatusCode, String), kube::Error> {
+        self.get_as(identity, path, "*/*").await
+    }
+
+    async fn get_as(
+        &self,
+        identity: &Identity,
+        path: &str,
+        accept: &str,
+    ) -> Result<(StatusCode, String), kube::Error> {
         let server = format!("https://{}", self.address).parse().unwrap();
         let client = api_client(&[server], None, &self.authority.0.pem(), identity).unwrap().client;
-        let request = Request::get(path).body(kube::client::Body::empty()).unwrap();
+        let request = Request::get(path).header("accept", accept).body(kube::client::Body::empty()).unwrap();
         let response = client.send(request).await?;
         let status = response.status();
         let body = response.into_body().collect().await?.to_bytes();
@@ -187,6 +199,7 @@ async fn pods_are_told_of_in_the_words_of_kubelets() {
             vec![
                 r#"kubelet_node_name{node="n"} 1"#.to_owned(),
                 "kubelet_running_pods 1".to_owned(),
+                r#"kubelet_runtime_operations_total{operation_type="pull_image"} 1"#.to_owned(),
                 r#"kubelet_running_containers{container_state="running"} 1"#.to_owned(),
                 total_volumes("desired_state_of_world"),
                 total_volumes("actual_state_of_world"),
@@ -241,12 +254,15 @@ const NAMES: [(&str, &str); 4] = [
          kubelet_pod_worker_duration_seconds_bucket kubelet_runtime_operations_total \
          kubelet_runtime_operations_errors_total kubelet_runtime_operations_duration_seconds_bucket \
          kubelet_certificate_manager_client_expiration_renew_errors kubelet_server_expiration_renew_errors \
-         volume_manager_total_volumes",
+         volume_manager_total_volumes isopod_runtime_live_instances isopod_runtime_live_instances_max \
+         isopod_runtime_failed_requests_total isopod_runtime_compile_duration_seconds_bucket \
+         isopod_runtime_code_cache_hits_total isopod_runtime_code_cache_misses_total",
     ),
     ("/metrics/probes", "prober_probe_total"),
     (
         "/metrics/cadvisor",
         "container_cpu_usage_seconds_total container_cpu_cfs_throttled_seconds_total \
+         container_cpu_cfs_periods_total container_cpu_cfs_throttled_periods_total \
          container_spec_cpu_period container_spec_cpu_quota container_spec_memory_limit_bytes \
          container_memory_usage_bytes container_memory_working_set_bytes container_memory_rss \
          container_memory_cache container_start_time_seconds container_last_seen container_oom_events_total \
@@ -270,6 +286,24 @@ async fn numbers_have_the_names_that_dashboards_ask_for() {
         let told: BTreeSet<_> = text.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
         let missing: Vec<_> = names.split(' ').filter(|name| !told.contains(name)).collect();
         assert!(missing.is_empty(), "{path} lacks {missing:?}:\n{text}");
+    }
+}
+
+#[tokio::test]
+async fn samples_for_metrics_server_say_when_they_were_taken_in_the_unit_of_their_format() {
+    let before = jiff::Timestamp::now().as_millisecond();
+    let fixture = Fixture::new().await;
+    let member = fixture.authority.issue("system:masters");
+    for (accept, decimals) in [("*/*", ""), ("application/openmetrics-text; version=1.0.0", ".000")] {
+        let (_, text) = fixture.get_as(&member, "/metrics/resource", accept).await.unwrap();
+        let meanwhile = before..=jiff::Timestamp::now().as_millisecond();
+        let samples: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        assert!(!samples.is_empty() && text.ends_with("\n# EOF\n"), "{text}");
+        for sample in samples {
+            let time = sample.split(' ').nth(2).expect(sample);
+            assert_eq!(time.find('.').map_or(0, |at| time.len() - at), decimals.len(), "{sample}");
+            assert!(meanwhile.contains(&time.replace('.', "").parse::<i64>().unwrap()), "{sample}");
+        }
     }
 }
 

@@ -37,7 +37,8 @@ impl Starter {
             }
         }
         let asks = !here || policy == PullPolicy::Always;
-        if asks && policy != PullPolicy::Never {
+        let pulls = asks && policy != PullPolicy::Never;
+        if pulls {
             self.tell(request, Kind::Normal, "Pulling", format!("Pulling image \"{name}\""));
             if request.restart == 0 {
                 self.work.pulling(request.uid(), request.slot);
@@ -45,6 +46,23 @@ impl Starter {
         }
         let credentials =
             if asks { self.sources.credentials(&request.pod).await } else { Default::default() };
+        let began = std::time::Instant::now();
+        let source = self.fetch(request, policy, insists, &credentials).await;
+        if pulls {
+            self.work.image_pulled(began.elapsed(), source.is_ok());
+        }
+        source
+    }
+
+    /// From the node's own store or into it; what is not WebAssembly, into the daemon's.
+    async fn fetch(
+        &self,
+        request: &Request,
+        policy: PullPolicy,
+        insists: Option<&str>,
+        credentials: &images::Credentials,
+    ) -> Result<Source, Refused> {
+        let name = request.declared.image.as_deref().unwrap_or_default();
         if insists != Some(DOCKER) || policy == PullPolicy::Never {
             match self.images.ensure(name, policy, credentials.clone()).await {
                 Ok(ready) => return Ok(Source::Wasm(ready)),
@@ -55,7 +73,7 @@ impl Starter {
             }
         }
         let docker = self.docker.as_ref().ok_or_else(no_docker)?;
-        let image = self.pull(request, docker, name, &credentials).await?;
+        let image = self.pull(request, docker, name, credentials).await?;
         Ok(Source::Docker(Box::new(image)))
     }
 
@@ -315,4 +333,26 @@ fn not_started(error: DockerError) -> Refused {
 
 fn not_configured(message: String) -> Refused {
     Refused { reason: WaitingReason::CreateContainerConfigError, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_was_promised_more_memory_is_ended_later() {
+        const GIB: u64 = 1 << 30;
+        for (class, asked, memory, score) in [
+            (QosClass::Guaranteed, GIB, 8 * GIB, -997),
+            (QosClass::BestEffort, 0, 8 * GIB, 1000),
+            (QosClass::Burstable, GIB, 8 * GIB, 875),
+            (QosClass::Burstable, 4 * GIB, 8 * GIB, 500),
+            // Always between the other two.
+            (QosClass::Burstable, 0, 8 * GIB, 999),
+            (QosClass::Burstable, 8 * GIB, 8 * GIB, 3),
+            (QosClass::Burstable, u64::MAX, 0, 3),
+        ] {
+            assert_eq!(oom_score(class, asked, memory), score, "{asked} of {memory}");
+        }
+    }
 }

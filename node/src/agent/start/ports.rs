@@ -38,12 +38,8 @@ impl Starter {
         Ok(registrations)
     }
 
-    /// The ports on which a command may listen by sockets of its own: none in a pod that shares a network with Docker
-    /// containers, in which such a socket would not be.
+    /// The ports on which a command may listen by sockets of its own.
     pub(super) fn own_ports(&self, request: &Request) -> Result<Vec<Port>, Refused> {
-        if self.local.network(request.address).is_some() {
-            return Ok(Vec::new());
-        }
         let own = |port| self.local.port(SocketAddr::new(request.address, port));
         tcp_ports(&request.declared)
             .into_iter()
@@ -51,11 +47,8 @@ impl Starter {
             .collect()
     }
 
-    /// The ports on which a command may take datagrams, with the same exception.
+    /// The ports on which a command may take datagrams.
     pub(super) fn datagram_ports(&self, request: &Request) -> Vec<DatagramPort> {
-        if self.local.network(request.address).is_some() {
-            return Vec::new();
-        }
         let own = |port| self.local.datagram_port(SocketAddr::new(request.address, port));
         numbers(&request.declared, is_udp).into_iter().map(own).collect()
     }
@@ -77,10 +70,6 @@ impl Starter {
 
     /// Opens the ports of the machine that a command declares, which has sockets of its own at the pod's address.
     pub(super) fn open_own(&self, request: &Request) -> Vec<OpenPort> {
-        if self.local.network(request.address).is_some() {
-            self.tell_unopened(request, |_| true);
-            return Vec::new();
-        }
         let wanted = |is_wanted| host_ports(&request.declared, is_wanted, self.host.address).collect();
         self.open_all(request, &Way::Here(self.local.clone()), wanted)
     }

@@ -210,8 +210,12 @@ impl Api {
         let state = self.state.lock().unwrap();
         let items: Vec<_> = match plural {
             "pods" => state.pods.values().cloned().collect(),
-            _ => vec![json!({"metadata": {"name": "kubernetes", "namespace": "default"},
-                             "spec": {"clusterIP": "127.43.0.1", "ports": [{"name": "https", "port": 443}]}})],
+            _ => vec![
+                json!({"metadata": {"name": "kubernetes", "namespace": "default"},
+                             "spec": {"clusterIP": "127.43.0.1", "ports": [{"name": "https", "port": 443}]}}),
+                json!({"metadata": {"name": "web", "namespace": "ns"},
+                             "spec": {"clusterIP": "127.43.0.2", "ports": [{"port": 80}]}}),
+            ],
         };
         json_body(&json!({"kind": "List", "apiVersion": "v1", "items": items,
                           "metadata": {"resourceVersion": state.version.to_string()}}))

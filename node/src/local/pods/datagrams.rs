@@ -1,7 +1,7 @@
 //! Ports at which containers of this node take datagrams by sockets of their own.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, PoisonError};
 
 use super::{LocalPods, Shared};
@@ -26,7 +26,13 @@ impl LocalPods {
     /// Whether a container of this node takes datagrams at the address. Where none does, none may be sent: another
     /// program of this machine, one that has the port on all addresses, could be the one who gets them.
     pub fn takes_datagrams(&self, addr: SocketAddr) -> bool {
-        self.shared.datagrams.read().unwrap_or_else(PoisonError::into_inner).contains(&addr)
+        self.shared.datagrams.read().unwrap_or_else(PoisonError::into_inner).contains_key(&addr)
+    }
+
+    /// The addresses at which WebAssembly guests of this pod take datagrams.
+    pub(crate) fn guests_taking_at(&self, addr: IpAddr) -> Vec<SocketAddr> {
+        let taken = self.shared.datagrams.read().unwrap_or_else(PoisonError::into_inner);
+        taken.iter().filter(|(at, by_guest)| **by_guest && at.ip() == addr).map(|(at, _)| *at).collect()
     }
 }
 
@@ -38,7 +44,18 @@ impl DatagramPort {
 
     /// Says that the container takes datagrams there now. The kernel has seen to it that only one socket does.
     pub fn taking(&self) -> Taking {
-        self.shared.datagrams.write().unwrap_or_else(PoisonError::into_inner).insert(self.addr);
+        self.take(false)
+    }
+
+    /// The same for the socket of a WebAssembly guest, which is not in the network that its pod may have.
+    pub fn taking_by_guest(&self) -> Taking {
+        let taking = self.take(true);
+        self.shared.refurnish(self.addr.ip());
+        taking
+    }
+
+    fn take(&self, by_guest: bool) -> Taking {
+        self.shared.datagrams.write().unwrap_or_else(PoisonError::into_inner).insert(self.addr, by_guest);
         Taking(self.clone())
     }
 }

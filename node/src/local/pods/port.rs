@@ -33,6 +33,15 @@ impl LocalPods {
     }
 }
 
+impl Slot {
+    fn set_listening(&self, is_listening: bool) {
+        self.is_listening.store(is_listening, Ordering::Release);
+        if let Some(shared) = self.shared.upgrade() {
+            shared.refurnish(self.addr.ip());
+        }
+    }
+}
+
 impl Port {
     /// The address.
     pub fn addr(&self) -> SocketAddr {
@@ -42,7 +51,7 @@ impl Port {
     /// Says that the container listens there now. Only while it does may anybody be sent there: otherwise another
     /// program of this machine, one that listens on all addresses, could be the one who answers.
     pub fn listening(&self) -> Listening {
-        self.slot.is_listening.store(true, Ordering::Release);
+        self.slot.set_listening(true);
         Listening { slot: self.slot.clone() }
     }
 
@@ -60,7 +69,7 @@ impl Drop for Port {
 
 impl Drop for Listening {
     fn drop(&mut self) {
-        self.slot.is_listening.store(false, Ordering::Release);
+        self.slot.set_listening(false);
     }
 }
 

@@ -135,6 +135,12 @@ impl Pool {
         Ok(given.send())
     }
 
+    /// Whether there may be no other instance until one has gone, of which `freed` tells.
+    pub(super) fn is_full(&self) -> bool {
+        let seats = self.seats();
+        !seats.closed && seats.all.len() >= self.most
+    }
+
     /// Gives a request to a new instance, or back if there are to be no more.
     pub(super) fn seat(
         self: &Arc<Self>,
@@ -142,11 +148,7 @@ impl Pool {
         sender: ResponseSender,
     ) -> Result<(Asking, Seated), Back> {
         let mut seats = self.seats();
-        // One that has answered its last is about to go.
-        let has_work = |seat: &&Seat| seat.working_on > 0;
-        if seats.closed
-            || (seats.all.len() >= self.most && seats.all.iter().filter(has_work).count() >= self.most)
-        {
+        if seats.closed || seats.all.len() >= self.most {
             return Err(Box::new((request, sender)));
         }
         let id = seats.next_id;
@@ -192,6 +194,7 @@ impl Pool {
     /// Forgets a seat whose worker has ended.
     pub(super) fn remove(&self, id: u64) {
         self.seats().all.retain(|seat| seat.id != id);
+        self.freed.notify_one();
     }
 
     /// Lets the instances end once they have answered what they were asked.

@@ -1,11 +1,18 @@
 //! `wasi:sockets/types@0.3`: the same grants as for the sockets of WASI 0.2.
 
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
 
 use futures::FutureExt;
 use isopod_spec::component::WASI3_VERSION;
-use wasmtime::component::{Accessor, Linker, LinkerInstance, Resource, ResourceType};
+use tokio::sync::oneshot;
+use wasmtime::component::{
+    Access, Accessor, FutureConsumer, FutureReader, Linker, LinkerInstance, Resource, ResourceType, Source,
+    StreamReader,
+};
+use wasmtime::{AsContextMut as _, StoreContextMut};
 use wasmtime_wasi::p3::bindings::sockets::types::{
     self, ErrorCode, HostTcpSocket, HostTcpSocketWithStore, HostUdpSocket, HostUdpSocketWithStore,
     IpAddressFamily, IpSocketAddress,
@@ -70,10 +77,16 @@ impl Guest {
         Ok(socket)
     }
 
+    /// What is known of a socket. One that is not known was accepted.
+    fn open3(&mut self, rep: u32) -> &Open {
+        let accepted = &self.grants.sockets().accepted;
+        let permit = || accepted.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        self.open.entry(rep).or_insert_with(|| permit().map(Open::new).unwrap_or_default())
+    }
+
     fn drop_tcp3(&mut self, rep: u32) -> wasmtime::Result<()> {
-        if self.open.remove(&rep).is_none() {
-            self.grants.sockets().accepted.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        }
+        self.open3(rep);
+        self.open.remove(&rep);
         HostTcpSocket::drop(&mut view(self), Resource::new_own(rep))
     }
 
@@ -175,6 +188,64 @@ async fn receive(
     Ok((data, from.into()))
 }
 
+/// How a stream of a socket has ended.
+type Ended = Result<(), ErrorCode>;
+
+/// Passes that on, and keeps the socket's permit until then.
+struct Keeping {
+    _permit: Option<Arc<Permit>>,
+    guest: Option<oneshot::Sender<Ended>>,
+}
+
+impl FutureConsumer<Guest> for Keeping {
+    type Item = Ended;
+
+    fn poll_consume(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        store: StoreContextMut<'_, Guest>,
+        mut source: Source<'_, Ended>,
+        _: bool,
+    ) -> Poll<wasmtime::Result<()>> {
+        let mut ended = None;
+        source.read(store, &mut ended)?;
+        self._permit = None;
+        if let Some((guest, ended)) = self.guest.take().zip(ended) {
+            // It need not want to know.
+            let _ = guest.send(ended);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// The same future for the guest; the socket counts as open until it is ready.
+fn keeping(
+    mut store: StoreContextMut<'_, Guest>,
+    socket: u32,
+    ended: FutureReader<Ended>,
+) -> wasmtime::Result<FutureReader<Ended>> {
+    let (guest, told) = oneshot::channel();
+    let permit = store.data_mut().open3(socket).permit.clone();
+    ended.pipe(&mut store, Keeping { _permit: permit, guest: Some(guest) })?;
+    FutureReader::new(store, told)
+}
+
+fn add_streams(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+    type Sent = (Resource<TcpSocket>, StreamReader<u8>);
+    types.func_wrap("[method]tcp-socket.send", |mut store, (socket, data): Sent| {
+        let (rep, access) =
+            (socket.rep(), Access::<_, WasiSockets>::new(store.as_context_mut(), Guest::sockets));
+        let ended = <WasiSockets as HostTcpSocketWithStore<Guest>>::send(access, socket, data)?;
+        Ok((keeping(store, rep, ended)?,))
+    })?;
+    types.func_wrap("[method]tcp-socket.receive", |mut store, (socket,): (Resource<TcpSocket>,)| {
+        let (rep, access) =
+            (socket.rep(), Access::<_, WasiSockets>::new(store.as_context_mut(), Guest::sockets));
+        let (data, ended) = <WasiSockets as HostTcpSocketWithStore<Guest>>::receive(access, socket)?;
+        Ok(((data, keeping(store, rep, ended)?),))
+    })
+}
+
 /// As the guest is told of it.
 fn told<T>(guest: &mut Guest, result: SocketResult<T>) -> wasmtime::Result<(Result<T, ErrorCode>,)> {
     Ok((match result {
@@ -186,6 +257,7 @@ fn told<T>(guest: &mut Guest, result: SocketResult<T>) -> wasmtime::Result<(Resu
 pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     let mut types = linker.instance(&format!("wasi:sockets/types@{WASI3_VERSION}"))?;
     add_tcp(&mut types)?;
+    add_streams(&mut types)?;
     add_udp(&mut types)
 }
 

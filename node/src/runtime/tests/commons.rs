@@ -52,7 +52,7 @@ async fn containers_that_take_all_descriptors_they_get_leave_some_for_others() {
         hoards.push((hoard(&container, "files").await, container));
     }
     let counts: Vec<_> = hoards.iter().map(|((count, _), _)| *count).collect();
-    assert_eq!(counts, [199, 163, 31]);
+    assert_eq!(counts, [199, 131, 31]);
     assert_eq!(text(get(&start().await, "/read?/data/f").await.unwrap()).await, "text");
 }
 
@@ -70,6 +70,22 @@ async fn a_guest_of_wasi_0_3_is_held_to_its_descriptors_and_keeps_no_thread_by_a
     let log = node.log().await;
     let said = "151 names, 150 folders; 799 files, then ErrorCode::Quota; 799 listings, then Err(ErrorCode::Quota)\n";
     assert!(log.ends_with(said), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_socket_counts_for_as_long_as_a_stream_keeps_it_open() {
+    let (node, _folder) = node_with_folder(OPEN_FILES);
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let at = listener.local_addr().unwrap();
+    node.network.connections.lock().unwrap().insert(([127, 43, 0, 9], 80).into(), at);
+    tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+    let args = vec!["streams".into(), "back.ns:80".into()];
+    end(&node.start("command3", |spec| spec.args = args).await).await;
+    let log = node.log().await;
+    let count: usize =
+        log.lines().last().and_then(|said| said.strip_suffix(" streams")?.parse().ok()).unwrap();
+    // Each takes three while its relay lasts.
+    assert!((200 / 3..200).contains(&count), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -242,9 +242,13 @@ async fn stopping_drains_then_cancels() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn instances_leave_nothing_for_those_after_them() {
     let node = Node::with(|config| config.live_instances = 1);
-    let (a, b) = (node.start("unruly", |_| ()).await, node.start("unruly", |_| ()).await);
-    for container in [&a, &b, &a, &b] {
-        assert_eq!(text(get(container, "/canary").await.unwrap()).await, "0\n");
+    // Each engine has a pool of its own, here of one slot.
+    for guest in ["unruly", "service3"] {
+        let (a, b) = (node.start(guest, |_| ()).await, node.start(guest, |_| ()).await);
+        for container in [&a, &b, &a, &b] {
+            let found = text(get(container, "/canary").await.unwrap()).await;
+            assert_eq!(found, "0 filled, 0 zeroed, 0 added\n", "{guest}");
+        }
     }
 }
 

@@ -128,6 +128,16 @@ async fn a_runtime_started_again_finds_the_compiled_code() {
     // The bytes are not even looked at.
     let loaded = again.prepare(artifact.digest(), Bytes::new()).await.unwrap();
     assert_eq!(loaded.world(), World::Http);
+    for (runtime, hits, misses) in [(&node.runtime, 0, 1), (&again, 1, 0)] {
+        let told = crate::metrics::text(&[&crate::metrics::registry(runtime)]).unwrap();
+        for line in [
+            format!("isopod_runtime_code_cache_hits_total {hits}\n"),
+            format!("isopod_runtime_code_cache_misses_total {misses}\n"),
+            format!("isopod_runtime_compile_duration_seconds_count {misses}\n"),
+        ] {
+            assert!(told.contains(&line), "{line} in {told}");
+        }
+    }
     let spec = ContainerSpec {
         pod: pod(),
         name: "c".into(),

@@ -17,6 +17,7 @@ impl wasip3::exports::cli::run::Guest for Command {
             ["tell", target, text] => Some(network::tell(target, text).await),
             ["answer", addr] => Some(network::answer(addr).await),
             ["sockets"] => Some(Ok(network::sockets())),
+            ["streams", target] => Some(network::streams(target).await),
             ["files"] => Some(files::hoard().await),
             _ => None,
         };

@@ -53,6 +53,21 @@ pub async fn ask(target: &str, text: &str) -> Said {
     }
 }
 
+/// Connects until it may not, and keeps of each socket only what it receives by.
+pub async fn streams(target: &str) -> Said {
+    let (remote, mut kept) = (remote(target).await?, Vec::new());
+    while kept.len() < 1000
+        && let Ok(socket) = TcpSocket::create(IpAddressFamily::Ipv4)
+        && socket.connect(IpSocketAddress::Ipv4(remote)).await.is_ok()
+    {
+        kept.push(socket.receive().0);
+        // The other side hears of the end, and closes too.
+        let (_, nothing) = wit_stream::new();
+        let _ = socket.send(nothing).await;
+    }
+    Ok(format!("{} streams", kept.len()))
+}
+
 /// Answers each connection with what comes over it, all of them at a time.
 pub async fn echo(addr: &str) -> Said {
     let mut clients = {

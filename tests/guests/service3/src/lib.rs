@@ -1,5 +1,8 @@
 //! A web service of WASI 0.3: what tests of the runtime ask it for.
 
+#[path = "../../canary.rs"]
+mod canary;
+
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use wasip3::http::client;
@@ -39,6 +42,8 @@ impl wasip3::exports::http::handler::Guest for Service {
                 let found = wasip3::sockets::ip_name_lookup::resolve_addresses(query.to_owned()).await;
                 Ok(text(format!("{found:?}\n")))
             }
+            // Looks for what another instance left in memory; then leaves its own mark there.
+            "/canary" => Ok(text(canary::look())),
             "/trap" => core::arch::wasm32::unreachable(),
             "/fail" => Err(ErrorCode::InternalError(Some("as asked".into()))),
             _ => Ok(text("calm\n".into())),

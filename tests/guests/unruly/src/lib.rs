@@ -1,4 +1,8 @@
 //! A web service that misbehaves as its path says: what tests of the runtime ask it for.
+
+#[path = "../../canary.rs"]
+mod canary;
+
 use std::io::{Read as _, Write as _};
 
 use wasip2::clocks::monotonic_clock;
@@ -126,7 +130,7 @@ impl Guest for Unruly {
                 Answer::text(out, &format!("{env:?} {:?} {here:?}\n", std::env::args().collect::<Vec<_>>()));
             }
             // Looks for what another instance left in memory; then leaves its own mark there.
-            "/canary" => Answer::text(out, &format!("{}\n", canary())),
+            "/canary" => Answer::text(out, &canary::look()),
             // The query's number of lines on standard output.
             "/flood" => {
                 for i in 0..query.parse().unwrap_or(0) {
@@ -384,25 +388,6 @@ fn hog() {
     loop {
         kept.push(std::hint::black_box(vec![1u8; 1 << 20]));
     }
-}
-
-const MARK: u8 = 0xA5;
-const PAGES: usize = 64;
-
-/// How many bytes of fresh memory have the mark.
-fn canary() -> usize {
-    let old = core::arch::wasm32::memory_grow(0, PAGES);
-    let start = (old * 64 * 1024) as *mut u8;
-    let mut seen = 0;
-    for i in 0..PAGES * 64 * 1024 {
-        // The pages were just added: they are ours, and nobody else's.
-        unsafe {
-            let byte = start.add(i);
-            seen += usize::from(byte.read_volatile() == MARK);
-            byte.write_volatile(MARK);
-        }
-    }
-    seen
 }
 
 fn fetch(target: &str) -> String {

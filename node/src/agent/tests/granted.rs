@@ -1,0 +1,39 @@
+//! What a pod says reaches its container.
+
+use super::*;
+use crate::usage::Source;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_without_service_links_is_told_of_the_api_server_alone() {
+    let fixture = Fixture::new().await;
+    for (name, links, web) in [
+        ("unsaid", json!(null), "127.43.0.2"),
+        ("with", json!(true), "127.43.0.2"),
+        ("without", json!(false), "$(WEB_SERVICE_HOST)"),
+    ] {
+        let mut spec = tool(&["args", "$(KUBERNETES_SERVICE_HOST)", "$(WEB_SERVICE_HOST)"]);
+        spec["enableServiceLinks"] = links;
+        fixture.api.create_pod(name, spec);
+        fixture.api.pod(name, |pod| pod["status"]["phase"] == "Succeeded").await;
+        assert_eq!(fixture.log(name).await, format!("{:?}\n", ["c", "args", "127.43.0.1", web]), "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cpu_request_of_a_component_is_its_share() {
+    let fixture = Fixture::new().await;
+    for (name, resources, weight) in [
+        ("nothing", json!({}), 2),
+        ("request", json!({"requests": {"cpu": "250m"}}), 256),
+        ("both", json!({"requests": {"cpu": "500m"}, "limits": {"cpu": "2"}}), 512),
+        ("limit", json!({"limits": {"cpu": "2"}}), 2048),
+    ] {
+        let hello = container("registry.local/hello:v1", json!({"resources": resources}));
+        fixture.api.create_pod(name, json!({"containers": [hello]}));
+        fixture.api.pod(name, is_ready).await;
+        let pods = fixture.ask.pods().await.unwrap();
+        let known = pods.iter().find(|known| known.pod.name == name).unwrap();
+        let Source::Wasm(meter, _) = &known.running[0].source else { panic!("it is a component") };
+        assert_eq!(meter.cpu_weight(), weight, "{name}");
+    }
+}

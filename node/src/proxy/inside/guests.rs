@@ -1,0 +1,69 @@
+//! The way from a pod's network to the sockets of its own WebAssembly guests.
+//!
+//! Those are on the machine's network, at the pod's address: a guest may listen before anybody knows that its pod has a Docker
+//! container, and it outlives a sandbox. So their ports are opened inside too, at that address and at localhost, and lead out.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+
+use tokio::net::TcpSocket;
+use tokio_util::sync::DropGuard;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{House, Inside};
+use crate::datagrams::carry;
+use crate::local::LocalPods;
+use crate::namespace::LOCALHOST;
+use crate::proxy::datagrams::connected;
+use crate::proxy::splice;
+use crate::traffic::Stream;
+
+/// What is open for them in one network, by its address there.
+#[derive(Default)]
+pub(super) struct Guests {
+    connections: HashMap<SocketAddr, DropGuard>,
+    datagrams: HashMap<SocketAddr, AbortOnDropHandle<()>>,
+}
+
+impl Inside {
+    /// Opens the ports at which guests listen now, and closes the others. One that a Docker container has stays its own.
+    pub(super) async fn lead_to_guests(&self, house: &mut House) {
+        let local = &self.out.path.local;
+        for (at, guest) in missing(&mut house.guests.connections, local.listening_at(house.pod.addr)) {
+            let Ok(listener) = house.network.listen(at).await else { continue };
+            let guard = self.accept(house, listener, move |path, _, near, _, _| async move {
+                if let Err(error) = pass(&path.local, near, guest).await {
+                    tracing::debug!(%guest, %error, "a connection to a guest of the same pod ended early");
+                }
+            });
+            house.guests.connections.insert(at, guard);
+        }
+        for (at, guest) in missing(&mut house.guests.datagrams, local.guests_taking_at(house.pod.addr)) {
+            let Ok(socket) = house.network.datagrams(at).await else { continue };
+            let carry = carry(socket, move |_| Box::pin(connected(Some(guest.ip()), guest)));
+            house.guests.datagrams.insert(at, AbortOnDropHandle::new(tokio::spawn(carry)));
+        }
+    }
+}
+
+/// Closes what leads to none of the `guests`; returns the addresses that are not open yet, each with its guest.
+fn missing<T>(open: &mut HashMap<SocketAddr, T>, guests: Vec<SocketAddr>) -> Vec<(SocketAddr, SocketAddr)> {
+    open.retain(|at, _| guests.iter().any(|guest| guest.port() == at.port()));
+    let both = |guest: SocketAddr| [(guest, guest), (SocketAddr::new(LOCALHOST, guest.port()), guest)];
+    guests.into_iter().flat_map(both).filter(|(at, _)| !open.contains_key(at)).collect()
+}
+
+async fn pass(local: &LocalPods, near: Stream, guest: SocketAddr) -> io::Result<()> {
+    if !local.listens(guest) {
+        // Another program of the machine might answer.
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    let socket = TcpSocket::new_v4()?;
+    // From any other address it would be led back in.
+    socket.bind(SocketAddr::new(guest.ip(), 0))?;
+    let far = socket.connect(guest).await?;
+    far.set_nodelay(true)?;
+    near.set_nodelay()?;
+    splice::pass(near, far.into()).await
+}
