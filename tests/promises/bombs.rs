@@ -154,8 +154,6 @@ fn each_bomb_is_refused_and_the_member_goes_on() {
         }
     });
     server.kubectl(&["get", "configmap", "target"]).ok();
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("it runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("Linux says");
-    let most = line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") / 1024;
+    let most = server.peak_memory_mib();
     assert!(most < RESIDENT_MIB_MAX, "it once had {most} MiB");
 }

@@ -68,6 +68,10 @@ fn a_docker_pod_serves_logs_and_leaves_nothing() {
         let log = cluster.kubectl(&["logs", "web"]).ok();
         if log == "begins\n" { Ok(()) } else { Err(log) }
     });
+    eventually("the node lists the daemon's image", || {
+        let names = cluster.field("nodes", "{.items[*].status.images[*].names}");
+        if names.contains(BUSYBOX) { Ok(()) } else { Err(names) }
+    });
     cluster.kubectl(&["delete", "pod", "web", "--timeout=60s"]).ok();
     eventually("no container is left", || {
         let left = containers(&docker);

@@ -1,4 +1,4 @@
-//! Probes, hooks and forwarded ports of containers that run in Docker.
+//! Probes, hooks and forwarded ports of containers that run in Docker, and what becomes of them when their daemon dies.
 
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 
@@ -87,4 +87,34 @@ fn an_image_of_a_registry_is_asked_for_again_where_the_policy_says_so() {
     cluster.await_ready("here");
     run_script(&cluster, "always", SERVE, "    imagePullPolicy: Always", "");
     cluster.await_event("always", &format!("Failed: Failed to pull image \"{BUSYBOX}\""));
+}
+
+#[test]
+fn containers_come_back_after_the_daemon_was_killed() {
+    let Some(mut docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    let await_runtimes =
+        |names| cluster.await_field("nodes", "{.items[*].status.runtimeHandlers[*].name}", names);
+    let port = "    ports: [{containerPort: 8080}]";
+    run_script(&cluster, "web", SERVE, port, "");
+    cluster.await_ready("web");
+    cluster.await_answer("web", "/name");
+    await_runtimes("wasm docker");
+    docker.kill_and_restart(|| {
+        await_runtimes("wasm");
+        assert_eq!(
+            cluster.curl("web", "default", "/name"),
+            (200, "web\n".to_owned()),
+            "it outlives the daemon"
+        );
+        run_script(&cluster, "meanwhile", SERVE, port, "");
+    });
+    await_runtimes("wasm docker");
+    cluster.await_field("pod/web", RESTARTS, "1");
+    for pod in ["web", "meanwhile"] {
+        cluster.await_ready(pod);
+        assert_eq!(cluster.await_answer(pod, "/name"), format!("{pod}\n"));
+    }
+    let running = docker.docker(&["ps", "--format", "{{.Names}}"]).ok();
+    assert_eq!(running.lines().count(), 4, "a sandbox and a container for each:\n{running}");
 }

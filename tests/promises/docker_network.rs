@@ -3,7 +3,7 @@
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 use isopod_tests::{Cluster, Options, eventually};
 
-use super::docker::SERVE;
+use super::docker::{SERVE, cluster};
 
 /// What `command` says in a container, once it succeeds.
 #[track_caller]
@@ -79,4 +79,68 @@ spec: {{selector: {{app: nobody}}, ports: [{{port: 80}}]}}
     // Who waits for a Service by connecting to it is not told that it is there before it is.
     let answer = cluster.kubectl(&["exec", "db-1", "--", "wget", "-q", "-O", "-", "http://nobody/"]);
     assert!(answer.stderr.contains("Connection refused"), "{}", answer.stderr);
+}
+
+#[test]
+fn sockets_of_webassembly_commands_share_localhost_with_docker_containers() {
+    let Some(docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    cluster.push_guest("tool");
+    let serve = serde_json::to_string(SERVE).expect("a text");
+    // The sidecar listens before the pod has a network, the others after.
+    cluster.apply(&format!(
+        "
+apiVersion: v1
+kind: Pod
+metadata: {{name: both}}
+spec:
+  terminationGracePeriodSeconds: 1
+  restartPolicy: Never
+  initContainers:
+  - name: early
+    image: registry.local/tool:v1
+    restartPolicy: Always
+    args: [echo, '0.0.0.0:7001']
+    ports: [{{containerPort: 7001}}]
+    startupProbe: {{tcpSocket: {{port: 7001}}, periodSeconds: 1, failureThreshold: 60}}
+  - name: docker
+    image: {BUSYBOX}
+    restartPolicy: Always
+    command: [sh, -c, {serve}]
+    startupProbe: {{tcpSocket: {{port: 8080}}, periodSeconds: 1, failureThreshold: 60}}
+  - {{name: asks, image: 'registry.local/tool:v1', args: [ask, 'localhost:8080', \"GET /name HTTP/1.0\\n\"]}}
+  containers:
+  - name: late
+    image: registry.local/tool:v1
+    args: [echo, '0.0.0.0:7002']
+    ports: [{{containerPort: 7002}}]
+    readinessProbe: {{tcpSocket: {{port: 7002}}, periodSeconds: 1}}
+  - name: datagrams
+    image: registry.local/tool:v1
+    args: [answer, '0.0.0.0:7003']
+    ports: [{{containerPort: 7003, protocol: UDP}}]
+"
+    ));
+    cluster.await_ready("both");
+    let asked = cluster.kubectl(&["logs", "both", "-c", "asks"]).ok();
+    assert!(asked.contains("200 OK"), "{asked}");
+    let inside =
+        |script: &str| cluster.kubectl(&["exec", "both", "-c", "docker", "--", "sh", "-c", script]).stdout;
+    for port in [7001, 7002] {
+        eventually("the command answers on localhost", || {
+            let said = inside(&format!("echo hi | nc -w 2 127.0.0.1 {port}"));
+            if said == "hi, hi\n" { Ok(()) } else { Err(said) }
+        });
+    }
+    // It answers with the question, twice.
+    eventually("the command answers datagrams on localhost", || {
+        let said = inside("nslookup -type=a example.com 127.0.0.1:7003");
+        if said.contains("Parse error") { Ok(()) } else { Err(said) }
+    });
+    let address = cluster.field("pod/both", "{.status.podIP}");
+    let tell = format!("{address}:7002");
+    let run = ["run", "other", "--image=registry.local/tool:v1", "--restart=Never", "--", "ask", &tell, "ho"];
+    cluster.kubectl(&run).ok();
+    cluster.await_field("pod/other", "{.status.phase}", "Succeeded");
+    assert_eq!(cluster.kubectl(&["logs", "other"]).ok(), "ho, ho\n");
 }

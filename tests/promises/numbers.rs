@@ -54,10 +54,10 @@ spec:
 ";
 
 /// A request that keeps a component busy, until this is dropped or half a minute has passed.
-struct Load(Child);
+pub(super) struct Load(Child);
 
 impl Load {
-    fn on(cluster: &Cluster, service: &str) -> Load {
+    pub(super) fn at(cluster: &Cluster, service: &str, path: &str) -> Load {
         let mut curl = Command::new("curl");
         curl.args([
             "--silent",
@@ -66,7 +66,7 @@ impl Load {
             "--header",
             &format!("Host: {service}.default.localhost"),
         ]);
-        let curl = curl.arg(format!("{}/spin", cluster.fact("ingress"))).stdout(Stdio::null()).spawn();
+        let curl = curl.arg(format!("{}{path}", cluster.fact("ingress"))).stdout(Stdio::null()).spawn();
         Load(curl.expect("curl starts"))
     }
 }
@@ -94,7 +94,7 @@ fn kubectl_top_shows_what_is_used_and_an_autoscaler_follows_it() {
     cluster.kubectl(&["rollout", "status", "deployment/busy", "--timeout=60s"]).ok();
     cluster.await_answer("busy", "/count");
     assert_ne!(cluster.curl("busy", "default", "/trap").0, 200);
-    let _load = Load::on(&cluster, "busy");
+    let _load = Load::at(&cluster, "busy", "/spin");
     let table = eventually("kubectl top shows the load", || {
         let top = cluster.kubectl(&["top", "pods"]);
         let used = millicores(&top.stdout, "busy-", 1);
@@ -175,7 +175,12 @@ fn numbers_for_prometheus(cluster: &Cluster) {
     for (path, parts) in [
         (
             "metrics",
-            &["kubelet_running_pods ", "kubelet_pod_start_duration_seconds_bucket", "kubelet_node_name"][..],
+            &[
+                "kubelet_running_pods ",
+                "kubelet_pod_start_duration_seconds_bucket",
+                "kubelet_node_name",
+                "kubelet_runtime_operations_total{operation_type=\"pull_image\"}",
+            ][..],
         ),
         (
             "metrics/cadvisor",
@@ -201,6 +206,8 @@ fn numbers_for_prometheus(cluster: &Cluster) {
     let told = get("metrics/cadvisor");
     let traps: f64 = told.lines().filter_map(|line| value(line, "isopod_container_traps_total{")).sum();
     assert_eq!(traps, 1.0, "{told}");
+    let periods: f64 = told.lines().filter_map(|line| value(line, "container_cpu_cfs_periods_total{")).sum();
+    assert!(periods > 0.0, "{told}");
 }
 
 #[test]

@@ -18,6 +18,8 @@ const FLOOD: usize = 80;
 const QUIET: usize = 30;
 /// Longest wait for anything.
 const DEADLINE: Duration = Duration::from_secs(60);
+/// Several times what a member needs for all of this.
+const RESIDENT_MIB_MAX: u64 = 500;
 
 fn config_maps(client: Client) -> Api<ConfigMap> {
     Api::namespaced(client, "default")
@@ -93,25 +95,29 @@ fn a_flood_is_turned_away_while_others_work_watch_and_ask_for_health() {
         }
         let own = client_as(&server.kubeconfig(), "quiet").await;
         let admin = client(&server.kubeconfig()).await;
+        let flooder = client_as(&server.kubeconfig(), "flood").await;
         let health = async {
-            for _ in 0..QUIET {
+            // From now on the seats and the queue of the one who floods are full; health needs neither.
+            while turned_away.load(Ordering::Relaxed) == 0 {
+                tokio::task::yield_now().await;
+            }
+            for caller in [&admin, &flooder].repeat(QUIET) {
                 let request = kube::api::Request::new("/readyz").get("any", &GetParams::default());
                 let mut request = request.expect("a request can be made");
                 *request.uri_mut() = "/readyz".parse().expect("a path");
-                assert_eq!(admin.request_text(request).await.expect("healthy"), "ok");
+                assert_eq!(caller.request_text(request).await.expect("healthy"), "ok");
             }
         };
         let meanwhile =
             async { tokio::join!(watch(config_maps(own.clone())), quiet(config_maps(own)), health) };
         tokio::time::timeout(DEADLINE, meanwhile).await.expect("nobody waits for the flood");
-        while turned_away.load(Ordering::Relaxed) == 0 {
-            tokio::task::yield_now().await;
-        }
         stop.store(true, Ordering::Relaxed);
         while let Some(ended) = floods.join_next().await {
             ended.expect("every answer is a success, or 429");
         }
     });
+    let most = server.peak_memory_mib();
+    assert!(most < RESIDENT_MIB_MAX, "it once had {most} MiB");
     let metrics = server.kubectl(&["get", "--raw", "/metrics"]).ok();
     let rejected = |line: &&str| {
         line.starts_with("apiserver_flowcontrol_rejected_requests_total{priority_level=\"users\"")

@@ -64,7 +64,18 @@ spec:
     ] {
         assert!(told.success && told.stderr.contains(words), "{}", told.stderr);
     }
-    let fewer = pods("hostPID: false", "securityContext: {runAsNonRoot: true, capabilities: {drop: [ALL]}}");
+    for (names, fields) in [
+        ("dnsPolicy: None, dnsConfig: {nameservers: [127.0.0.8]}", "dnsConfig, dnsPolicy"),
+        ("dnsPolicy: Default, hostAliases: [{ip: 127.0.0.9, hostnames: [db]}]", "hostAliases, dnsPolicy"),
+    ] {
+        let told = cluster.kubectl_with(&["apply", "-f", "-"], &pods(names, "args: [a]"));
+        let words = format!("Warning: spec.template.spec: no effect on a WebAssembly component: {fields}\n");
+        assert!(told.success && told.stderr.contains(&words), "{}", told.stderr);
+    }
+    let fewer = pods(
+        "hostPID: false, dnsPolicy: ClusterFirst, dnsConfig: {}",
+        "securityContext: {runAsNonRoot: true, capabilities: {drop: [ALL]}}",
+    );
     let told = cluster.kubectl_with(&["apply", "-f", "-"], &fewer);
     assert!(told.success && told.stderr.is_empty(), "{}", told.stderr);
 }

@@ -120,7 +120,7 @@ fn each_request_gets_a_fresh_instance() {
     deploy_unruly(&cluster);
     for _ in 0..5 {
         // It counts the bytes that another instance marked, then marks its own.
-        assert_eq!(cluster.await_answer("unruly", "/canary"), "0\n");
+        assert_eq!(cluster.await_answer("unruly", "/canary"), "0 filled, 0 zeroed, 0 added\n");
     }
 }
 

@@ -95,6 +95,11 @@ impl Cluster {
         self.child.id()
     }
 
+    /// Whether that process still runs.
+    pub fn lives(&mut self) -> bool {
+        self.child.try_wait().expect("a child can be asked").is_none()
+    }
+
     /// Runs the real kubectl.
     #[track_caller]
     pub fn kubectl(&self, args: &[&str]) -> Outcome {

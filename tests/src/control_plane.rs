@@ -114,6 +114,13 @@ impl Server {
         self.child.id()
     }
 
+    /// The most memory that the process has had so far.
+    pub fn peak_memory_mib(&self) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("it runs");
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("Linux says");
+        line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") / 1024
+    }
+
     /// Sends it a signal by its name, as `STOP`.
     #[track_caller]
     pub fn signal(&self, name: &str) {

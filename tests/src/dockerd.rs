@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::io::Write as _;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -75,6 +76,23 @@ impl Dockerd {
     pub fn restart(&mut self, meanwhile: impl FnOnce()) {
         self.end();
         meanwhile();
+        self.begin_again();
+    }
+
+    /// SIGKILL: its containers and their shims run on. Starts it again after `meanwhile`, and it ends them then.
+    #[track_caller]
+    pub fn kill_and_restart(&mut self, meanwhile: impl FnOnce()) {
+        self.child.kill().expect("a child can be killed");
+        self.child.wait().expect("a child can be waited for");
+        // Only a daemon can clear away what this one has left, so one comes also if the test fails.
+        let outcome = catch_unwind(AssertUnwindSafe(meanwhile));
+        self.begin_again();
+        if let Err(failure) = outcome {
+            resume_unwind(failure);
+        }
+    }
+
+    fn begin_again(&mut self) {
         self.child = spawn(self.folder.path());
         self.await_answer();
     }
@@ -126,9 +144,11 @@ impl Drop for Dockerd {
             self.docker(&args);
         }
         self.end();
-        // The daemon leaves this one behind, and its folder could not be deleted.
-        let namespace = self.folder.path().join("exec/netns/default");
-        Command::new("umount").arg("--lazy").arg(namespace).stderr(Stdio::null()).status().ok();
+        // The daemon leaves the first behind, one that was killed both, and its folder could not be deleted.
+        for mount in ["exec/netns/default", "data"] {
+            let mount = self.folder.path().join(mount);
+            Command::new("umount").arg("--lazy").arg(mount).stderr(Stdio::null()).status().ok();
+        }
     }
 }
 

@@ -1,0 +1,84 @@
+//! A pod that means harm fails alone: its neighbour answers all the while. `bench/src/hostile.rs` says how quickly.
+
+use isopod_tests::{Cluster, eventually};
+
+use crate::kubectl::deploy_hello;
+use crate::numbers::Load;
+
+/// Requests of one attack at a time.
+const AT_A_TIME: usize = 3;
+
+/// The attacks that end: the path, and the status and the beginning of its answer.
+const ATTACKS: [(&str, u16, &str); 6] = [
+    ("/hog", 500, ""),
+    ("/recurse", 500, ""),
+    ("/host-memory?headers", 500, ""),
+    ("/handles", 500, ""),
+    ("/flood?20000", 200, "flooded"),
+    ("/storm?200", 200, "200 answered"),
+];
+
+/// The attacker, and `back.ns`, where its storms go.
+const PODS: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: unruly, labels: {app: unruly}}
+spec: {containers: [{name: c, image: 'registry.local/unruly:v1', resources: {limits: {memory: 64Mi}}}]}
+---
+{apiVersion: v1, kind: Service, metadata: {name: unruly}, spec: {selector: {app: unruly}, ports: [{port: 80}]}}
+---
+{apiVersion: v1, kind: Namespace, metadata: {name: ns}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: back, namespace: ns, labels: {app: back}}
+spec: {containers: [{name: c, image: 'registry.local/hello:v1'}]}
+---
+{apiVersion: v1, kind: Service, metadata: {name: back, namespace: ns}, spec: {selector: {app: back}, ports: [{port: 80}]}}
+";
+
+#[track_caller]
+fn assert_hello_answers(cluster: &Cluster, beside: &str) {
+    let (status, body) = cluster.curl("hello", "hello", "/");
+    assert!(status == 200 && body.starts_with("Hello from hello-"), "beside {beside}: {status} {body}");
+}
+
+#[test]
+fn hello_answers_beside_every_attack_of_a_neighbour() {
+    let mut cluster = Cluster::start();
+    deploy_hello(&cluster);
+    cluster.push_guest("unruly");
+    cluster.apply(PODS);
+    for (service, namespace) in [("hello", "hello"), ("back", "ns"), ("unruly", "default")] {
+        eventually(&format!("{service} answers"), || match cluster.curl(service, namespace, "/") {
+            (200, _) => Ok(()),
+            (status, body) => Err(format!("{status} {body}")),
+        });
+    }
+
+    let spinners = [(); AT_A_TIME].map(|()| Load::at(&cluster, "unruly", "/spin-aloud"));
+    eventually("all of them spin", || {
+        assert_hello_answers(&cluster, "endless loops");
+        let log = cluster.kubectl(&["logs", "unruly"]).ok();
+        if log.matches("it spins").count() == AT_A_TIME { Ok(()) } else { Err(log) }
+    });
+    (0..20).for_each(|_| assert_hello_answers(&cluster, "endless loops"));
+    drop(spinners);
+
+    for (path, status, beginning) in ATTACKS {
+        std::thread::scope(|scope| {
+            let attackers = [(); AT_A_TIME].map(|()| scope.spawn(|| cluster.curl("unruly", "default", path)));
+            while !attackers.iter().all(|attacker| attacker.is_finished()) {
+                assert_hello_answers(&cluster, path);
+            }
+            for attacker in attackers {
+                let answer = attacker.join().expect("an attacker does not panic");
+                assert!(answer.0 == status && answer.1.starts_with(beginning), "{path}: {answer:?}");
+            }
+        });
+        assert_hello_answers(&cluster, path);
+    }
+    assert!(cluster.lives(), "the process is the one that was started");
+    let restarts = "jsonpath={.items[*].status.containerStatuses[0].restartCount}";
+    assert_eq!(cluster.kubectl(&["get", "pods", "-n", "hello", "-o", restarts]).ok(), "0 0 0");
+}

@@ -1,0 +1,94 @@
+//! Pods that come and go again and again leave nothing in the process. `bench/src/soak.rs` looks closer, and for longer.
+
+use isopod_tests::{Cluster, eventually};
+use serde_json::json;
+
+use crate::kubectl::deploy_hello;
+
+/// Pods that come and go together.
+const PODS: usize = 100;
+/// How often they do.
+const ROUNDS: usize = 10;
+/// Caches, pools and the store's history have their size after so many.
+const WARM: usize = 4;
+/// Each pod carries so much. The history, which rightly grows up to its limit, is then soon full, and a pod that is kept weighs.
+const BALLAST_BYTES: usize = 20_000;
+
+/// What the process has.
+#[derive(Debug)]
+struct Held {
+    descriptors: usize,
+    threads: usize,
+    /// Resident, without the pages of files, which the kernel takes and gives as it likes.
+    memory_kib: usize,
+}
+
+impl Held {
+    fn by(cluster: &Cluster) -> Held {
+        let process = format!("/proc/{}", cluster.pid());
+        let status = std::fs::read_to_string(format!("{process}/status")).expect("the kernel tells");
+        let number = |name: &str| {
+            let found = status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
+            found.and_then(|number| number.parse().ok()).expect("the process lives")
+        };
+        Held {
+            descriptors: std::fs::read_dir(format!("{process}/fd")).expect("the kernel tells").count(),
+            threads: number("Threads:"),
+            memory_kib: number("RssAnon:"),
+        }
+    }
+
+    /// Whether it is as `before`, but for what comes and goes by itself.
+    fn is_about(&self, before: &Held) -> bool {
+        // Two sets of threads for guests that compute start when the first one seems to.
+        let for_guests = 2 * std::thread::available_parallelism().map_or(1, usize::from);
+        self.descriptors <= before.descriptors + 16
+            && self.threads <= before.threads + for_guests + 16
+            && self.memory_kib <= before.memory_kib + 24 * 1024
+    }
+}
+
+/// Runs kubectl in the namespace of the sample.
+#[track_caller]
+fn kubectl(cluster: &Cluster, args: &[&str]) -> String {
+    cluster.kubectl(&[&["-n", "hello"], args].concat()).ok()
+}
+
+/// Each runs an instance, for its probe.
+fn pods_come(cluster: &Cluster) {
+    kubectl(cluster, &["scale", "deployment/hello", &format!("--replicas={PODS}")]);
+    let ready = format!("--for=jsonpath={{.status.readyReplicas}}={PODS}");
+    kubectl(cluster, &["wait", "deployment/hello", &ready, "--timeout=60s"]);
+}
+
+fn pods_go(cluster: &Cluster) {
+    kubectl(cluster, &["scale", "deployment/hello", "--replicas=0"]);
+    eventually("the pods are gone", || {
+        let first = kubectl(cluster, &["get", "--raw", "/api/v1/namespaces/hello/pods?limit=1"]);
+        let first: serde_json::Value = serde_json::from_str(&first).expect("a list");
+        if first["items"] == json!([]) { Ok(()) } else { Err(first["items"][0]["status"].to_string()) }
+    });
+    // Events stay for an hour, as they should: what is looked for is what else does.
+    kubectl(cluster, &["delete", "--raw", "/api/v1/namespaces/hello/events"]);
+}
+
+#[test]
+fn pods_that_come_and_go_leave_no_descriptors_threads_or_memory() {
+    let cluster = Cluster::start();
+    deploy_hello(&cluster);
+    pods_go(&cluster);
+    let metadata = json!({"annotations": {"ballast": "x".repeat(BALLAST_BYTES)}});
+    let patch = json!({"spec": {"template": {"metadata": metadata}}}).to_string();
+    kubectl(&cluster, &["patch", "deployment/hello", "-p", &patch]);
+    let rounds = (0..ROUNDS).map(|_| {
+        pods_come(&cluster);
+        pods_go(&cluster);
+        Held::by(&cluster)
+    });
+    let rounds: Vec<Held> = rounds.collect();
+    // Threads that blocked, and memory that is free, are given back after some seconds.
+    eventually("the process has what it had when it was warm", || {
+        let now = Held::by(&cluster);
+        if now.is_about(&rounds[WARM - 1]) { Ok(()) } else { Err(format!("{now:?} after {rounds:#?}")) }
+    });
+}
