@@ -213,6 +213,7 @@ async fn answer(api: &Api, mut call: Call) -> Response<ResponseBody> {
         if status.code >= 500 {
             tracing::warn!(path = call.path, method = %call.method, code = status.code, error = %status, "request failed");
         }
+        api.metrics.failed(|| subject(api, &route, &call), &status);
         Reply::status(&status)
     });
     let reply = match negotiate::prefers_yaml(call.header(&header::ACCEPT)) {

@@ -19,6 +19,7 @@ pub(crate) mod facts;
 mod garbage;
 mod horizontal_pod_autoscaler;
 pub(crate) mod job;
+mod load_balancer;
 mod namespace;
 mod namespace_defaults;
 mod node_lifecycle;
@@ -40,6 +41,7 @@ use k8s_openapi::api::core::v1::ReplicationController;
 use tokio::task::JoinSet;
 
 use self::replica_set::shell::ReplicaSetController;
+use self::runner::meters::WorkQueues;
 use self::runner::{AnyController, Controller, Shell};
 use crate::cache::feed::Feed;
 use crate::custom::controller::DefinitionController;
@@ -54,7 +56,7 @@ pub use self::node_lifecycle::Config as NodeConfig;
 pub(crate) fn spawn_all(tasks: &mut JoinSet<&'static str>, shell: &Shell, feed: &mut Feed, config: &Config) {
     let root_ca_pem = &config.bootstrap.root_ca_pem;
     let store = shell.objects.store().clone();
-    let mut starter = Starter { tasks, shell, feed };
+    let mut starter = Starter { tasks, shell, feed, queues: &config.queues };
     starter.start(deployment::shell::DeploymentController);
     starter.start(ReplicaSetController::<ReplicaSet>::default());
     starter.start(ReplicaSetController::<ReplicationController>::default());
@@ -70,6 +72,7 @@ pub(crate) fn spawn_all(tasks: &mut JoinSet<&'static str>, shell: &Shell, feed: 
     starter.start(endpoint_slice::shell::EndpointSliceController);
     starter.start(endpoint_mirror::EndpointMirror);
     starter.start(endpoints::shell::EndpointsController);
+    starter.start(load_balancer::LoadBalancers::default());
     starter.start(namespace::shell::NamespaceController::default());
     starter.start(namespace_defaults::NamespaceDefaults::new(root_ca_pem));
     starter.start(token_secrets::TokenSecrets::new(config.tokens.clone(), root_ca_pem));
@@ -86,6 +89,7 @@ struct Starter<'a> {
     tasks: &'a mut JoinSet<&'static str>,
     shell: &'a Shell,
     feed: &'a mut Feed,
+    queues: &'a WorkQueues,
 }
 
 impl Starter<'_> {
@@ -95,8 +99,9 @@ impl Starter<'_> {
 
     fn spawn(&mut self, controller: Box<dyn AnyController>) {
         let (name, shell, batches) = (controller.name(), self.shell.clone(), self.feed.subscribe());
+        let meters = self.queues.of(name);
         self.tasks.spawn(async move {
-            runner::run(controller, shell, batches).await;
+            runner::run(controller, shell, meters, batches).await;
             name
         });
     }

@@ -15,6 +15,7 @@ use crate::api::NodeApi;
 use crate::bootstrap;
 use crate::cache::feed::Feed;
 use crate::controllers::runner::Shell;
+use crate::controllers::runner::meters::WorkQueues;
 use crate::controllers::{self, event_expiry};
 use crate::events::Recorder;
 use crate::membership::{cleaner, keeper};
@@ -37,6 +38,8 @@ pub struct Config {
     pub(crate) tokens: Arc<Tokens>,
     /// Signs certificates of clients.
     pub(crate) authority: Arc<CertificateAuthority>,
+    /// Where the queues of controllers count.
+    pub(crate) queues: WorkQueues,
 }
 
 /// The field manager of what the leader writes: upstream's name, by which tools know to leave its fields alone.

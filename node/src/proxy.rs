@@ -79,8 +79,8 @@ pub struct Config {
     pub ingress: Option<SocketAddr>,
     /// The addresses of this node's pods.
     pub pod_range: Option<Range>,
-    /// Where node ports listen. None: nowhere.
-    pub node_port_addr: Option<IpAddr>,
+    /// The node's own address, where node ports and the ports of load balancers listen.
+    pub node_addr: IpAddr,
     /// Whether other nodes in this host listen on the same Service addresses.
     pub sharing: Sharing,
     /// The most client connections at once, of all listeners; more wait in the kernel.
@@ -97,7 +97,7 @@ impl Config {
             node_name: node_name.into(),
             ingress: None,
             pod_range: None,
-            node_port_addr: Some(IpAddr::V4(Ipv4Addr::LOCALHOST)),
+            node_addr: IpAddr::V4(Ipv4Addr::LOCALHOST),
             sharing: Sharing::Alone,
             max_connections: 8_000,
             egress: Egress::default(),
@@ -188,7 +188,7 @@ impl Proxy {
         if let Some(ingress) = ingress {
             listeners.accept_on(ingress, Target::Ingress);
         }
-        let observer = Observer::new(Arc::clone(&path), config.node_name, config.node_port_addr, synced);
+        let observer = Observer::new(Arc::clone(&path), config.node_name, config.node_addr, synced);
         path.tasks.spawn(listeners.run());
         path.tasks.spawn(datagrams.run());
         let inside = Inside { out, stop: stop.clone() };

@@ -422,6 +422,7 @@ fn server_config(config: &Config, pods: Range, local: LocalPods) -> server::Conf
 
 fn proxy(config: &Config, range: Range, local: LocalPods, registry: &mut Registry) -> Result<Proxy, Error> {
     let mut settings = proxy::Config::new(config.name.clone());
+    settings.node_addr = config.address;
     settings.ingress = config.ingress;
     settings.pod_range = Some(range);
     settings.sharing = config.sharing;

@@ -23,3 +23,4 @@ mod tests;
 pub use definition::CLEANUP_FINALIZER;
 pub use kinds::{kinds, preference, stored_kind};
 pub(crate) use publish::schema_name;
+pub use structural::format::duration_nanos;

@@ -105,6 +105,8 @@ fn every_member_serves_reads_writes_and_watches() {
     assert_eq!(list.matches("yes").count(), 1, "{list}");
     let metrics = one.kubectl(&["get", "--raw", "/metrics"]).ok();
     assert!(metrics.contains("isopod_peer_connected{member=\"2\"} 1"), "{metrics}");
+    let all = [one, two, three].map(|server| server.kubectl(&["get", "--raw", "/metrics"]).ok()).concat();
+    assert!(all.contains("workqueue_adds_total{name="), "the leader tells of its controllers: {all}");
     assert!(one.members().iter().any(|member| member["link"]["connected"] == true));
 }
 

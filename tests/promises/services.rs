@@ -208,3 +208,41 @@ fn a_service_without_a_selector_leads_where_its_endpoints_say() {
     ));
     cluster.await_answer("by-hand", "/");
 }
+
+#[test]
+fn a_load_balancer_answers_at_the_address_of_the_node_and_the_next_waits_for_its_port() {
+    let cluster = Cluster::start();
+    super::kubectl::deploy_unruly(&cluster);
+    // Held at another address, so that the kernel is slow to give the number to anybody else.
+    let free = std::net::TcpListener::bind("127.5.0.2:0").expect("a free port");
+    let port = free.local_addr().expect("bound").port();
+    let expose = |name: &str| {
+        let (name, port) = (format!("--name={name}"), format!("--port={port}"));
+        cluster
+            .kubectl(&["expose", "pod/unruly", "--type=LoadBalancer", "--target-port=80", &name, &port])
+            .ok();
+    };
+    let await_answer = || {
+        eventually("the port answers at the node's address", || {
+            let mut curl = Command::new("curl");
+            curl.args(["--silent", "--max-time", "5", "--write-out", "\n%{http_code}"]);
+            let output = curl.arg(format!("http://127.0.0.1:{port}/")).output().expect("curl runs");
+            let answer = String::from_utf8_lossy(&output.stdout).into_owned();
+            if answer.ends_with("\n200") { Ok(()) } else { Err(answer) }
+        });
+    };
+    let addresses = "{.status.loadBalancer.ingress[*].ip}";
+    expose("first");
+    cluster.await_field("service/first", addresses, "127.0.0.1");
+    await_answer();
+
+    expose("second");
+    let event = cluster.await_event("second", &format!("default/first has port {port}/TCP"));
+    assert!(event.contains("Its nodePort works"), "{event}");
+    let row = cluster.kubectl(&["get", "service/second"]).ok();
+    assert!(row.contains("<pending>"), "{row}");
+
+    cluster.kubectl(&["delete", "service/first"]).ok();
+    cluster.await_field("service/second", addresses, "127.0.0.1");
+    await_answer();
+}

@@ -29,7 +29,8 @@ const DELETES_AT_ONCE: usize = 64;
 /// Deletes one object, or starts its deletion.
 pub(crate) async fn delete(api: &Api, on: &Addressed<'_>, call: &mut Call) -> Result<Reply, Status> {
     let view = view(on.kind, call)?;
-    let given = given(call).await?;
+    let mut given = given(call).await?;
+    add_preconditions(&mut given, &call.query);
     // Only who asks in the old way is told by the code that the object is still there, as by upstream.
     let while_held =
         if given.orphan_dependents == Some(false) { StatusCode::ACCEPTED } else { StatusCode::OK };
@@ -159,6 +160,14 @@ fn from_query(query: &Query) -> Result<meta::DeleteOptions, Status> {
         orphan_dependents: query.flag("orphanDependents"),
         ..meta::DeleteOptions::default()
     })
+}
+
+/// Those of the query, where the options have none. For one object only: of a collection, `resourceVersion` says what is listed.
+fn add_preconditions(given: &mut meta::DeleteOptions, query: &Query) {
+    let own = given.preconditions.get_or_insert_default();
+    for (field, name) in [(&mut own.uid, "uid"), (&mut own.resource_version, "resourceVersion")] {
+        *field = field.take().or_else(|| query.text(name).map(str::to_owned));
+    }
 }
 
 fn validated(given: meta::DeleteOptions) -> Result<DeleteOptions, Status> {

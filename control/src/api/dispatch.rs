@@ -166,6 +166,7 @@ async fn resource(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) -
     if path.name.is_some() && !is_placed || namespace.is_some() && !kind.namespaced() {
         return Err(Status::no_such_resource());
     }
+    api.metrics.requested(kind, path.subresource.as_deref());
     let reply = match &path.name {
         None => collection(api, kind, namespace, verb, call).await?,
         Some(name) => {

@@ -2,36 +2,17 @@
 
 use std::time::Duration;
 
+use isopod_spec::apiextensions::duration_nanos;
+
 use super::query::Query;
 
 /// How long one request may take, unless it asks for less: upstream's bound.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// `timeout` of the query as Go writes durations (`32s`, `1m30s`, `500ms`); what is none, or too long, is ignored.
+/// `timeout` of the query as Go writes durations (`32s`, `1m30s`, `1.5s`, `500ms`); what is none, or too long, is ignored.
 pub(crate) fn time_allowed(query: &Query) -> Duration {
-    let asked = query.text("timeout").and_then(go_duration).filter(|asked| !asked.is_zero());
-    asked.map_or(REQUEST_TIMEOUT, |asked| asked.min(REQUEST_TIMEOUT))
-}
-
-fn go_duration(text: &str) -> Option<Duration> {
-    let mut total = Duration::ZERO;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let number: u32 = rest[..digits].parse().ok()?;
-        let unit_end =
-            rest[digits..].find(|c: char| c.is_ascii_digit()).map_or(rest.len(), |end| digits + end);
-        let unit = match &rest[digits..unit_end] {
-            "ms" => Duration::from_millis(1),
-            "s" => Duration::from_secs(1),
-            "m" => Duration::from_secs(60),
-            "h" => Duration::from_secs(3600),
-            _ => return None,
-        };
-        total = total.checked_add(unit.checked_mul(number)?)?;
-        rest = &rest[unit_end..];
-    }
-    Some(total)
+    let asked = query.text("timeout").and_then(duration_nanos).filter(|nanos| *nanos > 0);
+    asked.map_or(REQUEST_TIMEOUT, |nanos| Duration::from_nanos(nanos.unsigned_abs()).min(REQUEST_TIMEOUT))
 }
 
 #[cfg(test)]
@@ -45,6 +26,9 @@ mod tests {
             ("timeout=32s", 32_000),
             ("timeout=500ms", 500),
             ("timeout=1s500ms", 1_500),
+            ("timeout=1.5s", 1_500),
+            ("timeout=0m2.25s", 2_250),
+            ("timeout=-1s", 60_000),
             ("timeout=2h", 60_000),
             ("timeout=0s", 60_000),
             ("timeout=soon", 60_000),

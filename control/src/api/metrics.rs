@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use http::StatusCode;
 use isopod_raft_store::{KeyRange, Store};
+use isopod_spec::resource::Kind;
+use isopod_spec::status::{Reason, Status};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric as _};
@@ -58,6 +60,23 @@ struct Outcome {
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct Termination {
+    #[prometheus(flatten)]
+    subject: Subject,
+    code: u16,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct Deprecated {
+    group: String,
+    version: String,
+    resource: String,
+    subresource: String,
+    /// Empty: no release is named for the end of any kind that is served.
+    removed_release: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct RequestKind {
     request_kind: &'static str,
 }
@@ -75,6 +94,8 @@ type Durations = Family<Subject, Histogram, fn() -> Histogram>;
 pub(crate) struct Metrics {
     registry: Registry,
     requests: Family<Outcome, Counter>,
+    terminations: Family<Termination, Counter>,
+    deprecated: Family<Deprecated, Gauge>,
     durations: Durations,
     inflight: Family<RequestKind, Gauge>,
     longrunning: Family<Subject, Gauge>,
@@ -92,6 +113,8 @@ impl Metrics {
         let durations = Durations::new_with_constructor(|| Histogram::new(DURATIONS));
         let metrics = Metrics {
             requests: Family::default(),
+            terminations: Family::default(),
+            deprecated: Family::default(),
             durations,
             inflight: Family::default(),
             longrunning: Family::default(),
@@ -102,6 +125,16 @@ impl Metrics {
             "apiserver_request",
             "Requests by what they were about and how they ended",
             metrics.requests.clone(),
+        );
+        registry.register(
+            "apiserver_request_terminations",
+            "Requests that were turned away for load, or ran out of time",
+            metrics.terminations.clone(),
+        );
+        registry.register(
+            "apiserver_requested_deprecated_apis",
+            "Deprecated kinds that somebody has asked for",
+            metrics.deprecated.clone(),
         );
         registry.register(
             "apiserver_request_duration_seconds",
@@ -135,6 +168,31 @@ impl Metrics {
         self.durations.get_or_create(&subject).observe(took.as_secs_f64());
         let dry_run = if is_dry_run { "All" } else { "" };
         self.requests.get_or_create(&Outcome { subject, dry_run, code: code.as_u16() }).inc();
+    }
+
+    /// Counts a failed request once more if the member ended it to protect itself.
+    pub(crate) fn failed(&self, subject: impl FnOnce() -> Subject, status: &Status) {
+        // What names a cause is about objects: a budget that forbids an eviction, a version that is yet to come.
+        let has_cause = status.details.as_ref().is_some_and(|details| !details.causes.is_empty());
+        if matches!(status.reason, Reason::TooManyRequests | Reason::Timeout) && !has_cause {
+            self.terminations.get_or_create(&Termination { subject: subject(), code: status.code }).inc();
+        }
+    }
+
+    /// Notes that a kind was asked for, if it is deprecated.
+    pub(crate) fn requested(&self, kind: &Kind, subresource: Option<&str>) {
+        if kind.deprecation.is_none() {
+            return;
+        }
+        let subresource = subresource.filter(|name| kind.subresource(name).is_some());
+        let deprecated = Deprecated {
+            group: kind.group.clone(),
+            version: kind.version.clone(),
+            resource: kind.plural.clone(),
+            subresource: subresource.unwrap_or_default().to_owned(),
+            removed_release: "",
+        };
+        self.deprecated.get_or_create(&deprecated).set(1);
     }
 
     /// Counts a request while the guard lives.

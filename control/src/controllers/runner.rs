@@ -3,6 +3,7 @@
 //! A key is never planned twice at once, and not before the cache shows what the last work on it wrote: so a plan
 //! never sees less than its controller has done, and creates nothing twice.
 
+pub(crate) mod meters;
 mod queue;
 
 use std::collections::HashMap;
@@ -19,6 +20,7 @@ use tokio::sync::mpsc;
 use tokio::task::{Id, JoinSet};
 use tokio::time::Instant;
 
+use self::meters::Meters;
 use self::queue::{Ended, Queue};
 use crate::api::NodeApi;
 use crate::cache::{Batch, Change, ObjectKey, View};
@@ -132,13 +134,14 @@ impl<C: Controller> AnyController for C {
 pub(crate) async fn run(
     controller: Box<dyn AnyController>,
     shell: Shell,
+    meters: Meters,
     mut batches: mpsc::Receiver<Arc<Batch>>,
 ) {
     let mut runner = Runner {
         controller,
         shell,
         view: Arc::default(),
-        queue: Queue::default(),
+        queue: Queue::new(meters),
         running: JoinSet::new(),
         keys: HashMap::new(),
     };
@@ -196,7 +199,10 @@ impl Runner {
     fn observe(&mut self, batch: &Batch) {
         self.view = Arc::clone(&batch.view);
         self.queue.reach(batch.view.revision);
-        self.controller.take_over(batch, &mut |key| self.queue.add(key));
+        // The clock is read once for a batch, and not at all for one that wakes nothing.
+        let mut now = None;
+        self.controller
+            .take_over(batch, &mut |key| self.queue.add(key, *now.get_or_insert_with(Instant::now)));
     }
 
     /// Plans what is due, as far as there is room to apply it; true when more may be due.

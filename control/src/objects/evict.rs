@@ -88,6 +88,7 @@ impl Objects {
             reason: Some(reason.to_owned()),
             message: Some(message.to_owned()),
             last_transition_time: Some(facts::stamp(Timestamp::now())),
+            observed_generation: pod.metadata.generation,
             ..PodCondition::default()
         });
         match self.update_status(&pod).await {

@@ -16,6 +16,7 @@ use crate::admission::{Policy, ServiceRange};
 use crate::api::{self, Api};
 use crate::bootstrap;
 use crate::controllers::NodeConfig;
+use crate::controllers::runner::meters::WorkQueues;
 use crate::leader::{self, Singletons};
 use crate::membership::folder::Folder;
 use crate::membership::follow::Follower;
@@ -80,7 +81,8 @@ impl Member {
         let objects = Objects::new(store.clone(), Policy { service_range });
         let draining = CancellationToken::new();
         let (presence, mourner) = presence::new(objects.clone(), draining.clone());
-        let parts = Parts { config: &config, store, authority, peers, service_range, service_cidr };
+        let queues = WorkQueues::default();
+        let parts = Parts { config: &config, store, authority, peers, service_range, service_cidr, queues };
         Ok(Member {
             own: folder.member,
             name: folder.name,
@@ -114,6 +116,7 @@ struct Parts<'a> {
     peers: Peers,
     service_range: ServiceRange,
     service_cidr: String,
+    queues: WorkQueues,
 }
 
 impl Parts<'_> {
@@ -139,6 +142,7 @@ impl Parts<'_> {
             nodes: NodeConfig::default(),
             bootstrap,
             tokens,
+            queues: self.queues.clone(),
             authority: Arc::clone(&self.authority),
         };
         let nodes = self.node_client()?;
@@ -189,6 +193,7 @@ impl Parts<'_> {
         let access = Access::new(self.store.clone(), SigningKey::load_or_create(&self.config.data_dir)?);
         let mut metrics = Metrics::default();
         metrics.register_collector(Box::new(PeerMetrics(self.peers.clone())));
+        self.queues.register(&mut metrics);
         Ok(Arc::new(Front {
             registry,
             api: Arc::new(Api::new(api::Config {

@@ -49,6 +49,7 @@ pub(crate) fn compile(
         name: Arc::clone(name),
         uid: service.uid.clone(),
         reach: service.reach.clone(),
+        is_balanced: service.is_balanced,
         ports,
         datagrams: datagrams(name, service, slices),
         hosts: hosts(service, slices),

@@ -7,6 +7,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use isopod_spec::core::service::balancer::{self, Balancer};
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
@@ -46,6 +47,8 @@ pub(crate) struct ServiceFacts {
     /// Which endpoints serve requests that come through a node port.
     pub(crate) external: Policy,
     pub(crate) not_ready: NotReady,
+    /// It is a load balancer that was given its ports at the nodes' addresses.
+    pub(crate) is_balanced: bool,
 }
 
 /// How a Service is reached.
@@ -170,6 +173,7 @@ impl ServiceFacts {
                 Some(true) => NotReady::Published,
                 _ => NotReady::Hidden,
             },
+            is_balanced: balancer::of(service) == Balancer::Open && !balancer::ingress(service).is_empty(),
             reach: match (spec.type_.as_deref(), spec.external_name.as_deref(), spec.cluster_ip.as_deref()) {
                 (Some("ExternalName"), name, _) => Reach::Alias(name.unwrap_or_default().into()),
                 (_, _, Some("None")) => Reach::Headless,

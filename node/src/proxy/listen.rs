@@ -177,7 +177,7 @@ impl Listeners {
     async fn follow_services(&mut self) {
         let routes = Arc::clone(&self.path.routes());
         self.services.retain(|addr| routes.by_addr(addr).is_some());
-        for (count, (addr, route)) in routes.addresses().enumerate() {
+        for (count, (addr, route)) in routes.host_addresses().enumerate() {
             // What failed has its own timer: there may be many, and routes change often.
             if !self.services.all.contains_key(&addr) {
                 self.open_service(addr, route, &routes);

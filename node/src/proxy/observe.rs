@@ -77,7 +77,7 @@ fn chain(error: &dyn std::error::Error) -> String {
 pub(crate) struct Observer {
     path: Arc<DataPath>,
     node: String,
-    node_port_addr: Option<IpAddr>,
+    node_addr: IpAddr,
     services: Listed<Arc<ServiceName>, Known>,
     slices: Listed<SliceKey, (Arc<ServiceName>, SliceFacts)>,
     /// The slices of each Service, also of one that is not known (yet).
@@ -130,13 +130,13 @@ impl Observer {
     pub(crate) fn new(
         path: Arc<DataPath>,
         node: String,
-        node_port_addr: Option<IpAddr>,
+        node_addr: IpAddr,
         synced: watch::Sender<bool>,
     ) -> Observer {
         Observer {
             path,
             node,
-            node_port_addr,
+            node_addr,
             services: Listed::new(),
             slices: Listed::new(),
             of_service: HashMap::new(),
@@ -200,7 +200,7 @@ impl Observer {
         self.services.show(&name);
         let facts = ServiceFacts::of(service);
         match self.services.all.get_mut(&name) {
-            // A new status or label changes no route.
+            // A new label or condition changes no route.
             Some(known) if known.facts == facts => return,
             Some(known) => known.facts = facts,
             None => {
@@ -277,7 +277,7 @@ impl Observer {
             known.route = Some(Arc::new(route));
         }
         let compiled = self.services.all.values().filter_map(|known| known.route.clone());
-        self.path.swap(Routes::new(compiled, self.node_port_addr));
+        self.path.swap(Routes::new(compiled, Some(self.node_addr)).balanced_at(self.node_addr));
         self.synced.send_if_modified(|synced| !std::mem::replace(synced, true));
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Parts that did not change are shared between one table and the next.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry as MapEntry;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -17,6 +17,8 @@ use crate::names::{Directory, spelled_address};
 #[derive(Default)]
 pub(crate) struct Routes {
     by_addr: HashMap<SocketAddr, Route>,
+    /// The ports of load balancers, at the node's address.
+    balanced: HashMap<SocketAddr, Route>,
     /// Where Services take datagrams.
     datagrams: HashMap<SocketAddr, (Arc<DatagramRoute>, Side)>,
     /// The pods behind them, by address and port.
@@ -37,7 +39,7 @@ pub(crate) struct Route {
 pub(crate) enum Side {
     /// From a pod, or to a cluster address.
     Inside,
-    /// Through a node port or the ingress.
+    /// Through a node port, a load balancer's port or the ingress.
     Outside,
 }
 
@@ -47,6 +49,8 @@ pub(crate) struct ServiceRoute {
     pub(crate) name: Arc<ServiceName>,
     pub(crate) uid: Box<str>,
     pub(crate) reach: Reach,
+    /// Its ports are open at the node's address too.
+    pub(crate) is_balanced: bool,
     pub(crate) ports: Vec<Arc<PortRoute>>,
     /// Its ports of protocol UDP.
     pub(crate) datagrams: Vec<Arc<DatagramRoute>>,
@@ -129,12 +133,48 @@ impl Routes {
         routes
     }
 
-    /// The route that an address stands for.
-    pub(crate) fn by_addr(&self, addr: SocketAddr) -> Option<&Route> {
-        self.by_addr.get(&addr)
+    /// The same table with the ports of load balancers at the node's address, as far as they are free there.
+    pub(crate) fn balanced_at(mut self, node: IpAddr) -> Routes {
+        let mut all: Vec<_> = self.services().filter(|service| service.is_balanced).cloned().collect();
+        if all.is_empty() || node.is_unspecified() {
+            return self;
+        }
+        all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        // An address of a Service is no endpoint: one with the API's port would cut pods off from the API.
+        let served: HashSet<SocketAddr> = self
+            .services()
+            .flat_map(|service| &service.ports)
+            .flat_map(|port| port.inside.endpoints.iter().chain(port.outside.endpoints.iter()))
+            .map(|endpoint| endpoint.addr)
+            .filter(|addr| addr.ip() == node)
+            .collect();
+        for port in all.iter().flat_map(|service| &service.ports) {
+            let addr = SocketAddr::new(node, port.port);
+            if self.by_addr(addr).is_none() && !served.contains(&addr) {
+                self.balanced.insert(addr, Route { port: Arc::clone(port), side: Side::Outside });
+            }
+        }
+        for port in all.iter().flat_map(|service| &service.datagrams) {
+            let addr = SocketAddr::new(node, port.port);
+            if !self.takers.contains_key(&addr) {
+                self.datagrams.entry(addr).or_insert_with(|| (Arc::clone(port), Side::Outside));
+            }
+        }
+        self
     }
 
-    /// Every address that the proxy answers for a Service.
+    /// The route that an address stands for.
+    pub(crate) fn by_addr(&self, addr: SocketAddr) -> Option<&Route> {
+        self.by_addr.get(&addr).or_else(|| self.balanced.get(&addr))
+    }
+
+    /// Every address that the proxy answers for a Service on the node itself.
+    pub(crate) fn host_addresses(&self) -> impl Iterator<Item = (SocketAddr, &Route)> {
+        self.addresses().chain(self.balanced.iter().map(|(addr, route)| (*addr, route)))
+    }
+
+    /// The Services' own addresses and node ports. Not the ports of load balancers: in a pod's network the node's address
+    /// may be `localhost`, where such a port is the pod's own.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (SocketAddr, &Route)> {
         self.by_addr.iter().map(|(addr, route)| (*addr, route))
     }

@@ -113,7 +113,7 @@ impl Resource for Pod {
     fn prepare_create(&mut self) {
         let qos_class = self.spec.as_ref().map(|spec| qos::class(spec).as_str().to_owned());
         let gated = self.spec.as_ref().is_some_and(is_gated);
-        let conditions = gated.then(|| vec![scheduling::gated_condition()]);
+        let conditions = gated.then(|| vec![scheduling::gated_condition(&self.metadata)]);
         self.status = Some(PodStatus {
             phase: Some("Pending".to_owned()),
             qos_class,

@@ -18,6 +18,7 @@ use crate::field_error::FieldErrors;
 use crate::resource::{Declaration, NameRule, Resource, Subresource, Target};
 use crate::table::{Cell, Column};
 
+pub mod balancer;
 mod table;
 mod update;
 mod validate;

@@ -80,6 +80,21 @@ async fn preconditions_and_dry_runs_leave_the_object_alone() {
 }
 
 #[tokio::test]
+async fn preconditions_in_the_query_hold_for_one_object_and_not_for_a_collection() {
+    let member = Member::start().await;
+    let made = member.config_map("a", json!({})).await;
+    for query in ["uid=other", "resourceVersion=1"] {
+        assert_eq!(member.delete(&format!("{MAPS}/a?{query}"), None).await.code, 409, "{query}");
+    }
+    let [uid, version] = ["uid", "resourceVersion"].map(|field| made["metadata"][field].as_str().unwrap());
+    let met = format!("{MAPS}/a?uid={uid}&resourceVersion={version}");
+    assert_eq!(member.delete(&met, None).await.code, 200);
+    member.config_map("b", json!({})).await;
+    assert_eq!(member.delete(&format!("{MAPS}?resourceVersion={version}"), None).await.code, 200);
+    assert_eq!(member.get(MAPS).await.json()["items"], json!([]));
+}
+
+#[tokio::test]
 async fn a_collection_goes_as_a_whole() {
     let member = Member::start().await;
     for index in 0..150 {

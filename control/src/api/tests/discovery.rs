@@ -181,6 +181,21 @@ async fn metrics_count_requests_by_what_they_were_about() {
     assert!(text.contains(build), "{text}");
 }
 
+#[tokio::test]
+async fn metrics_tell_what_was_turned_away_and_what_is_deprecated() {
+    let member = Member::start().await;
+    let _taken = member.take_all_lasting();
+    assert_eq!(member.get("/api/v1/pods?watch=1").await.code, 429);
+    assert_eq!(member.get("/api/v1/namespaces/default/pods/absent").await.code, 404);
+    assert_eq!(member.get("/api/v1/endpoints").await.code, 200);
+    let text = member.get("/metrics").await.text();
+    let lines = |name: &str| text.lines().filter_map(|line| line.strip_prefix(name)).collect::<Vec<_>>();
+    let turned_away = r#"{verb="WATCH",group="",version="v1",resource="pods",subresource="",scope="cluster",component="apiserver",code="429"} 1"#;
+    assert_eq!(lines("apiserver_request_terminations_total"), [turned_away]);
+    let deprecated = r#"{group="",version="v1",resource="endpoints",subresource="",removed_release=""} 1"#;
+    assert_eq!(lines("apiserver_requested_deprecated_apis"), [deprecated]);
+}
+
 /// Small steps of a generator that needs no crate: the same requests every time.
 fn next(seed: &mut u64) -> usize {
     *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

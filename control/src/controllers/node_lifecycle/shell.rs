@@ -201,7 +201,8 @@ fn heartbeat(node: &Node) -> Option<Timestamp> {
     conditions.iter().filter_map(|condition| condition.last_heartbeat_time.as_ref()).map(|time| time.0).max()
 }
 
-fn has_ready(node: &Node, status: &str) -> bool {
+/// Whether the node's condition `Ready` has this status.
+pub(crate) fn has_ready(node: &Node, status: &str) -> bool {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == status)
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use isopod_raft_store::Revision;
 use tokio::time::Instant;
 
+use super::meters::Meters;
 use crate::cache::ObjectKey;
 
 /// Wait after the first failure; each further one doubles it ...
@@ -37,6 +38,7 @@ pub(super) struct Queue {
     resting: BTreeSet<(Instant, ObjectKey)>,
     /// What the cache has reached.
     reached: Revision,
+    meters: Meters,
 }
 
 #[derive(Debug, Default)]
@@ -48,6 +50,8 @@ struct Item {
     /// The revision that the cache must have reached before the key is looked at: that of its last writes.
     floor: Revision,
     timer: Option<Instant>,
+    /// When it began to wait, or to be worked on.
+    since: Option<Instant>,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -61,12 +65,20 @@ enum Place {
 }
 
 impl Queue {
+    /// An empty queue that counts in `meters`.
+    pub(super) fn new(meters: Meters) -> Queue {
+        Queue { meters, ..Queue::default() }
+    }
+
     /// The key has to be looked at.
-    pub(super) fn add(&mut self, key: ObjectKey) {
+    pub(super) fn add(&mut self, key: ObjectKey, now: Instant) {
         let item = self.items.entry(key.clone()).or_default();
         match item.place {
-            Place::Working | Place::Resting => item.again = true,
-            Place::Ready | Place::Held => {}
+            Place::Working | Place::Resting => {
+                item.again = true;
+                return;
+            }
+            Place::Ready | Place::Held => return,
             Place::Nowhere if item.floor > self.reached => {
                 item.place = Place::Held;
                 self.held.insert((item.floor, key));
@@ -76,6 +88,13 @@ impl Queue {
                 self.ready.push_back(key);
             }
         }
+        item.since = Some(now);
+        self.meters.adds.inc();
+        self.tell_depth();
+    }
+
+    fn tell_depth(&self) {
+        self.meters.depth.set(i64::try_from(self.ready.len() + self.held.len()).unwrap_or(i64::MAX));
     }
 
     /// The key has to be looked at when `due` comes, if not before. A sooner time replaces a later one.
@@ -108,16 +127,18 @@ impl Queue {
         while let Some((due, key)) = self.timers.first().filter(|(due, _)| *due <= now).cloned() {
             self.timers.remove(&(due, key.clone()));
             self.items.entry(key.clone()).or_default().timer = None;
-            self.add(key);
+            self.add(key, now);
         }
         while let Some((until, key)) = self.resting.first().filter(|(until, _)| *until <= now).cloned() {
             self.resting.remove(&(until, key.clone()));
-            self.wake(&key);
+            self.wake(&key, now);
         }
         let key = self.ready.pop_front()?;
         let item = self.items.entry(key.clone()).or_default();
         item.place = Place::Working;
         item.again = false;
+        self.meters.waited.observe(item.lap(now));
+        self.tell_depth();
         Some(key)
     }
 
@@ -134,6 +155,7 @@ impl Queue {
         let Some(item) = self.items.get_mut(key) else { return };
         item.place = Place::Resting;
         item.floor = floor;
+        self.meters.worked.observe(item.lap(now));
         match ended {
             Ended::Well => item.failures = 0,
             Ended::Badly => {
@@ -141,22 +163,23 @@ impl Queue {
                 item.again = false;
                 let wait = backoff(item.failures);
                 item.failures += 1;
+                self.meters.retries.inc();
                 self.add_at(key.clone(), now + wait);
             }
         }
         if rest.is_zero() {
-            self.wake(key);
+            self.wake(key, now);
         } else {
             self.resting.insert((now + rest, key.clone()));
         }
     }
 
     /// The key has rested.
-    fn wake(&mut self, key: &ObjectKey) {
+    fn wake(&mut self, key: &ObjectKey, now: Instant) {
         let Some(item) = self.items.get_mut(key) else { return };
         item.place = Place::Nowhere;
         if std::mem::take(&mut item.again) {
-            self.add(key.clone());
+            self.add(key.clone(), now);
         }
         self.forget_if_idle(key);
     }
@@ -181,12 +204,23 @@ impl Queue {
     }
 }
 
+impl Item {
+    /// Seconds since it began to wait or to be worked on; what follows begins `now`.
+    fn lap(&mut self, now: Instant) -> f64 {
+        self.since.replace(now).map_or(0.0, |since| now.saturating_duration_since(since).as_secs_f64())
+    }
+}
+
 fn backoff(failures: u32) -> Duration {
     BACKOFF_FIRST.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX)
 }
 
 #[cfg(test)]
 mod tests {
+    use prometheus_client::encoding::text::encode;
+    use prometheus_client::registry::Registry;
+
+    use super::super::meters::WorkQueues;
     use super::*;
 
     const NO_REST: Duration = Duration::ZERO;
@@ -203,7 +237,7 @@ mod tests {
     async fn a_key_is_worked_on_once_however_often_it_is_added() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         for name in ["a", "b", "a", "a"] {
-            queue.add(key(name));
+            queue.add(key(name), now);
         }
         assert_eq!(taken(&mut queue, now), ["a", "b"]);
     }
@@ -211,9 +245,9 @@ mod tests {
     #[tokio::test]
     async fn a_key_added_during_the_work_comes_again_after_it() {
         let (mut queue, now) = (Queue::default(), Instant::now());
-        queue.add(key("a"));
+        queue.add(key("a"), now);
         assert_eq!(taken(&mut queue, now), ["a"]);
-        queue.add(key("a"));
+        queue.add(key("a"), now);
         assert_eq!(queue.take(now), None, "two must not work on one key");
         queue.done(&key("a"), Ended::Well, Revision(0), now, NO_REST);
         assert_eq!(taken(&mut queue, now), ["a"]);
@@ -223,11 +257,11 @@ mod tests {
     async fn a_key_waits_until_the_cache_shows_its_own_writes() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         queue.reach(Revision(5));
-        queue.add(key("a"));
+        queue.add(key("a"), now);
         assert_eq!(taken(&mut queue, now), ["a"]);
         queue.done(&key("a"), Ended::Well, Revision(8), now, NO_REST);
-        queue.add(key("a"));
-        queue.add(key("b"));
+        queue.add(key("a"), now);
+        queue.add(key("b"), now);
         assert_eq!(taken(&mut queue, now), ["b"]);
         queue.reach(Revision(7));
         assert_eq!(queue.take(now), None);
@@ -238,7 +272,7 @@ mod tests {
     #[tokio::test]
     async fn failures_wait_longer_each_time_and_success_forgets_them() {
         let (mut queue, mut now) = (Queue::default(), Instant::now());
-        queue.add(key("a"));
+        queue.add(key("a"), now);
         for wait_ms in [5, 10, 20, 40] {
             assert_eq!(taken(&mut queue, now), ["a"]);
             queue.done(&key("a"), Ended::Badly, Revision(0), now, NO_REST);
@@ -249,6 +283,34 @@ mod tests {
         queue.done(&key("a"), Ended::Well, Revision(0), now, NO_REST);
         assert!(queue.items.is_empty(), "idle keys take no memory");
         assert_eq!(backoff(40), BACKOFF_MAX);
+    }
+
+    #[tokio::test]
+    async fn a_queue_counts_what_waits_and_what_is_worked_on() {
+        let (queues, mut registry) = (WorkQueues::default(), Registry::default());
+        queues.register(&mut registry);
+        let shows = |metric: &str, value: &str| {
+            let mut text = String::new();
+            encode(&mut text, &registry).unwrap();
+            assert!(
+                text.contains(&format!("workqueue_{metric}{{name=\"n\"}} {value}\n")),
+                "{metric}: {text}"
+            );
+        };
+        let (mut queue, now) = (Queue::new(queues.of("n")), Instant::now());
+        for name in ["a", "b", "a"] {
+            queue.add(key(name), now);
+        }
+        shows("depth", "2");
+        assert_eq!(queue.take(now + Duration::from_millis(500)), Some(key("a")));
+        queue.done(&key("a"), Ended::Badly, Revision(0), now + Duration::from_secs(2), NO_REST);
+        shows("adds_total", "2");
+        shows("depth", "1");
+        shows("retries_total", "1");
+        shows("queue_duration_seconds_sum", "0.5");
+        shows("work_duration_seconds_sum", "1.5");
+        drop(queue);
+        shows("depth", "0");
     }
 
     #[tokio::test]
@@ -266,11 +328,11 @@ mod tests {
     async fn a_key_rests_after_the_work_on_it_while_others_go_on() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         let rest = Duration::from_millis(50);
-        queue.add(key("a"));
+        queue.add(key("a"), now);
         assert_eq!(taken(&mut queue, now), ["a"]);
         queue.done(&key("a"), Ended::Well, Revision(0), now, rest);
-        queue.add(key("a"));
-        queue.add(key("b"));
+        queue.add(key("a"), now);
+        queue.add(key("b"), now);
         assert_eq!(taken(&mut queue, now), ["b"]);
         assert_eq!(queue.next_due(), Some(now + rest));
         assert_eq!(taken(&mut queue, now + rest), ["a"]);

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::propagating;
 use crate::api::NoNodes;
 use crate::bootstrap;
+use crate::controllers::runner::meters::WorkQueues;
 use crate::controllers::{NodeConfig, facts};
 use crate::leader::{self, Singletons};
 use crate::objects::{DeleteOptions, Objects, Policy, Propagation, try_decode};
@@ -77,6 +78,7 @@ impl Cluster {
             },
             tokens: Arc::new(Tokens::new(SigningKey::generate().unwrap())),
             authority: Arc::new(CertificateAuthority::generate().unwrap()),
+            queues: WorkQueues::default(),
         };
         tasks.spawn(Singletons::new(objects.clone(), Arc::new(NoNodes), config).run(shutdown.clone()));
         let silent = Arc::new(Mutex::new(HashSet::new()));

@@ -109,6 +109,7 @@ async fn a_taint_without_a_time_is_tolerated_for_a_while_and_its_eviction_is_a_d
     let conditions = cluster.until("it leaves", leaves).await.status.unwrap().conditions.unwrap();
     let disrupted = conditions.iter().find(|condition| condition.type_ == "DisruptionTarget");
     assert_eq!(disrupted.and_then(|condition| condition.reason.as_deref()), Some("DeletionByTaintManager"));
+    assert_eq!(disrupted.and_then(|condition| condition.observed_generation), Some(1));
     assert_eq!(event(&cluster, "TaintManagerEviction").await.involved_object.name.as_deref(), Some("guest"));
     cluster.stop().await;
 }

@@ -82,7 +82,7 @@ fn is_email(text: &str) -> bool {
 }
 
 /// The nanoseconds of a duration such as `1h30m`, `-1.5s`, `2d` or `3 weeks`; `None` when it is none.
-pub(in super::super) fn duration_nanos(text: &str) -> Option<i64> {
+pub fn duration_nanos(text: &str) -> Option<i64> {
     // Each by how it is written in short and in full.
     const UNITS: [(&str, &str, f64); 8] = [
         ("ns", "nano", 1.0),

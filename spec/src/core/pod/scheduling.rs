@@ -6,18 +6,21 @@ use k8s_openapi::api::core::v1::{
     Affinity, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm,
     PodCondition, PodSpec, Toleration, TopologySpreadConstraint, WeightedPodAffinityTerm,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::core::node::TAINT_EFFECTS;
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::{meta, selector, validation};
 
-/// The condition of a pod that is held back by its gates.
-pub(super) fn gated_condition() -> PodCondition {
+/// The condition of a new pod that is held back by its gates.
+pub(super) fn gated_condition(metadata: &ObjectMeta) -> PodCondition {
     PodCondition {
         type_: "PodScheduled".to_owned(),
         status: "False".to_owned(),
         reason: Some("SchedulingGated".to_owned()),
         message: Some("Scheduling is blocked due to non-empty scheduling gates".to_owned()),
+        last_transition_time: metadata.creation_timestamp.clone(),
+        observed_generation: metadata.generation,
         ..PodCondition::default()
     }
 }

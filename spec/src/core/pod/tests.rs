@@ -179,7 +179,9 @@ spec:
                       path: token
             status:
               conditions:
-              - message: Scheduling is blocked due to non-empty scheduling gates
+              - lastTransitionTime: "2026-01-01T00:00:00Z"
+                message: Scheduling is blocked due to non-empty scheduling gates
+                observedGeneration: 1
                 reason: SchedulingGated
                 status: "False"
                 type: PodScheduled

@@ -1,0 +1,204 @@
+//! Services of type `LoadBalancer`: the ready nodes are their load balancer, and its addresses are theirs.
+//!
+//! A node has each port once, so one plan is made for all Services. An address in the status is what tells the nodes
+//! to open the Service's ports: it gets all of them or none.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::net::IpAddr;
+
+use isopod_spec::core::pod::host_ports::{self, HostPort};
+use isopod_spec::core::service::balancer::{self, Balancer};
+use isopod_spec::status::Status;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Pod, Service, ServicePort};
+
+use super::facts;
+use super::node_lifecycle::shell::has_ready;
+use super::runner::{Controller, Planned, Shell};
+use crate::cache::{Change, ObjectKey, View};
+use crate::events::{Level, Occurrence, reference};
+
+/// Addresses in one status: every node is sent each Service.
+const ADDRESSES_MAX: usize = 16;
+
+/// Keeps `status.loadBalancer` of Services.
+#[derive(Debug, Default)]
+pub(crate) struct LoadBalancers {
+    /// Which Services, by uid, were told what: each reason is told once.
+    told: HashSet<(String, String)>,
+}
+
+/// Statuses to write, and events.
+#[derive(Debug)]
+pub(crate) struct Task {
+    changed: Vec<Service>,
+    news: Vec<Occurrence>,
+}
+
+#[derive(Debug, Default)]
+struct Plan<'a> {
+    /// Services whose addresses are to change, with the new ones.
+    changed: Vec<Service>,
+    /// Services that get none, and why.
+    pending: Vec<(&'a Service, String)>,
+}
+
+fn plan<'a>(services: &[&'a Service], nodes: &[&Node], pods: &[&Pod]) -> Plan<'a> {
+    let addresses: BTreeSet<IpAddr> = nodes.iter().filter_map(|node| address(node)).collect();
+    let entry = |ip: &IpAddr| LoadBalancerIngress {
+        ip: Some(ip.to_string()),
+        ip_mode: Some("Proxy".to_owned()),
+        ..LoadBalancerIngress::default()
+    };
+    let entries: Vec<_> = addresses.iter().take(ADDRESSES_MAX).map(entry).collect();
+    let mut holders = Holders::new();
+    for &pod in pods {
+        let holder = Holder("pod", ObjectKey::of(&pod.metadata));
+        holders.extend(host_ports(pod).into_iter().map(|port| ((port.port, port.protocol), holder.clone())));
+    }
+    let held = |service: &Service, number, port: &ServicePort| {
+        ((number, protocol(port).to_owned()), Holder("Service", ObjectKey::of(&service.metadata)))
+    };
+    for &service in services {
+        holders.extend(ports(service).filter_map(|port| Some(held(service, port.node_port?, port))));
+    }
+    let mut ours: Vec<&Service> = services.to_vec();
+    ours.retain(|service| balancer::of(service) != Balancer::NotOurs);
+    // Ages are whole seconds: of two of one age, who has the port keeps it.
+    ours.sort_by_key(|&service| {
+        let meta = &service.metadata;
+        let born = meta.creation_timestamp.as_ref().map(|time| time.0);
+        (born, balancer::ingress(service).is_empty(), facts::namespace(meta), facts::name(meta))
+    });
+    let mut plan = Plan::default();
+    for service in ours {
+        let wanted: &[LoadBalancerIngress] = if let Some(why) = obstacle(service, &holders) {
+            plan.pending.push((service, why));
+            &[]
+        } else {
+            holders.extend(ports(service).map(|port| held(service, port.port, port)));
+            &entries
+        };
+        if balancer::ingress(service) != wanted {
+            let mut service = service.clone();
+            let status = service.status.get_or_insert_default().load_balancer.get_or_insert_default();
+            status.ingress = (!wanted.is_empty()).then(|| wanted.to_vec());
+            plan.changed.push(service);
+        }
+    }
+    plan
+}
+
+/// Who has a port of the nodes, by number and protocol.
+type Holders = HashMap<(i32, String), Holder>;
+
+/// Its kind and name.
+#[derive(Clone)]
+struct Holder(&'static str, ObjectKey);
+
+/// Why a Service gets no address, for people.
+fn obstacle(service: &Service, holders: &Holders) -> Option<String> {
+    let taken = |port: &ServicePort| {
+        let (number, protocol) = (port.port, protocol(port));
+        let Holder(kind, holder) = holders.get(&(number, protocol.to_owned()))?;
+        Some(format!("the {kind} {holder} has port {number}/{protocol} of the nodes; choose another port"))
+    };
+    let why = if balancer::of(service) == Balancer::Restricted {
+        "nodes cannot keep to loadBalancerSourceRanges, so its ports stay closed; remove the ranges"
+            .to_owned()
+    } else {
+        ports(service).filter(|port| port.node_port != Some(port.port)).find_map(taken)?
+    };
+    let node_ports: Vec<String> =
+        ports(service).filter_map(|port| Some(port.node_port?.to_string())).collect();
+    Some(if node_ports.is_empty() {
+        format!("No external address: {why}")
+    } else {
+        format!("No external address: {why}. Its nodePort works all the same: {}", node_ports.join(", "))
+    })
+}
+
+fn ports(service: &Service) -> impl Iterator<Item = &ServicePort> {
+    service.spec.iter().flat_map(|spec| spec.ports.iter().flatten())
+}
+
+/// The ports of a machine that a pod has or waits for. It comes first: it has no other way to be reached there.
+fn host_ports(pod: &Pod) -> BTreeSet<HostPort> {
+    pod.spec.as_ref().filter(|_| !facts::is_finished(pod)).map(host_ports::of).unwrap_or_default()
+}
+
+fn protocol(port: &ServicePort) -> &str {
+    port.protocol.as_deref().unwrap_or("TCP")
+}
+
+/// The address of a node that is ready: all that a plan sees of a node.
+fn address(node: &Node) -> Option<IpAddr> {
+    let all = node.status.as_ref()?.addresses.as_ref()?;
+    let own = all.iter().find(|address| address.type_ == "InternalIP")?;
+    own.address.parse().ok().filter(|_| has_ready(node, "True"))
+}
+
+/// Whether a Service has ports of the nodes, or wants some.
+fn matters(service: &Service) -> bool {
+    balancer::of(service) != Balancer::NotOurs || ports(service).any(|port| port.node_port.is_some())
+}
+
+impl Controller for LoadBalancers {
+    const NAME: &'static str = "service-controller";
+    type Plan = Task;
+
+    fn wakes(&mut self, change: &Change, _view: &View, wake: &mut dyn FnMut(ObjectKey)) {
+        let may_differ = match change {
+            Change::Service(delta) => delta.both().any(|service| matters(service)),
+            Change::Node(delta) => {
+                delta.old.as_deref().and_then(address) != delta.new.as_deref().and_then(address)
+            }
+            Change::Pod(delta) => {
+                let wanted = |pod: Option<&Pod>| pod.map(host_ports).unwrap_or_default();
+                wanted(delta.old.as_deref()) != wanted(delta.new.as_deref())
+            }
+            _ => false,
+        };
+        if may_differ {
+            wake(ObjectKey::new("", "load-balancers"));
+        }
+    }
+
+    fn plan(&mut self, _key: &ObjectKey, view: &View, _now: Timestamp) -> Planned<Task> {
+        let services: Vec<&Service> = view.services.iter().map(|(_, service)| &**service).collect();
+        let nodes: Vec<&Node> = view.nodes.iter().map(|(_, node)| &**node).collect();
+        if services.iter().all(|service| balancer::of(service) == Balancer::NotOurs) {
+            self.told.clear();
+            return Planned::nothing();
+        }
+        let pods: Vec<&Pod> = view.pods.iter().map(|(_, pod)| &**pod).collect();
+        let Plan { changed, pending } = plan(&services, &nodes, &pods);
+        let (told, mut news) = (std::mem::take(&mut self.told), Vec::new());
+        for (service, message) in pending {
+            let said = (facts::uid(&service.metadata).to_owned(), message.clone());
+            if !told.contains(&said) {
+                let (about, level, reason) = (reference(service), Level::Warning, "SyncLoadBalancerFailed");
+                news.push(Occurrence { component: Self::NAME, about, level, reason, message });
+            }
+            self.told.insert(said);
+        }
+        let is_met = changed.is_empty() && news.is_empty();
+        Planned { plan: (!is_met).then_some(Task { changed, news }), again_after: None }
+    }
+
+    async fn apply(shell: Shell, Task { changed, news }: Task) -> Result<(), Status> {
+        for occurrence in news {
+            shell.recorder.record(occurrence);
+        }
+        // One that cannot be written does not hold up the others.
+        let mut done = Ok(());
+        for service in changed {
+            let written = shell.objects.update_status(&service).await.map(drop);
+            done = done.and(written);
+        }
+        done
+    }
+}
+
+#[cfg(test)]
+mod tests;

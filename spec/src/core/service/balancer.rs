@@ -1,0 +1,42 @@
+//! Which Services have the nodes as their load balancer. The controller that gives them addresses and the nodes that open
+//! their ports both ask here.
+
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
+
+use super::{ServiceType, service_type};
+
+/// The older place of `loadBalancerSourceRanges`, with commas between the ranges.
+const RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+
+/// What a Service asks of the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Balancer {
+    /// Nothing: it is of another type, or names the class of another load balancer.
+    NotOurs,
+    /// Its ports, for everybody.
+    Open,
+    /// Its ports, for some clients only.
+    Restricted,
+}
+
+/// What this Service asks of the nodes.
+pub fn of(service: &Service) -> Balancer {
+    let Some(spec) = &service.spec else { return Balancer::NotOurs };
+    if service_type(spec) != ServiceType::LoadBalancer || spec.load_balancer_class.is_some() {
+        return Balancer::NotOurs;
+    }
+    let mut ranges: Vec<&str> =
+        spec.load_balancer_source_ranges.iter().flatten().map(String::as_str).collect();
+    if ranges.is_empty() {
+        let annotated = service.metadata.annotations.as_ref().and_then(|all| all.get(RANGES_ANNOTATION));
+        ranges.extend(annotated.into_iter().flat_map(|text| text.split_terminator(',')));
+    }
+    let is_open = ranges.is_empty() || ranges.iter().any(|range| range.trim() == "0.0.0.0/0");
+    if is_open { Balancer::Open } else { Balancer::Restricted }
+}
+
+/// The addresses that its status names.
+pub fn ingress(service: &Service) -> &[LoadBalancerIngress] {
+    let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
+    status.and_then(|status| status.ingress.as_deref()).unwrap_or_default()
+}
