@@ -34,7 +34,7 @@ pub use self::cgroup::Cgroup;
 pub(crate) use self::cgroup::DiskUse;
 pub use self::container::{Container, Run};
 pub use self::exec::Exec;
-pub(crate) use self::files::NAME_SERVER;
+pub(crate) use self::files::{NAME_SERVER, hostname};
 pub(crate) use self::image::loaded_name;
 pub use self::image::{Image, PullError};
 pub use self::sandbox::Sandbox;

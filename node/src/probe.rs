@@ -147,6 +147,21 @@ impl Prober {
         (!active.is_empty()).then(|| Self { target, started, active, pending: Vec::new() })
     }
 
+    /// For a container that is being stopped: only its readiness is of interest from now on.
+    pub(crate) fn only_readiness(mut self) -> Self {
+        self.active.retain(|active| active.purpose == Purpose::Readiness);
+        self.pending.retain(|finding| matches!(finding, Finding::Ready | Finding::NotReady));
+        self
+    }
+
+    /// Goes on with a container that has run for `age` already, and has `started` or not. Before the first finding.
+    pub(crate) fn resume(&mut self, started: bool, age: Duration) {
+        self.started |= started;
+        for active in &mut self.active {
+            active.due = Instant::now() + active.probe.initial_delay.saturating_sub(age);
+        }
+    }
+
     /// The next finding. Cancel-safe.
     pub async fn next(&mut self) -> Finding {
         loop {

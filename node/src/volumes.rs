@@ -3,7 +3,7 @@
 //! A volume lies in `<root>/<uid>/<volume>` as long as its pod lives. Volumes made of objects (ConfigMap, Secret,
 //! downward API, projected) are read-only for containers, follow their objects, and are replaced as a whole: readers
 //! see the old files or the new ones, never a mixture. A WebAssembly guest sees a volume as a preopened folder, so what it
-//! mounts must be one; a Docker container mounts files too.
+//! mounts must be one, or a file of a volume made of objects; a Docker container mounts any file.
 
 mod beneath;
 mod claims;
@@ -18,6 +18,7 @@ pub(crate) mod named;
 mod ownership;
 mod read_only;
 mod refresh;
+mod single;
 mod swap;
 mod usage;
 
@@ -165,6 +166,8 @@ impl Volumes {
         }
         // Of two folders of which one lies in the other, the inner one must come last.
         mounts.sort_by(|one, other| one.guest_path.cmp(&other.guest_path));
+        // Single files with one parent share a folder.
+        mounts.dedup_by(|one, other| one.guest_path == other.guest_path && one.host_path == other.host_path);
         Ok(mounts)
     }
 
@@ -257,6 +260,11 @@ impl Volumes {
                 None => made.make(&self.sources, &self.host).await?,
             }
             made.ready();
+            if let (Some(copy), Some(part), Takes::Folders) = (&copy, &part, takes)
+                && let Some(above) = self.single_file(copy, part, inputs, mount)?
+            {
+                return Ok(above);
+            }
             (copy.unwrap_or(folder), false)
         };
         let optional = [

@@ -1,5 +1,6 @@
 //! Probes, hooks and forwarded ports of containers that run in Docker, and what becomes of them when their daemon dies.
 
+use isopod_tests::Cluster;
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 
 use crate::docker::{SERVE, cluster, run_script};
@@ -117,4 +118,44 @@ fn containers_come_back_after_the_daemon_was_killed() {
     }
     let running = docker.docker(&["ps", "--format", "{{.Names}}"]).ok();
     assert_eq!(running.lines().count(), 4, "a sandbox and a container for each:\n{running}");
+}
+
+/// The daemon's id of the one container that runs under this name; a sandbox is called `POD`.
+#[track_caller]
+fn id_of(docker: &Dockerd, name: &str) -> String {
+    docker.docker(&["ps", "--quiet", "--filter", &format!("name=isopod_{name}_")]).ok().trim().to_owned()
+}
+
+#[test]
+fn a_container_that_is_found_again_stays_started_and_ready() {
+    let Some(docker) = Dockerd::start() else { return };
+    let mut cluster = cluster(&docker);
+    // Neither passes once the node was killed.
+    let probes = "
+    startupProbe: {exec: {command: [sh, -c, '[ ! -e /tmp/late ]']}, periodSeconds: 1, failureThreshold: 600}
+    readinessProbe: {exec: {command: [sh, -c, '[ ! -e /tmp/late ] || { echo late; exit 1; }']}, periodSeconds: 1, failureThreshold: 600}";
+    run_script(&cluster, "web", SERVE, probes, "");
+    cluster.await_ready("web");
+    let status = |cluster: &Cluster| cluster.field("pod/web", "{.status.containerStatuses[0]}");
+    let before = status(&cluster);
+    cluster.kill();
+    docker.docker(&["exec", &id_of(&docker, "c"), "sh", "-c", "> /tmp/late"]).ok();
+    cluster.kill_and_restart();
+    cluster.await_event("web", "Unhealthy: Readiness probe failed: late");
+    assert_eq!(status(&cluster), before);
+}
+
+#[test]
+fn all_containers_of_a_pod_move_into_its_new_sandbox() {
+    let Some(docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    let other = format!("  - {{name: other, image: {BUSYBOX}, command: [sleep, '1000']}}");
+    run_script(&cluster, "web", SERVE, &format!("    ports: [{{containerPort: 8080}}]\n{other}"), "");
+    cluster.await_ready("web");
+    for name in ["POD", "other"] {
+        docker.docker(&["kill", &id_of(&docker, name)]).ok();
+    }
+    cluster.await_field("pod/web", "{.status.containerStatuses[*].restartCount}", "1 1");
+    cluster.await_ready("web");
+    assert_eq!(cluster.await_answer("web", "/name"), "web\n");
 }

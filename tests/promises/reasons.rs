@@ -197,7 +197,7 @@ fn in_docker() -> Vec<Case> {
         Case {
             pod: "again",
             spec: with(nothing(), json!({"restartPolicy": "Always"})),
-            seen: &["waiting RunContainerError", "last ContainerCannotRun"],
+            seen: &["waiting RunContainerError", "waiting CrashLoopBackOff", "last ContainerCannotRun"],
             event,
         },
     ]

@@ -89,6 +89,7 @@ impl Agent {
         let kind = if failure.cause == Cause::DeadlineExceeded { Kind::Normal } else { Kind::Warning };
         self.starter.events.pod(&entry.state.pod, None, kind, reason, message);
         entry.state.failure = Some(failure);
+        entry.state.begin_grace(Timestamp::now());
         self.mark(uid);
         true
     }
@@ -118,7 +119,7 @@ impl Agent {
             state.crashes.advance(end.finished_at, now);
             state.last = Some(end);
         }
-        let resumes = state.resumes.clone();
+        let resumes = state.resumes.as_ref().map(|running| running.id.clone());
         // What runs already is the run that the API counts, not the next.
         let again = state.last.is_some() && resumes.is_none();
         let restart = state.restarts + u32::from(again);
@@ -137,6 +138,9 @@ impl Agent {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         let pod = entry.state.pod.clone();
         let removed = entry.state.removed;
+        if cause == StopCause::PodEnds {
+            entry.state.begin_grace(now);
+        }
         let state = entry.state.container_mut(slot);
         let grace = state.unhealthy_grace.take().filter(|_| cause == StopCause::Unhealthy);
         let deadline = grace.and_then(|grace| now.saturating_add(grace).ok()).unwrap_or(deadline);
@@ -272,13 +276,14 @@ impl Agent {
 
 /// `Some` with the number of failures so far, if a status may be written now.
 fn may_write(entry: &Entry, now: Timestamp) -> Option<u32> {
-    // The object is gone, or is about to go without ever having run: nobody would read it.
+    // The object is gone, or is about to go without ever having run: nobody would read it. Finalizers keep it.
+    let is_held = entry.state.pod.metadata.finalizers.as_ref().is_some_and(|all| !all.is_empty());
     let never_ran = entry
         .state
         .containers
         .iter()
         .all(|container| matches!(container.phase, Phase::Waiting { .. }) && container.last.is_none());
-    if entry.state.removed || (never_ran && entry.state.deletion_deadline.is_some()) {
+    if entry.state.removed || (never_ran && !is_held && entry.state.deletion_deadline.is_some()) {
         return None;
     }
     match entry.writing {
@@ -295,17 +300,21 @@ fn wait_of(
     container: &ContainerState,
     now: Timestamp,
 ) -> Option<(u32, &'static str, String)> {
+    let crashed = || {
+        let meta = &pod.pod.metadata;
+        let text = |value: &Option<String>| value.clone().unwrap_or_default();
+        let (name, namespace, uid) = (text(&meta.name), text(&meta.namespace), text(&meta.uid));
+        let container_name = &container.name;
+        let words =
+            format!("Back-off restarting failed container {container_name} in pod {name}_{namespace}({uid})");
+        (container.restarts, "BackOff", words)
+    };
     match &container.phase {
         Phase::Terminated(end) if pod.restarts(container.role, end.exit_code) => {
-            crash_wait(container, end).filter(|until| now < *until)?;
-            let meta = &pod.pod.metadata;
-            let text = |value: &Option<String>| value.clone().unwrap_or_default();
-            let (name, namespace, uid) = (text(&meta.name), text(&meta.namespace), text(&meta.uid));
-            let container_name = &container.name;
-            let words = format!(
-                "Back-off restarting failed container {container_name} in pod {name}_{namespace}({uid})"
-            );
-            Some((container.restarts, "BackOff", words))
+            crash_wait(container, end).is_some_and(|until| now < until).then(crashed)
+        }
+        Phase::Waiting { blocked: Some(blocked) } if blocked.reason.is_failed_run() => {
+            (now < blocked.retry_at).then(crashed)
         }
         Phase::Waiting { blocked: Some(blocked) }
             if blocked.reason.is_failed_pull() && status::next_change(container, now).is_none() =>

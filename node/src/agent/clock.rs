@@ -63,6 +63,7 @@ impl Entry {
             *not_before = None;
         }
         self.state.restart_deletion(now);
+        self.state.grace_ends = None;
         for container in &mut self.state.containers {
             (container.crashes, container.pulls) = (Backoff::default(), Backoff::default());
             if let Phase::Waiting { blocked: Some(blocked) } = &mut container.phase {

@@ -15,7 +15,8 @@ use super::entry::{Entry, Removing, Uid, Write, Writing};
 use super::events::{Events, Kind};
 use super::last_words::LastWords;
 use super::pod::{
-    Blocked, Cause, Failure, Phase, PodState, Role, Running, Slot, Termination, WaitingReason, spec,
+    Blocked, Cause, ContainerState, Failure, Phase, PodState, Role, Running, Slot, Termination,
+    WaitingReason, spec,
 };
 use super::start::{self, Refused, Started};
 use super::supervise::{Found, Report, Supervised};
@@ -34,6 +35,27 @@ const CONFIG_RETRY: Duration = Duration::from_secs(5);
 fn is_first_start(pod: &PodState) -> bool {
     let is_new = pod.start_time == pod.seen_at;
     is_new && pod.containers.iter().all(|own| own.restarts == 0 && (own.role == Role::Init || own.is_up()))
+}
+
+/// Notes that the container runs as `id`, and returns since when. One that was found again goes on where it was.
+fn begin_run(
+    state: &mut ContainerState,
+    id: &str,
+    probes: probe::Declared,
+    prober: Option<&mut Prober>,
+) -> Timestamp {
+    let (now, resumes) = (Timestamp::now(), state.resumes.take());
+    state.restarts += u32::from(resumes.is_none() && state.last.is_some());
+    let since = resumes.filter(|before| before.id == id).map(|before| before.started_at);
+    state.started = !probes.startup || (since.is_some() && state.started);
+    state.ready = !probes.readiness || (since.is_some() && state.ready);
+    state.unhealthy = None;
+    if let (Some(since), Some(prober)) = (since, prober) {
+        prober.resume(state.started, now.duration_since(since).try_into().unwrap_or_default());
+    }
+    let started_at = since.unwrap_or(now);
+    state.phase = Phase::Running(Running { id: id.to_owned(), started_at });
+    started_at
 }
 
 impl Agent {
@@ -216,7 +238,7 @@ impl Agent {
         let target = Target { local, address, from, exec: container.exec() };
         let (pod, work) = (start::pod_ref(&entry.state.pod), &self.starter.work);
         let results = |purpose| work.probes.of(&pod, &declared.name, purpose);
-        let prober = Prober::new(&declared, target.clone(), results);
+        let mut prober = Prober::new(&declared, target.clone(), results);
         let before_stop = hooks::has_before_stop(&declared).then(|| Box::new(declared.clone().into_owned()));
         let priority = spec(&entry.state.pod).priority.unwrap_or(0);
         let told = Declared::of(&declared, container.id(), priority);
@@ -225,17 +247,10 @@ impl Agent {
         let about = Box::new(Events::about(&entry.state.pod, about));
         drop(declared);
         let state = entry.state.container_mut(slot);
-        let started_at = Timestamp::now();
-        state.phase = Phase::Running(Running { id: container.id().to_owned(), started_at });
-        if state.resumes.take().is_none() {
-            state.restarts += u32::from(state.last.is_some());
-        }
+        let started_at = begin_run(state, container.id(), probes, prober.as_mut());
         if !image_id.is_empty() {
             state.image_id = image_id;
         }
-        state.started = !probes.startup;
-        state.ready = !probes.readiness;
-        state.unhealthy = None;
         if is_first_start(&entry.state) {
             self.starter.work.pod_started(&entry.state, uid, started_at);
         }
@@ -273,17 +288,19 @@ impl Agent {
         let now = Timestamp::now();
         let Refused { reason, message } = refused;
         let state = entry.state.container_mut(slot);
-        if std::mem::take(&mut state.outdated) {
-            // What kept the old image from starting says nothing of the new one.
-            state.phase = Phase::Waiting { blocked: None };
-            return;
-        }
         // These count as a run, for the restart policy to judge.
         let end = match reason {
             WaitingReason::CannotRun => Some(Termination::cannot_run(message.clone(), now)),
             WaitingReason::PostStartHookError => Some(Termination::after_hook(message.clone(), now)),
             _ => None,
         };
+        state.restarts += u32::from(end.is_some() && state.last.is_some());
+        if std::mem::take(&mut state.outdated) {
+            // What kept the old image from starting says nothing of the new one.
+            state.last = end.or(state.last.take());
+            state.phase = Phase::Waiting { blocked: None };
+            return;
+        }
         if let Some(end) = end {
             let again = entry.state.restarts(entry.state.container(slot).role, end.exit_code);
             let state = entry.state.container_mut(slot);
@@ -297,6 +314,11 @@ impl Agent {
         let retry_at = match reason {
             WaitingReason::CreateContainerConfigError | WaitingReason::ContainerCreating => {
                 now + CONFIG_RETRY
+            }
+            _ if reason.is_failed_run() => {
+                let until = state.crashes.wait(now).map_or(now, |(_, until)| until);
+                state.crashes.advance(now, now);
+                until
             }
             _ => {
                 state.pulls.advance(now, now);

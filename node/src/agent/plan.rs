@@ -7,6 +7,9 @@ use jiff::Timestamp;
 
 use super::pod::{Cause, ContainerState, Failure, Phase, PodState, Role, Slot, Termination, spec};
 
+/// What a sidecar has to end in, however late its turn comes: as with the kubelet.
+const SIDECAR_GRACE_MIN: Duration = Duration::from_secs(2);
+
 /// Something to do. Each is safe to be asked for again until the state shows that it was done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
@@ -85,18 +88,16 @@ fn active_deadline(pod: &PodState) -> Option<Timestamp> {
     Some(after(pod.start_time, span))
 }
 
-/// Stops what runs: sidecars only once the others have ended. Then lets go of the pod.
+/// Stops what runs: sidecars only in their turn. Then lets go of the pod.
 fn end(pod: &PodState, now: Timestamp, plan: &mut Plan) {
-    let others_run = pod.containers.iter().any(|c| c.role != Role::Sidecar && c.occupies());
     for (slot, container) in pod.slots() {
         if container.is_to_be_found() {
             find(slot, container, now, plan);
         }
-        let first_others = container.role == Role::Sidecar && others_run;
-        let deadline = deadline(pod, now);
+        let deadline = with_least_grace(pod, container, deadline(pod, now), now);
         let stop = match &container.phase {
             Phase::Starting { .. } => true,
-            Phase::Running(_) => !first_others,
+            Phase::Running(_) => !is_still_needed(pod, slot),
             // The grace was shortened, by a second deletion or by force.
             Phase::Stopping { deadline: before, .. } => deadline < *before,
             _ => false,
@@ -115,6 +116,31 @@ fn end(pod: &PodState, now: Timestamp, plan: &mut Plan) {
     }
 }
 
+/// Whether it is a sidecar whose turn to stop has not come: they go after the others, the last one first.
+fn is_still_needed(pod: &PodState, slot: Slot) -> bool {
+    let goes_first = |at: Slot, role| match role {
+        Role::Init | Role::Main => true,
+        Role::Sidecar => at > slot,
+        Role::Ephemeral => false,
+    };
+    pod.container(slot).role == Role::Sidecar
+        && pod.slots().any(|(at, other)| other.occupies() && goes_first(at, other.role))
+}
+
+/// The deadline, or a little later for a sidecar whose turn came when the others had used up the grace.
+fn with_least_grace(
+    pod: &PodState,
+    container: &ContainerState,
+    deadline: Timestamp,
+    now: Timestamp,
+) -> Timestamp {
+    if container.role != Role::Sidecar || pod.removed {
+        return deadline;
+    }
+    let asked = if let Phase::Stopping { since, .. } = container.phase { since } else { now };
+    deadline.max(after(asked, SIDECAR_GRACE_MIN.min(pod.grace())))
+}
+
 /// Takes up what still runs, so that it can be stopped.
 fn find(slot: Slot, container: &ContainerState, now: Timestamp, plan: &mut Plan) {
     match &container.phase {
@@ -128,7 +154,7 @@ fn deadline(pod: &PodState, now: Timestamp) -> Timestamp {
         // The object was removed by force: whatever replaces it may already run elsewhere.
         _ if pod.removed => now,
         Some(deadline) => deadline.max(now),
-        None => after(now, pod.grace()),
+        None => pod.end_of_grace(now),
     }
 }
 
@@ -152,6 +178,12 @@ fn run(pod: &PodState, now: Timestamp, plan: &mut Plan) {
         wanted.clear();
         stop_outliving(pod, now, plan);
     }
+    // What may run already waits for nobody's turn.
+    for (slot, container) in pod.slots() {
+        if container.is_to_be_found() && !wanted.contains(&slot) {
+            keep_up(pod, slot, container, now, plan, &mut wanted);
+        }
+    }
     if !wanted.is_empty() && pod.address.is_none() {
         plan.actions.push(Action::AssignAddress);
     }
@@ -165,7 +197,7 @@ fn initialize(pod: &PodState, now: Timestamp, plan: &mut Plan, wanted: &mut Vec<
             (Role::Main | Role::Ephemeral, _) => continue,
             (Role::Init, Phase::Terminated(end)) if end.exit_code == 0 => true,
             // A sidecar holds up the ones after it only until it has started for the first time.
-            (Role::Sidecar, Phase::Running(_)) => container.started,
+            (Role::Sidecar, Phase::Running(_)) if container.started => true,
             (Role::Sidecar, _) => later_ones_ran(pod, slot),
             (Role::Init, _) => false,
         };
@@ -180,7 +212,8 @@ fn initialize(pod: &PodState, now: Timestamp, plan: &mut Plan, wanted: &mut Vec<
 fn later_ones_ran(pod: &PodState, slot: Slot) -> bool {
     let untouched = Phase::Waiting { blocked: None };
     pod.slots().any(|(other, container)| {
-        other > slot && container.role != Role::Ephemeral && container.phase != untouched
+        let ran = container.phase != untouched || container.resumes.is_some();
+        other > slot && container.role != Role::Ephemeral && ran
     })
 }
 
@@ -239,11 +272,15 @@ fn outlives_mains(container: &ContainerState) -> bool {
 
 fn stop_outliving(pod: &PodState, now: Timestamp, plan: &mut Plan) {
     for (slot, container) in pod.slots() {
-        if outlives_mains(container) && matches!(container.phase, Phase::Starting { .. } | Phase::Running(_))
-        {
+        let is_due = match container.phase {
+            Phase::Starting { .. } => true,
+            Phase::Running(_) => !is_still_needed(pod, slot),
+            _ => false,
+        };
+        if outlives_mains(container) && is_due {
             plan.actions.push(Action::Stop {
                 slot,
-                deadline: after(now, pod.grace()),
+                deadline: with_least_grace(pod, container, pod.end_of_grace(now), now),
                 cause: StopCause::PodEnds,
             });
         }

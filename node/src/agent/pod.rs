@@ -30,6 +30,8 @@ pub struct PodState {
     /// When a graceful deletion must have come to its end: counted from when this node heard of it, so that the clocks
     /// of API and node may differ. `None` while nobody asked for one.
     pub deletion_deadline: Option<Timestamp>,
+    /// When the one grace that all its containers share is over, once it has begun. A deletion has its own.
+    pub grace_ends: Option<Timestamp>,
     /// Why the pod as a whole failed (deadline, eviction): its containers are stopped and never started again.
     pub failure: Option<Failure>,
     /// The API holds a final phase: whatever happened, nothing is started any more.
@@ -104,6 +106,7 @@ impl PodState {
             seen_at: now,
             containers,
             deletion_deadline: deletion_deadline(&pod, now),
+            grace_ends: None,
             failure: None,
             finished,
             removed: false,
@@ -213,6 +216,17 @@ impl PodState {
         let seconds = spec(&self.pod).termination_grace_period_seconds.unwrap_or(30);
         let own = Duration::from_secs(u64::try_from(seconds).unwrap_or(1));
         self.failure.as_ref().and_then(|failure| failure.grace).map_or(own, |most| own.min(most))
+    }
+
+    /// When the grace is over: one that begins `now`, unless one under way ends sooner.
+    pub fn end_of_grace(&self, now: Timestamp) -> Timestamp {
+        let fresh = now.saturating_add(self.grace()).unwrap_or(Timestamp::MAX);
+        self.grace_ends.map_or(fresh, |ends| ends.clamp(now, fresh))
+    }
+
+    /// Notes that the pod ends: what is stopped later has only what is left of the grace.
+    pub fn begin_grace(&mut self, now: Timestamp) {
+        self.grace_ends = Some(self.end_of_grace(now));
     }
 
     /// Whether something of it may run.

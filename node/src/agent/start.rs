@@ -328,6 +328,10 @@ impl Starter {
         let instances = instances.map_err(|error| not_configured(error.to_string()))?;
         let mut prepared =
             self.prepare(request, &image.env, &image.entrypoint, &image.cmd, Takes::Folders).await?;
+        // As the daemon gives it to a Docker container: `$(HOSTNAME)` in the pod does not know it.
+        if !prepared.env.iter().any(|(name, _)| name == "HOSTNAME") {
+            prepared.env.push(("HOSTNAME".to_owned(), crate::docker::hostname(&request.pod)));
+        }
         let (ports, datagram_ports) = match artifact.world() {
             World::Http => (Vec::new(), Vec::new()),
             World::Command => {

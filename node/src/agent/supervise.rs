@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as Declared, ObjectReference};
 use tokio::sync::{mpsc, watch};
@@ -168,11 +169,45 @@ impl Supervised {
         })
     }
 
+    /// Tells of its readiness for as long as this is polled: it never ends.
+    fn readiness(&mut self) -> BoxFuture<'static, ()> {
+        let mut prober = self.prober.take().map(Prober::only_readiness);
+        let (uid, slot, id) = (self.uid.clone(), self.slot, self.container.id().to_owned());
+        let reports = self.reports.clone();
+        Box::pin(async move {
+            loop {
+                let found = Found::Probe(next_finding(prober.as_mut()).await);
+                reports.send(Report { uid: uid.clone(), slot, id: id.clone(), found }).await.ok();
+            }
+        })
+    }
+
     /// Stops it within its grace, or a shorter one that is asked for meanwhile.
     async fn stop(mut self, asked: Stop, mut stop: watch::Receiver<Option<Stop>>) -> Termination {
-        let mut current = asked;
-        // A probe under way goes on only while findings are waited for: it would be a request that never ends.
-        self.prober = None;
+        let mut readiness = self.readiness();
+        let mut current = tokio::select! {
+            current = self.drain(asked, &mut stop) => current,
+            () = &mut readiness => asked,
+        };
+        self.registrations.clear();
+        if matches!(self.container, Workload::Wasm(_)) {
+            // It takes no more requests, and would wait for a probe under way.
+            readiness = Box::pin(std::future::pending());
+        }
+        // A process of its own goes on answering until it ends; its ports close with it.
+        loop {
+            tokio::select! {
+                () = self.container.stop(left(current.deadline)) => break,
+                shorter = sooner(&mut stop, current) => current = shorter,
+                () = &mut readiness => {}
+            }
+        }
+        let state = self.container.state().borrow().clone();
+        self.ended(Some(state))
+    }
+
+    /// Runs its hook, and lets the routes lose it. Returns the end that is asked for by then.
+    async fn drain(&mut self, mut current: Stop, stop: &mut watch::Receiver<Option<Stop>>) -> Stop {
         let hook = async {
             match &self.before_stop {
                 Some(declared) => hooks::before_stop(declared, &self.target).await,
@@ -181,7 +216,7 @@ impl Supervised {
         };
         let done = tokio::select! {
             done = tokio::time::timeout(left(current.deadline), hook) => done.unwrap_or(Ok(())),
-            shorter = sooner(&mut stop, current) => {
+            shorter = sooner(stop, current) => {
                 current = shorter;
                 Ok(())
             }
@@ -194,19 +229,10 @@ impl Supervised {
             let pause = DRAIN.min(left(current.deadline) / 4);
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
-                shorter = sooner(&mut stop, current) => current = shorter,
+                shorter = sooner(stop, current) => current = shorter,
             }
         }
-        self.registrations.clear();
-        // A process of its own goes on answering until it ends; its ports close with it.
-        loop {
-            tokio::select! {
-                () = self.container.stop(left(current.deadline)) => break,
-                shorter = sooner(&mut stop, current) => current = shorter,
-            }
-        }
-        let state = self.container.state().borrow().clone();
-        self.ended(Some(state))
+        current
     }
 
     fn ended(&self, state: Option<State>) -> Termination {

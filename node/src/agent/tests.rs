@@ -1,6 +1,7 @@
 //! The agent with the real runtime, against a tiny API server.
 
 mod api;
+mod ends;
 mod granted;
 
 use std::net::SocketAddr;
@@ -92,10 +93,14 @@ impl Fixture {
     }
 
     async fn ask(&self, pod: &Value, port: u16) -> Option<String> {
+        self.get(pod, port, "/there").await
+    }
+
+    async fn get(&self, pod: &Value, port: u16, path: &str) -> Option<String> {
         let address = SocketAddr::new(pod["status"]["podIP"].as_str().unwrap().parse().unwrap(), port);
         let handler = self.local.lookup(address)?;
         let request =
-            Request::get(format!("http://{address}/there")).header("host", "x").body(empty_body()).unwrap();
+            Request::get(format!("http://{address}{path}")).header("host", "x").body(empty_body()).unwrap();
         let response = handler.call(Caller { addr: "127.0.0.1".parse().unwrap() }, request).await.ok()?;
         let body = response.into_body().collect().await.ok()?.to_bytes();
         Some(String::from_utf8(body.to_vec()).unwrap())
@@ -306,6 +311,20 @@ async fn a_missing_key_holds_a_container_back_until_it_is_there() {
     fixture.api.pod("p", |pod| pod["status"]["phase"] == "Succeeded").await;
     let log = fixture.log("p").await;
     assert!(log.lines().any(|line| line == "A=value"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_component_is_told_its_host_name_unless_it_sets_one() {
+    let fixture = Fixture::new().await;
+    let own = json!([{"name": "HOSTNAME", "value": "own"}]);
+    for (name, env, want) in [("p", json!([]), "HOSTNAME=p"), ("q", own, "HOSTNAME=own")] {
+        let mut spec = tool(&["env"]);
+        spec["containers"][0]["env"] = env;
+        fixture.api.create_pod(name, spec);
+        fixture.api.pod(name, |pod| pod["status"]["phase"] == "Succeeded").await;
+        let log = fixture.log(name).await;
+        assert_eq!(log.lines().filter(|line| line.starts_with("HOSTNAME=")).collect::<Vec<_>>(), [want]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -189,12 +189,10 @@ fn binds(wanted: &Wanted<'_>, home: &Path) -> Vec<String> {
     let mounted = |path: &str| wanted.mounts.iter().any(|mount| mount.guest_path == path);
     let bind = |from: &PathBuf, to: &str, how: &str| format!("{}:{to}:{how}", from.display());
     let mut binds = Vec::new();
-    if spec(wanted.pod).host_network != Some(true) {
-        for name in ["hosts", "resolv.conf"] {
-            let (file, at) = (home.join(uid).join(name), format!("/etc/{name}"));
-            if file.exists() && !mounted(&at) {
-                binds.push(bind(&file, &at, "rw"));
-            }
+    for name in ["hosts", "resolv.conf"] {
+        let (file, at) = (home.join(uid).join(name), format!("/etc/{name}"));
+        if file.exists() && !mounted(&at) {
+            binds.push(bind(&file, &at, "rw"));
         }
     }
     let message = wanted.declared.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
@@ -239,7 +237,10 @@ pub(super) mod tests {
         container_spec: Value,
         image: Image,
     ) -> Result<ContainerCreateBody, String> {
-        let pod = pod(spec, container_spec);
+        made_in(Path::new("/home"), pod(spec, container_spec), image)
+    }
+
+    fn made_in(home: &Path, pod: Pod, image: Image) -> Result<ContainerCreateBody, String> {
         let folder = Mount {
             host_path: "/v".into(),
             guest_path: "/data".into(),
@@ -258,7 +259,17 @@ pub(super) mod tests {
             limits: Limits { memory: Some(64), cpu_millis: Some(500), cpu_request_millis: 250, oom_score: 7 },
             beside: None,
         };
-        container(&wanted, Path::new("/home"), "sandbox")
+        container(&wanted, home, "sandbox")
+    }
+
+    #[test]
+    fn the_files_for_names_are_mounted_on_the_machines_network_too() {
+        let home = tempfile::TempDir::new().unwrap();
+        let file = home.path().join("u/hosts");
+        files::write(&file, "").unwrap();
+        let body = made_in(home.path(), pod(json!({"hostNetwork": true}), json!({})), Image::default());
+        let binds = body.unwrap().host_config.unwrap().binds.unwrap();
+        assert!(binds.contains(&format!("{}:/etc/hosts:rw", file.display())), "{binds:?}");
     }
 
     #[test]

@@ -5,9 +5,10 @@ use std::io::{self, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::api::core::v1::Pod;
 
 use super::DockerError;
+use crate::agent::pod::spec;
 
 /// Where cluster names are answered inside a pod's network.
 pub(crate) const NAME_SERVER: &str = "127.0.0.53";
@@ -15,41 +16,46 @@ pub(crate) const NAME_SERVER: &str = "127.0.0.53";
 const MESSAGE_BYTES: u64 = 4096;
 
 /// The pod's host name.
-pub(super) fn hostname(pod: &Pod) -> String {
-    let spec = pod.spec.as_ref();
-    let given = spec.and_then(|spec| spec.hostname.clone()).filter(|name| !name.is_empty());
+pub(crate) fn hostname(pod: &Pod) -> String {
+    let given = spec(pod).hostname.clone().filter(|name| !name.is_empty());
     let mut name = given.or_else(|| pod.metadata.name.clone()).unwrap_or_default();
     // The kernel's limit; a name must not end in a sign that only joins.
     name.truncate(63);
     name.trim_end_matches(['-', '.']).to_owned()
 }
 
-/// `/etc/hosts` as upstream writes it.
-pub(super) fn hosts(pod: &Pod, address: IpAddr) -> String {
-    let mut text =
-        "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
-            .to_owned();
-    let (name, spec) = (hostname(pod), pod.spec.as_ref());
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    match spec.and_then(|spec| spec.subdomain.as_deref()).filter(|domain| !domain.is_empty()) {
-        Some(domain) => {
-            text.push_str(&format!("{address}\t{name}.{domain}.{namespace}.svc.cluster.local\t{name}\n"));
+/// `/etc/hosts` as upstream writes it: on the machine's network it begins with the file `of_machine`.
+pub(super) fn hosts(pod: &Pod, address: IpAddr, of_machine: impl FnOnce() -> String) -> String {
+    let mut text = "# Kubernetes-managed hosts file.\n".to_owned();
+    let (name, spec) = (hostname(pod), spec(pod));
+    if spec.host_network == Some(true) {
+        text.push_str(&format!("{}\n", of_machine().trim_end()));
+    } else {
+        text.push_str("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        match spec.subdomain.as_deref().filter(|domain| !domain.is_empty()) {
+            Some(domain) => {
+                text.push_str(&format!("{address}\t{name}.{domain}.{namespace}.svc.cluster.local\t{name}\n"));
+            }
+            None => text.push_str(&format!("{address}\t{name}\n")),
         }
-        None => text.push_str(&format!("{address}\t{name}\n")),
     }
-    for alias in spec.and_then(|spec| spec.host_aliases.as_ref()).into_iter().flatten() {
+    for alias in spec.host_aliases.iter().flatten() {
         let names = alias.hostnames.as_deref().unwrap_or_default().join("\t");
         text.push_str(&format!("{}\t{names}\n", alias.ip));
     }
     text
 }
 
-/// `/etc/resolv.conf` by the pod's DNS policy; `None` leaves the machine's own.
-pub(super) fn resolv_conf(pod: &Pod) -> Option<String> {
-    let spec = pod.spec.as_ref()?;
-    let (mut servers, mut searches, mut options) = match policy(spec) {
-        "None" => (vec![], vec![], vec![]),
-        "Default" => return None,
+/// `/etc/resolv.conf` by the pod's DNS policy, which may begin with the file `of_machine`.
+pub(super) fn resolv_conf(pod: &Pod, of_machine: impl FnOnce() -> String) -> String {
+    let spec = spec(pod);
+    let (mut servers, mut searches, mut options) = match spec.dns_policy.as_deref() {
+        Some("None") => (vec![], vec![], vec![]),
+        // On the machine's own network nobody answers cluster names.
+        _ if spec.host_network == Some(true) => settings(&of_machine()),
+        // The machine's name servers cannot be reached from the pod's network; ours asks in their place.
+        Some("Default") => (vec![NAME_SERVER.to_owned()], vec![], vec![]),
         _ => {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             let searches = vec![
@@ -63,10 +69,14 @@ pub(super) fn resolv_conf(pod: &Pod) -> Option<String> {
     if let Some(more) = &spec.dns_config {
         servers.extend(more.nameservers.iter().flatten().cloned());
         searches.extend(more.searches.iter().flatten().cloned());
-        options.extend(more.options.iter().flatten().filter_map(|option| {
-            let name = option.name.as_deref()?;
-            Some(option.value.as_ref().map_or_else(|| name.to_owned(), |value| format!("{name}:{value}")))
-        }));
+        for option in more.options.iter().flatten() {
+            let Some(name) = option.name.as_deref() else { continue };
+            // Of two of a name, some resolvers take the first.
+            options.retain(|other| other.split(':').next() != Some(name));
+            options.push(
+                option.value.as_ref().map_or_else(|| name.to_owned(), |value| format!("{name}:{value}")),
+            );
+        }
     }
     let mut text = String::new();
     for server in servers {
@@ -78,15 +88,22 @@ pub(super) fn resolv_conf(pod: &Pod) -> Option<String> {
     if !options.is_empty() {
         text.push_str(&format!("options {}\n", options.join(" ")));
     }
-    Some(text)
+    text
 }
 
-fn policy(spec: &PodSpec) -> &str {
-    match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
-        // On the machine's own network nobody answers cluster names.
-        "ClusterFirst" if spec.host_network == Some(true) => "Default",
-        policy => policy,
+/// The name servers, search domains and options of a `resolv.conf`.
+fn settings(text: &str) -> (Vec<String>, Vec<String>, Vec<String>) {
+    let (mut servers, mut searches, mut options) = (vec![], vec![], vec![]);
+    for line in text.lines() {
+        let mut words = line.split_whitespace().map(str::to_owned);
+        match words.next().as_deref() {
+            Some("nameserver") => servers.extend(words.next()),
+            Some("search" | "domain") => searches = words.collect(),
+            Some("options") => options.extend(words),
+            _ => {}
+        }
     }
+    (servers, searches, options)
 }
 
 /// Writes a file, and the folder it is in.
@@ -135,27 +152,37 @@ mod tests {
     #[test]
     fn hosts_names_the_pod_and_its_aliases() {
         let address = "127.42.0.9".parse().unwrap();
-        let text = hosts(&pod(json!({"containers": [], "subdomain": "web"})), address);
+        let text = hosts(&pod(json!({"containers": [], "subdomain": "web"})), address, String::new);
         assert!(text.contains("127.42.0.9\tweb-0.web.shop.svc.cluster.local\tweb-0\n"), "{text}");
         let aliases = json!([{"ip": "127.0.0.9", "hostnames": ["a", "b"]}]);
-        let text = hosts(&pod(json!({"containers": [], "hostname": "h", "hostAliases": aliases})), address);
+        let text = hosts(
+            &pod(json!({"containers": [], "hostname": "h", "hostAliases": aliases})),
+            address,
+            String::new,
+        );
         assert!(text.ends_with("127.42.0.9\th\n127.0.0.9\ta\tb\n"), "{text}");
+        let on_machine = pod(json!({"containers": [], "hostNetwork": true, "hostAliases": aliases}));
+        let text = hosts(&on_machine, address, || "127.0.0.1 machine".to_owned());
+        assert!(text.ends_with("file.\n127.0.0.1 machine\n127.0.0.9\ta\tb\n"), "{text}");
     }
 
     #[test]
     fn names_are_looked_up_by_the_pods_policy() {
         let own = "nameserver 127.0.0.53\nsearch shop.svc.cluster.local svc.cluster.local cluster.local\n";
         let config = json!({"nameservers": ["127.0.0.8"], "options": [{"name": "timeout", "value": "1"}]});
-        for (spec, want) in [
-            (json!({"containers": []}), Some(format!("{own}options ndots:5\n"))),
-            (
-                json!({"containers": [], "dnsPolicy": "None", "dnsConfig": config}),
-                Some("nameserver 127.0.0.8\noptions timeout:1\n".to_owned()),
-            ),
-            (json!({"containers": [], "dnsPolicy": "Default"}), None),
-            (json!({"containers": [], "hostNetwork": true}), None),
+        let machine = "nameserver 127.0.0.7\nsearch lan\noptions timeout:9\n";
+        let given = "nameserver 127.0.0.8\noptions timeout:1\n";
+        let merged = "nameserver 127.0.0.7\nnameserver 127.0.0.8\nsearch lan\noptions timeout:1\n";
+        for (policy, on_machine, config, want) in [
+            ("ClusterFirst", false, None, format!("{own}options ndots:5\n")),
+            ("None", false, Some(&config), given.to_owned()),
+            ("None", true, Some(&config), given.to_owned()),
+            ("Default", false, Some(&config), format!("nameserver 127.0.0.53\n{given}")),
+            ("ClusterFirst", true, Some(&config), merged.to_owned()),
+            ("ClusterFirstWithHostNet", true, None, machine.to_owned()),
         ] {
-            assert_eq!(resolv_conf(&pod(spec.clone())), want, "{spec}");
+            let spec = json!({"containers": [], "dnsPolicy": policy, "hostNetwork": on_machine, "dnsConfig": config});
+            assert_eq!(resolv_conf(&pod(spec.clone()), || format!("# Ours.\n{machine}")), want, "{spec}");
         }
     }
 }

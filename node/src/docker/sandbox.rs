@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bollard::errors::Error as ApiError;
 use bollard::models::ContainerCreateBody;
-use bollard::query_parameters::{CreateContainerOptions, StartContainerOptions};
+use bollard::query_parameters::{CreateContainerOptions, KillContainerOptions, StartContainerOptions};
 use futures::stream;
 use k8s_openapi::api::core::v1::Pod;
 use rustix::thread::{CapabilitySet, capabilities};
@@ -14,7 +15,7 @@ use tokio::sync::oneshot::Sender;
 use tokio::time::Instant;
 
 use super::body::Network;
-use super::{Docker, DockerError, body, files, is_missing, lock, pause};
+use super::{Docker, DockerError, POD_UID, body, files, is_missing, lock, pause};
 use crate::agent::pod::spec;
 use crate::agent::start::identity;
 use crate::local::Housing;
@@ -74,6 +75,7 @@ impl Docker {
                 if !is_new {
                     // One that was made and does not run is of no use.
                     self.remove(&name).await?;
+                    self.end_containers(pod).await?;
                 }
                 self.make_sandbox(pod, &name, is_made).await?
             }
@@ -94,10 +96,26 @@ impl Docker {
         Ok(sandbox)
     }
 
+    /// Ends what still runs in the network of a sandbox that is gone, so that it starts again in the next. By force: a
+    /// program that ended well when asked to would count as having done its work.
+    async fn end_containers(&self, pod: &Pod) -> Result<(), DockerError> {
+        let labels = [format!("{POD_UID}={}", pod.metadata.uid.as_deref().unwrap_or_default())];
+        for (_, id, _) in self.listed(&labels).await? {
+            match self.inner.client.kill_container(&id, None::<KillContainerOptions>).await {
+                // It is gone, or does not run.
+                Err(ApiError::DockerResponseServerError { status_code: 404 | 409, .. }) => {}
+                other => other?,
+            }
+        }
+        Ok(())
+    }
+
     fn write_files(&self, pod: &Pod, address: IpAddr) -> Result<(), DockerError> {
         let folder = self.inner.folder.join(pod.metadata.uid.as_deref().unwrap_or_default());
-        files::write(&folder.join("hosts"), &files::hosts(pod, address))?;
-        files::resolv_conf(pod).map_or(Ok(()), |text| files::write(&folder.join("resolv.conf"), &text))
+        // A machine may do without either.
+        let of_machine = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+        files::write(&folder.join("hosts"), &files::hosts(pod, address, || of_machine("/etc/hosts")))?;
+        files::write(&folder.join("resolv.conf"), &files::resolv_conf(pod, || of_machine("/etc/resolv.conf")))
     }
 
     /// The process of a container that runs; `None` if it does not.

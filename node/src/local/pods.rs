@@ -36,6 +36,8 @@ struct Shared {
     housed: RwLock<Housed>,
     /// Moves with `housed`, and with the sockets that guests of those pods listen by.
     houses: watch::Sender<u64>,
+    /// Up to which of these moves the proxy has opened in those networks what is to be open there.
+    furnished: watch::Sender<u64>,
     /// Pods on the machine's own network.
     on_host: RwLock<HashSet<IpAddr>>,
     /// What the pods receive and send.
@@ -93,6 +95,7 @@ impl LocalPods {
         let registered = Arc::new(Registered { pod, handler });
         slot.registered.store(Some(Arc::clone(&registered)));
         self.shared.mark(slot.addr);
+        self.shared.refurnish(slot.addr.ip());
         Registration { slot, registered, shared: Arc::clone(&self.shared) }
     }
 
@@ -162,6 +165,18 @@ impl LocalPods {
     /// Tells when there are others than before.
     pub(crate) fn houses(&self) -> watch::Receiver<u64> {
         self.shared.houses.subscribe()
+    }
+
+    /// The proxy has followed [`houses`](Self::houses) up to this value.
+    pub(crate) fn set_furnished(&self, up_to: u64) {
+        self.shared.furnished.send_replace(up_to);
+    }
+
+    /// Returns when it has followed them up to now.
+    pub(crate) async fn furnished(&self) {
+        let now = *self.shared.houses.borrow();
+        // The sender is ours.
+        let _ = self.shared.furnished.subscribe().wait_for(|up_to| *up_to >= now).await;
     }
 
     /// Counts for the pod that has this address, until the address is [released](Self::release).
@@ -359,6 +374,7 @@ impl Drop for Registration {
     fn drop(&mut self) {
         self.slot.registered.compare_and_swap(&self.registered, None);
         self.shared.mark(self.slot.addr);
+        self.shared.refurnish(self.slot.addr.ip());
     }
 }
 

@@ -214,3 +214,15 @@ async fn an_exec_probe_fails_with_what_to_do_instead() {
     let Finding::Failed { message, .. } = prober.next().await else { panic!() };
     assert!(message.ends_with("use httpGet or tcpSocket"), "{message}");
 }
+
+#[tokio::test]
+async fn a_container_that_was_found_again_is_not_waited_for_again() {
+    let local = LocalPods::default();
+    let (_answers, _registration) = serve(&local, &[200]);
+    let probe = json!({"httpGet": {"port": 8080}, "initialDelaySeconds": 3600});
+    for (started, first) in [(true, Finding::Ready), (false, Finding::Started)] {
+        let mut prober = prober(&local, json!({"startupProbe": probe, "readinessProbe": probe}));
+        prober.resume(started, Duration::from_secs(7200));
+        assert_eq!(tokio::time::timeout(Duration::from_secs(60), prober.next()).await, Ok(first));
+    }
+}

@@ -160,7 +160,9 @@ impl Inside {
                 _ = again.tick(), if !houses.is_empty() => {}
                 () = self.stop.cancelled() => return,
             }
+            let up_to = *changes.borrow_and_update();
             self.follow(&mut houses, &mut front).await;
+            path.local.set_furnished(up_to);
         }
     }
 
@@ -209,10 +211,11 @@ impl Inside {
             };
             match listener {
                 Ok(listener) => {
-                    let guard = self.accept(house, listener, move |path, server, stream, peer, stop| {
-                        let target = target.clone();
-                        async move { serve(path, &server, stream, peer, target, stop).await }
-                    });
+                    let guard =
+                        self.accept(house, &house.room, listener, move |path, server, stream, peer, stop| {
+                            let target = target.clone();
+                            async move { serve(path, &server, stream, peer, target, stop).await }
+                        });
                     house.open.insert(addr, guard);
                 }
                 // The pod has the port itself, perhaps on all addresses.
@@ -269,7 +272,7 @@ impl Inside {
             }
         };
         let (out, pod) = (self.out.clone(), Arc::clone(&house.pod));
-        let connections = self.accept(house, listener, move |_, _, stream, _, _| {
+        let connections = self.accept(house, &house.room, listener, move |_, _, stream, _, _| {
             let (out, pod) = (out.clone(), Arc::clone(&pod));
             async move {
                 if let Err(error) = pass(&out, &pod, stream).await {
@@ -304,6 +307,7 @@ impl Inside {
     fn accept<F>(
         &self,
         house: &House,
+        room: &Arc<Semaphore>,
         listener: TcpListener,
         serve: impl Fn(Arc<DataPath>, Arc<Server>, Stream, SocketAddr, CancellationToken) -> F + Send + 'static,
     ) -> DropGuard
@@ -311,7 +315,7 @@ impl Inside {
         F: Future<Output = ()> + Send + 'static,
     {
         let (path, server) = (Arc::clone(&self.out.path), Arc::clone(&self.out.server));
-        let (room, pod) = (Arc::clone(&house.room), Arc::clone(&house.pod));
+        let (room, pod) = (Arc::clone(room), Arc::clone(&house.pod));
         let stop = self.stop.child_token();
         let guard = stop.clone().drop_guard();
         let tasks = path.tasks.clone();

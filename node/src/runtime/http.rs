@@ -240,7 +240,7 @@ impl HttpContainer {
                     self.host.handle.spawn(work);
                     break asking;
                 }
-                Err(back) if pool.is_full() => asked = *back,
+                Err(back) if !pool.is_closed() => asked = *back,
                 Err(back) => return Err(CallError::Refused(Box::new(back.0))),
             }
         };

@@ -20,7 +20,7 @@ mod udp;
 
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -80,7 +80,7 @@ pub(super) struct Open {
     permit: Option<Arc<Permit>>,
     /// Where it is connected to, as the guest asked for it.
     remote: Option<SocketAddr>,
-    _listening: Option<Listening>,
+    listening: Arc<OnceLock<Listening>>,
     _taking: Option<Taking>,
     /// Held by who receives a datagram: each costs this process 64 KiB while it waits.
     turn: Option<Arc<tokio::sync::Mutex<()>>>,
@@ -253,6 +253,14 @@ impl Guest {
         self.files.sweep();
         let socket = self.grants.sockets().free.clone().try_acquire_owned().ok()?;
         Some(Permit { _socket: socket, _descriptor: self.grants.descriptors.take()? })
+    }
+
+    /// Notes that a socket listens. Not before the kernel has agreed: another program may have the port.
+    fn listens(&self, socket: u32, addr: SocketAddr) {
+        if let Some((open, port)) = self.open.get(&socket).zip(self.grants.sockets().rules.port(addr.port()))
+        {
+            open.listening.get_or_init(|| port.listening());
+        }
     }
 
     /// Notes that a socket is bound: the container's own may send to it, and others where the port is declared.

@@ -115,6 +115,7 @@ fn mains_ran(pod: &PodState) -> bool {
         container.role == Role::Main
             && (container.last.is_some()
                 || container.is_up()
+                || container.resumes.is_some()
                 || matches!(container.phase, Container::Terminated(_)))
     })
 }

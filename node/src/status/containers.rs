@@ -13,8 +13,8 @@ use crate::agent::backoff::in_words;
 use crate::agent::plan::crash_wait;
 use crate::agent::pod::{Blocked, ContainerState, Phase, PodState, Role, Slot, Termination};
 
-/// A failed pull shows as `ErrImagePull` for this long, then as waiting for the next try.
-const PULL_ERROR_SHOWN: Duration = Duration::from_secs(2);
+/// A failed pull or run shows its own reason for this long, then as waiting for the next try.
+const ERROR_SHOWN: Duration = Duration::from_secs(2);
 
 /// The statuses of a pod's containers, as the API has them apart.
 #[derive(Default)]
@@ -63,7 +63,10 @@ fn id_of(container: &ContainerState) -> Option<String> {
     let id = match &container.phase {
         Phase::Running(running) | Phase::Stopping { running, .. } => &running.id,
         Phase::Terminated(end) => &end.id,
-        Phase::Waiting { .. } | Phase::Starting { .. } => &container.last.as_ref()?.id,
+        Phase::Waiting { .. } | Phase::Starting { .. } => match container.runs_as() {
+            Some(running) => &running.id,
+            None => &container.last.as_ref()?.id,
+        },
     };
     (!id.is_empty()).then(|| id.clone())
 }
@@ -71,22 +74,20 @@ fn id_of(container: &ContainerState) -> Option<String> {
 /// `state` and `lastState`.
 fn states(pod: &PodState, container: &ContainerState, now: Timestamp) -> (State, State) {
     let last = container.last.as_ref().map(terminated).unwrap_or_default();
+    if let Some(running) = container.runs_as() {
+        let running = ContainerStateRunning { started_at: Some(Time(running.started_at)) };
+        return (State { running: Some(running), ..State::default() }, last);
+    }
     match &container.phase {
-        Phase::Running(running) | Phase::Stopping { running, .. } => {
-            let running = ContainerStateRunning { started_at: Some(Time(running.started_at)) };
-            (State { running: Some(running), ..State::default() }, last)
-        }
         Phase::Waiting { blocked: Some(blocked) } => {
             let (reason, message) = blocked_words(pod, container, blocked, now);
             (waiting(reason, Some(message).filter(|message| !message.is_empty())), last)
-        }
-        Phase::Waiting { blocked: None } | Phase::Starting { .. } => {
-            (waiting(starting_reason(pod, container), None), last)
         }
         Phase::Terminated(end) => match crash_message(pod, container, end, now) {
             Some(message) => (waiting("CrashLoopBackOff", Some(message)), terminated(end)),
             None => (terminated(end), last),
         },
+        _ => (waiting(starting_reason(pod, container), None), last),
     }
 }
 
@@ -107,7 +108,11 @@ fn blocked_words(
     blocked: &Blocked,
     now: Timestamp,
 ) -> (&'static str, String) {
-    let shown_long_enough = now >= blocked.since.saturating_add(PULL_ERROR_SHOWN).unwrap_or(Timestamp::MAX);
+    let shown_long_enough = now >= blocked.since.saturating_add(ERROR_SHOWN).unwrap_or(Timestamp::MAX);
+    if blocked.reason.is_failed_run() && shown_long_enough && !pod.is_ending() {
+        let delay = blocked.retry_at.duration_since(blocked.since).unsigned_abs();
+        return ("CrashLoopBackOff", back_off_message(pod, container, delay));
+    }
     if !blocked.reason.is_failed_pull() || !shown_long_enough {
         return (blocked.reason.as_str(), blocked.message.clone());
     }
@@ -171,6 +176,7 @@ fn terminated(end: &Termination) -> State {
 /// When the words for this container next change by time alone.
 pub(crate) fn next_change(container: &ContainerState, now: Timestamp) -> Option<Timestamp> {
     let Phase::Waiting { blocked: Some(blocked) } = &container.phase else { return None };
-    let change = blocked.since.saturating_add(PULL_ERROR_SHOWN).ok()?;
-    (blocked.reason.is_failed_pull() && now < change).then_some(change)
+    let change = blocked.since.saturating_add(ERROR_SHOWN).ok()?;
+    let backs_off = blocked.reason.is_failed_pull() || blocked.reason.is_failed_run();
+    (backs_off && now < change).then_some(change)
 }

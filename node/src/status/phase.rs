@@ -122,7 +122,7 @@ fn by_policy(pod: &PodState, init: &[ContainerStatus], main: &[ContainerStatus])
     match () {
         () if count.running > 0 || sidecar_runs(pod) => Phase::Running,
         // The agent takes the pod down: what ended will not come back.
-        () if pod.is_ending() && everything_ended(pod) => {
+        () if pod.is_ending() && !pod.is_busy() => {
             if all_well {
                 Phase::Succeeded
             } else {
@@ -139,10 +139,4 @@ fn by_policy(pod: &PodState, init: &[ContainerStatus], main: &[ContainerStatus])
 /// A pod has not ended before its sidecars, which end last.
 fn sidecar_runs(pod: &PodState) -> bool {
     pod.containers.iter().any(|container| container.role == Role::Sidecar && container.is_up())
-}
-
-fn everything_ended(pod: &PodState) -> bool {
-    use crate::agent::pod::Phase as Container;
-    let mut lasting = pod.containers.iter().filter(|container| container.role != Role::Ephemeral);
-    !pod.is_busy() && lasting.all(|container| matches!(container.phase, Container::Terminated(_)))
 }

@@ -266,3 +266,17 @@ fn an_address_that_changed_replaces_the_old_one() {
         serde_json::from_slice(&patch(&with("1.1.1.1"), &with("2.2.2.2"), "u").unwrap()).unwrap();
     assert_eq!(patch["status"]["podIPs"], json!([{"$patch": "replace"}, {"ip": "2.2.2.2"}]));
 }
+
+#[test]
+fn a_docker_container_keeps_its_status_while_it_is_looked_for() {
+    let mut before = single("Always");
+    let container = &mut before.containers[0];
+    container.phase = Phase::Running(Running { id: "docker://1".into(), started_at: at(1) });
+    (container.started, container.ready) = (true, true);
+    let written = status_at(&before, 3);
+    let object = Pod { status: Some(written.clone()), ..(*before.pod).clone() };
+    let mut pod = PodState::first_seen(Arc::new(object), at(9));
+    assert_eq!(status_at(&pod, 3), written);
+    pod.containers[0].phase = Phase::Starting { since: at(9) };
+    assert_eq!(status_at(&pod, 3), written);
+}

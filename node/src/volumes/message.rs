@@ -19,7 +19,7 @@ const BYTES: u64 = 4096;
 const FOLDER: &str = "..messages";
 
 /// The file, and the folder that it is in as the container sees it.
-fn place(container: &Container) -> Option<(&Path, &Path)> {
+pub(super) fn place(container: &Container) -> Option<(&Path, &Path)> {
     let path = Path::new(container.termination_message_path.as_deref().unwrap_or("/dev/termination-log"));
     Some((path.parent()?, path))
 }

@@ -179,6 +179,32 @@ async fn a_sub_path_of_a_variable_without_a_value_is_not_the_whole_volume() {
     }
 }
 
+#[tokio::test]
+async fn single_files_share_a_folder_above_them_that_hides_no_other() {
+    let fixture = Fixture::new();
+    let volumes = json!([{"name": "e", "emptyDir": {}}, {"name": "d", "downwardAPI": {"items": [
+        {"path": "name", "fieldRef": {"fieldPath": "metadata.name"}},
+        {"path": "in/ip", "fieldRef": {"fieldPath": "status.podIP"}}]}}]);
+    let part = |part: &str, at: &str| json!({"name": "d", "subPath": part, "mountPath": at});
+    let wanted =
+        json!([part("name", "/etc/a"), part("in", "/etc/in"), part("name", "/c"), part("in/ip", "/etc/b")]);
+    // The second time is a container that starts again.
+    for _ in 0..2 {
+        let mounts = fixture.mounts(volumes.clone(), wanted.clone()).await.unwrap();
+        let seen: Vec<_> = mounts.iter().map(|mount| mount.guest_path.as_str()).collect();
+        assert_eq!(seen, ["/", "/etc", "/etc/in"]);
+        assert!(mounts.iter().all(|mount| mount.access == Access::ReadOnly));
+        let read = |index: usize, name: &str| fs::read_to_string(mounts[index].host_path.join(name)).unwrap();
+        assert_eq!([read(0, "c"), read(1, "a"), read(1, "b")], ["p", "p", "127.42.0.7"]);
+        assert_eq!(fs::read_dir(&mounts[1].host_path).unwrap().count(), 2);
+    }
+    for at in ["/data/a", "/data/deep/a", "/dev/a"] {
+        let wanted = json!([part("name", at), {"name": "e", "mountPath": "/data/"}]);
+        let refused = fixture.mounts(volumes.clone(), wanted).await.unwrap_err();
+        assert!(refused.contains("cannot mount inside another mount"), "{refused}");
+    }
+}
+
 #[test]
 fn files_have_the_mode_that_was_asked_for() {
     use std::os::unix::fs::MetadataExt as _;

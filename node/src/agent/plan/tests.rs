@@ -218,6 +218,34 @@ fn deletion_stops_a_sidecar_last() {
 }
 
 #[test]
+fn sidecars_stop_last_one_first_within_the_one_grace_of_their_pod() {
+    let sidecar = |name| json!({"name": name, "restartPolicy": "Always"});
+    let evicted = Failure { cause: Cause::Evicted, message: String::new(), grace: None };
+    for failure in [None, Some(evicted)] {
+        let mut pod = pod(json!({"restartPolicy": "Never", "initContainers": [sidecar("a"), sidecar("b")],
+                                 "containers": [{"name": "c"}]}));
+        for container in &mut pod.containers {
+            (container.phase, container.started) = (running(), true);
+        }
+        pod.containers[2].phase = ended(0);
+        pod.failure = failure;
+        pod.begin_grace(at(0));
+        let stop =
+            |slot, end| Action::Stop { slot: Slot(slot), deadline: at(end), cause: StopCause::PodEnds };
+        assert_eq!(plan(&pod, at(10)).actions, [stop(1, 30)]);
+        let running = Running { id: "id".into(), started_at: at(0) };
+        pod.containers[1].phase = Phase::Stopping { running, since: at(10), deadline: at(30) };
+        assert_eq!(plan(&pod, at(15)).actions, []);
+        pod.containers[1].phase = ended(0);
+        assert_eq!(plan(&pod, at(20)).actions, [stop(0, 30)]);
+        assert_eq!(plan(&pod, at(31)).actions, [stop(0, 33)], "nothing is left of it");
+        let running = Running { id: "id".into(), started_at: at(0) };
+        pod.containers[0].phase = Phase::Stopping { running, since: at(31), deadline: at(33) };
+        assert_eq!(plan(&pod, at(32)).actions, []);
+    }
+}
+
+#[test]
 fn an_object_removed_by_force_leaves_no_grace() {
     let mut pod = single("Always");
     pod.containers[0].phase = running();
@@ -277,4 +305,35 @@ fn a_pod_in_a_final_phase_is_left_alone() {
                                                  "status": {"phase": "Failed"}}))
         .unwrap();
     assert_eq!(plan(&PodState::first_seen(Arc::new(pod), at(0)), at(0)), Plan::default());
+}
+
+#[test]
+fn what_ran_before_the_agent_did_is_looked_for_at_once() {
+    let resumes = Some(Running { id: "docker://1".into(), started_at: at(0) });
+    for mut pod in [with_sidecar(), with_init()] {
+        let main = Slot(pod.containers.len() - 1);
+        pod.containers[0].phase = running();
+        pod.container_mut(main).resumes = resumes.clone();
+        assert_eq!(actions(&pod), [Action::Start(main)]);
+    }
+    let mut pod = with_sidecar();
+    pod.containers[0].resumes = resumes;
+    pod.containers[1].phase = ended(0);
+    assert_eq!(actions(&pod), [Action::Start(Slot(0))], "or it would never be stopped");
+}
+
+#[test]
+fn a_sidecar_that_starts_again_holds_up_nobody() {
+    let mut pod = pod(
+        json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}], "containers": [{"name": "c"}]}),
+    );
+    pod.containers[0].phase = running();
+    pod.containers[1].phase = ended(1);
+    assert_eq!(actions(&pod), [Action::Start(Slot(1))]);
+    pod.containers[1].phase = running();
+    pod.containers[1].unhealthy = Some("Liveness probe failed".into());
+    assert_eq!(
+        actions(&pod),
+        [Action::Stop { slot: Slot(1), deadline: at(30), cause: StopCause::Unhealthy }]
+    );
 }

@@ -32,8 +32,8 @@ pub struct ContainerState {
     pub unhealthy_grace: Option<Duration>,
     /// What runs or is being started is of an image that the pod no longer names.
     pub outdated: bool,
-    /// The id under which it ran when the agent last ended, if its runtime outlives the agent: to be found again.
-    pub resumes: Option<String>,
+    /// As what it ran when the agent last ended, if its runtime outlives the agent: to be found again.
+    pub resumes: Option<Running>,
     /// Between an exit and the next start.
     pub crashes: Backoff,
     /// Between failures to get its image.
@@ -128,6 +128,11 @@ impl WaitingReason {
         matches!(self, Self::ErrImagePull | Self::RegistryUnavailable)
     }
 
+    /// Whether the container was made, so that the try counts as a run that crashed.
+    pub fn is_failed_run(self) -> bool {
+        matches!(self, Self::CannotRun | Self::PostStartHookError)
+    }
+
     /// As it stands in the API.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -212,13 +217,14 @@ impl ContainerState {
             self.phase = Phase::Terminated(ended(terminated));
         } else if let Some(running) = &state.running {
             let id = known.container_id.clone().unwrap_or_default();
+            let started_at = running.started_at.as_ref().map(|time| time.0);
             if id.starts_with("docker://") {
                 // Docker goes on without the agent.
-                self.resumes = Some(id);
+                self.resumes = Some(Running { id, started_at: started_at.unwrap_or(now) });
+                (self.started, self.ready) = (known.started == Some(true), known.ready);
                 return;
             }
-            self.phase =
-                Phase::Terminated(Termination::lost(id, running.started_at.as_ref().map(|t| t.0), now));
+            self.phase = Phase::Terminated(Termination::lost(id, started_at, now));
         } else if let Some(last) = self.last.take() {
             // It waited for its next start.
             self.phase = Phase::Terminated(last);
@@ -228,6 +234,15 @@ impl ContainerState {
     /// Whether it may be running, but is yet to be found again.
     pub fn is_to_be_found(&self) -> bool {
         self.resumes.is_some() && matches!(self.phase, Phase::Waiting { .. })
+    }
+
+    /// As what it runs, for all that is known: one that is looked for runs until that fails.
+    pub fn runs_as(&self) -> Option<&Running> {
+        match &self.phase {
+            Phase::Running(running) | Phase::Stopping { running, .. } => Some(running),
+            Phase::Waiting { blocked: None } | Phase::Starting { .. } => self.resumes.as_ref(),
+            Phase::Waiting { .. } | Phase::Terminated(_) => None,
+        }
     }
 
     /// Whether it must end before its pod has ended.

@@ -20,6 +20,9 @@ pub(super) enum Source {
     Docker(Box<Image>),
 }
 
+/// How long a container waits for the proxy to listen in its network.
+const FURNISHING: std::time::Duration = std::time::Duration::from_secs(2);
+
 impl Starter {
     /// The image, from whichever runtime's store has it or gets it.
     pub(super) async fn source(&self, request: &Request) -> Result<Source, Refused> {
@@ -224,6 +227,8 @@ impl Starter {
             other => not_started(other),
         })?;
         self.tell(request, Kind::Normal, "Created", format!("Created container: {}", declared.name));
+        // Its first words may be to a name server, a Service or localhost. A proxy that is late does not keep it for long.
+        let _ = tokio::time::timeout(FURNISHING, self.local.furnished()).await;
         let id = docker.start(made).await.map_err(|error| match error {
             DockerError::CannotRun(message) => Refused { reason: WaitingReason::CannotRun, message },
             other => not_started(other),

@@ -84,6 +84,11 @@ impl Api {
         self.change_pod(name, "MODIFIED", |pod| pod["spec"]["containers"][0]["image"] = json!(image));
     }
 
+    /// Gives it a finalizer: a deletion leaves it there.
+    pub(super) fn hold_pod(&self, name: &str) {
+        self.change_pod(name, "MODIFIED", |pod| pod["metadata"]["finalizers"] = json!(["example.com/hold"]));
+    }
+
     /// Asks for a graceful deletion.
     pub(super) fn delete_pod(&self, name: &str, seconds: i64) {
         let end = jiff::Timestamp::now() + std::time::Duration::from_secs(seconds.unsigned_abs());
@@ -171,7 +176,10 @@ impl Api {
                 self.patch(name, &body)
             }
             (&Method::DELETE, ["api", "v1", "namespaces", _, "pods", name]) => {
-                self.change_pod(name, "DELETED", |_| {});
+                let pod = self.state.lock().unwrap().pods.get(*name).cloned().unwrap_or_default();
+                if pod["metadata"]["finalizers"].is_null() {
+                    self.change_pod(name, "DELETED", |_| {});
+                }
                 json_body(&json!({"kind": "Status", "status": "Success"}))
             }
             (&Method::GET, ["api", "v1", "namespaces", _, plural, name]) => {

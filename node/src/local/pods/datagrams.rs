@@ -64,6 +64,8 @@ impl Drop for Taking {
     fn drop(&mut self) {
         let mut taken = self.0.shared.datagrams.write().unwrap_or_else(PoisonError::into_inner);
         taken.remove(&self.0.addr);
+        drop(taken);
+        self.0.shared.refurnish(self.0.addr.ip());
     }
 }
 

@@ -6,12 +6,14 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use tokio::net::TcpSocket;
+use tokio::sync::Semaphore;
 use tokio_util::sync::DropGuard;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{House, Inside};
+use super::{CONNECTIONS, House, Inside};
 use crate::datagrams::carry;
 use crate::local::LocalPods;
 use crate::namespace::LOCALHOST;
@@ -20,10 +22,21 @@ use crate::proxy::splice;
 use crate::traffic::Stream;
 
 /// What is open for them in one network, by its address there.
-#[derive(Default)]
 pub(super) struct Guests {
+    /// Apart from the pod's own connections: callers from elsewhere come this way too.
+    room: Arc<Semaphore>,
     connections: HashMap<SocketAddr, DropGuard>,
     datagrams: HashMap<SocketAddr, AbortOnDropHandle<()>>,
+}
+
+impl Default for Guests {
+    fn default() -> Self {
+        Self {
+            room: Arc::new(Semaphore::new(CONNECTIONS)),
+            connections: HashMap::new(),
+            datagrams: HashMap::new(),
+        }
+    }
 }
 
 impl Inside {
@@ -32,7 +45,7 @@ impl Inside {
         let local = &self.out.path.local;
         for (at, guest) in missing(&mut house.guests.connections, local.listening_at(house.pod.addr)) {
             let Ok(listener) = house.network.listen(at).await else { continue };
-            let guard = self.accept(house, listener, move |path, _, near, _, _| async move {
+            let guard = self.accept(house, &house.guests.room, listener, move |path, _, near, _, _| async move {
                 if let Err(error) = pass(&path.local, near, guest).await {
                     tracing::debug!(%guest, %error, "a connection to a guest of the same pod ended early");
                 }

@@ -141,6 +141,11 @@ impl Pool {
         !seats.closed && seats.all.len() >= self.most
     }
 
+    /// Whether there are to be no more instances at all.
+    pub(super) fn is_closed(&self) -> bool {
+        self.seats().closed
+    }
+
     /// Gives a request to a new instance, or back if there are to be no more.
     pub(super) fn seat(
         self: &Arc<Self>,

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 
 use futures::FutureExt;
@@ -24,14 +24,14 @@ use wasmtime_wasi::sockets::{
 };
 
 use super::{Kind, Open, Permit, SOCKETS, Sockets, again, context, is_nowhere, view};
-use crate::local::Port;
+use crate::local::Listening;
 use crate::runtime::guest::Guest;
 
 impl Sockets {
-    /// For a socket that may listen. What it listens with may outlive its handle, and keeps this; so its port counts as
-    /// open until both are gone, and what was accepted there.
-    fn of_listener(&self) -> WasiSocketsCtx {
-        let (rules, free, listening) = (self.rules.clone(), self.free.clone(), Mutex::new(None));
+    /// For a socket that may listen. What it listens with may outlive its handle, and keeps this, with `listening`; so its
+    /// port counts as open until both are gone, and what was accepted there.
+    fn of_listener(&self, listening: Arc<OnceLock<Listening>>) -> WasiSocketsCtx {
+        let (rules, free) = (self.rules.clone(), self.free.clone());
         let (descriptors, accepted) = (self.descriptors.clone(), self.accepted.clone());
         context(move |addr, used| match used {
             // A connection waits until there is room for a socket, which `drop_tcp3` makes; without a descriptor it is closed.
@@ -45,13 +45,10 @@ impl Sockets {
                     true
                 })
             }
-            SocketAddrUse::TcpListen if rules.may_listen(addr) => {
-                let port = rules.port(addr.port()).map(Port::listening);
-                *listening.lock().unwrap_or_else(PoisonError::into_inner) = port;
-                Box::pin(std::future::ready(true))
+            _ => {
+                let _kept = &listening;
+                rules.check(addr, used)
             }
-            SocketAddrUse::TcpListen => Box::pin(std::future::ready(false)),
-            _ => rules.check(addr, used),
         })
     }
 }
@@ -70,10 +67,11 @@ fn at_once<T>(work: impl Future<Output = SocketResult<T>>) -> SocketResult<T> {
 impl Guest {
     fn create_tcp3(&mut self, family: IpAddressFamily) -> SocketResult<Resource<TcpSocket>> {
         let permit = self.permit().ok_or_else(too_many)?;
-        let mut ctx = self.grants.sockets().of_listener();
+        let open = Open::new(permit);
+        let mut ctx = self.grants.sockets().of_listener(open.listening.clone());
         let mut sockets = WasiSocketsCtxView { ctx: &mut ctx, table: &mut self.table };
         let socket = HostTcpSocket::create(&mut sockets, family)?;
-        self.open.insert(socket.rep(), Open::new(permit));
+        self.open.insert(socket.rep(), open);
         Ok(socket)
     }
 
@@ -231,6 +229,20 @@ fn keeping(
 }
 
 fn add_streams(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+    types.func_wrap_async("[method]tcp-socket.listen", |mut store, (socket,): (Resource<TcpSocket>,)| {
+        Box::new(async move {
+            let access = Access::<_, WasiSockets>::new(store.as_context_mut(), Guest::sockets);
+            let clients =
+                <WasiSockets as HostTcpSocketWithStore<Guest>>::listen(access, again(&socket)).await;
+            let guest = store.data_mut();
+            let clients = clients.and_then(|clients| {
+                let addr = HostTcpSocket::get_local_address(&mut view(guest), again(&socket))?;
+                guest.listens(socket.rep(), addr.into());
+                Ok(clients)
+            });
+            told(guest, clients)
+        })
+    })?;
     type Sent = (Resource<TcpSocket>, StreamReader<u8>);
     types.func_wrap("[method]tcp-socket.send", |mut store, (socket, data): Sent| {
         let (rep, access) =

@@ -11,7 +11,6 @@ use wasmtime_wasi::p2::{Network, SocketError, SocketResult, TcpSocket};
 use wasmtime_wasi::sockets::WasiSocketsCtxView;
 
 use super::{Kind, Open, again, is_nowhere, view};
-use crate::local::Port;
 use crate::runtime::guest::Guest;
 
 impl Guest {
@@ -63,10 +62,7 @@ impl Guest {
     fn listen(&mut self, socket: Resource<TcpSocket>) -> SocketResult<()> {
         view(self).finish_listen(again(&socket))?;
         let addr = SocketAddr::from(view(self).local_address(again(&socket))?);
-        let listening = self.grants.sockets().rules.port(addr.port()).map(Port::listening);
-        if let Some(open) = self.open.get_mut(&socket.rep()) {
-            open._listening = listening;
-        }
+        self.listens(socket.rep(), addr);
         Ok(())
     }
 }

@@ -1,0 +1,60 @@
+//! Single files of volumes made of objects, for WebAssembly containers.
+//!
+//! A guest sees folders only. So it is given a read-only one of its own above the `mountPath` of such a file, which
+//! holds nothing but the files that it mounts there.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::VolumeMount;
+
+use super::beneath::{self, Missing};
+use super::{COPIES, Takes, Volumes, message, swap};
+use crate::agent::env::Inputs;
+use crate::runtime::{Access, Mount};
+
+impl Volumes {
+    /// The folder that shows `part` of the `copy` of a volume where it is mounted; `None` if that is no file.
+    pub(super) fn single_file(
+        &self,
+        copy: &Path,
+        part: &str,
+        inputs: &Inputs<'_>,
+        mount: &VolumeMount,
+    ) -> Result<Option<Mount>, String> {
+        let found = beneath::part(copy, part, Missing::Told, Takes::Files).ok();
+        let Some(file) = found.filter(|found| found.path().is_file()) else { return Ok(None) };
+        let at = guest_path(mount);
+        let (Some(parent), Some(name)) = (at.parent(), at.file_name()) else { return Ok(None) };
+        let all = || inputs.container.volume_mounts.iter().flatten().map(guest_path);
+        let has_message = message::place(inputs.container).is_some_and(|(folder, _)| folder == parent);
+        // The new folder would hide what the container has there.
+        if has_message || all().any(|other| parent.starts_with(other)) {
+            return Err(format!(
+                "subPath {part:?} is a file, which a WebAssembly container cannot mount inside another mount: \
+                 give it another folder than {parent:?}"
+            ));
+        }
+        let first = all().take_while(|other| other.parent() != Some(parent)).count();
+        let uid = inputs.pod.metadata.uid.as_deref().unwrap_or_default();
+        let folder = self.folder(uid).join(COPIES).join(format!("{}.files.{first}", inputs.container.name));
+        link(&file.path(), &folder, Path::new(name)).map_err(|error| format!("subPath {part:?}: {error}"))?;
+        let way = self.read_only.way_inside(&folder);
+        let (host_path, held) = way.map_or((folder, None), |(path, way)| (path, Some(way)));
+        let guest_path = parent.to_string_lossy().into_owned();
+        Ok(Some(Mount { host_path, guest_path, access: Access::ReadOnly, held, filling: None }))
+    }
+}
+
+/// In one spelling.
+fn guest_path(mount: &VolumeMount) -> PathBuf {
+    Path::new("/").join(&mount.mount_path).components().collect()
+}
+
+/// Gives the file a second name, in place of the file of the container's last run.
+fn link(file: &Path, folder: &Path, name: &Path) -> io::Result<()> {
+    fs::create_dir_all(folder)?;
+    swap::remove_if_there(&folder.join(name))?;
+    fs::hard_link(fs::canonicalize(file)?, folder.join(name))
+}
