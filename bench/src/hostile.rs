@@ -1,6 +1,7 @@
 //! What a pod notices of a neighbour that means harm: the waiting time of its callers, calm and under each attack.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -109,11 +110,12 @@ impl Attack {
         hostile: &Container,
         asked: &Arc<dyn HttpHandler>,
     ) -> anyhow::Result<(Latencies, Duration)> {
-        let mut attackers = JoinSet::new();
+        let (mut attackers, is_over) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
         for _ in 0..self.at_a_time {
-            let (handler, path) = (handler(hostile)?, self.path);
+            let (handler, path, is_over) = (handler(hostile)?, self.path, is_over.clone());
             attackers.spawn(async move {
-                loop {
+                // A container that stops refuses at once: to ask it again and again would take both cores from it.
+                while !is_over.load(Ordering::Relaxed) {
                     // It fails, as it should.
                     let _ = ask(&*handler, path).await;
                     tokio::task::yield_now().await;
@@ -121,6 +123,7 @@ impl Attack {
             });
         }
         let times = wait_times(asked).await?;
+        is_over.store(true, Ordering::Relaxed);
         let stopping = Instant::now();
         hostile.stop(Duration::ZERO).await;
         let stop = stopping.elapsed();
