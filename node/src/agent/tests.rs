@@ -255,20 +255,25 @@ async fn memory_beyond_the_limit_is_an_oom_kill() {
     assert_eq!((&end["reason"], &end["exitCode"]), (&json!("OOMKilled"), &json!(137)));
 }
 
+/// Waits until the container `c` of the pod `p` has ended so twice, and checks all that is told of it.
+async fn backs_off(fixture: &Fixture, exit_code: i32) {
+    let pod = fixture.api.pod("p", waits_for("CrashLoopBackOff")).await;
+    let status = &pod["status"]["containerStatuses"][0];
+    assert_eq!(status["restartCount"], 1, "the first restart comes at once");
+    assert_eq!(status["lastState"]["terminated"]["exitCode"], exit_code);
+    let message = "back-off 10s restarting failed container=c pod=p_ns(uid-p)";
+    assert_eq!(state(&pod)["waiting"]["message"], message);
+    let event = fixture.api.event("BackOff").await;
+    assert_eq!(event, "Back-off restarting failed container c in pod p_ns(uid-p)");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crashing_container_is_restarted_and_then_waits() {
     let fixture = Fixture::new().await;
     let mut spec = tool(&["exit", "1"]);
     spec["restartPolicy"] = json!("Always");
     fixture.api.create_pod("p", spec);
-    let pod = fixture.api.pod("p", waits_for("CrashLoopBackOff")).await;
-    let status = &pod["status"]["containerStatuses"][0];
-    assert_eq!(status["restartCount"], 1, "the first restart comes at once");
-    assert_eq!(status["lastState"]["terminated"]["exitCode"], 1);
-    let message = "back-off 10s restarting failed container=c pod=p_ns(uid-p)";
-    assert_eq!(state(&pod)["waiting"]["message"], message);
-    let event = fixture.api.event("BackOff").await;
-    assert_eq!(event, "Back-off restarting failed container c in pod p_ns(uid-p)");
+    backs_off(&fixture, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

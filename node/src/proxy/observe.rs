@@ -277,7 +277,7 @@ impl Observer {
             known.route = Some(Arc::new(route));
         }
         let compiled = self.services.all.values().filter_map(|known| known.route.clone());
-        self.path.swap(Routes::new(compiled, Some(self.node_addr)).balanced_at(self.node_addr));
+        self.path.swap(Routes::new(compiled, self.node_addr).balanced_at(self.node_addr));
         self.synced.send_if_modified(|synced| !std::mem::replace(synced, true));
     }
 }

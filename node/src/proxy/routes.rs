@@ -105,10 +105,10 @@ pub(crate) struct Backends {
 }
 
 impl Routes {
-    /// The table of these services. `node_port_addr` is where node ports listen, if they do.
+    /// The table of these services. `node_port_addr` is where node ports listen.
     pub(crate) fn new(
         services: impl IntoIterator<Item = Arc<ServiceRoute>>,
-        node_port_addr: Option<IpAddr>,
+        node_port_addr: IpAddr,
     ) -> Routes {
         let mut all: Vec<_> = services.into_iter().collect();
         // Two Services never have the same address; if they did, the answer must not change from one table
@@ -249,7 +249,7 @@ impl ServiceRoute {
         self.ports.iter().find(http).or_else(|| self.ports.first())
     }
 
-    fn addresses(&self, node_port_addr: Option<IpAddr>) -> Vec<(SocketAddr, Route)> {
+    fn addresses(&self, node_port_addr: IpAddr) -> Vec<(SocketAddr, Route)> {
         let of_port = |port: &Arc<PortRoute>| {
             let route = |side| Route { port: Arc::clone(port), side };
             let all = self.reach.addresses(port.port, port.node_port, node_port_addr);
@@ -265,14 +265,14 @@ impl Reach {
         &self,
         port: u16,
         node_port: Option<u16>,
-        node_port_addr: Option<IpAddr>,
+        node_port_addr: IpAddr,
     ) -> impl Iterator<Item = (SocketAddr, Side)> {
         let own = match self {
             Reach::Addresses(addrs) => addrs.as_slice(),
             Reach::Headless | Reach::Alias(_) => &[],
         };
         let own = own.iter().map(move |addr| (SocketAddr::new(*addr, port), Side::Inside));
-        let node_port = node_port_addr.zip(node_port);
+        let node_port = node_port.map(|port| (node_port_addr, port));
         own.chain(node_port.map(|(addr, port)| (SocketAddr::new(addr, port), Side::Outside)))
     }
 }

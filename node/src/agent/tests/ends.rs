@@ -11,14 +11,7 @@ fn with_failing_hook() -> Value {
 async fn a_failed_start_counts_as_a_crash() {
     let fixture = Fixture::new().await;
     fixture.api.create_pod("p", with_failing_hook());
-    let pod = fixture.api.pod("p", waits_for("CrashLoopBackOff")).await;
-    let status = &pod["status"]["containerStatuses"][0];
-    assert_eq!(status["restartCount"], 1, "the first restart comes at once");
-    assert_eq!(status["lastState"]["terminated"]["exitCode"], 137);
-    let message = "back-off 10s restarting failed container=c pod=p_ns(uid-p)";
-    assert_eq!(state(&pod)["waiting"]["message"], message);
-    let event = fixture.api.event("BackOff").await;
-    assert_eq!(event, "Back-off restarting failed container c in pod p_ns(uid-p)");
+    backs_off(&fixture, 137).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

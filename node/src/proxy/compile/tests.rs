@@ -32,7 +32,7 @@ fn check(spec: Value, slices: &[Value], expected: Expect) {
         &Metrics::default().service(&name),
         &mut |addr, place| endpoints.intern(addr, place),
     );
-    let routes = Routes::new([Arc::new(route)], Some([127, 0, 0, 1].into()));
+    let routes = Routes::new([Arc::new(route)], [127, 0, 0, 1].into());
     expected.assert_eq(&render(&routes));
 }
 
