@@ -92,10 +92,6 @@ fn a_docker_pod_ends_as_its_program_does() {
         "    env: [{name: HELLO, value: there}]",
         once,
     );
-    let hungry = "    resources: {limits: {memory: 16Mi}}";
-    // The daemon hears of the want of memory and of the end by two ways, and tells of the first only if it came first.
-    let eats = "dd if=/dev/zero of=/dev/null bs=64M count=9; ended=$?; sleep 2; exit $ended";
-    run_script(&cluster, "hungry", eats, hungry, once);
     let who = "    securityContext: {runAsUser: 7, runAsGroup: 8, readOnlyRootFilesystem: true}";
     run_script(&cluster, "who", "(id -u > /tmp/x) 2> /dev/null || { id -u; id -g; exit 3; }", who, once);
     run_script(&cluster, "terminal", "echo begins; echo -n ends", "    tty: true", once);
@@ -107,8 +103,6 @@ fn a_docker_pod_ends_as_its_program_does() {
         let running = docker.docker(&["ps", "--quiet", "--filter", "name=_well_"]).ok();
         if running.is_empty() { Ok(()) } else { Err(running) }
     });
-    let end = await_ended(&cluster, "hungry");
-    assert_eq!((end["exitCode"].as_i64(), end["reason"].as_str()), (Some(137), Some("OOMKilled")), "{end}");
     assert_eq!(await_ended(&cluster, "who")["exitCode"].as_i64(), Some(3));
     for (name, said) in [("who", "7\n8\n"), ("terminal", "begins\r\nends")] {
         eventually("what was said is written", || {
@@ -116,6 +110,30 @@ fn a_docker_pod_ends_as_its_program_does() {
             if log == said { Ok(()) } else { Err(format!("{log:?}")) }
         });
     }
+}
+
+/// The daemon listens for a want of memory only once the container runs, and tells of it only if it has heard of it
+/// before the end. So the program is told when to eat, and when to end.
+#[test]
+fn a_docker_container_beyond_its_memory_is_oom_killed() {
+    let Some(docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    let told = tempfile::tempdir().expect("a temporary folder");
+    let tell = |word| std::fs::write(told.path().join(word), "").expect("a file can be written");
+    let eats = "hear() { until test -e /told/$1; do sleep 0.1; done; }; \
+                hear eat; dd if=/dev/zero of=/dev/null bs=64M count=9; ended=$?; hear end; exit $ended";
+    let more = "    resources: {limits: {memory: 16Mi}}\n    volumeMounts: [{name: told, mountPath: /told}]";
+    let volume = format!("  volumes: [{{name: told, hostPath: {{path: {}}}}}]", told.path().display());
+    run_script(&cluster, "hungry", eats, more, &format!("  restartPolicy: Never\n{volume}"));
+    cluster.await_ready("hungry");
+    tell("eat");
+    eventually("the daemon has heard of it", || {
+        let events = docker.docker(&["events", "--since=1h", "--until=0s", "--filter=event=oom"]).ok();
+        if events.is_empty() { Err(events) } else { Ok(()) }
+    });
+    tell("end");
+    let end = await_ended(&cluster, "hungry");
+    assert_eq!((end["exitCode"].as_i64(), end["reason"].as_str()), (Some(137), Some("OOMKilled")), "{end}");
 }
 
 #[test]
