@@ -34,12 +34,12 @@ const ATTACKS: [Attack; 20] = [
     },
     Attack {
         at_a_time: 2,
-        memory_limit_bytes: 2 << 30,
+        memory_limit_bytes: 3 << 30,
         ..Attack::new("loops over 1 GiB in one instruction", "/bulk?fill")
     },
     Attack {
         at_a_time: 2,
-        memory_limit_bytes: 3 << 30,
+        memory_limit_bytes: 5 << 30,
         wat: Some(include_str!("../../tests/guests/parts.wat")),
         ..Attack::new("strings of 1 GiB between the parts of a component", "/")
     },

@@ -1,4 +1,6 @@
-//! The memory limit of one instance, and the memory of having met it.
+//! The memory limit of a container as one instance meets it, and the memory of having met it.
+//!
+//! An instance may have the whole limit, less what the container's other instances have grown by ([`growth`]).
 //!
 //! A refused growth is not yet a failure: `memory.grow` returns -1 and the guest may make do. What ends after a
 //! refusal, though, ended for want of memory.
@@ -7,16 +9,21 @@
 //! part of a composed component to another in one go, and nothing can interrupt that. Such a string is no longer than the smaller
 //! of the two memories, so the instance gives way before the second one becomes large, and goes on in the background.
 
+mod growth;
+
 use std::sync::Arc;
 
 use wasmtime::ResourceLimiterAsync;
 use wasmtime_wasi::async_trait;
 
+pub(super) use self::growth::Growth;
 use super::held::HeldByHost;
 use super::meter::{Counted, Meter};
 
 /// A memory beyond this is large: as much as a guest may hand to the host in one call.
 const LARGE_BYTES: usize = 16 << 20;
+/// Headers up to this are an instance's own affair: they cannot wait for room, and no request shall fail for want of a few bytes.
+const OWN_HEADER_BYTES: usize = 64 << 10;
 
 /// Counts what the instance's linear memories and tables take, with what the host holds for it, and refuses what is beyond
 /// the limit.
@@ -25,8 +32,10 @@ pub(super) struct MemoryLimit {
     meter: Arc<Meter>,
     limit_bytes: usize,
     used_bytes: usize,
-    /// What the growth under way would add; given back if the engine cannot do it.
-    pending_bytes: usize,
+    /// The part of that which its memories and tables began with.
+    first_bytes: usize,
+    /// What the growth under way would add, and whether it is of that part; given back if the engine cannot do it.
+    pending: (usize, bool),
     /// Held by the host on the instance's behalf, when that was last looked at.
     held_bytes: usize,
     refused: bool,
@@ -45,7 +54,8 @@ impl MemoryLimit {
             meter,
             limit_bytes,
             used_bytes: 0,
-            pending_bytes: 0,
+            first_bytes: 0,
+            pending: (0, false),
             held_bytes: 0,
             refused: false,
             large_memories: 0,
@@ -60,35 +70,69 @@ impl MemoryLimit {
 
     /// Counts what the host holds for the instance now. False if that is more than it may have.
     pub(super) fn hold(&mut self, held: HeldByHost) -> bool {
-        self.meter.memory.shrink(std::mem::replace(&mut self.held_bytes, held.headers));
-        self.meter.memory.grow(held.headers);
-        let fits = self.used_bytes.saturating_add(held.headers) <= self.limit_bytes && !held.is_too_much();
+        let [before, now] = [self.held_bytes, held.headers].map(shared_part);
+        let fits = self.used_bytes.saturating_add(held.headers) <= self.limit_bytes
+            && !held.is_too_much()
+            && (now <= before || self.meter.growth.try_add(now - before, self.room_bytes()));
+        if fits {
+            self.meter.growth.give_back(before.saturating_sub(now));
+            self.meter.memory.shrink(std::mem::replace(&mut self.held_bytes, held.headers));
+            self.meter.memory.grow(held.headers);
+        }
         self.refused |= !fits;
         fits
     }
 
-    fn grow(&mut self, by_bytes: usize) -> bool {
+    /// What the instances of the container may grow by together.
+    fn room_bytes(&self) -> usize {
+        self.limit_bytes - self.first_bytes
+    }
+
+    /// This one's part of that.
+    fn grown_bytes(&self) -> usize {
+        self.used_bytes - self.first_bytes + shared_part(self.held_bytes)
+    }
+
+    async fn grow(&mut self, by_bytes: usize, is_first: bool) -> bool {
+        self.pending = (0, false);
+        let (growth, room) = (&self.meter.growth, self.room_bytes());
         let wanted = self.used_bytes.saturating_add(self.held_bytes).saturating_add(by_bytes);
-        if wanted > self.limit_bytes {
-            self.refused = true;
-            return false;
+        // An allocator that is refused asks again, for less: it has waited once.
+        let is_granted = wanted <= self.limit_bytes
+            && (is_first
+                || growth.try_add(by_bytes, room)
+                || (!self.refused && Box::pin(growth.add(by_bytes, room, self.grown_bytes())).await));
+        if is_granted {
+            self.used_bytes += by_bytes;
+            self.first_bytes += if is_first { by_bytes } else { 0 };
+            self.pending = (by_bytes, is_first);
+            self.meter.memory.grow(by_bytes);
         }
-        self.used_bytes += by_bytes;
-        self.pending_bytes = by_bytes;
-        self.meter.memory.grow(by_bytes);
-        true
+        self.refused |= !is_granted;
+        is_granted
     }
 
     fn give_back(&mut self) {
-        let pending_bytes = std::mem::take(&mut self.pending_bytes);
-        self.used_bytes -= pending_bytes;
-        self.meter.memory.shrink(pending_bytes);
+        let (bytes, is_first) = std::mem::take(&mut self.pending);
+        self.used_bytes -= bytes;
+        self.meter.memory.shrink(bytes);
+        if is_first {
+            self.first_bytes -= bytes;
+        } else {
+            self.meter.growth.give_back(bytes);
+        }
     }
+}
+
+/// What counts of so many bytes of headers for the whole container.
+fn shared_part(header_bytes: usize) -> usize {
+    header_bytes.saturating_sub(OWN_HEADER_BYTES)
 }
 
 impl Drop for MemoryLimit {
     fn drop(&mut self) {
         self.meter.memory.shrink(self.used_bytes + self.held_bytes);
+        self.meter.growth.give_back(self.grown_bytes());
     }
 }
 
@@ -100,7 +144,7 @@ impl ResourceLimiterAsync for MemoryLimit {
         desired: usize,
         maximum: Option<usize>,
     ) -> wasmtime::Result<bool> {
-        let is_granted = self.grow(desired.saturating_sub(current));
+        let is_granted = self.grow(desired.saturating_sub(current), current == 0).await;
         let becomes_large = current <= LARGE_BYTES && LARGE_BYTES < desired;
         if is_granted && becomes_large && maximum.is_none_or(|maximum| desired <= maximum) {
             self.large_memories += 1;
@@ -123,7 +167,7 @@ impl ResourceLimiterAsync for MemoryLimit {
         desired: usize,
         _: Option<usize>,
     ) -> wasmtime::Result<bool> {
-        Ok(self.grow(desired.saturating_sub(current).saturating_mul(size_of::<usize>())))
+        Ok(self.grow(desired.saturating_sub(current).saturating_mul(size_of::<usize>()), current == 0).await)
     }
 
     fn table_grow_failed(&mut self, _: wasmtime::Error) -> wasmtime::Result<()> {
@@ -134,7 +178,58 @@ impl ResourceLimiterAsync for MemoryLimit {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
+
+    /// Of one container with a limit of 1,000 bytes, each begun with 400.
+    async fn instances<const N: usize>() -> [MemoryLimit; N] {
+        let meter = Arc::<Meter>::default();
+        let mut all = [(); N].map(|()| MemoryLimit::new(Some(1000), meter.clone()));
+        for instance in &mut all {
+            assert!(instance.memory_growing(0, 400, None).await.unwrap());
+        }
+        all
+    }
+
+    /// `None` if it has to wait.
+    fn grows(instance: &mut MemoryLimit, by_bytes: usize) -> Option<bool> {
+        instance.memory_growing(400, 400 + by_bytes, None).now_or_never().map(Result::unwrap)
+    }
+
+    #[tokio::test]
+    async fn instances_share_the_limit_by_what_they_grow_and_wait_for_each_other() {
+        let [mut first, mut second, mut third] = instances().await;
+        assert_eq!((grows(&mut first, 400), grows(&mut second, 200)), (Some(true), Some(true)));
+        let mut more = second.memory_growing(600, 1000, None);
+        assert!((&mut more).now_or_never().is_none());
+        drop(first);
+        assert!(more.await.unwrap() && !second.refused());
+
+        assert!(!third.memory_growing(400, 401, None).await.unwrap() && third.refused());
+        assert_eq!(grows(&mut third, 1), Some(false), "it waits once");
+    }
+
+    #[tokio::test]
+    async fn instances_do_not_wait_for_those_that_wait() {
+        let [mut first, mut second] = instances().await;
+        assert_eq!((grows(&mut first, 300), grows(&mut second, 300)), (Some(true), Some(true)));
+        let mut more = first.memory_growing(700, 800, None);
+        assert!((&mut more).now_or_never().is_none());
+        assert_eq!(grows(&mut second, 100), Some(false));
+        drop(second);
+        assert!(more.await.unwrap());
+    }
+
+    #[test]
+    fn many_headers_count_for_the_whole_container() {
+        let meter = Arc::<Meter>::default();
+        let [mut first, mut second] = [(); 2].map(|()| MemoryLimit::new(Some(1 << 20), meter.clone()));
+        let held = |headers| HeldByHost { headers, ..HeldByHost::default() };
+        assert!(first.hold(held(1 << 20)) && second.hold(held(2 * OWN_HEADER_BYTES)));
+        assert!(!second.hold(held(2 * OWN_HEADER_BYTES + 1)));
+        assert!(first.hold(held(0)) && second.hold(held(1 << 20)));
+    }
 
     #[tokio::test]
     async fn memories_and_tables_share_the_limit() {

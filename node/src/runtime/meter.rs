@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::cpu::{Allowance, Cpu};
+use super::memory::Growth;
 use crate::usage::Counts;
 
 /// The upper bounds, in microseconds, by which requests are sorted after the time until their response began. A fresh
@@ -24,6 +25,8 @@ const HEAVY_MILLIS: u64 = 100;
 pub struct Meter {
     pub(super) cpu: Cpu,
     pub(super) memory: Memory,
+    /// The part of that by which they share its limit.
+    pub(super) growth: Growth,
     /// Drawn on by the calls that its guests send from the background.
     pub(super) sending: Allowance,
     /// Drawn on by the turns of its guests that others notice.
@@ -100,6 +103,7 @@ impl Meter {
         Self {
             cpu: Cpu::new(cpu_limit_millis, cpu_request_millis),
             memory: Memory::default(),
+            growth: Growth::default(),
             sending: Allowance::new(1000),
             heavy: Allowance::new(HEAVY_MILLIS),
             calls: AtomicUsize::new(0),

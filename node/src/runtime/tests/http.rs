@@ -152,6 +152,19 @@ async fn memory_and_handles_are_limited_per_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_share_the_memory_limit_of_their_container() {
+    let node = Node::new();
+    let container = node.start("unruly", |spec| spec.memory_limit_bytes = Some(64 << 20)).await;
+    for answer in futures::future::join_all([(); 8].map(|()| get(&container, "/hog"))).await {
+        assert!(matches!(answer, Err(CallError::Trap(message)) if message.starts_with("out of memory")));
+    }
+    // Each began with less than 2 MiB.
+    let most_mib = container.meter().counts().working_set_bytes >> 20;
+    assert!((60..64 + 7 * 2).contains(&most_mib), "{most_mib}");
+    assert_eq!(get(&container, "/").await.unwrap().status(), 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_stack_and_what_the_host_holds_are_limited() {
     let node = Node::new();
     let container = node.start("unruly", |_| ()).await;
@@ -349,7 +362,9 @@ async fn requests_beyond_the_instances_wait_for_one() {
     let Err(CallError::Refused(request)) = ask().await.unwrap() else { panic!("there is no instance") };
     assert_eq!(request.uri(), "/");
     let answers: Vec<_> = (0..OWN_INSTANCES).map(|_| ask()).collect();
-    while host.instances.all.waiting.load(Ordering::Relaxed) < answers.len() {
+    while host.instances.all.waiting.load(Ordering::Relaxed) < answers.len()
+        && !answers.iter().any(|answer| answer.is_finished())
+    {
         tokio::task::yield_now().await;
     }
     drop(all);
