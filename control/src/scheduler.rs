@@ -4,7 +4,6 @@
 //! is pure. Decisions are written many at a time. A chosen pod counts on its node at once, so the next pass need not
 //! wait for the writes of this one.
 
-mod affinity;
 mod class;
 mod neighbours;
 mod node;
@@ -13,11 +12,9 @@ mod pending;
 mod picture;
 mod preemption;
 mod refusal;
-mod resources;
 mod score;
 mod spreading;
 mod surroundings;
-pub(crate) mod taints;
 mod tallies;
 mod telling;
 mod terms;
@@ -32,7 +29,6 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, NodeSelector, Pod};
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
@@ -46,7 +42,6 @@ use self::telling::Telling;
 use self::write::{Fate, Outcome};
 use crate::admission::runtime_class;
 use crate::cache::{Batch, Change};
-use crate::controllers::facts;
 use crate::controllers::runner::Shell;
 use crate::registry::Runtimes;
 
@@ -61,23 +56,6 @@ const PODS_PER_WRITE: usize = 64;
 const WRITES_MAX: usize = 32;
 /// Tasks that tell refused pods why at the same time.
 const TELLERS_MAX: usize = 2;
-
-/// True when the node has the name and the labels that the pod insists on.
-pub(crate) fn is_selected(pod: &Pod, node: &Node) -> bool {
-    let labels = node.metadata.labels.clone().unwrap_or_default();
-    let spec = pod.spec.as_ref();
-    let wants = wants::Wants {
-        node_selector: spec.and_then(|spec| spec.node_selector.clone()).unwrap_or_default(),
-        node_affinity: spec.and_then(|spec| spec.affinity.as_ref()?.node_affinity.clone()),
-        ..wants::Wants::default()
-    };
-    affinity::admits(&wants, facts::name(&node.metadata), &labels)
-}
-
-/// True when a node with this name and these labels is one that the selector means.
-pub(crate) fn is_chosen(selector: &NodeSelector, node: &str, labels: &facts::StringMap) -> bool {
-    affinity::is_any(selector, node, labels)
-}
 
 /// Decides and binds.
 pub(crate) struct Scheduler {
@@ -171,7 +149,9 @@ impl Scheduler {
         let state = self.shell.objects.store().snapshot();
         let handler_of = |class: &str| Some(runtime_class::find(&state, class).ok()??.handler);
         wants::ask_for_runtimes(&mut pods, handler_of, |image| self.artifacts.needs_docker(image));
+        let held: Vec<_> = pods.iter().filter_map(|pod| Some((pod, self.picture.held_by(pod)?))).collect();
         let decisions = pass(&mut self.picture, &pods, self.decided);
+        let is_freed = held.into_iter().any(|(pod, slot)| self.picture.held_by(pod) != Some(slot));
         self.per_pass = next_pass(self.per_pass, pods.len(), now.elapsed());
         self.decided = self.decided.wrapping_add(pods.len());
         let mut to_write = Vec::with_capacity(pods.len());
@@ -183,6 +163,9 @@ impl Scheduler {
                 }
                 decision => to_write.push((candidate, decision)),
             }
+        }
+        if is_freed {
+            self.pending.wake(Hopes { pods_leave: true, ..Hopes::default() }, now);
         }
         for some in to_write.chunks(PODS_PER_WRITE) {
             self.writing.spawn(write::write(self.shell.clone(), some.to_vec()));
@@ -215,10 +198,8 @@ impl Scheduler {
             spared.iter().for_each(|key| self.picture.spare(key));
             match fate {
                 Fate::Bound => {}
-                Fate::Awaits => {
-                    self.picture.unassume(&key);
-                    self.pending.awaits(&key, now);
-                }
+                // It keeps its place, since its volumes are made there.
+                Fate::Awaits => self.pending.awaits(&key, now),
                 Fate::Refused(hopes) => self.pending.refused(&key, hopes, now),
                 Fate::Failed => {
                     self.picture.unassume(&key);

@@ -7,6 +7,7 @@
 //! there are.
 
 pub mod addresses;
+mod admission;
 mod api;
 mod apply;
 mod ask;
@@ -37,7 +38,7 @@ use std::time::Duration;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, Event, watcher};
@@ -47,6 +48,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::addresses::Addresses;
+use self::admission::Admission;
 pub(crate) use self::ask::Known;
 #[cfg(test)]
 pub(crate) use self::ask::Question;
@@ -80,6 +82,7 @@ pub struct Agent {
     starter: Arc<Starter>,
     addresses: Addresses,
     pods: Pods,
+    admission: Admission,
     /// Pods to plan, each at most once.
     marked: VecDeque<Uid>,
     timers: Timers,
@@ -111,6 +114,8 @@ enum Outcome {
     Wrote(Uid, Box<entry::Write>, Result<String, api::WriteError>),
     /// A pod was removed from the API, or not.
     Removed(Uid, Result<(), api::WriteError>),
+    /// The Node was read, or not, for the pods that named it.
+    NodeRead(Vec<Uid>, Option<Box<Node>>),
     /// What a pod no longer needs was removed.
     Tidied,
     /// Pods put more into their volumes than they may.
@@ -133,6 +138,7 @@ impl Agent {
             starter,
             addresses,
             pods: Pods::default(),
+            admission: Admission::default(),
             marked: VecDeque::new(),
             timers: Timers::default(),
             clock: Clock::new(),
@@ -262,6 +268,7 @@ impl Agent {
             self.settle_pod(&uid, now);
             self.starter.work.pod_looked_at(began.elapsed());
         }
+        self.read_node();
     }
 
     fn mark(&mut self, uid: &Uid) {

@@ -1,3 +1,6 @@
-//! Kinds of the scheduling.k8s.io group: one file each.
+//! Kinds of the scheduling.k8s.io group, one file each, and the rules by which scheduler and node see whether a pod fits.
 
+pub mod affinity;
 pub mod priority_class;
+pub mod resources;
+pub mod taints;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_spec::scheduling::taints::covers;
 use isopod_spec::status::Status;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
@@ -14,7 +15,6 @@ use super::{facts, outcome};
 use crate::cache::{Change, ObjectKey, View};
 use crate::events::{Level, Occurrence, reference};
 use crate::objects::DeleteOptions;
-use crate::scheduler::taints::covers;
 
 /// What becomes of a pod on a tainted node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -21,6 +21,8 @@ use super::facts;
 
 /// Who makes the volumes of the class that every cluster has.
 pub(crate) const PROVISIONER: &str = "isopod.dev/local-path";
+/// The provisioner of a class whose volumes somebody makes by hand.
+pub(crate) const BY_HAND: &str = "kubernetes.io/no-provisioner";
 /// Annotation of a Node: the folder in which it makes volumes.
 pub(crate) const FOLDER: &str = "isopod.dev/volumes-folder";
 /// Annotation of a claim: the node that its first pod goes to.

@@ -33,8 +33,6 @@ pub(super) struct Class {
     neighbours: Neighbours,
     spreading: Spreading,
     needs: Needs,
-    /// A pod took a claim meanwhile that only one may use.
-    is_shut_out: bool,
     /// How many of the pass's moves are taken into account.
     seen: usize,
     /// What was told to the last pod that found no node, and after how many moves.
@@ -83,7 +81,6 @@ impl Class {
             neighbours,
             spreading,
             needs,
-            is_shut_out: false,
             seen,
             refused: None,
         };
@@ -96,16 +93,14 @@ impl Class {
         let new = moves.get(self.seen..).unwrap_or_default();
         self.seen = moves.len();
         for Move { slot, pod } in new {
-            self.is_shut_out |= self.needs.taken_by(&self.wants, pod);
-            self.neighbours.shift(picture, &self.wants, *slot, pod, 1);
-            self.spreading.shift(picture, *slot, pod, Presence::Stays, 1);
+            self.shift(picture, *slot, pod, Presence::Stays, 1);
             if let Ok(position) = self.entries.binary_search_by_key(slot, |entry| entry.slot) {
                 self.entries[position].load = load(&picture.nodes()[*slot], &self.wants);
                 self.entries[position].raw = self.raw(&self.entries[position]);
             }
         }
         // One pod changes whole domains.
-        let has_rules = self.neighbours.has_rules() || self.spreading.has_rules() || self.is_shut_out;
+        let has_rules = self.neighbours.has_rules() || self.spreading.has_rules() || self.needs.is_taken();
         if !new.is_empty() && has_rules {
             self.weigh_all();
         }
@@ -146,7 +141,7 @@ impl Class {
     fn raw(&self, entry: &Entry) -> Option<Raw> {
         let (slot, load) = (entry.slot, entry.load?);
         let is_kept_out = self.spreading.obstacle(slot).is_some() || self.neighbours.obstacle(slot).is_some();
-        if is_kept_out || self.is_shut_out {
+        if is_kept_out || self.needs.is_taken() {
             return None;
         }
         Some(Raw {
@@ -175,7 +170,7 @@ impl Class {
             return missing;
         }
         let rule = self.spreading.obstacle(slot).or_else(|| self.neighbours.obstacle(slot));
-        let rule = rule.or(self.is_shut_out.then_some(Rejection::ClaimInUse));
+        let rule = rule.or(self.needs.is_taken().then_some(Rejection::ClaimInUse));
         rule.into_iter().collect()
     }
 
@@ -211,6 +206,7 @@ impl Class {
     }
 
     fn shift(&mut self, picture: &Picture, slot: usize, pod: &Wants, presence: Presence, number: i64) {
+        self.needs.shift(&self.wants, pod, number);
         self.neighbours.shift(picture, &self.wants, slot, pod, number);
         self.spreading.shift(picture, slot, pod, presence, number);
     }

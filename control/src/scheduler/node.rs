@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use isopod_spec::core::pod::host_ports::HostPort;
 use isopod_spec::quantity::Amount;
+use isopod_spec::scheduling::resources::Resources;
+use isopod_spec::scheduling::{affinity, taints};
 use k8s_openapi::api::core::v1::{Node, Taint};
 
 use super::refusal::Rejection;
-use super::resources::Resources;
 use super::wants::Wants;
-use super::{affinity, taints};
 use crate::cache::ObjectKey;
 use crate::controllers::facts::{self, StringMap};
 use crate::controllers::volumes;
@@ -162,7 +162,8 @@ impl NodeState {
 
     /// True when it is one of the nodes that such pods insist on.
     pub(super) fn is_selected(&self, wants: &Wants) -> bool {
-        self.facts.as_ref().is_some_and(|facts| affinity::admits(wants, &self.name, &facts.labels))
+        let (selector, wanted) = (&wants.node_selector, wants.node_affinity.as_ref());
+        self.labels().is_some_and(|labels| affinity::admits(selector, wanted, &self.name, labels))
     }
 
     /// Its labels, if there is such a node.
@@ -223,7 +224,7 @@ impl NodeState {
     pub(super) fn preference(&self, wants: &Wants) -> (i64, i64) {
         let Some(facts) = &self.facts else { return (0, 0) };
         let discouraging = taints::discouraging(&facts.taints, &wants.tolerations);
-        (affinity::preference(wants, &self.name, &facts.labels), discouraging)
+        (affinity::preference(wants.node_affinity.as_ref(), &self.name, &facts.labels), discouraging)
     }
 
     /// What is taken once the pod is here, with a default for containers that do not say what they take.

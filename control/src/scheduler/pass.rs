@@ -11,7 +11,6 @@ use super::class::{Class, Move};
 use super::picture::Picture;
 use super::preemption::{self, Plan, Victim};
 use super::refusal::{self, Hopes, Refusal};
-use super::tallies::Presence;
 use super::wants::Wants;
 use crate::cache::ObjectKey;
 
@@ -53,26 +52,64 @@ struct Pass<'a> {
 impl Pass<'_> {
     fn decide(&mut self, pod: &Candidate, start: usize) -> Decision {
         let kept = self.picture.unreserve(&pod.key);
-        if kept.is_some() {
+        let held = self.picture.held_by(pod);
+        if held.is_some() {
+            self.picture.unassume(&pod.key);
+        }
+        let own = held.or(kept);
+        if own.is_some() {
             self.classes.clear();
         }
+        let find = |class: &Class| own.filter(|slot| class.allows(*slot)).or_else(|| class.best(start));
         let mut class = self.class(pod);
-        let own = kept.filter(|slot| class.allows(*slot));
-        let mut found = own.or_else(|| class.best(start));
-        if found.is_none() && self.picture.unreserve_below(pod.wants.priority) {
-            self.classes.clear();
-            class = self.class(pod);
-            found = class.best(start);
+        let decision = if let Some(slot) = find(&class) {
+            self.bind(pod, &class, slot)
+        } else if let Some(refusal) = class.known_refusal(self.moves.len()) {
+            Decision::Refuse { refusal, kept: None }
+        } else {
+            let decision = self.insist(pod, &mut class, kept, find);
+            let Decision::Refuse { refusal, kept: None } = &decision else {
+                // The room that is kept has changed, and the others counted on it.
+                self.classes.clear();
+                return decision;
+            };
+            class.keep_refusal(self.moves.len(), refusal);
+            decision
+        };
+        self.classes.push(class);
+        decision
+    }
+
+    /// Decides about a pod that finds no free room. What is kept for pods that matter less is not in its way, but they
+    /// lose it only on the node that it takes.
+    fn insist(
+        &mut self,
+        pod: &Candidate,
+        class: &mut Class,
+        kept: Option<usize>,
+        find: impl Fn(&Class) -> Option<usize>,
+    ) -> Decision {
+        let lower = self.picture.unreserve_below(pod.wants.priority);
+        if lower.is_empty() {
+            return self.refuse(pod, class, kept);
         }
-        match found {
-            Some(slot) => {
-                self.picture.assume(&pod.key, &pod.pod, slot, class.wants.clone());
-                self.moves.push(Move { slot, pod: class.wants.clone() });
-                self.classes.push(class);
-                Decision::Bind(self.picture.nodes()[slot].name.clone())
-            }
-            None => self.refuse(pod, class, kept),
-        }
+        let mut class = Class::new(self.picture, class.wants.clone(), self.moves.len());
+        let decision = match find(&class) {
+            Some(slot) => self.bind(pod, &class, slot),
+            None => self.refuse(pod, &mut class, kept),
+        };
+        let taken = match &decision {
+            Decision::Bind(node) | Decision::Preempt { node, .. } => Some(&**node),
+            Decision::Refuse { .. } => None,
+        };
+        self.picture.reserve_again(lower, taken);
+        decision
+    }
+
+    fn bind(&mut self, pod: &Candidate, class: &Class, slot: usize) -> Decision {
+        self.picture.assume(&pod.key, &pod.pod, slot, class.wants.clone());
+        self.moves.push(Move { slot, pod: class.wants.clone() });
+        Decision::Bind(self.picture.nodes()[slot].name.clone())
     }
 
     /// The class of a pod, taken out of the known ones, and up to date.
@@ -88,32 +125,26 @@ impl Pass<'_> {
         }
     }
 
-    fn refuse(&mut self, pod: &Candidate, mut class: Class, kept: Option<usize>) -> Decision {
+    fn refuse(&mut self, pod: &Candidate, class: &mut Class, kept: Option<usize>) -> Decision {
         if let Some(slot) = kept.filter(|slot| self.is_emptying(*slot, pod.wants.priority)) {
             let why = "not eligible due to a terminating pod on the nominated node.";
-            let refusal = self.told(&class, why);
-            self.keep_room(pod, slot);
+            let refusal = self.told(class, why);
+            self.picture.reserve(&pod.key, slot, pod.wants.clone());
             return Decision::Refuse { refusal, kept: Some(self.picture.nodes()[slot].name.clone()) };
         }
-        if let Some(refusal) = class.known_refusal(self.moves.len()) {
-            self.classes.push(class);
-            return Decision::Refuse { refusal, kept: None };
-        }
         let refusal = if self.picture.existing() == 0 {
-            self.told(&class, "")
+            self.told(class, "")
         } else if pod.wants.is_patient {
-            self.told(&class, "not eligible due to preemptionPolicy=Never.")
+            self.told(class, "not eligible due to preemptionPolicy=Never.")
         } else {
-            match preemption::find(self.picture, &mut class) {
-                Ok(plan) => return self.preempt(pod, &class, plan),
+            match preemption::find(self.picture, class) {
+                Ok(plan) => return self.preempt(pod, class, plan),
                 Err(reasons) => {
                     let why = refusal::listed(self.picture.existing(), &reasons);
-                    self.told(&class, &why)
+                    self.told(class, &why)
                 }
             }
         };
-        class.keep_refusal(self.moves.len(), &refusal);
-        self.classes.push(class);
         Decision::Refuse { refusal, kept: None }
     }
 
@@ -122,21 +153,15 @@ impl Pass<'_> {
         for victim in &plan.victims {
             self.picture.expect_to_leave(&victim.key);
         }
-        self.keep_room(pod, plan.slot);
+        self.picture.reserve(&pod.key, plan.slot, pod.wants.clone());
         let node = self.picture.nodes()[plan.slot].name.clone();
         Decision::Preempt { node, victims: plan.victims, refusal }
     }
 
-    fn keep_room(&mut self, pod: &Candidate, slot: usize) {
-        self.picture.reserve(&pod.key, slot, pod.wants.clone());
-        // What the others counted on has changed.
-        self.classes.clear();
-    }
-
-    /// True when pods of a lower priority are leaving the node.
+    /// True when pods of a lower priority are leaving the node because they were preempted.
     fn is_emptying(&self, slot: usize, priority: i32) -> bool {
         let mut pods = self.picture.pods_on(slot);
-        pods.any(|(_, placed)| placed.presence == Presence::Leaves && placed.wants.priority < priority)
+        pods.any(|(_, placed)| placed.wants.priority < priority && placed.is_preempted())
     }
 
     /// Why there is no node, and why nobody makes room.

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::node::NodeState;
+use super::pass::Candidate;
+use super::preemption::{DISRUPTED, PREEMPTED};
 use super::refusal::Hopes;
 use super::refusal::Rejection;
 use super::surroundings::Surroundings;
@@ -36,7 +38,7 @@ pub(super) struct Picture {
     tallies: Tallies,
     surroundings: Surroundings,
     volumes: Volumes,
-    /// How many placed pods use a claim.
+    /// How many pods use a claim, of those that are placed or for which room is kept.
     users: HashMap<ObjectKey, usize>,
     recent: Recent,
 }
@@ -47,16 +49,24 @@ pub(super) struct Placed {
     pub(super) pod: Arc<Pod>,
     pub(super) wants: Arc<Wants>,
     slot: usize,
-    /// The binding is being written; the store does not show it yet.
+    /// The binding is being written, or waits for claims; the store does not show it yet.
     is_assumed: bool,
     pub(super) presence: Presence,
     /// It was decided that it has to leave; the store may not show it yet.
     is_doomed: bool,
 }
 
+impl Placed {
+    /// True when it leaves to make room for another.
+    pub(super) fn is_preempted(&self) -> bool {
+        let reason = || facts::pod_condition(&self.pod, DISRUPTED)?.reason.as_deref();
+        self.is_doomed || (self.presence == Presence::Leaves && reason() == Some(PREEMPTED))
+    }
+}
+
 /// Room that is kept for a pod.
 #[derive(Debug)]
-struct Reservation {
+pub(super) struct Reservation {
     slot: usize,
     wants: Arc<Wants>,
     /// The store shows it.
@@ -147,7 +157,7 @@ impl Picture {
 
     /// What the claims of such pods ask of a node.
     pub(super) fn needs(&self, wants: &Wants) -> Result<Needs, Rejection> {
-        self.volumes.needs(wants, |claim| self.users.contains_key(claim))
+        self.volumes.needs(wants, |claim| self.users.get(claim).copied().unwrap_or(0))
     }
 
     fn count_users(&mut self, wants: &Wants, count: fn(&mut usize)) {
@@ -190,7 +200,8 @@ impl Picture {
     pub(super) fn observe_pod(&mut self, change: &Delta<Pod>) -> Hopes {
         let living = change.new.as_ref().filter(|pod| !facts::is_finished(pod));
         let Some((pod, node)) = living.and_then(|pod| Some((pod, facts::node_name(pod)?))) else {
-            let is_awaited = living.is_some_and(|pod| self.is_assumed(&change.key, pod));
+            let is_awaited =
+                living.is_some_and(|pod| facts::is_active(pod) && self.is_assumed(&change.key, pod));
             if is_awaited {
                 return Hopes::default();
             }
@@ -252,7 +263,15 @@ impl Picture {
         self.place(key, Placed { pod, wants, slot, is_assumed: true, presence, is_doomed: false });
     }
 
-    /// Takes back what could not be written.
+    /// The slot on which a pod counts while it waits for its claims.
+    pub(super) fn held_by(&self, pod: &Candidate) -> Option<usize> {
+        if pod.wants.claims.is_empty() {
+            return None;
+        }
+        self.placed.get(&pod.key).filter(|placed| placed.is_assumed).map(|placed| placed.slot)
+    }
+
+    /// Takes back what is not written.
     pub(super) fn unassume(&mut self, key: &ObjectKey) {
         if self.placed.get(key).is_some_and(|placed| placed.is_assumed) {
             self.forget(key);
@@ -290,25 +309,39 @@ impl Picture {
 
     fn keep_room(&mut self, key: &ObjectKey, reservation: Reservation) {
         self.nodes[reservation.slot].add(&reservation.wants);
+        self.count_users(&reservation.wants, |users| *users += 1);
         self.reserved.insert(key.clone(), reservation);
     }
 
     /// Keeps no room any more; returns the slot where it was kept.
     pub(super) fn unreserve(&mut self, key: &ObjectKey) -> Option<usize> {
-        let Reservation { slot, wants, .. } = self.reserved.remove(key)?;
-        self.nodes[slot].remove(&wants);
-        self.drop_if_gone(slot);
-        Some(slot)
+        self.take_reservation(key).map(|reservation| reservation.slot)
     }
 
-    /// Gives up what is reserved for pods of a lower priority; true when there was any.
-    pub(super) fn unreserve_below(&mut self, priority: i32) -> bool {
-        let lower = self.reserved.iter().filter(|(_, reservation)| reservation.wants.priority < priority);
+    fn take_reservation(&mut self, key: &ObjectKey) -> Option<Reservation> {
+        let reservation = self.reserved.remove(key)?;
+        self.nodes[reservation.slot].remove(&reservation.wants);
+        self.count_users(&reservation.wants, |users| *users = users.saturating_sub(1));
+        self.drop_if_gone(reservation.slot);
+        Some(reservation)
+    }
+
+    /// Takes out what is reserved for pods of a lower priority, for [`Picture::reserve_again`].
+    pub(super) fn unreserve_below(&mut self, priority: i32) -> Vec<(ObjectKey, Reservation)> {
+        // A slot without a node would be given up with its last reservation.
+        let is_meant = |kept: &Reservation| kept.wants.priority < priority && self.nodes[kept.slot].exists();
+        let lower = self.reserved.iter().filter(|(_, kept)| is_meant(kept));
         let lower: Vec<ObjectKey> = lower.map(|(key, _)| key.clone()).collect();
-        for key in &lower {
-            self.unreserve(key);
+        lower.into_iter().filter_map(|key| self.take_reservation(&key).map(|kept| (key, kept))).collect()
+    }
+
+    /// Keeps the room again, except on the node that is `taken`.
+    pub(super) fn reserve_again(&mut self, lower: Vec<(ObjectKey, Reservation)>, taken: Option<&str>) {
+        for (key, reservation) in lower {
+            if taken != Some(&*self.nodes[reservation.slot].name) {
+                self.keep_room(&key, reservation);
+            }
         }
-        !lower.is_empty()
     }
 
     fn is_assumed(&self, key: &ObjectKey, pod: &Pod) -> bool {

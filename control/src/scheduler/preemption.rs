@@ -2,6 +2,7 @@
 //!
 //! On each node all of them leave first, then as many as possible come back, the most important first, and those whose
 //! disruption budget allows nothing more before the others. Of the nodes the one that loses least is taken.
+//! A pod that is on its way out counts like any other, since it may never be gone; but it is not sent away again.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,6 +17,10 @@ use super::refusal::Rejection;
 use super::tallies::Presence;
 use crate::cache::ObjectKey;
 
+/// The condition of a pod that is made to leave ...
+pub(super) const DISRUPTED: &str = "DisruptionTarget";
+/// ... and its reason when that is for another pod.
+pub(super) const PREEMPTED: &str = "PreemptionByScheduler";
 /// Nodes on which it is tried: a tenth of all, but not fewer than this while there are more.
 const TRIED_MIN: usize = 100;
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
@@ -102,9 +107,9 @@ fn victims(
         return Err(obstacles.iter().map(Rejection::words).collect());
     }
     let leaving = lower.into_iter().zip(chosen.stays).filter(|(_, stays)| !stays).map(|(pod, _)| pod);
-    let leaving: Vec<(ObjectKey, Placed)> =
-        leaving.filter(|(_, placed)| placed.presence == Presence::Stays).collect();
+    let mut leaving: Vec<(ObjectKey, Placed)> = leaving.collect();
     let loss = loss(chosen.violations, &leaving);
+    leaving.retain(|(_, placed)| placed.presence == Presence::Stays);
     Ok((loss, leaving.into_iter().map(|(key, placed)| Victim { key, pod: placed.pod }).collect()))
 }
 
@@ -129,9 +134,6 @@ fn choose(picture: &mut Picture, class: &mut Class, slot: usize, lower: &[(Objec
         |wanted: bool| (0..lower.len()).filter(|index| violates[*index] == wanted).collect::<Vec<_>>();
     for index in order(true).into_iter().chain(order(false)) {
         let placed = &lower[index].1;
-        if placed.presence == Presence::Leaves {
-            continue;
-        }
         class.put_back(picture, slot, &placed.wants, placed.presence);
         if class.obstacles(picture, slot).is_empty() {
             chosen.stays[index] = true;

@@ -101,7 +101,8 @@ impl Rejection {
             | Rejection::Insufficient(_)
             | Rejection::Skewed
             | Rejection::NotApart
-            | Rejection::KeptAway => true,
+            | Rejection::KeptAway
+            | Rejection::ClaimInUse => true,
             Rejection::Unschedulable
             | Rejection::Tainted
             | Rejection::NotSelected
@@ -113,7 +114,6 @@ impl Rejection {
             | Rejection::ClaimNotMade(_)
             | Rejection::ClaimLeaves(_)
             | Rejection::ClaimUnbound
-            | Rejection::ClaimInUse
             | Rejection::VolumeMissing(_)
             | Rejection::VolumeElsewhere
             | Rejection::NoVolume => false,
@@ -132,7 +132,7 @@ impl Rejection {
                 | Rejection::VolumeElsewhere
                 | Rejection::NoVolume
         );
-        let pods_leave = self.is_resolvable() || *self == Rejection::ClaimInUse;
+        let pods_leave = self.is_resolvable();
         Hopes { nodes_change: true, pods_leave, pods_come, volumes_change }
     }
 }

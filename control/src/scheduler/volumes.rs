@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use super::node::NodeState;
@@ -16,7 +16,7 @@ use super::wants::Wants;
 use crate::cache::{Change, Delta, ObjectKey};
 use crate::controllers::facts;
 use crate::controllers::volumes::{
-    PROVISIONER, SELECTED_NODE, claim_of, class_of, class_of_volume, is_bound, matching, volume_name,
+    BY_HAND, PROVISIONER, SELECTED_NODE, claim_of, class_of, class_of_volume, is_bound, matching, volume_name,
 };
 
 /// The mode of a claim that one pod at a time may use.
@@ -57,8 +57,8 @@ enum Need {
     Near(Arc<PersistentVolume>),
     /// To be this node, which was chosen before.
     On(String),
-    /// To be near one of these, or to make one if that is possible at all.
-    AnyOf { free: Vec<Arc<PersistentVolume>>, can_be_made: bool },
+    /// To be near one of these, or to be where the class can make one.
+    AnyOf { free: Vec<Arc<PersistentVolume>>, class: Arc<StorageClass> },
 }
 
 /// What the claims of a class of pods ask of a node.
@@ -66,7 +66,9 @@ enum Need {
 pub(super) struct Needs {
     all: Vec<Need>,
     /// Claims that one pod at a time may use.
-    pub(super) exclusive: Vec<String>,
+    exclusive: Vec<String>,
+    /// How often other pods use them.
+    uses: i64,
 }
 
 impl Volumes {
@@ -85,7 +87,7 @@ impl Volumes {
     pub(super) fn needs(
         &self,
         wants: &Wants,
-        is_used: impl Fn(&ObjectKey) -> bool,
+        users: impl Fn(&ObjectKey) -> usize,
     ) -> Result<Needs, Rejection> {
         let mut needs = Needs::default();
         for claim in &wants.claims {
@@ -101,9 +103,7 @@ impl Volumes {
             }
             let modes = found.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
             if modes.iter().any(|mode| mode == EXCLUSIVE) {
-                if is_used(&key) {
-                    return Err(Rejection::ClaimInUse);
-                }
+                needs.uses += i64::try_from(users(&key)).expect("there are far fewer pods");
                 needs.exclusive.push(claim.name.clone());
             }
             needs.all.push(self.need(found)?);
@@ -125,7 +125,7 @@ impl Volumes {
         }
         let of_class = self.volumes.values().filter(|volume| class_of_volume(volume) == class_of(claim));
         let free = of_class.filter(|volume| matching::suits(claim, volume)).cloned().collect();
-        Ok(Need::AnyOf { free, can_be_made: class.provisioner == PROVISIONER })
+        Ok(Need::AnyOf { free, class: class.clone() })
     }
 }
 
@@ -134,6 +134,26 @@ fn put<T>(map: &mut BTreeMap<ObjectKey, Arc<T>>, delta: &Delta<T>) {
         Some(new) => drop(map.insert(delta.key.clone(), new.clone())),
         None => drop(map.remove(&delta.key)),
     }
+}
+
+/// True when the class can make a volume for a pod on the node.
+fn can_make(class: &StorageClass, node: &NodeState) -> bool {
+    let has_maker = match class.provisioner.as_str() {
+        BY_HAND => false,
+        PROVISIONER => node.makes_volumes(),
+        _ => true,
+    };
+    let allowed = class.allowed_topologies.as_deref().unwrap_or_default();
+    has_maker && (allowed.is_empty() || allowed.iter().any(|term| is_within(term, node)))
+}
+
+/// True when the node has all labels of the term. An empty term means no node.
+fn is_within(term: &TopologySelectorTerm, node: &NodeState) -> bool {
+    let labels = term.match_label_expressions.as_deref().unwrap_or_default();
+    !labels.is_empty()
+        && labels
+            .iter()
+            .all(|label| label.values.iter().any(|value| node.label(&label.key) == Some(value.as_str())))
 }
 
 impl Needs {
@@ -148,7 +168,7 @@ impl Needs {
             match need {
                 Need::Near(volume) if !is_near(volume) => return Err(Rejection::VolumeElsewhere),
                 Need::On(chosen) if **chosen != *node.name => return Err(Rejection::VolumeElsewhere),
-                Need::AnyOf { free, can_be_made } if !(*can_be_made && node.makes_volumes()) => {
+                Need::AnyOf { free, class } if !can_make(class, node) => {
                     let mut near = free.iter().filter(|volume| is_near(volume)).peekable();
                     near.peek().ok_or(Rejection::NoVolume)?;
                     offered.extend(near.map(|volume| facts::name(&volume.metadata)));
@@ -160,9 +180,17 @@ impl Needs {
         if offered.len() < wanted { Err(Rejection::NoVolume) } else { Ok(()) }
     }
 
-    /// True when a pod that came to a node took a claim that only one may use.
-    pub(super) fn taken_by(&self, wants: &Wants, other: &Wants) -> bool {
-        wants.namespace == other.namespace
-            && self.exclusive.iter().any(|name| other.claims.iter().any(|claim| claim.name == *name))
+    /// True while another pod has a claim that only one may use.
+    pub(super) fn is_taken(&self) -> bool {
+        self.uses > 0
+    }
+
+    /// Another pod came to a node (`number` is 1) or left it (-1).
+    pub(super) fn shift(&mut self, own: &Wants, other: &Wants, number: i64) {
+        for name in &self.exclusive {
+            if own.namespace == other.namespace && other.claims.iter().any(|claim| claim.name == *name) {
+                self.uses += number;
+            }
+        }
     }
 }

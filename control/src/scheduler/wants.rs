@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use isopod_spec::core::pod::host_ports::{self, HostPort};
 use isopod_spec::node::runtime_class::{self, DOCKER};
+use isopod_spec::scheduling::resources::Request;
 use k8s_openapi::api::core::v1::{Affinity, NodeAffinity, Pod, PodSpec, Toleration};
 
 use super::pass::Candidate;
-use super::resources::Request;
 use super::terms::{Spread, Term};
 use super::volumes::{self, ClaimName};
 use crate::controllers::facts::{self, StringMap};

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Decided;
 use super::pass::{Candidate, Decision};
 use super::pending::SCHEDULER;
-use super::preemption::Victim;
+use super::preemption::{DISRUPTED, PREEMPTED, Victim};
 use super::refusal::{Hopes, Refusal};
 use super::telling::Reason;
 use crate::cache::ObjectKey;
@@ -188,9 +188,9 @@ async fn evict(shell: &Shell, pod: &Pod) -> Result<(), Status> {
     put_condition(
         &mut marked,
         PodCondition {
-            type_: "DisruptionTarget".to_owned(),
+            type_: DISRUPTED.to_owned(),
             status: "True".to_owned(),
-            reason: Some("PreemptionByScheduler".to_owned()),
+            reason: Some(PREEMPTED.to_owned()),
             message: Some(format!("{SCHEDULER}: preempting to accommodate a higher priority pod")),
             last_transition_time: Some(facts::stamp(Timestamp::now())),
             observed_generation: meta.generation,

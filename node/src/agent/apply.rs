@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::admission::Standing;
 use super::api;
 use super::entry::{Entry, Removing, Uid, Write, Writing};
 use super::events::Kind;
@@ -27,6 +28,10 @@ impl Agent {
             self.wake(uid, now + RESYNC);
         }
         let Some(entry) = self.pods.get_mut(uid) else { return };
+        self.admission.release_if_over(entry);
+        if entry.standing == Standing::Waits {
+            return;
+        }
         let plan = plan(&entry.state, now);
         if let Some(at) = plan.wake_at {
             self.wake(uid, at);

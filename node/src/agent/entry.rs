@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use tokio::sync::watch;
 
+use super::admission::Standing;
 use super::api::PodName;
 use super::backoff::Backoff;
 use super::pod::{Phase, PodState, Role, Slot, each_container, spec};
@@ -34,6 +35,8 @@ pub(super) struct Entry {
     pub(super) state: PodState,
     /// Ports of the machine that it wants for itself.
     pub(super) host_ports: BTreeSet<HostPort>,
+    /// Whether it has room on the node.
+    pub(super) standing: Standing,
     /// The status that the API holds, as far as is known.
     pub(super) written: PodStatus,
     /// The resource version of it: what the watch still says of an older one is history.
@@ -93,6 +96,7 @@ impl Entry {
         let slots = state.containers.len();
         let entry = Self {
             host_ports: host_ports::of(spec(&state.pod)),
+            standing: Standing::Out,
             state,
             written,
             version,

@@ -108,6 +108,9 @@ impl Agent {
         self.starter.logs.add_pod(start::pod_ref(&entry.state.pod));
         self.starter.volumes.mind_limits(&entry.state.pod);
         let refusal = self.refusal(&entry);
+        if refusal.is_none() {
+            self.admission.receive(&uid, &mut entry);
+        }
         self.pods.insert(uid.clone(), entry);
         self.wake(&uid, now + RESYNC);
         if let Some(failure) = refusal {
@@ -180,6 +183,7 @@ impl Agent {
                 self.tidying -= 1;
                 return;
             }
+            Ok(Outcome::NodeRead(pods, node)) => return self.admit(&pods, node.as_deref()),
             Ok(Outcome::Outgrown(pods)) => {
                 self.mind_volumes();
                 for Outgrown { uid, message } in pods {

@@ -68,6 +68,20 @@ pub enum Cause {
     NodeShutdown,
     /// Another pod has a port of the machine that it wants.
     NodePorts,
+    /// It is made for another operating system.
+    PodOsNotSupported,
+    /// It insists on other nodes.
+    NodeAffinity,
+    /// It does not tolerate a taint that drives pods out.
+    TaintToleration,
+    /// The node has as many pods as it takes.
+    OutOfPods,
+    /// It asks for more cpu than is left.
+    OutOfCpu,
+    /// It asks for more memory than is left.
+    OutOfMemory,
+    /// It asks for more ephemeral storage than is left.
+    OutOfStorage,
 }
 
 impl Cause {
@@ -79,6 +93,13 @@ impl Cause {
             Self::Terminated => "Terminated",
             Self::NodeShutdown => "NodeShutdown",
             Self::NodePorts => "NodePorts",
+            Self::PodOsNotSupported => "PodOSNotSupported",
+            Self::NodeAffinity => "NodeAffinity",
+            Self::TaintToleration => "TaintToleration",
+            Self::OutOfPods => "OutOfpods",
+            Self::OutOfCpu => "OutOfcpu",
+            Self::OutOfMemory => "OutOfmemory",
+            Self::OutOfStorage => "OutOfephemeral-storage",
         }
     }
 

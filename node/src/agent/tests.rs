@@ -1,5 +1,6 @@
 //! The agent with the real runtime, against a tiny API server.
 
+mod admission;
 mod api;
 mod ends;
 mod granted;

@@ -1,5 +1,7 @@
 //! Which nodes a DaemonSet's pod may run on, and the pod that is made for one.
 
+use isopod_spec::scheduling::affinity;
+use isopod_spec::scheduling::taints::is_tolerated;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec};
 use k8s_openapi::api::core::v1::{
     Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, Toleration,
@@ -8,8 +10,6 @@ use k8s_openapi::api::core::v1::{
 use super::pods;
 use crate::controllers::facts;
 use crate::controllers::revisions::REVISION_LABEL;
-use crate::scheduler;
-use crate::scheduler::taints::is_tolerated;
 
 /// What a node is to the set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,8 +40,8 @@ const NAME_FIELD: &str = "metadata.name";
 pub(super) fn fit(spec: &DaemonSetSpec, model: &Pod, node: &Node) -> Fit {
     let mut asked = Pod { spec: spec.template.spec.clone(), ..Pod::default() };
     let named = asked.spec.as_mut().and_then(|spec| spec.node_name.take()).filter(|name| !name.is_empty());
-    if named.is_some_and(|name| name != facts::name(&node.metadata)) || !scheduler::is_selected(&asked, node)
-    {
+    let is_selected = asked.spec.as_ref().is_none_or(|spec| affinity::selects(spec, node));
+    if named.is_some_and(|name| name != facts::name(&node.metadata)) || !is_selected {
         return Fit::Refuses;
     }
     let tolerations = model.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use isopod_spec::quantity::Amount;
+use isopod_spec::scheduling::affinity::is_any;
 use isopod_spec::selector::Selector;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use super::{class_of, class_of_volume, spec_of};
 use crate::controllers::facts::{self, StringMap};
-use crate::scheduler;
 
 /// What keeps a claim from a volume that it asks for by name, in the words of its event.
 pub(super) fn mismatch(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<&'static str> {
@@ -55,7 +55,7 @@ pub(super) fn best<'a>(
 /// True when the volume can be reached from a node with this name and these labels.
 pub(crate) fn is_near(volume: &PersistentVolume, node: &str, labels: &StringMap) -> bool {
     let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
-    affinity.is_none_or(|selector| scheduler::is_chosen(selector, node, labels))
+    affinity.is_none_or(|selector| is_any(selector, node, labels))
 }
 
 /// How much a claim asks for.

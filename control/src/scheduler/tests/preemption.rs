@@ -9,7 +9,7 @@ use super::super::picture::Picture;
 use super::{bound, created, decide, deleted, labelled, node, one, picture, pod, selector, string_map, with};
 use crate::cache::{Change, ObjectKey};
 
-fn ranked(pod: Pod, priority: i32) -> Pod {
+pub(super) fn ranked(pod: Pod, priority: i32) -> Pod {
     with(pod, |spec| spec.priority = Some(priority))
 }
 
@@ -218,4 +218,35 @@ fn who_leaves_for_a_pod_that_cannot_stand_it_does_not_come_back() {
 fn the_largest_requests_do_not_add_up_to_little() {
     let mut picture = picture(&[four("n1")], &[bound(pod("there", &[("memory", "1Gi")]), "n1")]);
     assert!(one(&mut picture, pod("huge", &[("memory", "8Ei")])).contains("Insufficient memory"));
+}
+
+#[test]
+fn room_stays_kept_when_who_matters_more_does_not_take_it() {
+    let whole = |name: &str, priority| ranked(pod(name, &[("cpu", "4")]), priority);
+    for (host, expected) in [("none", "Preemption is not helpful"), ("n2", r#"n2 without ["old"]"#)] {
+        let mut nominated = whole("new", 10);
+        nominated.status.get_or_insert_default().nominated_node_name = Some("n1".into());
+        let mut picture = picture(&[four("n1"), four("n2")], &[nominated, bound(whole("old", 5), "n2")]);
+        let more = with(whole("more", 20), |spec| {
+            spec.node_selector = Some(string_map(&[("kubernetes.io/hostname", host)]));
+        });
+        let found = decide(&mut picture, vec![more, quarter("small", 0), whole("new", 10)]);
+        assert!(found[0].contains(expected), "{found:?}");
+        assert!(found[1].contains("2 Insufficient cpu"), "{found:?}");
+        assert_eq!(found[2], "n1");
+    }
+}
+
+#[test]
+fn a_pod_that_is_deleted_and_does_not_go_holds_up_nobody() {
+    let whole = |name: &str, priority| ranked(pod(name, &[("cpu", "4")]), priority);
+    let mut stuck = bound(whole("stuck", 5), "n1");
+    stuck.metadata.deletion_timestamp = Some(Time(jiff::Timestamp::UNIX_EPOCH));
+    let mut picture = picture(&[four("n1")], &[stuck]);
+    assert!(one(&mut picture, whole("new", 10)).ends_with("n1 without []"), "it is not deleted again");
+    let (n2, least) = (four("n2"), bound(whole("least", 0), "n2"));
+    picture.observe_node(&created(&n2.metadata, &n2));
+    picture.observe_pod(&created(&least.metadata, &least));
+    let found = one(&mut picture, whole("new", 10));
+    assert!(found.ends_with(r#"n2 without ["least"]"#), "{found}");
 }

@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
+use super::preemption::ranked;
 use super::*;
 use crate::controllers::volumes::{BIND_COMPLETED, FOLDER, PROVISIONER, SELECTED_NODE};
 
@@ -12,7 +13,7 @@ fn on(host: &str) -> Value {
         [{"key": "kubernetes.io/hostname", "operator": "In", "values": [host]}]}]}})
 }
 
-fn claim(name: &str, spec: Value, annotations: Value) -> Change {
+pub(super) fn claim(name: &str, spec: Value, annotations: Value) -> Change {
     let mut wanted = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "fast",
                             "resources": {"requests": {"storage": "1Gi"}}});
     wanted.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
@@ -30,8 +31,13 @@ fn volume(name: &str, host: &str) -> Change {
     Change::PersistentVolume(created(&volume.metadata, &volume))
 }
 
-fn class(provisioner: &str, mode: &str) -> Change {
-    let class = json!({"metadata": {"name": "fast"}, "provisioner": provisioner, "volumeBindingMode": mode});
+pub(super) fn class(provisioner: &str, mode: &str) -> Change {
+    class_within(provisioner, mode, json!([]))
+}
+
+fn class_within(provisioner: &str, mode: &str, topologies: Value) -> Change {
+    let class = json!({"metadata": {"name": "fast"}, "provisioner": provisioner, "volumeBindingMode": mode,
+                       "allowedTopologies": topologies});
     let class: StorageClass = serde_json::from_value(class).unwrap();
     Change::StorageClass(created(&class.metadata, &class))
 }
@@ -47,7 +53,7 @@ fn world(changes: Vec<Change>) -> Picture {
     picture
 }
 
-fn using(name: &str, claim: &str) -> Pod {
+pub(super) fn using(name: &str, claim: &str) -> Pod {
     with(pod(name, &[]), |spec| {
         let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": claim}});
         spec.volumes = Some(vec![serde_json::from_value(volume).unwrap()]);
@@ -120,4 +126,37 @@ fn one_pod_at_a_time_has_a_claim_that_only_one_may_use() {
     let gone = using("a", "data");
     picture.unassume(&ObjectKey::of(&gone.metadata));
     assert_eq!(one(&mut picture, using("c", "data")), "n2");
+}
+
+#[test]
+fn any_provisioner_makes_volumes_where_its_class_allows_it() {
+    let term = |host| json!({"matchLabelExpressions": [{"key": "kubernetes.io/hostname", "values": [host]}]});
+    let nowhere = "0/2 nodes are available: 2 node(s) didn't find available persistent volumes to bind.";
+    for (provisioner, allowed, expected) in [
+        ("example.com/other", json!([]), "n"),
+        ("example.com/other", json!([term("n1")]), "n1"),
+        ("example.com/other", json!([term("n3"), term("n2")]), "n2"),
+        ("example.com/other", json!([{}]), nowhere),
+        (PROVISIONER, json!([term("n1")]), nowhere),
+    ] {
+        let class = class_within(provisioner, "WaitForFirstConsumer", allowed);
+        let found = one(&mut world(vec![claim("data", json!({}), json!({})), class]), using("web", "data"));
+        assert!(found.starts_with(expected), "{provisioner}, {expected}: {found}");
+    }
+}
+
+#[test]
+fn who_matters_more_gets_a_claim_that_only_one_may_use() {
+    let alone = claim("data", json!({"accessModes": ["ReadWriteOncePod"]}), json!({}));
+    let mut picture = world(vec![alone, class(PROVISIONER, "WaitForFirstConsumer")]);
+    let holder = bound(using("holder", "data"), "n2");
+    for there in [&holder, &bound(pod("other", &[]), "n2")] {
+        picture.observe_pod(&created(&there.metadata, there));
+    }
+    let more = || ranked(using("more", "data"), 10);
+    let found = one(&mut picture, more());
+    assert!(found.ends_with(r#"n2 without ["holder"]"#), "{found}");
+    picture.observe_pod(&deleted(&holder.metadata, &holder));
+    assert!(one(&mut picture, using("next", "data")).contains("ReadWriteOncePod access mode"), "it is kept");
+    assert_eq!(one(&mut picture, more()), "n2");
 }

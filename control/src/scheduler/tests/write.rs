@@ -2,17 +2,22 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use expect_test::expect;
 use isopod_raft_store::{Config, Driver, Store};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::json;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::super::refusal::Hopes;
 use super::super::{PODS_PER_PASS, PODS_PER_WRITE, Scheduler};
+use super::volumes::{claim, class, using};
 use super::{created, node, one, picture, pod, with};
 use crate::api::{NoNodes, NodeApi};
-use crate::cache::{Batch, Change, Raw};
+use crate::cache::{Batch, Change, ObjectKey, Raw};
 use crate::controllers::facts;
 use crate::controllers::runner::Shell;
 use crate::events::Recorder;
@@ -104,4 +109,39 @@ async fn thousands_of_pods_are_decided_in_one_pass_and_their_bindings_share_entr
     let status = objects.store().status();
     assert_eq!((bound, status.txns), (2000, 2000));
     assert!(status.entries <= 20, "{} entries", status.entries);
+}
+
+#[tokio::test]
+async fn a_pod_keeps_its_place_while_its_claim_is_bound() {
+    let folder = tempfile::tempdir().unwrap();
+    let (objects, driver) = open(folder.path()).await;
+    tokio::spawn(driver.run(CancellationToken::new()));
+    objects.create(namespace()).await.unwrap();
+    let whole = |name| web(name, &[("cpu", "4")]);
+    let first = with(whole("first"), |spec| spec.volumes = using("first", "data").spec.unwrap().volumes);
+    objects.create(first).await.unwrap();
+    let mut scheduler = elected(&objects, &node("n1", "4", "4Gi", "110"));
+    // The store has no such claim, so it is never bound.
+    scheduler.picture.observe_volumes(&claim("data", json!({}), json!({})));
+    scheduler.picture.observe_volumes(&class("example.com/other", "WaitForFirstConsumer"));
+    let volumes_change = Hopes { volumes_change: true, ..Hopes::default() };
+    for _ in 0..2 {
+        scheduler.decide();
+        assert_eq!(scheduler.writing.len(), 1, "it is not in its own way");
+        finish_writing(&mut scheduler).await;
+        assert!(one(&mut scheduler.picture, whole("second")).contains("Insufficient cpu"));
+        scheduler.pending.wake(volumes_change, Instant::now());
+    }
+    let second = whole("second");
+    scheduler.pending.observe(&created(&second.metadata, &second));
+    // The first finds no node any more; the second hears of it although it was refused.
+    let key = ObjectKey::of(&second.metadata);
+    let taken = scheduler.pending.take(2);
+    scheduler.pending.refused(&key, Hopes { pods_leave: true, ..Hopes::default() }, Instant::now());
+    scheduler.pending.awaits(&taken[0].key, Instant::now());
+    scheduler.pending.wake(volumes_change, Instant::now());
+    scheduler.picture.observe_volumes(&class("example.com/other", "Immediate"));
+    scheduler.decide();
+    assert!(scheduler.pending.has_active(Instant::now() + Duration::from_secs(60)));
+    assert_eq!(one(&mut scheduler.picture, second), "n1");
 }

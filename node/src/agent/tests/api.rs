@@ -35,6 +35,7 @@ struct State {
     /// What watchers are told, with the version of each.
     changes: Vec<(u64, Value)>,
     objects: HashMap<String, Value>,
+    node: Option<Value>,
     events: Vec<Value>,
     status_writes: usize,
     registry: HashMap<String, Vec<u8>>,
@@ -70,11 +71,31 @@ impl Api {
         self.state.lock().unwrap().objects.insert(format!("{plural}/{name}"), object);
     }
 
-    /// A pod bound to the node, with a uid of its own.
+    /// The Node, which is empty until then.
+    pub(super) fn put_node(&self, node: Value) {
+        self.state.lock().unwrap().node = Some(node);
+    }
+
+    /// A pod that names the node, with a uid of its own.
     pub(super) fn create_pod(&self, name: &str, spec: Value) {
+        self.add_pod(name, &spec, &json!({"phase": "Pending"}));
+    }
+
+    /// The same, bound by a scheduler.
+    pub(super) fn bind_pod(&self, name: &str, spec: &Value) {
+        let conditions = json!([{"type": "PodScheduled", "status": "True"}]);
+        self.add_pod(name, spec, &json!({"phase": "Pending", "conditions": conditions}));
+    }
+
+    /// Deletes by force.
+    pub(super) fn remove_pod(&self, name: &str) {
+        self.change_pod(name, "DELETED", |_| {});
+    }
+
+    fn add_pod(&self, name: &str, spec: &Value, status: &Value) {
         let uid = format!("uid-{name}");
         self.change_pod(name, "ADDED", |pod| {
-            *pod = json!({"apiVersion": "v1", "kind": "Pod", "status": {"phase": "Pending"}, "spec": spec.clone(),
+            *pod = json!({"apiVersion": "v1", "kind": "Pod", "status": status, "spec": spec,
                           "metadata": {"name": name, "namespace": "ns", "uid": uid, "generation": 1}});
         });
     }
@@ -172,6 +193,9 @@ impl Api {
         let segments: Vec<_> = path.split('/').skip(1).collect();
         match (&parts.method, segments.as_slice()) {
             (&Method::GET, ["api", "v1", plural @ ("pods" | "services")]) => self.list(plural, &query),
+            (&Method::GET, ["api", "v1", "nodes", _]) => {
+                json_body(self.state.lock().unwrap().node.as_ref().unwrap_or(&json!({})))
+            }
             (&Method::PATCH, ["api", "v1", "namespaces", _, "pods", name, "status"]) => {
                 self.patch(name, &body)
             }

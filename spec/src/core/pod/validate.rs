@@ -62,7 +62,6 @@ pub(super) fn spec(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// All of it is written into the pod's `resolv.conf`.
 /// What is asked of a pod, and not of a template.
 pub(super) fn images(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     let init = spec.init_containers.as_deref().unwrap_or_default();
@@ -73,6 +72,7 @@ pub(super) fn images(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) 
     }
 }
 
+/// All of it is written into the pod's `resolv.conf`.
 fn dns(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
     let is_own = spec.dns_policy.as_deref() == Some("None");
     let Some(config) = &spec.dns_config else {

@@ -22,8 +22,9 @@ pub(crate) fn of(spec: &PodSpec, path: &Path<'_>) -> Vec<String> {
     }
     if spec.resources.as_ref().is_some_and(|own| own.limits.is_some() || own.requests.is_some()) {
         let path = path.child("resources");
-        warnings
-            .push(format!("{path}: has no effect yet; requests and limits count where containers name them"));
+        warnings.push(format!(
+            "{path}: its requests count for where the pod fits; all else counts where containers name it"
+        ));
     }
     if let Some(seconds) = spec.termination_grace_period_seconds.filter(|seconds| *seconds < 0) {
         let path = path.child("terminationGracePeriodSeconds");

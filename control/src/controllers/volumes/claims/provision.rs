@@ -10,12 +10,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::{Action, Observed, reference, tell};
 use crate::controllers::facts;
 use crate::controllers::volumes::{
-    DELAYED, FOLDER, HOSTNAME, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotate, class_of, spec_of,
+    BY_HAND, DELAYED, FOLDER, HOSTNAME, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotate, class_of,
+    spec_of,
 };
 use crate::events::Level;
 
-/// A class whose volumes somebody makes by hand.
-const BY_HAND: &str = "kubernetes.io/no-provisioner";
 /// Annotations of a claim: who is to make its volume.
 const MAKERS: [&str; 2] =
     ["volume.beta.kubernetes.io/storage-provisioner", "volume.kubernetes.io/storage-provisioner"];

@@ -3,12 +3,12 @@
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 
 /// True when one of the tolerations covers the taint.
-pub(crate) fn is_tolerated(taint: &Taint, tolerations: &[Toleration]) -> bool {
+pub fn is_tolerated(taint: &Taint, tolerations: &[Toleration]) -> bool {
     tolerations.iter().any(|toleration| covers(toleration, taint))
 }
 
 /// True when the toleration covers the taint. An empty effect covers all effects, an empty key all keys.
-pub(crate) fn covers(toleration: &Toleration, taint: &Taint) -> bool {
+pub fn covers(toleration: &Toleration, taint: &Taint) -> bool {
     let given = |field: &Option<String>| field.clone().filter(|text| !text.is_empty());
     if given(&toleration.effect).is_some_and(|effect| effect != taint.effect) {
         return false;
@@ -26,12 +26,12 @@ pub(crate) fn covers(toleration: &Toleration, taint: &Taint) -> bool {
 }
 
 /// True when the taint keeps pods away that do not tolerate it.
-pub(super) fn repels(taint: &Taint) -> bool {
+pub fn repels(taint: &Taint) -> bool {
     matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute")
 }
 
 /// How many taints of the node ask the pod to go elsewhere if it can.
-pub(super) fn discouraging(taints: &[Taint], tolerations: &[Toleration]) -> i64 {
+pub fn discouraging(taints: &[Taint], tolerations: &[Toleration]) -> i64 {
     let discouraging =
         taints.iter().filter(|taint| taint.effect == "PreferNoSchedule" && !is_tolerated(taint, tolerations));
     i64::try_from(discouraging.count()).unwrap_or(i64::MAX)

@@ -1,10 +1,11 @@
-//! Amounts of what nodes have and pods ask for.
+//! Amounts of what nodes have and pods ask for. The scheduler and the nodes count by the same sum.
 
 use std::collections::BTreeMap;
 
-use isopod_spec::quantity::Amount;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+use crate::quantity::Amount;
 
 /// What a container without request counts for when nodes are compared, so that a node full of such pods does not
 /// look empty: Kubernetes' numbers.
@@ -13,19 +14,22 @@ const UNSTATED_MEMORY_BYTES: i128 = 200 * 1024 * 1024;
 
 /// Amounts of each resource. Missing means zero. Wide enough for any sum of what specs may name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Resources {
-    pub(super) cpu_milli: i128,
-    pub(super) memory_bytes: i128,
-    pub(super) storage_bytes: i128,
+pub struct Resources {
+    /// Thousandths of a core.
+    pub cpu_milli: i128,
+    /// Of `memory`.
+    pub memory_bytes: i128,
+    /// Of `ephemeral-storage`.
+    pub storage_bytes: i128,
     /// Other resources by name (devices, huge pages), in whole units.
-    pub(super) other: BTreeMap<String, i128>,
+    pub other: BTreeMap<String, i128>,
 }
 
 type Quantities = BTreeMap<String, Quantity>;
 
 impl Resources {
     /// From an API map. What is no number counts as zero; validation keeps it out.
-    pub(super) fn of(quantities: Option<&Quantities>) -> Resources {
+    pub fn of(quantities: Option<&Quantities>) -> Resources {
         let mut resources = Resources::default();
         for (name, quantity) in quantities.into_iter().flatten() {
             let Ok(amount) = Amount::parse(&quantity.0) else { continue };
@@ -43,12 +47,12 @@ impl Resources {
     }
 
     /// An amount of a resource that is neither cpu nor memory nor storage.
-    pub(super) fn of_other(&self, name: &str) -> i128 {
+    pub fn of_other(&self, name: &str) -> i128 {
         self.other.get(name).copied().unwrap_or(0)
     }
 
     /// Adds `more` to each amount.
-    pub(super) fn add(&mut self, more: &Resources) {
+    pub fn add(&mut self, more: &Resources) {
         self.cpu_milli += more.cpu_milli;
         self.memory_bytes += more.memory_bytes;
         self.storage_bytes += more.storage_bytes;
@@ -58,13 +62,25 @@ impl Resources {
     }
 
     /// Takes `less` from each amount.
-    pub(super) fn subtract(&mut self, less: &Resources) {
+    pub fn subtract(&mut self, less: &Resources) {
         self.cpu_milli -= less.cpu_milli;
         self.memory_bytes -= less.memory_bytes;
         self.storage_bytes -= less.storage_bytes;
         for (name, amount) in &less.other {
             *self.other.entry(name.clone()).or_default() -= amount;
         }
+    }
+
+    /// Takes those amounts that a pod may name as a whole: cpu, memory and huge pages.
+    fn replace(&mut self, whole: &Quantities) {
+        let named = Resources::of(Some(whole));
+        if whole.contains_key("cpu") {
+            self.cpu_milli = named.cpu_milli;
+        }
+        if whole.contains_key("memory") {
+            self.memory_bytes = named.memory_bytes;
+        }
+        self.other.extend(named.other.into_iter().filter(|(name, _)| name.starts_with("hugepages-")));
     }
 
     /// The larger of each amount.
@@ -81,20 +97,26 @@ impl Resources {
 
 /// What a pod asks for, exactly and as it counts in comparisons.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Request {
+pub struct Request {
     /// As stated.
-    pub(super) stated: Resources,
-    /// cpu and memory with a default for each container that states none.
-    pub(super) counted_cpu_milli: i128,
-    pub(super) counted_memory_bytes: i128,
+    pub stated: Resources,
+    /// cpu with a default for each container that states none.
+    pub counted_cpu_milli: i128,
+    /// The same of memory.
+    pub counted_memory_bytes: i128,
 }
 
 impl Request {
-    /// All containers together, or the largest init container if that asks for more; sidecars run beside both.
-    pub(super) fn of(pod: &Pod) -> Request {
+    /// All containers together, or the largest init container if that asks for more; sidecars run beside both. What
+    /// the pod asks for as a whole counts in their place.
+    pub fn of(pod: &Pod) -> Request {
         let Some(spec) = &pod.spec else { return Request::default() };
-        let stated = total(&spec.containers, spec.init_containers.as_deref(), requests);
-        let counted = total(&spec.containers, spec.init_containers.as_deref(), counted);
+        let mut stated = total(&spec.containers, spec.init_containers.as_deref(), requests);
+        let mut counted = total(&spec.containers, spec.init_containers.as_deref(), counted);
+        if let Some(whole) = spec.resources.as_ref().and_then(|own| own.requests.as_ref()) {
+            stated.replace(whole);
+            counted.replace(whole);
+        }
         let overhead = Resources::of(spec.overhead.as_ref());
         let mut request = Request {
             stated,
@@ -192,5 +214,18 @@ mod tests {
         ] {
             assert_eq!(request(containers, init, &overhead), expected);
         }
+    }
+
+    #[test]
+    fn what_a_pod_asks_for_as_a_whole_counts_in_place_of_its_containers() {
+        let spec = PodSpec {
+            containers: vec![container("100m", "1Ki", None)],
+            resources: container("8", "", None).resources,
+            overhead: Some([("cpu".to_owned(), Quantity("50m".to_owned()))].into()),
+            ..PodSpec::default()
+        };
+        let Request { stated, counted_cpu_milli, .. } =
+            Request::of(&Pod { spec: Some(spec), ..Pod::default() });
+        assert_eq!((stated.cpu_milli, stated.memory_bytes, counted_cpu_milli), (8050, 1024, 8050));
     }
 }

@@ -1,27 +1,37 @@
 //! Whether a node is one that a pod's selector or affinity names.
 
-use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
+use std::collections::BTreeMap;
 
-use super::wants::Wants;
-use crate::controllers::facts::StringMap;
+use k8s_openapi::api::core::v1::{
+    Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec,
+};
 
-/// True when the node has the labels that the pod insists on.
-pub(super) fn admits(wants: &Wants, node: &str, labels: &StringMap) -> bool {
-    let selected = wants.node_selector.iter().all(|(key, value)| labels.get(key) == Some(value));
-    let affinity = wants.node_affinity.as_ref();
+type StringMap = BTreeMap<String, String>;
+
+/// True when the node has the labels that a pod insists on by its `selector` and its `affinity`.
+pub fn admits(selector: &StringMap, affinity: Option<&NodeAffinity>, node: &str, labels: &StringMap) -> bool {
+    let selected = selector.iter().all(|(key, value)| labels.get(key) == Some(value));
     let required =
         affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
     selected && required.is_none_or(|selector| is_any(selector, node, labels))
 }
 
+/// True when the node has the name and the labels that the pod insists on.
+pub fn selects(spec: &PodSpec, node: &Node) -> bool {
+    let none = StringMap::new();
+    let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
+    let (name, labels) = (node.metadata.name.as_deref(), node.metadata.labels.as_ref());
+    let selector = spec.node_selector.as_ref().unwrap_or(&none);
+    admits(selector, affinity, name.unwrap_or_default(), labels.unwrap_or(&none))
+}
+
 /// True when the node meets one of the terms.
-pub(super) fn is_any(selector: &NodeSelector, node: &str, labels: &StringMap) -> bool {
+pub fn is_any(selector: &NodeSelector, node: &str, labels: &StringMap) -> bool {
     selector.node_selector_terms.iter().any(|term| holds(term, node, labels))
 }
 
 /// The sum of the weights of the preferences that the node meets.
-pub(super) fn preference(wants: &Wants, node: &str, labels: &StringMap) -> i64 {
-    let affinity = wants.node_affinity.as_ref();
+pub fn preference(affinity: Option<&NodeAffinity>, node: &str, labels: &StringMap) -> i64 {
     let preferred =
         affinity.and_then(|affinity| affinity.preferred_during_scheduling_ignored_during_execution.as_ref());
     let met = preferred.into_iter().flatten().filter(|term| holds(&term.preference, node, labels));
@@ -61,7 +71,7 @@ fn meets(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use k8s_openapi::api::core::v1::{NodeAffinity, PreferredSchedulingTerm};
+    use k8s_openapi::api::core::v1::PreferredSchedulingTerm;
 
     fn requirement(key: &str, operator: &str, values: &[&str]) -> NodeSelectorRequirement {
         NodeSelectorRequirement {
@@ -108,22 +118,19 @@ mod tests {
             match_fields: None,
         };
         let preferred = |key: &str, weight| PreferredSchedulingTerm { preference: term(key), weight };
-        let mut wants = Wants {
-            node_affinity: Some(NodeAffinity {
-                required_during_scheduling_ignored_during_execution: Some(NodeSelector {
-                    node_selector_terms: vec![term("zone"), term("disk")],
-                }),
-                preferred_during_scheduling_ignored_during_execution: Some(vec![
-                    preferred("disk", 10),
-                    preferred("zone", 20),
-                    preferred("cores", 5),
-                ]),
+        let affinity = NodeAffinity {
+            required_during_scheduling_ignored_during_execution: Some(NodeSelector {
+                node_selector_terms: vec![term("zone"), term("disk")],
             }),
-            ..Wants::default()
+            preferred_during_scheduling_ignored_during_execution: Some(vec![
+                preferred("disk", 10),
+                preferred("zone", 20),
+                preferred("cores", 5),
+            ]),
         };
-        assert!(admits(&wants, "n1", &labels()));
-        assert_eq!(preference(&wants, "n1", &labels()), 15);
-        wants.node_selector = [("disk".to_owned(), "hdd".to_owned())].into();
-        assert!(!admits(&wants, "n1", &labels()));
+        assert!(admits(&StringMap::new(), Some(&affinity), "n1", &labels()));
+        assert_eq!(preference(Some(&affinity), "n1", &labels()), 15);
+        let selector = [("disk".to_owned(), "hdd".to_owned())].into();
+        assert!(!admits(&selector, Some(&affinity), "n1", &labels()));
     }
 }
