@@ -6,6 +6,7 @@
 
 pub(crate) mod addresses;
 mod default_class;
+mod definitions;
 mod ephemeral;
 mod hooks;
 mod imports;
@@ -24,7 +25,6 @@ use isopod_spec::registry;
 use isopod_spec::resource::{Kind, Object};
 use isopod_spec::status::Status;
 use k8s_openapi::api::core::v1::Namespace;
-use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 
 pub use self::addresses::{InvalidRange, ServiceRange};
 use self::hooks::{Hooks, Write};
@@ -63,9 +63,7 @@ pub(crate) fn create(
     if kind.namespaced() {
         additions.compares.push(living_namespace(snapshot, kind, object)?);
     }
-    if let Some(name) = &kind.defined_by {
-        additions.compares.push(living_definition(snapshot, kind, name)?);
-    }
+    additions.compares.extend(definitions::unchanged(snapshot, kind, object, None)?);
     let (hooks, write) = (hooks::of(kind), Write { policy, snapshot, kind, seed });
     if let Some(fill_in) = hooks.fill_in {
         additions.join(fill_in(&write, object)?);
@@ -84,8 +82,13 @@ pub(crate) fn update(
     seed: u32,
 ) -> Result<Additions, Status> {
     let (hooks, write) = (hooks::of(kind), Write { policy, snapshot, kind, seed });
+    let definition = definitions::unchanged(snapshot, kind, object, Some(old))?;
+    definitions::keeps_storage(snapshot, kind, object, old)?;
     check(hooks, &write, object, Some(old))?;
-    hooks.update.map_or_else(|| Ok(Additions::default()), |update| update(&write, object, old))
+    let mut additions =
+        hooks.update.map_or_else(|| Ok(Additions::default()), |update| update(&write, object, old))?;
+    additions.compares.extend(definition);
+    Ok(additions)
 }
 
 /// Whether an object of this name may be deleted at all.
@@ -126,18 +129,6 @@ fn living_namespace(snapshot: &Snapshot, kind: &Kind, object: &dyn Object) -> Re
     let Some(entry) = snapshot.get(&key) else { return Err(Status::not_found(&**namespaces, name)) };
     if MetadataView::of(&entry.value).deletion_timestamp.is_some() {
         return Err(Status::namespace_terminating(kind, object.name(), name));
-    }
-    Ok(Compare::Modified(key.into(), entry.modified))
-}
-
-/// Nothing comes of a kind that is not declared any more, or of which all objects are being deleted.
-fn living_definition(snapshot: &Snapshot, kind: &Kind, name: &str) -> Result<Compare, Status> {
-    let key = registry::kind_of::<CustomResourceDefinition>().key("", name);
-    let entry = snapshot.get(&key).ok_or_else(Status::no_such_resource)?;
-    if MetadataView::of(&entry.value).deletion_timestamp.is_some() {
-        let mut status = Status::method_not_allowed(kind, "create");
-        status.message = "create not allowed while custom resource definition is terminating".to_owned();
-        return Err(status);
     }
     Ok(Compare::Modified(key.into(), entry.modified))
 }

@@ -209,6 +209,9 @@ async fn answer(api: &Api, mut call: Call) -> Response<ResponseBody> {
         tracing::error!(path = call.path, method = %call.method, "a request panicked");
         Err(Status::internal("the request could not be handled"))
     });
+    if outcome.is_err() {
+        call.discard_body().await;
+    }
     let reply = outcome.unwrap_or_else(|status| {
         if status.code >= 500 {
             tracing::warn!(path = call.path, method = %call.method, code = status.code, error = %status, "request failed");

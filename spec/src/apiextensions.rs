@@ -21,6 +21,6 @@ mod structural;
 mod tests;
 
 pub use definition::CLEANUP_FINALIZER;
-pub use kinds::{kinds, preference, stored_kind};
+pub use kinds::{kinds, only_version, preference, stored_kind};
 pub(crate) use publish::schema_name;
 pub use structural::format::duration_nanos;

@@ -134,7 +134,12 @@ fn attempt(
     let mut object = String::with_capacity(live.object.len() + config.len());
     merge::merge(live.object, config, shape, &mut object)?;
     if let Some(last) = &last {
-        object = prune(&object, last, &managed, shape);
+        let pruned = prune(&object, last, &managed, shape);
+        if pruned != object {
+            // What has lost its last member is now as empty as the configuration says: null, if it says so.
+            object.clear();
+            merge::merge(&pruned, config, shape, &mut object)?;
+        }
     }
     let changes = writer.compare(live.object, &object);
     if on_conflict == OnConflict::Refuse

@@ -33,6 +33,9 @@ const DECODED_GROWTH: usize = 4;
 /// So much of a body that is too large is read and thrown away.
 const DISCARDED_BYTES_MAX: usize = 16 << 20;
 
+/// So long does a refusal wait for the body: its sender may be anybody.
+const DISCARDED_WITHIN: Duration = Duration::from_secs(1);
+
 /// Media types of request bodies, as 415 lists them.
 pub(crate) const MEDIA_TYPES: [&str; 3] =
     ["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
@@ -256,6 +259,16 @@ impl Call {
         };
         (self.held, self.body) = (held, Body::Here(bytes));
         Ok(())
+    }
+
+    /// Hears out a body that nobody asked for, so that its connection can take the next request.
+    pub(crate) async fn discard_body(&mut self) {
+        // Whoever asks before sending is told before.
+        if let Body::Unread(body) = &mut self.body
+            && !self.headers.contains_key(header::EXPECT)
+        {
+            let _ = tokio::time::timeout(self.body_within.min(DISCARDED_WITHIN), discard(body)).await;
+        }
     }
 
     /// The body as it comes, for those who hand it on. The second call gets nothing.

@@ -118,6 +118,16 @@ async fn kind(api: &Api, path: &ResourcePath, verb: Verb) -> Result<Arc<Kind>, S
     find(&kinds).ok_or_else(Status::no_such_resource)
 }
 
+/// By the schema of another version, what only the stored one has would be pruned.
+fn not_converted(kind: &Kind, stored: &str) -> Status {
+    let (plural, group, version) = (&kind.plural, &kind.group, &kind.version);
+    Status::bad_request(format!(
+        "{plural}.{group} are stored as {stored}, and {version} needs a conversion webhook, which Isopod does not call: \
+         use {group}/{stored} (with kubectl: {plural}.{stored}.{group}), or, if the versions have the same fields, set \
+         spec.conversion of the definition to {{strategy: None}}"
+    ))
+}
+
 fn not_allowed(path: &ResourcePath, method: &Method) -> Status {
     Status::method_not_allowed(group_resource(path), &method.as_str().to_ascii_lowercase())
 }
@@ -165,6 +175,9 @@ async fn resource(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) -
     let is_placed = kind.namespaced() == namespace.is_some();
     if path.name.is_some() && !is_placed || namespace.is_some() && !kind.namespaced() {
         return Err(Status::no_such_resource());
+    }
+    if let Some(stored) = &kind.converted_from {
+        return Err(not_converted(kind, stored));
     }
     api.metrics.requested(kind, path.subresource.as_deref());
     let reply = match &path.name {

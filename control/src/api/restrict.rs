@@ -2,7 +2,7 @@
 //! upstream's NodeRestriction), and nobody rights that he lacks (as upstream's `registry/rbac`).
 
 use isopod_spec::resource::{Kind, Object, Target};
-use isopod_spec::status::Status;
+use isopod_spec::status::{GroupResource, Status};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestStatus};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -147,20 +147,25 @@ impl Caller<'_> {
                 let may = |rules: &[PolicyRule]| self.access.may_hand_on(self.identity, namespace, rules);
                 may(&all).and_then(|()| may(rules)).map_err(refused)
             }
-            Granted::Role { role, .. } => self.may_bind(role, namespace).map_err(refused),
+            Granted::Role { role, .. } => self.may_bind(role, namespace, refused),
         }
     }
 
-    fn may_bind(&self, role: &RoleRef, namespace: &str) -> Result<(), String> {
+    fn may_bind(
+        &self,
+        role: &RoleRef,
+        namespace: &str,
+        refused: impl Fn(String) -> Status,
+    ) -> Result<(), Status> {
         let plural = if role.kind == ClusterRole::KIND { "clusterroles" } else { "roles" };
         if self.has_verb("bind", plural, namespace, &role.name) {
             return Ok(());
         }
         match self.access.rules_of(role, namespace) {
-            Some(rules) => self.access.may_hand_on(self.identity, namespace, &rules),
+            Some(rules) => self.access.may_hand_on(self.identity, namespace, &rules).map_err(refused),
             None => {
-                let kind = role.kind.to_lowercase();
-                Err(format!("{kind}.{} {:?} not found", isopod_spec::rbac::GROUP, role.name))
+                let roles = GroupResource { group: isopod_spec::rbac::GROUP, resource: plural };
+                Err(Status::not_found(roles, &role.name))
             }
         }
     }

@@ -43,6 +43,9 @@ pub(crate) async fn answer(
         }
         Question::Token => {
             let mut review: TokenReview = read(call).await?;
+            if review.spec.token.is_empty() {
+                return Err(Status::bad_request("token is required for TokenReview in authentication"));
+            }
             review.status = Some(of_token(api, &review.spec).await);
             reply(&review)
         }

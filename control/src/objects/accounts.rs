@@ -41,7 +41,7 @@ impl Objects {
         }
     }
 
-    /// The account of a new object, from the object as its maker wanted it: what admission adds is nobody's.
+    /// The account of a new object, from the object as its maker wanted it: what the server adds is nobody's.
     pub(super) fn account_of_new(
         &self,
         kind: &Kind,
@@ -62,22 +62,49 @@ impl Objects {
     }
 }
 
-/// The account of a changed object. `given` is what the client sent of it.
+/// What a client sent of a changed object, where that is not all that will be stored.
+pub(super) struct Sent {
+    /// Its managed fields.
+    managed: Option<Vec<ManagedFieldsEntry>>,
+    /// The object with its defaults, of a kind that is given values.
+    wanted: Option<Box<dyn Object>>,
+}
+
+impl Sent {
+    /// Takes it from an object that is not yet prepared.
+    pub(super) fn take(kind: &Kind, object: &mut dyn Object, target: Target) -> Sent {
+        let managed = object.meta_mut().managed_fields.take();
+        let mut wanted = (target == Target::Main && kind.is_given_values).then(|| object.boxed_clone());
+        wanted.iter_mut().for_each(|wanted| wanted.set_defaults());
+        Sent { managed, wanted }
+    }
+
+    /// The stored form of what the client answers for, unless that is all of `prepared`.
+    fn own_part(&mut self, prepared: &dyn Object) -> Option<Vec<u8>> {
+        let wanted = self.wanted.as_mut()?;
+        wanted.meta_mut().clone_from(prepared.meta());
+        Some(wanted.to_stored())
+    }
+}
+
+/// The account of a changed object, which is given with its stored form.
 pub(super) fn account_of_changed(
     writer: &Writer<'_>,
     kind: &Kind,
-    given: Option<&[ManagedFieldsEntry]>,
+    mut sent: Sent,
     ownership: &Ownership,
     stored: &Stored<'_>,
-    plain: &[u8],
+    (object, plain): (&dyn Object, &[u8]),
 ) -> Option<String> {
     let account = match ownership {
         Ownership::Applied(managed) => managed.clone(),
         Ownership::Updated => {
-            let (old, new) = (kind.served(stored.plain), kind.served(plain));
+            let own = sent.own_part(object);
+            let own = own.as_deref().unwrap_or(plain);
+            let (old, new) = (kind.served(stored.plain), kind.served(own));
             let old = text(old.as_deref().unwrap_or(stored.plain));
-            let new = text(new.as_deref().unwrap_or(plain));
-            managed::after_update(writer, stored.managed, given, old, new).map(Into::into)
+            let new = text(new.as_deref().unwrap_or(own));
+            managed::after_update(writer, stored.managed, sent.managed.as_deref(), old, new).map(Into::into)
         }
     };
     let stands = plain == stored.plain && managed::same_but_for_times(stored.managed, account.as_deref());

@@ -1,6 +1,6 @@
 //! Creating: prepare, admit, validate, store if the name is free.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use isopod_raft_store::{Compare, Op, Snapshot, Txn};
@@ -58,19 +58,26 @@ impl Objects {
         let (mut snapshot, mut is_current) = self.first_look(commit).await?;
         // The same in each try: what an earlier one made of the object may name it.
         let (uid, mut names_tried) = (fresh_uid(), 0);
+        // Of the first try: a later one may begin with what the server has generated.
+        let account = OnceLock::new();
         for _ in 0..TRIES_MAX {
-            let prepared =
-                match self.prepare_create(kind, (namespace, &uid), draft.take(), ownership, &snapshot) {
-                    Ok(prepared) => prepared,
-                    // This member's state may lag; only the newest may refuse.
-                    Err(refusal) if is_current => return Err(refusal.status),
-                    Err(refusal) => {
-                        draft.put_back(refusal.object);
-                        snapshot = self.linearizable().await?;
-                        is_current = true;
-                        continue;
-                    }
-                };
+            let prepared = match self.prepare_create(
+                kind,
+                (namespace, &uid),
+                draft.take(),
+                (ownership, &account),
+                &snapshot,
+            ) {
+                Ok(prepared) => prepared,
+                // This member's state may lag; only the newest may refuse.
+                Err(refusal) if is_current => return Err(refusal.status),
+                Err(refusal) => {
+                    draft.put_back(refusal.object);
+                    snapshot = self.linearizable().await?;
+                    is_current = true;
+                    continue;
+                }
+            };
             let name = prepared.object.name().to_owned();
             match self.try_create(prepared, &snapshot, commit, &mut draft).await? {
                 Tried::Done(written) => return Ok(*written),
@@ -95,7 +102,7 @@ impl Objects {
         kind: &Kind,
         (namespace, uid): (&str, &str),
         mut object: Box<dyn Object>,
-        ownership: &Ownership,
+        (ownership, kept): (&Ownership, &OnceLock<Option<String>>),
         snapshot: &Snapshot,
     ) -> Result<Prepared, Refusal> {
         let new = NewObject {
@@ -105,13 +112,15 @@ impl Objects {
             name_seed: (self.name_seed)(),
         };
         let mut account = None;
-        let ready = write::prepare_create(kind, object.as_mut(), new)
-            .map(|()| account = self.account_of_new(kind, object.as_ref(), ownership))
+        let ready = write::begin_create(kind, object.as_mut(), new)
+            .map(|()| {
+                account =
+                    kept.get_or_init(|| self.account_of_new(kind, object.as_ref(), ownership)).as_deref();
+                object.prepare_create();
+            })
             .and_then(|()| admission::create(&self.policy, snapshot, kind, object.as_mut(), rand::random()))
             .and_then(|additions| write::validate_create(kind, object.as_ref()).map(|()| additions))
-            .and_then(|additions| {
-                put_together(object.to_stored(), account.as_deref()).map(|value| (additions, value))
-            });
+            .and_then(|additions| put_together(object.to_stored(), account).map(|value| (additions, value)));
         match ready {
             Ok((additions, value)) => {
                 let key = kind.key(namespace, object.name()).into();

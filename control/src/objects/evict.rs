@@ -62,16 +62,28 @@ impl Objects {
                 },
             }
             if commit == Commit::Write {
-                match self.mark_disrupted(&pod, "EvictionByEvictionAPI", "Eviction API: evicting").await {
-                    // Whoever writes it at the same time has the newer word.
-                    Err(status) if status.reason == Reason::Conflict => {}
-                    Err(status) => return Err(status),
-                    // The version that was asked for was the one that has been marked.
-                    Ok(()) => options.resource_version = None,
-                }
+                self.mark_evicted(pod.clone(), &options).await?;
+                // The version that was asked for was the one that has been marked.
+                options.resource_version = None;
             }
             self.delete_object(kind, namespace, name, &options, commit).await?;
             return Ok(pod);
+        }
+        Err(Status::server_timeout(&**kind, "evict", 1))
+    }
+
+    /// Marks the pod, again if somebody writes it meanwhile and it still meets the preconditions.
+    async fn mark_evicted(&self, mut pod: Pod, options: &DeleteOptions) -> Result<(), Status> {
+        let kind = registry::kind_of::<Pod>();
+        for _ in 0..TRIES_MAX {
+            match self.mark_disrupted(&pod, "EvictionByEvictionAPI", "Eviction API: evicting").await {
+                Err(status) if status.reason == Reason::Conflict => {}
+                marked => return marked,
+            }
+            let (namespace, name) = (facts::namespace(&pod.metadata), facts::name(&pod.metadata));
+            let newer = self.get::<Pod>(namespace, name).await?;
+            pod = newer.ok_or_else(|| Status::not_found(&**kind, name))?;
+            super::delete::check(kind, &Typed(pod.clone()), options)?;
         }
         Err(Status::server_timeout(&**kind, "evict", 1))
     }

@@ -65,6 +65,9 @@ pub(crate) struct MetadataView {
     /// Tells it from another object of the same name.
     #[serde(default)]
     pub(crate) uid: String,
+    /// Counts the changes of what is wanted, in kinds that have it.
+    #[serde(default)]
+    pub(crate) generation: i64,
     /// Set while the object is being deleted.
     #[serde(default)]
     pub(crate) deletion_timestamp: Option<String>,

@@ -145,3 +145,28 @@ async fn endpoints_written_by_hand_go_with_their_service() {
     objects.delete::<Service>("default", "db", &DeleteOptions::default()).await.expect("deleted");
     assert_eq!(objects.get::<Endpoints>("default", "db").await, Ok(None));
 }
+
+#[tokio::test]
+async fn a_pod_that_is_written_during_its_eviction_is_marked_all_the_same() {
+    let (objects, _folder) = objects().await;
+    let options = DeleteOptions::default();
+    for name in ["a", "b", "c", "d", "e"] {
+        let mut held = pod(name);
+        held.metadata.finalizers = Some(vec!["example.com/hold".to_owned()]);
+        objects.create(held).await.expect("a pod");
+        let stored =
+            async || objects.get::<Pod>("default", name).await.expect("a store").expect("it is held");
+        let writes = async {
+            for number in 0..10 {
+                let mut pod = stored().await;
+                pod.metadata.annotations = Some([("n".to_owned(), number.to_string())].into());
+                // The eviction may come between.
+                let _ = objects.update(&pod).await;
+            }
+        };
+        let eviction = objects.evict("default", name, &options, Commit::Write);
+        let ((), evicted) = tokio::join!(Box::pin(writes), Box::pin(eviction));
+        evicted.expect("no budget holds it");
+        assert!(crate::controllers::facts::pod_condition(&stored().await, "DisruptionTarget").is_some());
+    }
+}

@@ -7,9 +7,8 @@ use bytes::Bytes;
 use isopod_raft_store::{Compare, Entry, Op, Snapshot, Txn};
 use isopod_spec::resource::{self, Kind, Object, Target, write};
 use isopod_spec::status::Status;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 
-use super::accounts::{Stored, account_of_changed, put_together};
+use super::accounts::{Sent, Stored, account_of_changed, put_together};
 use super::delete::may_vanish;
 use super::{Commit, Objects, Ownership, TRIES_MAX, Written, at_revision, corrupt};
 use crate::admission::{self, Additions};
@@ -138,13 +137,13 @@ impl Objects {
         }
         let Made { mut object, ownership } =
             make(&Current { entry, plain: &plain, managed, object: old.as_ref() })?;
-        let given = object.meta_mut().managed_fields.take();
+        let sent = Sent::take(kind, object.as_mut(), target);
         write::prepare_update(kind, object.as_mut(), old.as_ref(), target)?;
         let additions =
             admission::update(&self.policy, snapshot, kind, object.as_mut(), old.as_ref(), rand::random())?;
         write::validate_update(kind, object.as_ref(), old.as_ref(), target)?;
         let value =
-            self.stored_form(change, object.as_ref(), given, &ownership, &Stored { managed, plain: &plain })?;
+            self.stored_form(change, object.as_ref(), sent, &ownership, &Stored { managed, plain: &plain })?;
         let mut written = Written { object, value, revision: Some(entry.modified), created: false };
         if may_vanish(old.as_ref(), written.object.as_ref()) {
             return Ok(Decided::Remove(written, admission::delete(snapshot, kind, old.as_ref())));
@@ -161,13 +160,13 @@ impl Objects {
         &self,
         change: &Change<'_>,
         object: &dyn Object,
-        given: Option<Vec<ManagedFieldsEntry>>,
+        sent: Sent,
         ownership: &Ownership,
         stored: &Stored<'_>,
     ) -> Result<Bytes, Status> {
         let plain = object.to_stored();
         let writer = self.writer(change.kind, change.target);
-        let account = account_of_changed(&writer, change.kind, given.as_deref(), ownership, stored, &plain);
+        let account = account_of_changed(&writer, change.kind, sent, ownership, stored, (object, &plain));
         put_together(plain, account.as_deref())
     }
 

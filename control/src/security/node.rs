@@ -27,7 +27,7 @@ const RULES: &[(&str, &str, &str, &[&str])] = &[
     ("", "persistentvolumes", "", &["get"]),
     ("", "serviceaccounts", "", &["get"]),
     ("", "serviceaccounts", "token", &["create"]),
-    ("", "events", "", &["create", "update", "patch", "get", "list"]),
+    ("", "events", "", &["create", "update", "patch"]),
     ("events.k8s.io", "events", "", &["create", "update", "patch"]),
     ("discovery.k8s.io", "endpointslices", "", &["get", "list", "watch"]),
     ("node.k8s.io", "runtimeclasses", "", &["get"]),

@@ -225,9 +225,9 @@ impl Custom {
 
     /// The same with all of its metadata, for columns.
     fn whole(&self) -> Value {
-        let mut tree = self.fields.clone();
-        tree.insert("metadata".to_owned(), serde_json::to_value(&self.meta).unwrap_or_default());
-        Value::Object(tree)
+        let mut tree = self.tree();
+        tree["metadata"] = serde_json::to_value(&self.meta).unwrap_or_default();
+        tree
     }
 
     fn check(&self, old: Option<&Custom>, errors: &mut FieldErrors) {

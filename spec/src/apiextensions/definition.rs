@@ -117,11 +117,10 @@ impl Resource for CustomResourceDefinition {
 
     fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.spec.conversion.as_ref().is_some_and(|own| own.strategy == "Webhook") {
-            warnings.push(
-                "spec.conversion: webhooks are not called yet: versions differ in their apiVersion only"
-                    .to_owned(),
-            );
+        if let Some(stored) = super::only_version(self) {
+            warnings.push(format!(
+                "spec.conversion: webhooks are not called yet: requests for any version but {stored} are refused"
+            ));
         }
         let columns =
             self.spec.versions.iter().flat_map(|own| own.additional_printer_columns.iter().flatten());

@@ -48,6 +48,12 @@ pub fn stored_kind(definition: &CustomResourceDefinition) -> Option<Kind> {
     Some(kind(definition, storage, &mut Patterns::default()))
 }
 
+/// The storage version of a definition whose other versions a webhook would have to make.
+pub fn only_version(definition: &CustomResourceDefinition) -> Option<&str> {
+    definition.spec.conversion.as_ref().filter(|own| own.strategy == "Webhook")?;
+    definition.spec.versions.iter().find(|version| version.storage).map(|version| version.name.as_str())
+}
+
 /// Whether it is named like a built-in resource, whose objects are not its own.
 fn is_built_in(definition: &CustomResourceDefinition) -> bool {
     let spec = &definition.spec;
@@ -117,6 +123,7 @@ fn declaration(
         qualified_finalizers: false,
         unconditional_update: false,
         create_on_update: false,
+        is_given_values: false,
         delete_returns_object: false,
         graceful_delete: false,
         orphans_by_default: false,
@@ -125,6 +132,8 @@ fn declaration(
         deprecation: (version.deprecated == Some(true)).then(|| deprecation(definition, version)),
         origin: Origin::Stored,
         defined_by: definition.metadata.name.clone(),
+        defined_at: definition.metadata.uid.clone().zip(definition.metadata.generation),
+        converted_from: only_version(definition).filter(|_| !version.storage).map(str::to_owned),
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
@@ -19,7 +20,9 @@ const ALL_BYTES_MAX: usize = 64 << 20;
 #[derive(Debug)]
 pub(super) struct Pattern {
     text: String,
-    pub(super) regex: Regex,
+    regex: Regex,
+    /// How many characters a text must have, where `regex` does not count them itself.
+    length: Option<RangeInclusive<usize>>,
     /// The room that it fitted in.
     pub(super) bytes: usize,
 }
@@ -40,15 +43,29 @@ impl Pattern {
         if text.len() > TEXT_BYTES_MAX {
             return Err(format!("it is longer than {TEXT_BYTES_MAX} bytes"));
         }
-        let translated = translate(text);
+        let (translated, length) =
+            uncounted(text).map_or_else(|| (translate(text), None), |(any, length)| (any, Some(length)));
         for bytes in SIZES.into_iter().take_while(|bytes| *bytes <= bytes_max) {
             match RegexBuilder::new(&translated).octal(true).size_limit(bytes).build() {
-                Ok(regex) => return Ok(Pattern { text: text.to_owned(), regex, bytes }),
+                Ok(regex) => return Ok(Pattern { text: text.to_owned(), regex, length, bytes }),
                 Err(regex::Error::CompiledTooBig(_)) => {}
                 Err(error) => return Err(error.to_string()),
             }
         }
         Err(format!("compiled, it exceeds size limit of {bytes_max} bytes"))
+    }
+
+    pub(super) fn is_match(&self, text: &str) -> bool {
+        self.fits(text) && self.regex.is_match(text)
+    }
+
+    /// The matches in a text, each searched when it is asked for.
+    pub(super) fn find_all<'t>(&self, text: &'t str) -> impl Iterator<Item = regex::Match<'t>> {
+        self.fits(text).then(|| self.regex.find_iter(text)).into_iter().flatten()
+    }
+
+    fn fits(&self, text: &str) -> bool {
+        self.length.as_ref().is_none_or(|length| length.contains(&text.chars().count()))
     }
 }
 
@@ -77,6 +94,20 @@ impl Patterns {
         self.bytes += compiled.as_ref().map_or(Pattern::BYTES_MAX, |pattern| pattern.bytes);
         Ok(Arc::clone(self.known.entry(text.to_owned()).or_insert(Arc::new(compiled?))))
     }
+}
+
+/// `^[\p{L}]{1,256}$` as `^[\p{L}]*$`, translated, and its count: the crate would compile the large class once for each
+/// character.
+fn uncounted(text: &str) -> Option<(String, RangeInclusive<usize>)> {
+    /// The largest count that Go takes.
+    const COUNT_MAX: usize = 1000;
+    let mut rest = text.strip_prefix("^[").filter(|rest| rest.contains(r"\p") || rest.contains(r"\P"))?;
+    let mut any = "^".to_owned();
+    class(&mut rest, &mut any);
+    let count = rest.strip_prefix('{').filter(|count| is_count(count))?.strip_suffix("}$")?;
+    let (min, max) = count.split_once(',').unwrap_or((count, count));
+    let (min, max): (usize, usize) = (min.parse().ok()?, max.parse().ok()?);
+    (min <= max && max <= COUNT_MAX).then(|| (any + "*$", min..=max))
 }
 
 /// What means the same to the crate. In RE2 `\d`, `\s`, `\w` and `\b` know ASCII only, a brace that begins no count is
@@ -205,11 +236,25 @@ mod tests {
         ] {
             let compiled = Pattern::compile(pattern, Pattern::BYTES_MAX)
                 .unwrap_or_else(|error| panic!("{pattern}: {error}"));
-            assert!(compiled.regex.is_match(matching) && !compiled.regex.is_match(other), "{pattern}");
+            assert!(compiled.is_match(matching) && !compiled.is_match(other), "{pattern}");
             assert_eq!(compiled.to_string(), pattern);
         }
         for broken in ["[a", "[", "[a-", r"\", r"\p{", "("] {
             assert!(Pattern::compile(broken, Pattern::BYTES_MAX).is_err(), "{broken}");
+        }
+    }
+
+    #[test]
+    fn long_texts_of_a_large_class_take_little_room() {
+        let mut patterns = Patterns::default();
+        for max in [256, 257, 258, 259, 400, 1000] {
+            let pattern =
+                patterns.compile(&format!(r"^[\p{{L}}\p{{Z}}\p{{N}}_.:/=+\-@]{{2,{max}}}$")).unwrap();
+            for (length, fits) in [(1, false), (2, true), (max, true), (max + 1, false)] {
+                let text = "ä".repeat(length);
+                assert_eq!((pattern.is_match(&text), pattern.find_all(&text).count()), (fits, fits.into()));
+            }
+            assert!(!pattern.is_match("a,b"));
         }
     }
 

@@ -66,6 +66,8 @@ pub(super) enum Additional {
     /// Nothing was said.
     #[default]
     Unsaid,
+    /// Nothing: it is refused, not pruned.
+    Forbidden,
     /// Anything.
     Any,
     /// Values like this.
@@ -151,14 +153,14 @@ impl Kind {
 impl Node {
     /// Whether an object keeps the fields of which nothing is said.
     pub(super) fn keeps_unknown(&self) -> bool {
-        self.preserve || matches!(self.additional, Additional::Any)
+        self.preserve || matches!(self.additional, Additional::Any | Additional::Forbidden)
     }
 
     /// The schema of a field of an object; `None` when nothing is known of it.
     pub(super) fn field(&self, name: &str) -> Option<&Node> {
         self.properties.get(name).or(match &self.additional {
             Additional::Of(values) => Some(values),
-            Additional::Any | Additional::Unsaid => None,
+            Additional::Any | Additional::Forbidden | Additional::Unsaid => None,
         })
     }
 
@@ -212,7 +214,7 @@ impl Node {
     fn inside(&self) -> impl Iterator<Item = &Node> {
         let values = match &self.additional {
             Additional::Of(values) => Some(&**values),
-            Additional::Any | Additional::Unsaid => None,
+            Additional::Any | Additional::Forbidden | Additional::Unsaid => None,
         };
         self.properties.values().chain(self.items.as_deref()).chain(values)
     }

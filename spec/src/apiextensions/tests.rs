@@ -362,3 +362,33 @@ fn server_side_apply_finds_the_list_keys() {
     assert_eq!(spec.field("parts").unwrap().list, Some(ListType::Map(vec!["id".into()])));
     assert!(root.field("metadata").is_some() && kind.strategic().is_none());
 }
+
+#[test]
+fn the_metadata_of_an_embedded_object_is_pruned_and_checked() {
+    let kind = kind(
+        "{type: object, x-kubernetes-embedded-resource: true, x-kubernetes-preserve-unknown-fields: true}",
+    );
+    let write = |own: &str| {
+        made(
+            &kind,
+            &format!("{{metadata: {{name: a}}, spec: {{apiVersion: v1, kind: Note, metadata: {own}}}}}"),
+        )
+    };
+    let object = write("{name: B, junk: 1, creationTimestamp: null}").unwrap();
+    let object: serde_json::Value = serde_json::from_slice(&object.to_stored()).unwrap();
+    assert_eq!(object["spec"]["metadata"], serde_json::json!({"name": "B"}));
+    for (field, value) in [("labels", "{'a b': c}"), ("annotations", "{'a b': c}"), ("name", "a/b")] {
+        let error = write(&format!("{{{field}: {value}}}")).unwrap_err().message;
+        assert!(error.contains(&format!("spec.metadata.{field}: Invalid value")), "{error}");
+    }
+}
+
+#[test]
+fn columns_may_show_the_kind_and_the_version() {
+    let yaml = definition(SPEC).replace("integer, jsonPath: .spec.size", "string, jsonPath: .kind");
+    let yaml =
+        yaml.replace("type: date", "type: string").replace(".metadata.creationTimestamp", ".apiVersion");
+    let object = super::kinds(&established(&yaml))[0].decode(&body("{metadata: {name: a}}")).unwrap();
+    let cells = serde_json::to_value(object.cells(now())).unwrap();
+    assert_eq!([&cells[1], &cells[3]], ["Widget", "example.com/v1"]);
+}

@@ -315,3 +315,30 @@ fn who_comes_from_client_side_apply_has_no_conflict_with_himself() {
     let conflict = state.refused("kubectl", changed);
     assert!(conflict.contains("conflict with \"kubectl-edit\" using apps/v1: .spec.replicas"), "{conflict}");
 }
+
+#[test]
+fn what_loses_its_last_member_is_as_empty_as_the_configuration_says() {
+    for empty in [Value::Null, json!({})] {
+        let mut state = State::default();
+        state.ok("a", spec(json!({"strategy": {"rollingUpdate": {"maxSurge": 1}}})));
+        let strategy = json!({"type": "Recreate", "rollingUpdate": empty});
+        state.ok("a", spec(json!({"strategy": strategy})));
+        assert_eq!(state.at("/spec/strategy"), strategy);
+    }
+}
+
+#[test]
+fn numbers_conflict_by_value_and_not_by_spelling() {
+    let free = |manager| Writer { schema: None, ..writer(manager) };
+    for (first, second, agree) in [
+        (json!(1), json!(1.0), true),
+        (json!([{"n": 1}]), json!([{"n": 1.0}]), true),
+        (json!(1), json!(1.5), false),
+        (json!(i64::MAX), json!(i64::MAX - 1), false),
+    ] {
+        let mut state = State::default();
+        state.apply_as(&free("a"), &spec(json!({"n": first})), OnConflict::Refuse).expect("the first");
+        let done = state.apply_as(&free("b"), &spec(json!({"n": second})), OnConflict::Refuse);
+        assert_eq!(done.is_ok(), agree, "{first} and {second}");
+    }
+}

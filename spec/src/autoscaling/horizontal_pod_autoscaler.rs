@@ -79,8 +79,8 @@ impl Resource for HorizontalPodAutoscaler {
             Column::text("Reference", "What is scaled."),
             Column::text("Targets", "What is measured, and what it should be."),
             Column::text("MinPods", "How many there are at least."),
-            Column::text("MaxPods", "How many there are at most."),
-            Column::text("Replicas", "How many there are."),
+            Column::integer("MaxPods", "How many there are at most."),
+            Column::integer("Replicas", "How many there are."),
             Column::AGE,
         ]
     }
@@ -93,8 +93,8 @@ impl Resource for HorizontalPodAutoscaler {
             Cell::from(format!("{}/{}", target.kind, target.name)),
             Cell::from(targets(self)),
             Cell::from(spec.min_replicas.map_or_else(|| "<unset>".to_owned(), |least| least.to_string())),
-            Cell::from(spec.max_replicas.to_string()),
-            Cell::from(status.and_then(|status| status.current_replicas).unwrap_or(0).to_string()),
+            Cell::from(spec.max_replicas),
+            Cell::from(status.and_then(|status| status.current_replicas).unwrap_or(0)),
             Cell::from(age(self.metadata.creation_timestamp.as_ref(), now)),
         ]
     }
@@ -196,8 +196,8 @@ mod tests {
                 Reference: "Deployment/web"
                 Targets: "cpu: <unknown>/80%"
                 MinPods: "1"
-                MaxPods: "9"
-                Replicas: "0"
+                MaxPods: 9
+                Replicas: 0
                 Age: "0s""#]],
         );
     }

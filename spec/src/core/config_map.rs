@@ -64,7 +64,7 @@ impl Resource for ConfigMap {
             self.data.as_ref().map_or(0, |d| d.len()) + self.binary_data.as_ref().map_or(0, |d| d.len());
         vec![
             Cell::from(self.metadata.name.as_deref()),
-            Cell::from(entries.to_string()),
+            Cell::from(entries),
             Cell::from(age(self.metadata.creation_timestamp.as_ref(), now)),
         ]
     }

@@ -80,7 +80,7 @@ impl Resource for Secret {
         vec![
             Cell::from(self.metadata.name.as_deref()),
             Cell::from(self.type_.as_deref()),
-            Cell::from(self.data.as_ref().map_or(0, |data| data.len()).to_string()),
+            Cell::from(self.data.as_ref().map_or(0, |data| data.len())),
             Cell::from(age(self.metadata.creation_timestamp.as_ref(), now)),
         ]
     }

@@ -95,6 +95,7 @@ impl Resource for Service {
         Declaration {
             name_rule: NameRule::Dns1035Label,
             create_on_update: true,
+            is_given_values: true,
             delete_returns_object: true,
             ..Declaration::of::<Self>("service")
                 .short_names(&["svc"])
@@ -117,10 +118,6 @@ impl Resource for Service {
         }
         if kind != ServiceType::ExternalName {
             defaults::text(&mut spec.internal_traffic_policy, "Cluster");
-            defaults::text(&mut spec.ip_family_policy, "SingleStack");
-            if spec.ip_families.as_ref().is_none_or(Vec::is_empty) {
-                spec.ip_families = Some(vec!["IPv4".to_owned()]);
-            }
         }
         let status = self.status.get_or_insert_default();
         status.load_balancer.get_or_insert_default();
@@ -129,7 +126,9 @@ impl Resource for Service {
     fn prepare_create(&mut self) {
         let load_balancer = Some(LoadBalancerStatus::default());
         self.status = Some(ServiceStatus { load_balancer, ..ServiceStatus::default() });
-        update::agree_on_addresses(self.spec.get_or_insert_default(), None);
+        let spec = self.spec.get_or_insert_default();
+        give_families(spec);
+        update::agree_on_addresses(spec, None);
     }
 
     fn prepare_update(&mut self, old: &Self, target: Target) {
@@ -139,6 +138,7 @@ impl Resource for Service {
         }
         self.status.clone_from(&old.status);
         if let (Some(spec), Some(old)) = (&mut self.spec, &old.spec) {
+            give_families(spec);
             update::carry_over(spec, old);
             if let (Some(status), false) = (&mut self.status, service_type(spec) == ServiceType::LoadBalancer)
             {
@@ -186,6 +186,16 @@ impl Resource for Service {
             _ => &spec.type_,
         };
         value.as_deref().unwrap_or_default().into()
+    }
+}
+
+/// These come with the address and are no defaults: who writes the Service does not own them.
+fn give_families(spec: &mut ServiceSpec) {
+    if service_type(spec) != ServiceType::ExternalName {
+        defaults::text(&mut spec.ip_family_policy, "SingleStack");
+        if spec.ip_families.as_ref().is_none_or(Vec::is_empty) {
+            spec.ip_families = Some(vec!["IPv4".to_owned()]);
+        }
     }
 }
 

@@ -43,7 +43,8 @@ impl Writer<'_> {
             } else {
                 self.value(message, &field.kind, depth + 1)?;
             }
-            if !is_left_out(field, &self.out[before_value..]) {
+            let value = &self.out[before_value..];
+            if !is_left_out(field, value) || depth <= 1 && ends_accounting(field, value) {
                 written |= 1 << position;
             } else if written & 1 << position == 0 {
                 self.out.truncate(before_key);
@@ -147,6 +148,11 @@ impl Writer<'_> {
 
 fn is_left_out(field: &Field, value: &str) -> bool {
     value == "null" || !(field.always || field.pointer || field.required) && value == zero(&field.kind)
+}
+
+/// In an object's own metadata, an empty list of managed fields is a request to keep none.
+fn ends_accounting(field: &Field, value: &str) -> bool {
+    value == "[]" && &*field.name == "managedFields"
 }
 
 /// The value that Go's `omitempty` leaves out.

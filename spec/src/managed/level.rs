@@ -148,8 +148,23 @@ pub(crate) fn same(a: &str, b: &str) -> bool {
     if a == b {
         return true;
     }
-    // Numbers, strings without escapes and literals have one spelling in what this program writes.
-    let read = |text: &str| serde_json::from_str::<serde_json::Value>(text).ok();
-    let is_plain = |text: &str| matches!(start(text), Start::Bool | Start::Null);
-    !(is_plain(a) || is_plain(b)) && read(a).is_some_and(|value| Some(value) == read(b))
+    match (start(a), start(b)) {
+        (Start::Object, Start::Object) => {
+            let (a, b) = (sorted_members(a), sorted_members(b));
+            a.len() == b.len() && a.iter().zip(&b).all(|(a, b)| a.name == b.name && same(a.value, b.value))
+        }
+        (Start::Array, Start::Array) => {
+            let (a, b) = (items(a), items(b));
+            a.len() == b.len() && a.iter().zip(&b).all(|(a, b)| same(a, b))
+        }
+        // Whole numbers have one spelling, and more digits than a fraction can tell apart.
+        (Start::Number, Start::Number) => {
+            [a, b].iter().any(|text| text.contains(['.', 'e', 'E'])) && a.parse::<f64>() == b.parse()
+        }
+        (Start::String, Start::String) => {
+            let read = |text| serde_json::from_str::<String>(text).ok();
+            read(a).is_some_and(|text| Some(text) == read(b))
+        }
+        _ => false,
+    }
 }

@@ -4,14 +4,14 @@
 //! `pkg/printers/internalversion`.
 
 use k8s_openapi::api::networking::v1::{
-    HTTPIngressPath, Ingress, IngressBackend, IngressSpec, IngressStatus, ServiceBackendPort,
+    HTTPIngressPath, Ingress, IngressBackend, IngressRule, IngressSpec, IngressStatus, ServiceBackendPort,
 };
 use k8s_openapi::jiff::Timestamp;
 
 use crate::apps::workload::{SPEC, keep_unwritten};
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::resource::{Declaration, Resource, Subresource, Target};
-use crate::table::{Cell, Column, age, first_and_more};
+use crate::table::{Cell, Column, age};
 use crate::{meta, validation};
 
 impl Resource for Ingress {
@@ -62,7 +62,6 @@ impl Resource for Ingress {
     fn cells(&self, now: Timestamp) -> Vec<Cell> {
         let spec = self.spec.as_ref();
         let rules = spec.and_then(|spec| spec.rules.as_deref()).unwrap_or_default();
-        let hosts: Vec<&str> = rules.iter().filter_map(|rule| rule.host.as_deref()).collect();
         let balancer = self.status.as_ref().and_then(|status| status.load_balancer.as_ref());
         let points = balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
         let address = points.iter().filter_map(|point| point.ip.as_deref().or(point.hostname.as_deref()));
@@ -70,11 +69,23 @@ impl Resource for Ingress {
         vec![
             Cell::from(self.metadata.name.as_deref()),
             Cell::from(spec.and_then(|spec| spec.ingress_class_name.as_deref()).unwrap_or("<none>")),
-            Cell::from(if hosts.is_empty() { "*".to_owned() } else { first_and_more(&hosts, 3) }),
+            Cell::from(hosts(rules)),
             Cell::from(address.collect::<Vec<_>>().join(",")),
             Cell::from(if has_tls { "80, 443" } else { "80" }),
             Cell::from(age(self.metadata.creation_timestamp.as_ref(), now)),
         ]
+    }
+}
+
+/// The first hosts. When rules follow them, all other rules are counted, with a host or without.
+fn hosts(rules: &[IngressRule]) -> String {
+    const SHOWN: usize = 3;
+    let mut rest = rules.iter();
+    let first: Vec<&str> = rest.by_ref().filter_map(|rule| rule.host.as_deref()).take(SHOWN).collect();
+    match rest.next() {
+        Some(_) => format!("{} + {} more...", first.join(","), rules.len() - SHOWN),
+        None if first.is_empty() => "*".to_owned(),
+        None => first.join(","),
     }
 }
 
@@ -222,6 +233,15 @@ spec:
                 spec.rules[2].http.paths[0].pathType: Unsupported value: "Some": supported values: "Exact", "ImplementationSpecific", "Prefix"
                 spec.rules[2].http.paths[0].backend.service.port: Invalid value: "": cannot set both port name & port number"#]],
         );
+    }
+
+    #[test]
+    fn rules_without_a_host_count_among_the_rest() {
+        let rules = ["a", "", "b", "c", "d"]
+            .map(|host| IngressRule { host: (!host.is_empty()).then(|| host.to_owned()), http: None });
+        assert_eq!(hosts(&rules), "a,b,c + 2 more...");
+        assert_eq!(hosts(&rules[..4]), "a,b,c");
+        assert_eq!(hosts(&rules[1..2]), "*");
     }
 
     #[test]

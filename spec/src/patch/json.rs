@@ -43,33 +43,51 @@ pub(super) fn apply(current: Value, patch: Value) -> Result<Value, PatchError> {
     Ok(patched)
 }
 
-/// Kubernetes is more lenient than the RFC, and scripts rely on it: `replace` sets a field that is not there, and the
-/// last index of a path may count from the end.
+/// Kubernetes is more lenient than the RFC, and scripts rely on it: `replace` sets a field that is not there, and an
+/// index may count from the end.
 fn as_meant(object: &Value, mut operation: PatchOperation) -> PatchOperation {
-    let parent = operation.path().parent().and_then(|parent| object.pointer(parent.as_str()));
-    match (&mut operation, parent) {
-        (PatchOperation::Replace(ReplaceOperation { path, value }), Some(Value::Object(_))) => {
-            return PatchOperation::Add(AddOperation { path: std::mem::take(path), value: value.take() });
+    match &mut operation {
+        PatchOperation::Add(add) => count_from_end(object, &mut add.path, 1),
+        PatchOperation::Remove(remove) => count_from_end(object, &mut remove.path, 0),
+        PatchOperation::Test(test) => count_from_end(object, &mut test.path, 0),
+        PatchOperation::Copy(copy) => {
+            count_from_end(object, &mut copy.from, 0);
+            count_from_end(object, &mut copy.path, 1);
         }
-        (PatchOperation::Add(add), Some(Value::Array(items))) => {
-            count_from_end(&mut add.path, items.len() + 1)
+        PatchOperation::Move(moved) => {
+            let grows = moved.from.parent() != moved.path.parent();
+            count_from_end(object, &mut moved.from, 0);
+            count_from_end(object, &mut moved.path, grows.into());
         }
-        (PatchOperation::Remove(remove), Some(Value::Array(items))) => {
-            count_from_end(&mut remove.path, items.len())
+        PatchOperation::Replace(ReplaceOperation { path, value }) => {
+            count_from_end(object, path, 0);
+            if path.parent().and_then(|parent| object.pointer(parent.as_str())).is_some_and(Value::is_object)
+            {
+                return PatchOperation::Add(AddOperation { path: std::mem::take(path), value: value.take() });
+            }
         }
-        (PatchOperation::Replace(replace), Some(Value::Array(items))) => {
-            count_from_end(&mut replace.path, items.len())
-        }
-        _ => {}
     }
     operation
 }
 
-fn count_from_end(path: &mut PointerBuf, places: usize) {
-    let back = path.last().and_then(|last| last.encoded().strip_prefix('-')?.parse().ok());
-    if let Some(index) = back.and_then(|back| places.checked_sub(back)) {
-        path.pop_back();
-        path.push_back(index);
+/// Spells each index of a path from the beginning. The list at its end is going to have `added` more items.
+fn count_from_end(object: &Value, path: &mut PointerBuf, added: usize) {
+    if !path.as_str().contains("/-") {
+        return;
+    }
+    let mut within = Some(object);
+    let given = std::mem::take(path);
+    let mut tokens = given.tokens().peekable();
+    while let Some(mut token) = tokens.next() {
+        if let Some(Value::Array(items)) = within {
+            let places = items.len() + if tokens.peek().is_none() { added } else { 0 };
+            let back = token.encoded().strip_prefix('-').and_then(|back| back.parse().ok());
+            if let Some(index) = back.and_then(|back| places.checked_sub(back)) {
+                token = index.into();
+            }
+        }
+        within = within.and_then(|value| value.pointer(&format!("/{}", token.encoded())));
+        path.push_back(token);
     }
 }
 
@@ -184,6 +202,20 @@ fn describe(operation: &PatchOperation, error: &json_patch::PatchErrorKind) -> S
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+
+    #[test]
+    fn every_index_of_every_operation_may_count_from_the_end() {
+        let patch = json!([
+            {"op": "test", "path": "/list/-1/name", "value": "b"},
+            {"op": "replace", "path": "/list/-1/image", "value": "i"},
+            {"op": "copy", "from": "/list/-2/name", "path": "/map/-1"},
+            {"op": "move", "from": "/list/-2", "path": "/list/-1"},
+        ]);
+        assert_eq!(
+            super::apply(json!({"list": [{"name": "a"}, {"name": "b"}], "map": {}}), patch).unwrap(),
+            json!({"list": [{"name": "b", "image": "i"}, {"name": "a"}], "map": {"-1": "a"}})
+        );
+    }
 
     #[test]
     fn absent_fields_are_replaced_and_indices_count_from_the_end() {

@@ -261,6 +261,8 @@ pub struct Declaration {
     pub unconditional_update: bool,
     /// PUT creates when nothing is stored.
     pub create_on_update: bool,
+    /// An update may give it values that nobody sent, as addresses and ports: no field manager owns those.
+    pub is_given_values: bool,
     /// DELETE answers with the object also when it is gone at once.
     pub delete_returns_object: bool,
     /// DELETE lets the object live on for a grace period (pods).
@@ -277,6 +279,10 @@ pub struct Declaration {
     pub origin: Origin,
     /// The CustomResourceDefinition that makes the kind; `None` for built-in kinds.
     pub defined_by: Option<String>,
+    /// The uid and the generation of that definition when the kind was made of it.
+    pub defined_at: Option<(String, i64)>,
+    /// The version in which the objects are stored, if only a webhook could make this one of it. None is called.
+    pub converted_from: Option<String>,
 }
 
 impl Declaration {
@@ -328,6 +334,7 @@ impl Declaration {
             qualified_finalizers: true,
             unconditional_update: true,
             create_on_update: false,
+            is_given_values: false,
             delete_returns_object: false,
             graceful_delete: false,
             orphans_by_default: false,
@@ -336,6 +343,8 @@ impl Declaration {
             deprecation: None,
             origin: Origin::Stored,
             defined_by: None,
+            defined_at: None,
+            converted_from: None,
         }
     }
 

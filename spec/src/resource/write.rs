@@ -29,6 +29,11 @@ pub struct NewObject<'a> {
 ///
 /// May be called again with another seed after a name clash, on a copy from before the first call.
 pub fn prepare_create(kind: &Kind, object: &mut dyn Object, new: NewObject<'_>) -> Result<(), Status> {
+    begin_create(kind, object, new).map(|()| object.prepare_create())
+}
+
+/// [`prepare_create`] without the kind's own rules: the object as its maker owns it.
+pub fn begin_create(kind: &Kind, object: &mut dyn Object, new: NewObject<'_>) -> Result<(), Status> {
     let meta = object.meta_mut();
     match_namespace(kind, meta, new.namespace)?;
     if meta.resource_version.as_ref().is_some_and(|version| !version.is_empty()) {
@@ -49,7 +54,6 @@ pub fn prepare_create(kind: &Kind, object: &mut dyn Object, new: NewObject<'_>) 
         meta.name = Some(meta::generate_name(base, new.name_seed));
     }
     object.set_defaults();
-    object.prepare_create();
     Ok(())
 }
 

@@ -113,7 +113,7 @@ async fn nobody_hands_on_rights_that_he_lacks() {
     member.created(&roles, &role("secrets", &["get"], &["secrets"])).await;
     assert_eq!(post(&member, &jane(), &bindings, &binding("a", "Role", "maps", "jim")).await.code, 201);
     assert_eq!(post(&member, &jane(), &bindings, &binding("b", "Role", "secrets", "jane")).await.code, 403);
-    assert_eq!(post(&member, &jane(), &bindings, &binding("c", "Role", "absent", "jane")).await.code, 403);
+    assert_eq!(post(&member, &jane(), &bindings, &binding("c", "Role", "absent", "jane")).await.code, 404);
     member.created(&bindings, &binding("secrets", "Role", "secrets", "jim")).await;
     let with_herself = binding("secrets", "Role", "secrets", "jane");
     assert_eq!(
@@ -352,4 +352,17 @@ async fn a_node_learns_no_more_of_secrets_than_their_names() {
     };
     assert_eq!(status("x/../y").await, 422);
     assert_eq!(status("127.42.0.1").await, 200);
+}
+
+#[tokio::test]
+async fn the_body_of_a_refused_write_is_heard_out() {
+    let member = Member::start().await;
+    let (heard, mut was_heard) = tokio::sync::mpsc::channel(1);
+    let body = http_body_util::BodyExt::map_frame(Full::new(bytes::Bytes::from("{}")), move |frame| {
+        heard.try_send(()).expect("there is one frame");
+        frame
+    });
+    let request = Request::post("/api/v1/namespaces/default/secrets").body(body).expect("a request");
+    let answer = crate::api::handle(member.api.clone(), jane().into(), request).await;
+    assert_eq!((answer.status().as_u16(), was_heard.try_recv()), (403, Ok(())));
 }

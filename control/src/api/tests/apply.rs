@@ -7,6 +7,7 @@ use super::harness::{Answer, Member};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+const SERVICES: &str = "/api/v1/namespaces/default/services";
 const APPLY: [(&str, &str); 1] = [("content-type", "application/apply-patch+yaml")];
 
 fn map(data: Value) -> Value {
@@ -222,4 +223,50 @@ async fn status_and_scale_are_applied_through_their_own_paths() {
         apply_text(&member, &format!("{path}/scale?fieldManager=hpa"), &below.to_string()).await.code,
         422
     );
+}
+
+/// All that anybody owns of an object, as text.
+fn owned(object: &Value) -> String {
+    object["metadata"]["managedFields"].to_string()
+}
+
+#[tokio::test]
+async fn what_the_server_generates_for_a_new_object_is_nobodys() {
+    let member = Member::start().await;
+    let pod = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    for (path, spec, generated) in [
+        ("/apis/batch/v1/namespaces/default/jobs", json!({"template": pod}), "selector"),
+        ("/api/v1/namespaces/default/persistentvolumeclaims", claim, "finalizers"),
+        (SERVICES, json!({"ports": [{"port": 80}]}), "ipFamilyPolicy"),
+    ] {
+        let made = member.created(path, &json!({"metadata": {"name": "a"}, "spec": spec})).await;
+        assert!(made["spec"].get(generated).or(made["metadata"].get(generated)).is_some(), "{made}");
+        assert!(owned(&made).contains("f:spec") && !owned(&made).contains(generated), "{made}");
+    }
+}
+
+#[tokio::test]
+async fn what_a_changed_service_is_given_is_nobodys() {
+    let member = Member::start().await;
+    let spec = json!({"type": "ExternalName", "externalName": "a.test", "ports": [{"port": 80}]});
+    member.created(SERVICES, &json!({"metadata": {"name": "a"}, "spec": spec})).await;
+    let patch = json!({"spec": {"type": "NodePort", "externalName": null}});
+    let changed = merge(&member, &format!("{SERVICES}/a"), &patch).await.json();
+    assert!(changed["spec"]["ports"][0]["nodePort"].is_number(), "{changed}");
+    assert!(owners(&changed).contains(&"editor Update".to_owned()), "{changed}");
+    for given in ["nodePort", "clusterIP", "ipFamil"] {
+        assert!(!owned(&changed).contains(given), "{given}: {changed}");
+    }
+}
+
+#[tokio::test]
+async fn an_empty_list_of_managed_fields_clears_them() {
+    let member = Member::start().await;
+    assert_eq!(
+        owners(&apply(&member, "fieldManager=one", &map(json!({"k": "1"}))).await.json()),
+        ["one Apply"]
+    );
+    let cleared = merge(&member, &format!("{MAPS}/a"), &json!({"metadata": {"managedFields": []}})).await;
+    assert_eq!((cleared.code, owned(&cleared.json())), (200, "null".to_owned()));
 }

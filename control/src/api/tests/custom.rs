@@ -1,9 +1,11 @@
 //! Custom kinds behind the API: served as soon as they are declared, and under the rules of their definition.
 
 use http::Method;
+use isopod_spec::resource::Target;
 use serde_json::{Value, json};
 
 use super::harness::{Answer, Member, revision};
+use crate::objects::{Change, Commit};
 
 pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 pub(super) const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
@@ -288,4 +290,57 @@ async fn a_field_is_kept_as_soon_as_its_definition_has_it() {
         widget["spec"][&field] = json!("kept");
         assert_eq!(member.created(WIDGETS, &widget).await["spec"][&field], "kept", "{field}");
     }
+}
+
+#[tokio::test]
+async fn what_a_webhook_would_have_to_convert_is_refused() {
+    let member = Member::start().await;
+    let mut definition = definition();
+    let newer = json!({"name": "v2", "served": true, "storage": false, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    definition["spec"]["versions"].as_array_mut().expect("versions").push(newer);
+    definition["spec"]["conversion"] = json!({"strategy": "Webhook",
+        "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": {"url": "https://127.0.0.1/"}}});
+    let made = member.post(DEFINITIONS, &definition).await;
+    assert!(made.header("warning").contains("any version but v1 are refused"), "{}", made.text());
+    accept(&member, made.json()).await;
+    assert_eq!(member.get("/apis/example.com").await.json()["preferredVersion"]["version"], "v1");
+    let created = member.created(WIDGETS, &widget("a")).await;
+    let other = format!("{}/a", WIDGETS.replace("/v1/", "/v2/"));
+    let headers = [("content-type", "application/merge-patch+json")];
+    let labelled =
+        member.send(Method::PATCH, &other, &headers, br#"{"metadata":{"labels":{"a":"b"}}}"#).await;
+    for refused in [labelled, member.get(&other).await] {
+        assert_eq!(refused.code, 400);
+        assert!(refused.status().contains("use example.com/v1"), "{}", refused.text());
+    }
+    assert_eq!(member.get(&format!("{WIDGETS}/a")).await.json(), created);
+
+    let path = format!("{DEFINITIONS}/widgets.example.com");
+    let mut moved = member.get(&path).await.json();
+    moved["spec"]["versions"][0]["storage"] = json!(false);
+    moved["spec"]["versions"][1]["storage"] = json!(true);
+    let refused = member.put(&path, &moved).await;
+    assert!(refused.status().contains("keep v1 as the storage version"), "{}", refused.text());
+    assert_eq!(member.delete(&format!("{WIDGETS}/a"), None).await.code, 200);
+    assert_eq!(member.put(&path, &moved).await.code, 200);
+}
+
+#[tokio::test]
+async fn a_write_that_a_change_of_its_definition_overtook_is_a_conflict() {
+    let member = Member::start().await;
+    declare(&member, &definition()).await;
+    member.created(WIDGETS, &widget("a")).await;
+    let kinds = member.objects.kinds_now().await;
+    let kind = kinds.by_plural("example.com", "v1", "widgets").expect("it is served");
+    let path = format!("{DEFINITIONS}/widgets.example.com");
+    let mut wider = member.get(&path).await.json();
+    wider["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["more"] =
+        json!({"type": "string"});
+    assert_eq!(member.put(&path, &wider).await.code, 200);
+    let object = kind.decode(widget("b").to_string().as_bytes()).expect("a widget");
+    let created = member.objects.create_object(kind, "default", object, Commit::Write).await;
+    let change =
+        Change { kind, namespace: "default", name: "a", target: Target::Main, commit: Commit::Write };
+    let updated = member.objects.update_object(&change, |current| Ok(current.object.boxed_clone())).await;
+    assert_eq!([created, updated].map(|written| written.err().map(|status| status.code)), [Some(409); 2]);
 }

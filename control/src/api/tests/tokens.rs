@@ -52,6 +52,7 @@ async fn a_token_is_its_account() {
     let told = review(&member, &token, &[]).await;
     assert_eq!(told["authenticated"], true);
     assert_eq!(told["user"]["username"], "system:serviceaccount:default:robot");
+    assert_eq!(member.post(REVIEWS, &json!({"spec": {"token": ""}})).await.code, 400);
     for garbage in ["x", "a.b.c"] {
         assert_eq!(with_token(&member, garbage, "/version").await.status(), "401 Unauthorized: Unauthorized");
         assert_eq!(review(&member, garbage, &[]).await["authenticated"], Value::Null);

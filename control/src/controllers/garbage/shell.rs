@@ -173,8 +173,12 @@ async fn change(
     target: &Identity,
     edit: impl Fn(&mut k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta) + Send + Sync,
 ) -> Result<(), Status> {
+    // A custom kind may have been defined anew since the target was seen.
+    let kinds = shell.objects.kinds_at(&shell.objects.store().snapshot());
+    let served =
+        kinds.of_key(&target.kind.key(target.key.namespace(), target.key.name())).map(|(kind, _)| kind);
     let change = objects::Change {
-        kind: &target.kind,
+        kind: served.unwrap_or(&target.kind),
         namespace: target.key.namespace(),
         name: target.key.name(),
         target: Target::Main,
@@ -188,7 +192,10 @@ async fn change(
         edit(object.meta_mut());
         Ok(object)
     });
-    changed.await.map(drop)
+    // Only a change of the definition is a conflict here. It must not count as settled: no event of the target follows.
+    let again =
+        |status: Status| if status.code == 409 { Status::unavailable(status.message) } else { status };
+    changed.await.map(drop).map_err(again)
 }
 
 fn tell_misplaced(shell: &Shell, target: &Identity, message: String) {

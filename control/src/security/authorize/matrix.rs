@@ -281,7 +281,7 @@ fn nodes_reach_what_their_pods_name_and_other_nodes_do_not() {
     const OF_ALL: &Rights = &[
         (READ, "", "services"),
         (READ, "discovery.k8s.io", "endpointslices"),
-        ("create get list patch update", "", "events"),
+        ("create patch update", "", "events"),
         ("create patch update", "events.k8s.io", "events"),
         // They say where data is and what runs a pod, and hold no secret.
         ("get", "", "persistentvolumes"),

@@ -36,9 +36,11 @@ fn has_or_all(list: &[String], wanted: &str) -> bool {
 fn names_resource(own: &str, resource: &str, subresource: &str) -> bool {
     match own.split_once('/') {
         _ if own == ALL => true,
-        None => subresource.is_empty() && own == resource,
-        Some((ALL, below)) => !subresource.is_empty() && below == subresource,
-        Some((above, below)) => above == resource && below == subresource && !subresource.is_empty(),
+        // A review may ask for `pods/log` as a resource.
+        _ if subresource.is_empty() => own == resource,
+        None => false,
+        Some((ALL, below)) => below == subresource,
+        Some((above, below)) => above == resource && below == subresource,
     }
 }
 
@@ -135,6 +137,12 @@ mod tests {
             assert_eq!(allows(rule, &on(words)), expected, "{words}");
         }
         assert!(!allows(&all, &Attributes::Path { verb: "get", path: "/metrics" }));
+        let joined = ResourceAttributes {
+            verb: "get",
+            resource: "deployments/status",
+            ..ResourceAttributes::default()
+        };
+        assert!(allows(&pods, &Attributes::Resource(joined)));
     }
 
     #[test]

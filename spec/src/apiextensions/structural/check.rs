@@ -7,9 +7,11 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Number, Value};
 
+use super::prune::OWN_FIELDS;
 use super::{Additional, Bounds, Edge, Kind, List, Node, format};
 use crate::apiextensions::custom::read_metadata;
 use crate::field_error::{FieldErrors, Path, Shown};
+use crate::meta;
 
 /// Errors after which nothing more is looked for.
 pub(in super::super) const ERRORS_MAX: usize = 100;
@@ -86,9 +88,9 @@ impl<'e> Checker<'e> {
                 }
             }
             if let Some(metadata) = fields.get("metadata").filter(|metadata| !metadata.is_null())
-                && let Err(error) = read_metadata(metadata)
+                && old.and_then(|old| old.get("metadata")) != Some(metadata)
             {
-                self.errors.invalid(&path.child("metadata"), measured(metadata), &error.to_string());
+                self.metadata(metadata, &path.child("metadata"));
             }
         }
         for (name, value) in fields {
@@ -96,9 +98,39 @@ impl<'e> Checker<'e> {
             match (node.properties.get(name), &node.additional) {
                 (Some(of_field), _) => self.value(value, old, of_field, &path.child(name)),
                 (None, Additional::Of(values)) => self.value(value, old, values, &path.key(name)),
+                (None, Additional::Forbidden) => {
+                    if old != Some(value) && !(node.embedded && OWN_FIELDS.contains(&name.as_str())) {
+                        self.errors.invalid(
+                            path,
+                            name,
+                            &format!("{path}.{name} in body is a forbidden property"),
+                        );
+                    }
+                }
                 (None, Additional::Any | Additional::Unsaid) => {}
             }
+            if self.errors.len() >= ERRORS_MAX {
+                return;
+            }
         }
+    }
+
+    /// That of an embedded object, which needs no name.
+    fn metadata(&mut self, metadata: &Value, path: &Path<'_>) {
+        let read = match read_metadata(metadata) {
+            Ok(read) => read,
+            Err(error) => return self.errors.invalid(path, measured(metadata), &error.to_string()),
+        };
+        let name = read.name.unwrap_or_default();
+        for fault in meta::path_segment_faults(&name) {
+            self.errors.invalid(&path.child("name"), &name, &fault);
+        }
+        meta::validate_labels(&read.labels.unwrap_or_default(), &path.child("labels"), self.errors);
+        meta::validate_annotations(
+            &read.annotations.unwrap_or_default(),
+            &path.child("annotations"),
+            self.errors,
+        );
     }
 
     fn items(&mut self, items: &[Value], old: Option<&Vec<Value>>, node: &Node, path: &Path<'_>) {
@@ -139,7 +171,7 @@ impl<'e> Checker<'e> {
 
     fn text(&mut self, text: &str, node: &Node, path: &Path<'_>) {
         if let Some(pattern) = &node.checks.pattern
-            && !pattern.regex.is_match(text)
+            && !pattern.is_match(text)
         {
             self.errors.invalid(path, text, &format!("{path} in body should match '{pattern}'"));
         }

@@ -25,7 +25,11 @@ pub(in super::super) fn compile(
     errors: &mut FieldErrors,
 ) -> Node {
     let mut compiler = Compiler { errors, nodes: 0, patterns };
-    let root = compiler.node(schema, path, Place::Root);
+    let mut root = compiler.node(schema, path, Place::Root);
+    if matches!(root.additional, Additional::Forbidden) {
+        // Unknown fields of the object itself are pruned, not checked.
+        root.additional = Additional::Unsaid;
+    }
     if compiler.nodes > NODES_MAX {
         compiler.errors.too_many(path, compiler.nodes, NODES_MAX);
     }
@@ -122,7 +126,8 @@ impl Compiler<'_> {
     fn additional(&mut self, schema: &JSONSchemaProps, path: &Path<'_>, place: Place) -> Additional {
         let path = path.child("additionalProperties");
         match &schema.additional_properties {
-            None | Some(JSONSchemaPropsOrBool::Bool(false)) => Additional::Unsaid,
+            None => Additional::Unsaid,
+            Some(JSONSchemaPropsOrBool::Bool(false)) => Additional::Forbidden,
             Some(JSONSchemaPropsOrBool::Bool(true)) => Additional::Any,
             Some(JSONSchemaPropsOrBool::Schema(schema)) => {
                 Additional::Of(Box::new(self.node(schema, &path, place)))

@@ -2,7 +2,7 @@
 //!
 //! The list is that of `pkg/apiserver/validation/formats.go`; numbers' formats are checked nowhere.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,9 +16,9 @@ pub(in super::super) fn matches(format: &str, text: &str) -> bool {
     match format {
         "date-time" | "datetime" => is_date_time(text),
         "date" => text.len() == 10 && text.parse::<Date>().is_ok(),
-        "ipv4" => text.parse::<Ipv4Addr>().is_ok(),
+        "ipv4" => text.contains('.') && without_zeros(text).parse::<IpAddr>().is_ok(),
         "ipv6" => text.parse::<Ipv6Addr>().is_ok(),
-        "cidr" => Cidr::parse(text).is_some(),
+        "cidr" => Cidr::parse(&without_zeros(text)).is_some(),
         "mac" => is_mac(text),
         "uuid" => is_uuid(text, None),
         "uuid3" => is_uuid(text, Some('3')),
@@ -54,6 +54,17 @@ fn is_date_time(text: &str) -> bool {
         && offset.strip_prefix(['+', '-']).map_or(offset.len() == 1, |offset| is_clock(offset, &["24", "60"]))
 }
 
+/// An address without the zeros that may lead its dotted numbers.
+fn without_zeros(text: &str) -> String {
+    let numbers = text.split('.').map(|mut number| {
+        while let [b'0', b'0'..=b'9', ..] = number.as_bytes() {
+            number = &number[1..];
+        }
+        number
+    });
+    numbers.collect::<Vec<_>>().join(".")
+}
+
 fn is_mac(text: &str) -> bool {
     let separator = if text.contains('-') { '-' } else { ':' };
     let mut parts = text.split(separator);
@@ -76,7 +87,9 @@ fn is_uri(text: &str) -> bool {
         && !rest.contains(char::is_whitespace)
 }
 
+/// An address, or a name and an address in angle brackets.
 fn is_email(text: &str) -> bool {
+    let text = text.strip_suffix('>').and_then(|named| named.rsplit_once('<')).map_or(text, |(_, own)| own);
     let Some((user, host)) = text.rsplit_once('@') else { return false };
     !user.is_empty() && !user.contains(char::is_whitespace) && !host.is_empty() && !host.contains([' ', '@'])
 }
@@ -137,6 +150,10 @@ mod tests {
             ("date-time", "2026-01-01T23:59:59Z", "2026-01-01T23:59:60Z"),
             ("date", "2026-01-01", "2026-13-01"),
             ("ipv4", "10.0.0.1", "10.0.0.256"),
+            ("ipv4", "01.2.3.004", "01.2.3"),
+            ("ipv4", "::ffff:1.2.3.4", "::1"),
+            ("cidr", "01.2.3.0/8", "01.2.3.0"),
+            ("email", "A B <a@b.c>", "A <b.c>"),
             ("ipv6", "fe80::1", "10.0.0.1"),
             ("cidr", "10.0.0.0/8", "10.0.0.0/33"),
             ("mac", "00:1b:44:11:3a:b7", "00:1b:44:11:3a"),

@@ -5,9 +5,10 @@
 use serde_json::{Map, Value};
 
 use super::Node;
+use crate::apiextensions::custom::read_metadata;
 
 /// Fields of every object, and of an embedded one, that are kept whatever the schema says.
-const OWN_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
+pub(super) const OWN_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
 /// Drops what the schema does not know; `dropped` is told the path of each.
 pub(in super::super) fn prune(value: &mut Value, node: &Node, dropped: &mut dyn FnMut(&str)) {
@@ -45,6 +46,13 @@ impl Pruner<'_> {
     }
 
     fn fields(&mut self, fields: &mut Map<String, Value>, node: &Node, has_own: bool, is_preserved: bool) {
+        // Metadata that cannot be read stays, to be refused.
+        if node.embedded
+            && let Some(metadata) = fields.get_mut("metadata").filter(|metadata| metadata.is_object())
+            && let Ok(known) = read_metadata(metadata).and_then(serde_json::to_value)
+        {
+            *metadata = known;
+        }
         let keeps_all = is_preserved || node.keeps_unknown();
         let mut unknown = Vec::new();
         for (name, value) in fields.iter_mut() {

@@ -6,7 +6,7 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
 
 use super::Kind;
 use super::compile::Place;
-use crate::field_error::{FieldErrors, Path};
+use crate::field_error::{FieldErrors, Path, Shown};
 
 /// Types as messages list them.
 const TYPES: &[&str] = &["array", "boolean", "integer", "number", "object", "string"];
@@ -23,6 +23,7 @@ pub(super) fn check(schema: &JSONSchemaProps, path: &Path<'_>, place: Place, err
     }
     fields(schema, path, errors);
     list(schema, path, errors);
+    set(schema, path, errors);
     if place == Place::Root {
         complete(schema, schema, path, errors);
     }
@@ -41,6 +42,11 @@ fn unsupported(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErro
     refuse(schema.pattern_properties.as_ref().is_some_and(|own| !own.is_empty()), "patternProperties");
     refuse(schema.additional_items.is_some(), "additionalItems");
     refuse(schema.id.as_ref().is_some_and(|own| !own.is_empty()), "id");
+    refuse(schema.schema.as_ref().is_some_and(|own| !own.is_empty()), "$schema");
+    if schema.x_kubernetes_preserve_unknown_fields == Some(false) {
+        let field = path.child("x-kubernetes-preserve-unknown-fields");
+        errors.invalid(&field, Shown::json(&false), "must be true or undefined");
+    }
     if schema.unique_items == Some(true) {
         let detail = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
         errors.forbidden(&path.child("uniqueItems"), detail);
@@ -164,6 +170,12 @@ fn list(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) {
             None => {
                 errors.invalid(&keys_path.index(index), key, "entries must all be names of item properties");
             }
+            Some(JSONSchemaProps { type_: Some(word), .. }) if word == "array" || word == "object" => {
+                let items = path.child("items");
+                let properties = items.child("properties");
+                let detail = "must be a scalar type if parent array's x-kubernetes-list-type is map";
+                errors.invalid(&properties.key(key).child("type"), word, detail);
+            }
             Some(property) if !is_required && property.default.is_none() => {
                 let items = path.child("items");
                 let properties = items.child("properties");
@@ -173,6 +185,28 @@ fn list(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) {
             }
             Some(_) => {}
         }
+    }
+}
+
+/// The items of a set are told apart as wholes.
+fn set(schema: &JSONSchemaProps, path: &Path<'_>, errors: &mut FieldErrors) {
+    let (Some("set"), Some(JSONSchemaPropsOrArray::Schema(items))) =
+        (schema.x_kubernetes_list_type.as_deref(), &schema.items)
+    else {
+        return;
+    };
+    let (field, word) = match items.type_.as_deref() {
+        Some("object") => {
+            ("x-kubernetes-map-type", items.x_kubernetes_map_type.as_deref().unwrap_or_default())
+        }
+        Some("array") => {
+            ("x-kubernetes-list-type", items.x_kubernetes_list_type.as_deref().unwrap_or("atomic"))
+        }
+        _ => return,
+    };
+    if word != "atomic" {
+        let detail = "must be atomic as item of a list with x-kubernetes-list-type=set";
+        errors.invalid(&path.child("items").child(field), word, detail);
     }
 }
 

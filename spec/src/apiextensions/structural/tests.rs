@@ -35,6 +35,12 @@ const LIMITS: &[(&str, &str, &str, &str)] = &[
         "Too many: 2: must have at most 1 item",
     ),
     (
+        "type: object, additionalProperties: false",
+        "{}",
+        "{a: 1}",
+        r#"Invalid value: "a": spec.v.a in body is a forbidden property"#,
+    ),
+    (
         "type: integer, multipleOf: 5",
         "10",
         "11",

@@ -157,3 +157,20 @@ fn versions_are_in_the_order_of_preference() {
     versions.sort_by_cached_key(|version| crate::apiextensions::preference(version));
     assert_eq!(versions, ["v10", "v2", "v1", "v11beta1", "v1beta2", "v1beta1", "v1alpha1", "foo"]);
 }
+
+#[test]
+fn a_schema_that_kubernetes_refuses_is_refused() {
+    let set = "{type: array, x-kubernetes-list-type: set, items: {type: object}}";
+    let keyed = "{type: array, x-kubernetes-list-type: map, x-kubernetes-list-map-keys: [k], \
+                 items: {type: object, required: [k], properties: {k: {type: object}}}}";
+    for (spec, words) in [
+        (set, "must be atomic"),
+        (keyed, "must be a scalar type"),
+        ("{type: object, x-kubernetes-preserve-unknown-fields: false}", "must be true or undefined"),
+        ("{type: object, $schema: x}", "$schema is not supported"),
+    ] {
+        let error = create::<CustomResourceDefinition>(&definition(spec)).unwrap_err().message;
+        assert!(error.contains(words), "{error}");
+    }
+    kind(&set.replace("type: object", "type: object, x-kubernetes-map-type: atomic"));
+}

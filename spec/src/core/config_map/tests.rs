@@ -74,7 +74,7 @@ fn a_config_map_is_a_row() {
         object.as_ref(),
         expect![[r#"
         Name: "c"
-        Data: "2"
+        Data: 2
         Age: "0s""#]],
     );
 }

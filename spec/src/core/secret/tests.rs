@@ -82,7 +82,7 @@ fn a_secret_is_a_row() {
         expect![[r#"
         Name: "s"
         Type: "Opaque"
-        Data: "1"
+        Data: 1
         Age: "0s""#]],
     );
     assert_eq!(object.field("type").as_deref(), Some("Opaque"));

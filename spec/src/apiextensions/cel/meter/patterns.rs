@@ -58,13 +58,13 @@ pub(super) fn call<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) 
     budget.take((subject.len() * (pattern.bytes / MATCHED_A_STEP)) as u64)?;
     let copy = |found: &str| CelString::from(found.to_owned());
     match function {
-        "matches" => Ok(CowVal::owned(CelBool::from(pattern.regex.is_match(subject)))),
-        "find" => Ok(CowVal::owned(copy(pattern.regex.find(subject).map_or("", |found| found.as_str())))),
+        "matches" => Ok(CowVal::owned(CelBool::from(pattern.is_match(subject)))),
+        "find" => {
+            Ok(CowVal::owned(copy(pattern.find_all(subject).next().map_or("", |found| found.as_str()))))
+        }
         _ => {
             let mut all: Vec<Box<dyn Val>> = Vec::new();
-            for (_, found) in
-                (0..number(&call.args, 3).unwrap_or(u64::MAX)).zip(pattern.regex.find_iter(subject))
-            {
+            for (_, found) in (0..number(&call.args, 3).unwrap_or(u64::MAX)).zip(pattern.find_all(subject)) {
                 // Each search may have read on to the end of the text.
                 budget.take(price::ITEM + price::of_bytes(subject.len() - found.start()))?;
                 all.push(Box::new(copy(found.as_str())));
