@@ -63,7 +63,7 @@ pub(crate) fn spawn_all(tasks: &mut JoinSet<&'static str>, shell: &Shell, feed: 
     starter.start(stateful_set::shell::StatefulSetController);
     starter.start(daemon_set::shell::DaemonSetController);
     starter.start(cron_job::shell::CronJobController::default());
-    starter.start(job::shell::JobController);
+    starter.start(job::shell::JobController::default());
     starter.start(volumes::claims::shell::ClaimController::default());
     starter.start(volumes::reclaim::shell::VolumeController);
     starter.start(volumes::ephemeral::EphemeralController);
@@ -72,7 +72,7 @@ pub(crate) fn spawn_all(tasks: &mut JoinSet<&'static str>, shell: &Shell, feed: 
     starter.start(endpoint_slice::shell::EndpointSliceController);
     starter.start(endpoint_mirror::EndpointMirror);
     starter.start(endpoints::shell::EndpointsController);
-    starter.start(load_balancer::LoadBalancers::default());
+    starter.start(load_balancer::LoadBalancers::new(store.clone()));
     starter.start(namespace::shell::NamespaceController::default());
     starter.start(namespace_defaults::NamespaceDefaults::new(root_ca_pem));
     starter.start(token_secrets::TokenSecrets::new(config.tokens.clone(), root_ca_pem));

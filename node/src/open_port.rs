@@ -21,6 +21,11 @@ use crate::traffic::{Stream, Traffic};
 const CONNECTIONS: usize = 512;
 /// Without a file descriptor left, accepting rests this long.
 const REST: Duration = Duration::from_millis(50);
+/// A port that another has is tried again this often,
+const RETRY: Duration = Duration::from_millis(250);
+/// and so many times: a load balancer soon gives way to a pod, and a program that keeps its port shall find it free when
+/// it restarts.
+const RETRIES: usize = 240;
 
 /// A port that is open. Dropping it closes the port and its connections.
 pub struct OpenPort {
@@ -90,6 +95,26 @@ impl OpenPort {
         });
         Ok(Self { _task: AbortOnDropHandle::new(tokio::spawn(carry)), _taking: Some(at.taking()) })
     }
+
+    /// What `open` opens: now, or within a minute if whoever has the port lets it go. The first failure is told.
+    pub fn when_free(
+        open: impl Fn() -> io::Result<Self> + Send + 'static,
+        tell: impl FnOnce(&io::Error),
+    ) -> Option<Self> {
+        match open().inspect_err(tell) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            opened => return opened.ok(),
+        }
+        let retry = async move {
+            for _ in 0..RETRIES {
+                tokio::time::sleep(RETRY).await;
+                if let Ok(_open) = open() {
+                    std::future::pending::<()>().await;
+                }
+            }
+        };
+        Some(Self { _task: AbortOnDropHandle::new(tokio::spawn(retry)), _taking: None })
+    }
 }
 
 async fn accept(listener: TcpListener, to: SocketAddr, way: Way, traffic: Arc<Traffic>) {
@@ -157,6 +182,24 @@ mod tests {
         };
         let (answer, ()) = tokio::join!(read_all(), answer);
         assert_eq!(answer.unwrap(), "here");
+    }
+
+    #[tokio::test]
+    async fn a_port_that_another_has_is_opened_when_it_is_let_go() {
+        // At an address of its own, where no other test takes the port meanwhile.
+        let other = std::net::TcpListener::bind("127.5.0.77:0").unwrap();
+        let (at, mut told) = (other.local_addr().unwrap(), None);
+        let open = move || OpenPort::open(at, at, Way::Here(LocalPods::default()), Arc::default());
+        let _open = OpenPort::when_free(open, |error| told = Some(error.kind()));
+        assert_eq!(told, Some(io::ErrorKind::AddrInUse));
+        drop(other);
+        let opened = async {
+            let mut tries = tokio::time::interval(REST);
+            while TcpStream::connect(at).await.is_err() {
+                tries.tick().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), opened).await.expect("the port is opened");
     }
 
     #[tokio::test]

@@ -60,7 +60,7 @@ pub(crate) struct Plan {
 pub(crate) struct Observed {
     /// Pods of the namespace that the set controls, and those without controller.
     pub(crate) pods: Vec<Arc<Pod>>,
-    /// The revisions that it controls.
+    /// The revisions that it controls, and those without controller.
     pub(crate) revisions: Vec<Arc<ControllerRevision>>,
     pub(crate) nodes: Vec<Arc<Node>>,
 }
@@ -85,8 +85,12 @@ pub(crate) fn plan(set: &DaemonSet, observed: Observed, now: Timestamp) -> Plan 
         let released = claim.release.into_iter().map(|pod| Action::Release { pod });
         return Plan { actions: adopted.chain(released).collect(), ..Plan::default() };
     }
+    let (owned, adoptions) = revisions::sort(&set.metadata, &spec.selector, observed.revisions);
+    if !adoptions.is_empty() {
+        return Plan { actions: adoptions.into_iter().map(Action::Revise).collect(), ..Plan::default() };
+    }
     let is_leaving = facts::is_terminating(&set.metadata);
-    let history = History::of(set, &spec.template, &observed.revisions);
+    let history = History::of(set, &spec.template, &owned);
     if let Some(change) = history.change.filter(|_| !is_leaving) {
         return Plan { actions: vec![Action::Revise(change)], ..Plan::default() };
     }
@@ -98,7 +102,7 @@ pub(crate) fn plan(set: &DaemonSet, observed: Observed, now: Timestamp) -> Plan 
     if !is_leaving {
         actions = step(set, spec, &sites, astray, &history.hash, now);
         if actions.is_empty() {
-            actions = forget(spec, &claim.owned, &history.hash, &observed.revisions);
+            actions = forget(spec, &claim.owned, &history.hash, &owned);
         }
     }
     let mut status = (set.status.as_ref() != Some(&status)).then_some(status);

@@ -14,6 +14,9 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 /// Labels, annotations and node selectors have this form in all upstream types.
 pub(crate) type StringMap = BTreeMap<String, String>;
 
+/// The longest name of an object: that of a DNS subdomain.
+const NAME_MAX_BYTES: usize = 253;
+
 /// The uid, or `""` for an object that was never stored.
 pub(crate) fn uid(meta: &ObjectMeta) -> &str {
     meta.uid.as_deref().unwrap_or_default()
@@ -22,6 +25,12 @@ pub(crate) fn uid(meta: &ObjectMeta) -> &str {
 /// The name, or `""` for an object whose name the server still has to make.
 pub(crate) fn name(meta: &ObjectMeta) -> &str {
     meta.name.as_deref().unwrap_or_default()
+}
+
+/// `<name>-<suffix>`, with as much of the name as fits. A dash may not follow a dot.
+pub(crate) fn suffixed(name: &str, suffix: &str) -> String {
+    let kept = name.get(..NAME_MAX_BYTES.saturating_sub(suffix.len() + 1)).unwrap_or(name);
+    format!("{}-{suffix}", kept.trim_end_matches('.'))
 }
 
 /// The namespace, or `""` for a cluster-scoped object.

@@ -170,7 +170,11 @@ impl<'a> Judged<'a> {
                         most = Some(wanted);
                     }
                 }
-                Err(failure) => failures.push(failure),
+                Err(failure) => {
+                    // Clients pair the metrics of spec and status by their places.
+                    statuses.push(MetricStatus::default());
+                    failures.push(failure);
+                }
             }
         }
         self.metrics = Some(statuses).filter(|statuses| !statuses.is_empty());

@@ -24,6 +24,7 @@ use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
+use self::backoff::Streak;
 use self::count::Tally;
 use self::status::{Happened, Verdict};
 use super::{claim, facts};
@@ -57,6 +58,8 @@ pub(crate) struct Plan {
     pub(crate) happened: Vec<Happened>,
     pub(crate) actions: Vec<Action>,
     pub(crate) again_after: Option<Duration>,
+    /// What to give the next plan, when it differs from what this one got.
+    pub(crate) streak: Option<Streak>,
 }
 
 impl Plan {
@@ -72,10 +75,11 @@ pub(crate) fn is_finished(job: &Job) -> bool {
 }
 
 /// The next step towards `job`. `pods` are those of the namespace that the Job controls, and those without controller.
-pub(crate) fn plan(job: &Job, pods: Vec<Arc<Pod>>, now: Timestamp) -> Plan {
+pub(crate) fn plan(job: &Job, pods: Vec<Arc<Pod>>, known: &Streak, now: Timestamp) -> Plan {
     let Some(spec) = &job.spec else { return Plan::default() };
     if spec.managed_by.as_deref().is_some_and(|manager| manager != OWN_CONTROLLER) {
-        return Plan::default();
+        // Pods and status are the manager's; the time to live holds all the same.
+        return after_the_end(job, spec, &[], now);
     }
     let nothing = LabelSelector::default();
     let claim = claim::sort(&job.metadata, spec.selector.as_ref().unwrap_or(&nothing), pods);
@@ -88,7 +92,9 @@ pub(crate) fn plan(job: &Job, pods: Vec<Arc<Pod>>, now: Timestamp) -> Plan {
         return after_the_end(job, spec, &claim.owned, now);
     }
     let tally = Tally::of(job, spec, &claim.owned);
-    advance(job, spec, tally, now)
+    let streak = known.with(&tally.ended, now);
+    let plan = advance(job, spec, tally, &streak, now);
+    Plan { streak: (streak != *known).then_some(streak), ..plan }
 }
 
 /// Pods that are still held are let go, and the Job goes itself when its time is over.
@@ -107,7 +113,7 @@ fn after_the_end(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], now: Timestamp) -
 }
 
 /// One step of a Job that has not ended.
-fn advance(job: &Job, spec: &JobSpec, tally: Tally, now: Timestamp) -> Plan {
+fn advance(job: &Job, spec: &JobSpec, tally: Tally, streak: &Streak, now: Timestamp) -> Plan {
     let mut status = tally.status.clone();
     let mut happened = Vec::new();
     let is_suspended = spec.suspend == Some(true);
@@ -118,7 +124,7 @@ fn advance(job: &Job, spec: &JobSpec, tally: Tally, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let pods = match (&verdict, is_suspended) {
         _ if facts::is_terminating(&job.metadata) => replace::Change::default(),
-        (Verdict::Runs, false) => replace::change(job, spec, &tally, now),
+        (Verdict::Runs, false) => replace::change(job, spec, &tally, streak, now),
         // Pods that are stopped on purpose have not failed.
         (Verdict::Runs, true) => replace::Change { dismissed: tally.active.clone(), ..Default::default() },
         // Those of a failed Job have.
@@ -127,10 +133,9 @@ fn advance(job: &Job, spec: &JobSpec, tally: Tally, now: Timestamp) -> Plan {
             replace::Change { dismissed: tally.active.clone(), ..Default::default() }
         }
     };
-    let created = pods.created.len();
     let deleted = pods.dismissed.len() + pods.stopped.len();
-    tally.fill(&mut status, created, deleted);
-    let is_quiet = tally.active.is_empty() && tally.terminating == 0 && tally.is_counted();
+    tally.fill(&mut status, deleted);
+    let is_quiet = tally.active.is_empty() && tally.terminating.is_empty() && tally.is_counted();
     status::conclude(&mut status, &verdict, is_quiet, now, &mut happened);
     // Once nothing is tried again, no count is needed.
     let is_over = verdict != Verdict::Runs || facts::is_terminating(&job.metadata);
@@ -141,7 +146,7 @@ fn advance(job: &Job, spec: &JobSpec, tally: Tally, now: Timestamp) -> Plan {
     if deleted > 0 {
         plan.actions.push(Action::Delete { pods: [pods.dismissed, pods.stopped].concat() });
     }
-    if created > 0 {
+    if !pods.created.is_empty() {
         plan.actions.push(Action::Create { pods: pods.created });
     }
     plan.again_after = facts::sooner(pods.again_after, status::deadline(spec, &status, now));

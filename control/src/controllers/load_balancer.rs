@@ -6,26 +6,40 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 
+use isopod_raft_store::Store;
 use isopod_spec::core::pod::host_ports::{self, HostPort};
 use isopod_spec::core::service::balancer::{self, Balancer};
 use isopod_spec::status::Status;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Pod, Service, ServicePort};
 
+use super::endpoint_slice::SERVICE_NAME;
 use super::facts;
 use super::node_lifecycle::shell::has_ready;
 use super::runner::{Controller, Planned, Shell};
 use crate::cache::{Change, ObjectKey, View};
 use crate::events::{Level, Occurrence, reference};
+use crate::membership::record::{Record, Roll};
 
 /// Addresses in one status: every node is sent each Service.
 const ADDRESSES_MAX: usize = 16;
+/// Ports below this are for the machine's own programs, such as ssh: a node would take them while those restart.
+const UNPRIVILEGED: i32 = 1024;
+/// All but these, which are what load balancers are for.
+const WEB_PORTS: [i32; 2] = [80, 443];
 
 /// Keeps `status.loadBalancer` of Services.
-#[derive(Debug, Default)]
 pub(crate) struct LoadBalancers {
+    /// Has the records of the members.
+    store: Store,
     /// Which Services, by uid, were told what: each reason is told once.
     told: HashSet<(String, String)>,
+}
+
+impl LoadBalancers {
+    pub(crate) fn new(store: Store) -> Self {
+        Self { store, told: HashSet::new() }
+    }
 }
 
 /// Statuses to write, and events.
@@ -43,7 +57,7 @@ struct Plan<'a> {
     pending: Vec<(&'a Service, String)>,
 }
 
-fn plan<'a>(services: &[&'a Service], nodes: &[&Node], pods: &[&Pod]) -> Plan<'a> {
+fn plan<'a>(services: &[&'a Service], nodes: &[&Node], pods: &[&Pod], members: &[Record]) -> Plan<'a> {
     let addresses: BTreeSet<IpAddr> = nodes.iter().filter_map(|node| address(node)).collect();
     let entry = |ip: &IpAddr| LoadBalancerIngress {
         ip: Some(ip.to_string()),
@@ -52,6 +66,10 @@ fn plan<'a>(services: &[&'a Service], nodes: &[&Node], pods: &[&Pod]) -> Plan<'a
     };
     let entries: Vec<_> = addresses.iter().take(ADDRESSES_MAX).map(entry).collect();
     let mut holders = Holders::new();
+    for member in members {
+        let holder = Holder("member", ObjectKey::new("", &member.name));
+        holders.extend(member_ports(member).map(|port| ((port, "TCP".to_owned()), holder.clone())));
+    }
     for &pod in pods {
         let holder = Holder("pod", ObjectKey::of(&pod.metadata));
         holders.extend(host_ports(pod).into_iter().map(|port| ((port.port, port.protocol), holder.clone())));
@@ -100,6 +118,11 @@ struct Holder(&'static str, ObjectKey);
 fn obstacle(service: &Service, holders: &Holders) -> Option<String> {
     let taken = |port: &ServicePort| {
         let (number, protocol) = (port.port, protocol(port));
+        if number < UNPRIVILEGED && !WEB_PORTS.contains(&number) {
+            return Some(format!(
+                "port {number} is left to the machines; choose 80, 443, or one from {UNPRIVILEGED} on"
+            ));
+        }
         let Holder(kind, holder) = holders.get(&(number, protocol.to_owned()))?;
         Some(format!("the {kind} {holder} has port {number}/{protocol} of the nodes; choose another port"))
     };
@@ -125,6 +148,13 @@ fn ports(service: &Service) -> impl Iterator<Item = &ServicePort> {
 /// The ports of a machine that a pod has or waits for. It comes first: it has no other way to be reached there.
 fn host_ports(pod: &Pod) -> BTreeSet<HostPort> {
     pod.spec.as_ref().filter(|_| !facts::is_finished(pod)).map(host_ports::of).unwrap_or_default()
+}
+
+/// The ports that a member needs to start again, which a node beside it would take while it is down.
+fn member_ports(member: &Record) -> impl Iterator<Item = i32> {
+    [&member.api_address, &member.peer_address]
+        .into_iter()
+        .filter_map(|at| at.rsplit_once(':')?.1.parse().ok())
 }
 
 fn protocol(port: &ServicePort) -> &str {
@@ -157,6 +187,11 @@ impl Controller for LoadBalancers {
                 let wanted = |pod: Option<&Pod>| pod.map(host_ports).unwrap_or_default();
                 wanted(delta.old.as_deref()) != wanted(delta.new.as_deref())
             }
+            // The endpoints of the API follow the members.
+            Change::EndpointSlice(delta) => delta.both().any(|slice| {
+                facts::namespace(&slice.metadata) == "default"
+                    && facts::label(&slice.metadata, SERVICE_NAME) == Some("kubernetes")
+            }),
             _ => false,
         };
         if may_differ {
@@ -172,7 +207,8 @@ impl Controller for LoadBalancers {
             return Planned::nothing();
         }
         let pods: Vec<&Pod> = view.pods.iter().map(|(_, pod)| &**pod).collect();
-        let Plan { changed, pending } = plan(&services, &nodes, &pods);
+        let members: Vec<Record> = Roll::of(&self.store).all(&self.store.snapshot()).into_values().collect();
+        let Plan { changed, pending } = plan(&services, &nodes, &pods, &members);
         let (told, mut news) = (std::mem::take(&mut self.told), Vec::new());
         for (service, message) in pending {
             let said = (facts::uid(&service.metadata).to_owned(), message.clone());

@@ -1,7 +1,7 @@
-//! Pods that nobody else removes: those bound to a node that is gone, and those that wait for a node although they are being
-//! deleted.
+//! Pods that nobody else removes: those bound to a node that is gone, those that wait for a node although they are being
+//! deleted, and the oldest of too many that have ended.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,11 +12,13 @@ use tokio::time::Instant;
 
 use super::runner::{Controller, Planned, Shell};
 use super::{facts, outcome};
-use crate::cache::{Change, ObjectKey, View};
+use crate::cache::{Change, Delta, ObjectKey, View};
 use crate::objects::DeleteOptions;
 
 /// A node that is missing for less than this may be on its way back: it may be registering anew.
 const MISSING: Duration = Duration::from_secs(40);
+/// So many ended pods are kept, as by Kubernetes' `--terminated-pod-gc-threshold`.
+const ENDED_MAX: usize = 12_500;
 
 /// What becomes of a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +46,33 @@ fn judge(pod: &Pod, node_missing: Option<Duration>) -> Verdict {
 pub(crate) struct PodCollector {
     /// Since when this member has missed a node.
     missing: HashMap<String, Instant>,
+    /// The ended pods that are kept, by when they were created.
+    ended: BTreeSet<(Option<Timestamp>, ObjectKey)>,
+    /// Those that were too many, until their deletion is seen.
+    surplus: HashSet<ObjectKey>,
+}
+
+impl PodCollector {
+    /// Keeps count of the ended pods; returns the one that is too many after this change.
+    fn count_ended(&mut self, delta: &Delta<Pod>) -> Option<ObjectKey> {
+        let place = |pod: &Option<Arc<Pod>>| {
+            let pod = pod
+                .as_ref()
+                .filter(|pod| facts::is_finished(pod) && !facts::is_terminating(&pod.metadata))?;
+            Some((pod.metadata.creation_timestamp.as_ref().map(|created| created.0), delta.key.clone()))
+        };
+        if let Some(old) = place(&delta.old) {
+            self.ended.remove(&old);
+            self.surplus.remove(&delta.key);
+        }
+        self.ended.insert(place(&delta.new)?);
+        if self.ended.len() <= ENDED_MAX {
+            return None;
+        }
+        let (_, oldest) = self.ended.pop_first()?;
+        self.surplus.insert(oldest.clone());
+        Some(oldest)
+    }
 }
 
 impl Controller for PodCollector {
@@ -53,6 +82,9 @@ impl Controller for PodCollector {
     fn wakes(&mut self, change: &Change, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
         match change {
             Change::Pod(delta) => {
+                if let Some(oldest) = self.count_ended(delta) {
+                    wake(oldest);
+                }
                 let Some(pod) = &delta.new else { return };
                 let node = facts::node_name(pod);
                 let is_homeless = node.is_some_and(|node| !view.nodes.contains(&ObjectKey::new("", node)));
@@ -70,6 +102,9 @@ impl Controller for PodCollector {
 
     fn plan(&mut self, key: &ObjectKey, view: &View, _now: Timestamp) -> Planned<Arc<Pod>> {
         let Some(pod) = view.pods.get(key) else { return Planned::nothing() };
+        if self.surplus.contains(key) {
+            return Planned { plan: Some(pod.clone()), again_after: None };
+        }
         let gone = facts::node_name(pod).filter(|node| !view.nodes.contains(&ObjectKey::new("", node)));
         let missing =
             gone.map(|node| self.missing.entry(node.to_owned()).or_insert_with(Instant::now).elapsed());
@@ -100,7 +135,9 @@ impl Controller for PodCollector {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::controllers::tests::stage::Stage;
     use k8s_openapi::api::core::v1::PodSpec;
+    use serde_json::json;
 
     #[test]
     fn pods_without_a_node_that_could_end_them_go() {
@@ -120,5 +157,31 @@ mod tests {
             pod.metadata.deletion_timestamp = leaving.then(|| facts::stamp(Timestamp::UNIX_EPOCH));
             assert_eq!(judge(&pod, missing), expected, "{node:?} {leaving} {missing:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_oldest_of_too_many_ended_pods_goes() {
+        let stage = Stage::new().await;
+        let spec = json!({"containers": [{"name": "c", "image": "i"}]});
+        let pod = json!({"metadata": {"name": "z", "namespace": "default"}, "spec": spec});
+        let mut oldest: Pod = stage.objects.create(serde_json::from_value(pod).unwrap()).await.unwrap();
+        let (key, view) = (ObjectKey::of(&oldest.metadata), stage.view().await);
+        oldest.status.get_or_insert_default().phase = Some("Failed".into());
+        let mut later = oldest.clone();
+        later.metadata.creation_timestamp = Some(facts::stamp(Timestamp::MAX));
+        let (later, mut collector) = (Arc::new(later), PodCollector::default());
+        let mut change = |name: &str, old: Option<&Arc<Pod>>, new: Option<&Arc<Pod>>| {
+            let delta = Delta { key: ObjectKey::new("default", name), old: old.cloned(), new: new.cloned() };
+            let mut woken = Vec::new();
+            collector.wakes(&Change::Pod(delta), &view, &mut |key| woken.push(key.name().to_owned()));
+            (woken, collector.plan(&key, &view, Timestamp::UNIX_EPOCH).plan.is_some())
+        };
+        change("z", None, Some(&Arc::new(oldest)));
+        for number in 1..ENDED_MAX {
+            change(&number.to_string(), None, Some(&later));
+        }
+        change("1", Some(&later), None);
+        assert_eq!(change("a", None, Some(&later)), (vec![], false));
+        assert_eq!(change("b", None, Some(&later)), (vec!["z".to_owned()], true));
     }
 }

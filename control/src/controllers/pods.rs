@@ -25,7 +25,7 @@ pub(crate) fn from_template<T: Resource>(template: PodTemplateSpec, owner: &T) -
     let metadata = metadata.unwrap_or_default();
     Pod {
         metadata: ObjectMeta {
-            generate_name: Some(format!("{}-", facts::name(owner.metadata()))),
+            generate_name: Some(facts::suffixed(facts::name(owner.metadata()), "")),
             namespace: owner.metadata().namespace.clone(),
             labels: metadata.labels,
             annotations: metadata.annotations,
@@ -93,9 +93,9 @@ impl<'a> Acting<'a> {
     }
 
     /// Creates pods in batches that double as long as they succeed, so that a template which the API refuses costs one
-    /// request and not five hundred. A name that is taken counts as created: the next plan sees what has it.
+    /// request and not five hundred. A name that is taken is an error too, but holds up no other pod.
     pub(crate) async fn create(&self, pods: Vec<Pod>) -> Result<(), Status> {
-        let mut left = pods.into_iter();
+        let (mut left, mut taken) = (pods.into_iter(), None);
         for size in slow_start(left.len()) {
             let batch: Vec<Pod> = left.by_ref().take(size).collect();
             let mut failure = None;
@@ -105,7 +105,7 @@ impl<'a> Acting<'a> {
                         let message = format!("Created pod: {}", facts::name(&pod.metadata));
                         self.tell(Level::Normal, "SuccessfulCreate", message);
                     }
-                    Err(status) if outcome::is_taken(&status) => {}
+                    Err(status) if outcome::is_taken(&status) => taken = Some(status),
                     Err(status) => failure = Some(status),
                 }
             }
@@ -118,7 +118,7 @@ impl<'a> Acting<'a> {
                 }
             }
         }
-        Ok(())
+        taken.map_or(Ok(()), Err)
     }
 
     /// Deletes pods.

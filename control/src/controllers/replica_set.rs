@@ -2,6 +2,7 @@
 //!
 //! [`plan`] is pure. ReplicationControllers are planned as the ReplicaSets they stand for ([`forms`]).
 
+mod backoff;
 mod forms;
 pub(crate) mod ranking;
 pub(crate) mod shell;
@@ -31,6 +32,8 @@ pub(crate) struct Observed {
     /// Active pods of sibling ReplicaSets (those with the same owner), this one's included: where they run matters
     /// for the choice of pods to delete.
     pub(crate) siblings: Vec<Arc<Pod>>,
+    /// So many of the missing pods are not made yet ([`backoff`]).
+    pub(crate) held_back: usize,
 }
 
 /// One write that brings the cluster nearer to the ReplicaSet.
@@ -65,7 +68,12 @@ pub(crate) fn plan(replica_set: &ReplicaSet, observed: Observed, now: Timestamp)
     if !facts::is_terminating(&replica_set.metadata) {
         let active: Vec<_> =
             claim.owned.iter().chain(&claim.adopt).filter(|pod| facts::is_active(pod)).collect();
-        actions.append(&mut resize(spec.replicas.unwrap_or(1), &active, &observed.siblings));
+        actions.append(&mut resize(
+            spec.replicas.unwrap_or(1),
+            &active,
+            &observed.siblings,
+            observed.held_back,
+        ));
     }
     let (status, again_after) = status::met(replica_set, &claim.owned, now);
     if !actions.is_empty() {
@@ -83,12 +91,13 @@ fn claim_actions(claim: &Claim<Pod>) -> Vec<Action> {
     adopted.chain(released).collect()
 }
 
-fn resize(wanted: i32, active: &[&Arc<Pod>], siblings: &[Arc<Pod>]) -> Vec<Action> {
+fn resize(wanted: i32, active: &[&Arc<Pod>], siblings: &[Arc<Pod>], held_back: usize) -> Vec<Action> {
     let wanted = usize::try_from(wanted).unwrap_or(0);
-    if active.len() < wanted {
-        return vec![Action::Create { count: (wanted - active.len()).min(PODS_PER_PASS) }];
+    let due = wanted.saturating_sub(active.len() + held_back);
+    if due > 0 {
+        return vec![Action::Create { count: due.min(PODS_PER_PASS) }];
     }
-    let surplus = (active.len() - wanted).min(PODS_PER_PASS);
+    let surplus = active.len().saturating_sub(wanted).min(PODS_PER_PASS);
     if surplus == 0 {
         return Vec::new();
     }

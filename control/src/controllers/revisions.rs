@@ -10,14 +10,14 @@ use isopod_spec::resource::Resource;
 use isopod_spec::status::Status;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use serde_json::{Value, json};
 
 use super::deployment::revision::template_hash;
 use super::pods::{Acting, controlled_by};
 use super::runner::Shell;
-use super::{facts, outcome};
+use super::{claim, facts, outcome};
 use crate::objects::DeleteOptions;
 
 /// Label of a pod: the revision that it was made from.
@@ -28,6 +28,8 @@ const NOT_COPIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// One write that brings the history up to date.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Change {
+    /// Takes over a revision that an earlier owner left behind.
+    Adopt(Arc<ControllerRevision>),
     /// Stores a template that was not there before.
     Create(Box<ControllerRevision>),
     /// Makes an old revision the newest: somebody went back to it.
@@ -72,6 +74,17 @@ impl History {
     }
 }
 
+/// Of the revisions that `owner` controls and those without controller: its own, and the adoptions that come before all else.
+pub(crate) fn sort(
+    owner: &ObjectMeta,
+    selector: &LabelSelector,
+    seen: Vec<Arc<ControllerRevision>>,
+) -> (Vec<Arc<ControllerRevision>>, Vec<Change>) {
+    let claim = claim::sort(owner, selector, seen);
+    // None is given up: pods may have been made from it.
+    ([claim.owned, claim.release].concat(), claim.adopt.into_iter().map(Change::Adopt).collect())
+}
+
 /// A patch of the owner that replaces its template with this one.
 fn patch(template: &PodTemplateSpec) -> Value {
     let mut template = serde_json::to_value(template).expect("a template has string keys only");
@@ -99,7 +112,7 @@ fn new_revision<T: Resource>(
     annotations.remove(NOT_COPIED);
     ControllerRevision {
         metadata: ObjectMeta {
-            name: Some(format!("{}-{hash}", facts::name(meta))),
+            name: Some(facts::suffixed(facts::name(meta), &hash)),
             namespace: meta.namespace.clone(),
             labels: Some(labels),
             annotations: Some(annotations).filter(|own| !own.is_empty()),
@@ -133,6 +146,7 @@ pub(crate) fn surplus(
 /// Carries a change out. A revision that an owner of the same name left behind is taken over.
 pub(crate) async fn apply(shell: &Shell, acting: &Acting<'_>, change: Change) -> Result<(), Status> {
     match change {
+        Change::Adopt(revision) => acting.adopt(&*revision).await,
         Change::Renumber(revision) => shell.objects.update(&*revision).await.map(drop),
         Change::Delete(revision) => {
             let meta = &revision.metadata;
@@ -201,7 +215,7 @@ mod tests {
                     let place = owned.iter_mut().find(|own| own.metadata.name == revision.metadata.name);
                     *place.unwrap() = Arc::from(revision);
                 }
-                Some(Change::Delete(_)) => panic!("finding a revision forgets none"),
+                Some(other) => panic!("finding a revision does not bring {other:?}"),
                 None => {}
             }
         }

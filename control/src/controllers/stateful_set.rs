@@ -56,7 +56,7 @@ pub(crate) struct Plan {
 pub(crate) struct Observed {
     /// Pods of the namespace that the set controls, and those without controller.
     pub(crate) pods: Vec<Arc<Pod>>,
-    /// The revisions that it controls.
+    /// The revisions that it controls, and those without controller.
     pub(crate) revisions: Vec<Arc<ControllerRevision>>,
     /// The claims of the namespace, if the set has any.
     pub(crate) claims: Vec<Arc<PersistentVolumeClaim>>,
@@ -85,12 +85,16 @@ pub(crate) fn plan(set: &StatefulSet, observed: Observed, now: Timestamp) -> Pla
     if !actions.is_empty() {
         return Plan { actions, ..Plan::default() };
     }
+    let (owned, adoptions) = revisions::sort(&set.metadata, &spec.selector, observed.revisions);
+    if !adoptions.is_empty() {
+        return Plan { actions: adoptions.into_iter().map(Action::Revise).collect(), ..Plan::default() };
+    }
     let is_leaving = facts::is_terminating(&set.metadata);
-    let history = History::of(set, &spec.template, &observed.revisions);
+    let history = History::of(set, &spec.template, &owned);
     if let Some(change) = history.change.filter(|_| !is_leaving) {
         return Plan { actions: vec![Action::Revise(change)], ..Plan::default() };
     }
-    let versions = versions(set, spec, history.name, &observed.revisions);
+    let versions = versions(set, spec, history.name, &owned);
     let members = Members::of(set, spec, claim.owned, now);
     let mut actions = if is_leaving { Vec::new() } else { step(set, spec, &members, &versions) };
     if !is_leaving {
@@ -98,7 +102,7 @@ pub(crate) fn plan(set: &StatefulSet, observed: Observed, now: Timestamp) -> Pla
     }
     let status = status::of(set, &members, &versions);
     if actions.is_empty() && !is_leaving {
-        actions = forget(spec, &members, &status, &observed.revisions);
+        actions = forget(spec, &members, &status, &owned);
     }
     let mut status = (set.status.as_ref() != Some(&status)).then_some(status);
     let if_failed = status.take_if(|_| !actions.is_empty());

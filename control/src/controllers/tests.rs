@@ -3,6 +3,7 @@
 mod budgets;
 mod cluster;
 mod corners;
+mod custom;
 pub(super) mod stage;
 
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};

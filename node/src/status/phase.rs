@@ -138,5 +138,5 @@ fn by_policy(pod: &PodState, init: &[ContainerStatus], main: &[ContainerStatus])
 
 /// A pod has not ended before its sidecars, which end last.
 fn sidecar_runs(pod: &PodState) -> bool {
-    pod.containers.iter().any(|container| container.role == Role::Sidecar && container.is_up())
+    pod.containers.iter().any(|container| container.role == Role::Sidecar && container.runs_as().is_some())
 }

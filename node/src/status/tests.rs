@@ -144,6 +144,10 @@ fn a_pod_ends_with_its_last_sidecar() {
     let mut pod = pod(spec);
     pod.containers[0].started = true;
     pod.containers[1].phase = ended(0, "Completed");
+    // Also while it is looked for, after a restart of the agent.
+    pod.containers[0].resumes = Some(Running { id: "docker://1".into(), started_at: at(1) });
+    assert_eq!(status_at(&pod, 3).phase.as_deref(), Some("Running"));
+    pod.containers[0].resumes = None;
     for (phase, want) in [(running(), "Running"), (ended(137, "Error"), "Succeeded")] {
         pod.containers[0].phase = phase;
         assert_eq!(status_at(&pod, 3).phase.as_deref(), Some(want));

@@ -52,6 +52,7 @@ impl Controller for DaemonSetController {
         let uid = facts::uid(&set.metadata);
         let pods = view.pods.controlled_by(uid).chain(view.pods.orphans(key.namespace()));
         let revisions = view.controller_revisions.controlled_by(uid);
+        let revisions = revisions.chain(view.controller_revisions.orphans(key.namespace()));
         let observed = Observed {
             pods: pods.cloned().collect(),
             revisions: revisions.cloned().collect(),

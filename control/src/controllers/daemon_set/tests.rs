@@ -120,7 +120,9 @@ impl World {
             Action::Revise(revisions::Change::Delete(revision)) => {
                 self.revisions.retain(|own| own.metadata.name != revision.metadata.name);
             }
-            Action::Adopt { .. } | Action::Release { .. } => panic!("all pods are the set's"),
+            Action::Adopt { .. } | Action::Release { .. } | Action::Revise(revisions::Change::Adopt(_)) => {
+                panic!("all is the set's")
+            }
         }
     }
 

@@ -112,7 +112,7 @@ pub(super) fn new_replica_set(deployment: &Deployment, number: i64) -> ReplicaSe
     let owner = facts::controller_reference("apps/v1", "Deployment", &deployment.metadata);
     let mut replica_set = ReplicaSet {
         metadata: ObjectMeta {
-            name: Some(format!("{}-{hash}", facts::name(&deployment.metadata))),
+            name: Some(facts::suffixed(facts::name(&deployment.metadata), &hash)),
             namespace: deployment.metadata.namespace.clone(),
             labels: Some(labels),
             owner_references: Some(vec![owner]),

@@ -105,6 +105,20 @@ fn more_load_asks_for_more_pods() {
 }
 
 #[test]
+fn a_metric_that_fails_keeps_its_place_in_the_status() {
+    let target = json!({"type": "Utilization", "averageUtilization": 50});
+    let metric = |name: &str| json!({"type": "Resource", "resource": {"name": name, "target": target}});
+    let both = autoscaler(json!({"metrics": [metric("cpu"), metric("memory")]}));
+    let mut seen = observed(&[Some(50)], at(BEGIN));
+    let container = &mut Arc::make_mut(&mut seen.pods[0]).spec.as_mut().unwrap().containers[0];
+    container.resources.as_mut().unwrap().requests.as_mut().unwrap().remove("cpu");
+    let metrics = plan(&both, &seen, &History::default(), at(BEGIN)).status.current_metrics.unwrap();
+    let names: Vec<_> =
+        metrics.iter().map(|own| own.resource.as_ref().map(|own| own.name.as_str())).collect();
+    assert_eq!(names, [None, Some("memory")]);
+}
+
+#[test]
 fn what_a_pod_uses_at_its_start_asks_for_nothing() {
     let now = at(BEGIN);
     let mut seen = observed(&[Some(100), Some(500)], now);

@@ -1,5 +1,6 @@
 //! How long a Job waits after failures before it tries again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,15 +13,38 @@ use crate::controllers::facts;
 /// The wait after the first failure; it doubles with each one more.
 const FIRST: Duration = Duration::from_secs(10);
 const LONGEST: Duration = Duration::from_secs(600);
+/// After so many failures the wait is the longest.
+const FAILURES_MAX: usize = 7;
 
-/// How much longer to wait, judged by the ended pods that are still there: the failures since the last success count.
-pub(super) fn wait(ended: &[Arc<Pod>], now: Timestamp) -> Option<Duration> {
-    let succeeded = |pod: &&Arc<Pod>| facts::phase(pod) == "Succeeded";
-    let last_success = ended.iter().filter(succeeded).map(|pod| ended_at(pod, now)).max();
-    let failures = ended.iter().filter(|pod| !succeeded(pod)).map(|pod| ended_at(pod, now));
-    let failures: Vec<Timestamp> =
-        failures.filter(|failed| last_success.is_none_or(|success| *failed > success)).collect();
-    wait_after(*failures.iter().max()?, failures.len(), now)
+/// A Job's failures since its last success, ignored ones too. Remembered from plan to plan, for pods may be deleted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Streak {
+    last_success: Option<Timestamp>,
+    /// When the last pods failed, by uid.
+    failures: BTreeMap<String, Timestamp>,
+}
+
+impl Streak {
+    /// The streak with these pods' ends in it. A pod that is known already changes nothing.
+    pub(super) fn with(&self, ended: &[Arc<Pod>], now: Timestamp) -> Streak {
+        let Streak { mut last_success, mut failures } = self.clone();
+        for pod in ended {
+            let time = ended_at(pod, now);
+            if facts::phase(pod) == "Succeeded" {
+                last_success = last_success.max(Some(time));
+            } else {
+                failures.entry(facts::uid(&pod.metadata).to_owned()).or_insert(time);
+            }
+        }
+        let mut since: Vec<_> = failures.into_iter().filter(|(_, time)| Some(*time) > last_success).collect();
+        since.sort_by_key(|(_, time)| *time);
+        Streak { last_success, failures: since.into_iter().rev().take(FAILURES_MAX).collect() }
+    }
+
+    /// How much longer to wait.
+    pub(super) fn wait(&self, now: Timestamp) -> Option<Duration> {
+        wait_after(*self.failures.values().max()?, self.failures.len(), now)
+    }
 }
 
 /// How much longer to wait after the last of so many failures.

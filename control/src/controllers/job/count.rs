@@ -23,9 +23,9 @@ pub(super) struct Tally {
     pub(super) status: JobStatus,
     /// Pods that run or will.
     pub(super) active: Vec<Arc<Pod>>,
-    /// How many are on their way out and have not ended yet.
-    pub(super) terminating: usize,
-    /// Pods that have ended, in any way, and are still there.
+    /// Pods that are on their way out and have not ended yet.
+    pub(super) terminating: Vec<Arc<Pod>>,
+    /// Pods that have ended, in any way, and are still there; none that the Job has dismissed.
     pub(super) ended: Vec<Arc<Pod>>,
     /// Ended pods that are noted, and may go.
     pub(super) untrack: Vec<Arc<Pod>>,
@@ -54,7 +54,7 @@ impl Tally {
             tries: Tries::of(spec, pods),
             held: Vec::new(),
             active: Vec::new(),
-            terminating: 0,
+            terminating: Vec::new(),
             ended: Vec::new(),
             untrack: Vec::new(),
             fails_job: None,
@@ -79,16 +79,16 @@ impl Tally {
     fn sort(&mut self, pod: &Arc<Pod>, spec: &JobSpec) {
         let leaves = facts::is_terminating(&pod.metadata);
         if leaves && !facts::is_finished(pod) && !is_removed(pod) {
-            self.terminating += 1;
+            self.terminating.push(pod.clone());
         }
         match end_of(pod, spec) {
             Some(end) if is_tracked(pod) => {
                 self.ended.push(pod.clone());
                 self.note(pod, end, spec);
             }
-            Some(_) if facts::is_finished(pod) => self.ended.push(pod.clone()),
+            Some(_) if !leaves => self.ended.push(pod.clone()),
             None if !leaves => self.active.push(pod.clone()),
-            // Told to go by the Job itself, or not to be judged yet.
+            // Told to go by the Job itself, noted before, or not to be judged yet.
             Some(_) | None => {}
         }
     }
@@ -131,7 +131,7 @@ impl Tally {
     /// Whether the number of a failed pod has its next pod still to come; gives the number up after its last failure.
     fn is_tried_again(&mut self, pod: &Pod, verdict: &PolicyVerdict, spec: &JobSpec) -> bool {
         let known = spec.completions.unwrap_or(0);
-        let index = indexes::of(pod).filter(|index| *index < known && !self.completed.contains(*index));
+        let index = indexes::of(pod).filter(|index| *index < known && self.is_open(*index));
         let Some(index) = index.filter(|_| self.tries.is_newest(pod)) else { return false };
         let is_last = match verdict {
             PolicyVerdict::Ignored => false,
@@ -183,12 +183,12 @@ impl Tally {
             && self.noted().is_none_or(|noted| none(&noted.succeeded) && none(&noted.failed))
     }
 
-    /// Fills in how many pods there are once so many more are created and deleted.
-    pub(super) fn fill(&self, status: &mut JobStatus, created: usize, deleted: usize) {
+    /// Fills in how many pods there are once so many are deleted. New ones count when they are seen: they may be refused.
+    pub(super) fn fill(&self, status: &mut JobStatus, deleted: usize) {
         let ready = self.active.iter().filter(|pod| facts::is_ready(pod)).count();
-        status.active = count((self.active.len() + created).saturating_sub(deleted));
+        status.active = count(self.active.len().saturating_sub(deleted));
         status.ready = Some(i32::try_from(ready).unwrap_or(i32::MAX));
-        status.terminating = Some(i32::try_from(self.terminating).unwrap_or(i32::MAX));
+        status.terminating = Some(i32::try_from(self.terminating.len()).unwrap_or(i32::MAX));
         status.uncounted_terminated_pods.get_or_insert_default();
     }
 }

@@ -9,8 +9,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
 
+use super::backoff::Streak;
 use super::count::{Tally, replaces_only_ended};
-use super::{TRACKING, backoff, indexes};
+use super::{TRACKING, indexes};
 use crate::controllers::replica_set::ranking;
 use crate::controllers::{facts, pods};
 
@@ -32,7 +33,7 @@ pub(super) struct Change {
 }
 
 /// Brings the number of pods that run at once to what the Job wants now.
-pub(super) fn change(job: &Job, spec: &JobSpec, tally: &Tally, now: Timestamp) -> Change {
+pub(super) fn change(job: &Job, spec: &JobSpec, tally: &Tally, streak: &Streak, now: Timestamp) -> Change {
     let wanted = wanted(spec, tally);
     let (mut kept, mut dismissed) =
         if is_indexed(spec) { split_by_index(spec, tally) } else { (tally.active.clone(), Vec::new()) };
@@ -41,14 +42,14 @@ pub(super) fn change(job: &Job, spec: &JobSpec, tally: &Tally, now: Timestamp) -
         dismissed.extend(kept.drain(..kept.len() - wanted));
         return Change { dismissed, ..Change::default() };
     }
-    let leaving = if replaces_only_ended(spec) { tally.terminating } else { 0 };
-    let missing = wanted.saturating_sub(kept.len() + leaving).min(PODS_PER_PASS);
+    let leaving = if replaces_only_ended(spec) { tally.terminating.as_slice() } else { &[] };
+    let missing = wanted.saturating_sub(kept.len() + leaving.len()).min(PODS_PER_PASS);
     if missing == 0 {
         return Change { dismissed, ..Change::default() };
     }
     // Where failures are limited by number, each number rests by itself.
     let wait = match spec.backoff_limit_per_index {
-        None => backoff::wait(&tally.ended, now),
+        None => streak.wait(now),
         Some(_) => None,
     };
     if wait.is_some() {
@@ -58,7 +59,7 @@ pub(super) fn change(job: &Job, spec: &JobSpec, tally: &Tally, now: Timestamp) -
         let created = (0..missing).map(|_| new_pod(job, spec)).collect();
         return Change { created, dismissed, ..Change::default() };
     }
-    let taken: BTreeSet<i32> = kept.iter().filter_map(|pod| indexes::of(pod)).collect();
+    let taken: BTreeSet<i32> = kept.iter().chain(leaving).filter_map(|pod| indexes::of(pod)).collect();
     let (mut created, mut again_after) = (Vec::new(), None);
     for index in tally.open(spec.completions.unwrap_or(0)).filter(|index| !taken.contains(index)) {
         if created.len() == missing {

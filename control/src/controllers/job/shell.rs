@@ -1,5 +1,6 @@
 //! The Job controller: what wakes it, what it looks at, how its plans are carried out.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
@@ -10,7 +11,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
-use super::{Action, Plan, TRACKING, is_tracked, plan};
+use super::{Action, Plan, Streak, TRACKING, is_tracked, plan};
 use crate::cache::{Change, ObjectKey, View};
 use crate::controllers::pods::Acting;
 use crate::controllers::runner::{Controller, Planned, Shell};
@@ -22,7 +23,10 @@ const LEFT_BEHIND: &str = "";
 
 /// Runs Jobs.
 #[derive(Debug, Default)]
-pub(crate) struct JobController;
+pub(crate) struct JobController {
+    /// By the Job's uid. Lost with the leadership: then the pods that are still there tell.
+    streaks: HashMap<String, Streak>,
+}
 
 /// What to do about a Job, or about pods that have none any more.
 #[derive(Debug)]
@@ -40,7 +44,10 @@ impl Controller for JobController {
             Change::Job(delta) => {
                 wake(delta.key.clone());
                 let uid = |job: &Option<Arc<Job>>| job.as_ref().map(|job| job.metadata.uid.clone());
-                if delta.old.is_some() && uid(&delta.old) != uid(&delta.new) {
+                if let Some(old) = &delta.old
+                    && uid(&delta.old) != uid(&delta.new)
+                {
+                    self.streaks.remove(facts::uid(&old.metadata));
                     wake(ObjectKey::new(delta.key.namespace(), LEFT_BEHIND));
                 }
             }
@@ -59,9 +66,11 @@ impl Controller for JobController {
             return let_go(key.namespace(), view);
         }
         let Some(job) = view.jobs.get(key) else { return Planned::nothing() };
-        let controlled = view.pods.controlled_by(facts::uid(&job.metadata));
+        let uid = facts::uid(&job.metadata);
+        let controlled = view.pods.controlled_by(uid);
         let pods = controlled.chain(view.pods.orphans(key.namespace())).cloned().collect();
-        let plan = plan(job, pods, now);
+        let mut plan = plan(job, pods, self.streaks.get(uid).unwrap_or(&Streak::default()), now);
+        self.streaks.extend(plan.streak.take().map(|streak| (uid.to_owned(), streak)));
         let again_after = plan.again_after;
         let plan = (!plan.is_met()).then(|| Task::Advance { job: job.clone(), plan: Box::new(plan) });
         Planned { plan, again_after }

@@ -1,5 +1,6 @@
 //! Jobs: which pods come and go, what is counted, how Jobs end.
 
+mod leaving;
 mod policy;
 
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, Time};
 use proptest::prelude::*;
 
-use super::{Action, Plan, TRACKING, facts, is_finished, is_tracked, plan};
+use super::{Action, Plan, Streak, TRACKING, facts, is_finished, is_tracked, plan};
 
 /// What a Job's pods find out over time: a cluster that carries out plans, and lets pods end as told.
 struct World {
@@ -27,6 +28,7 @@ struct World {
     now: i64,
     told: Vec<&'static str>,
     is_deleted: bool,
+    streak: Streak,
 }
 
 fn job(change: impl FnOnce(&mut JobSpec)) -> World {
@@ -47,7 +49,8 @@ fn job(change: impl FnOnce(&mut JobSpec)) -> World {
     let metadata =
         ObjectMeta { name: Some("pi".into()), uid: Some("job-uid".into()), ..ObjectMeta::default() };
     let job = Job { metadata, spec: Some(spec), status: Some(JobStatus::default()) };
-    World { job, pods: Vec::new(), created: 0, now: 10_000, told: Vec::new(), is_deleted: false }
+    let streak = Streak::default();
+    World { job, pods: Vec::new(), created: 0, now: 10_000, told: Vec::new(), is_deleted: false, streak }
 }
 
 impl World {
@@ -56,14 +59,18 @@ impl World {
     }
 
     fn plan(&self) -> Plan {
-        plan(&self.job, self.pods.iter().cloned().map(Arc::new).collect(), self.time())
+        plan(&self.job, self.pods.iter().cloned().map(Arc::new).collect(), &self.streak, self.time())
     }
 
     /// Plans and carries out until nothing is left to do; what to wait for then.
     fn settle(&mut self) -> Option<Duration> {
         for _ in 0..20 {
-            let plan = self.plan();
+            let mut plan = self.plan();
+            if let Some(streak) = plan.streak.take() {
+                self.streak = streak;
+            }
             if plan.is_met() {
+                assert_eq!(self.plan(), plan, "what is remembered is at rest too");
                 return plan.again_after;
             }
             self.carry_out(plan);
@@ -103,7 +110,7 @@ impl World {
     }
 
     fn delete(&mut self, pod: &Pod) {
-        let time = Time(self.time());
+        let time = Time(self.time() + Duration::from_secs(30));
         self.change(pod, |pod| {
             pod.metadata.deletion_timestamp = Some(time.clone());
             pod.metadata.deletion_grace_period_seconds = Some(30);
@@ -112,8 +119,10 @@ impl World {
 
     /// The nodes end what was told to go.
     fn reap(&mut self) {
+        let time = Time(self.time());
         for pod in &mut self.pods {
             if facts::is_terminating(&pod.metadata) {
+                pod.metadata.deletion_timestamp = Some(time.clone());
                 pod.metadata.deletion_grace_period_seconds = Some(0);
             }
         }
@@ -406,26 +415,6 @@ fn fewer_pods_at_once_are_no_failures() {
 }
 
 #[test]
-fn a_deleted_pod_is_a_failure_and_replaced_at_once_or_when_it_has_ended() {
-    for (policy, replaced) in [("TerminatingOrFailed", true), ("Failed", false)] {
-        let mut world = job(|spec| spec.pod_replacement_policy = Some(policy.into()));
-        world.settle();
-        let pod = world.pods[0].clone();
-        world.delete(&pod);
-        world.settle();
-        world.now += 10;
-        world.settle();
-        assert_eq!(world.created == 2, replaced, "{policy}");
-        assert_eq!(world.status().terminating, Some(1), "{policy}");
-        world.reap();
-        world.settle();
-        world.now += 10;
-        world.settle();
-        assert_eq!((world.created, world.counts()), (2, (1, 0, 1)), "{policy}");
-    }
-}
-
-#[test]
 fn a_finished_job_goes_when_its_time_is_over_and_others_are_not_ours() {
     let mut world = job(|spec| spec.ttl_seconds_after_finished = Some(100));
     world.settle();
@@ -435,11 +424,14 @@ fn a_finished_job_goes_when_its_time_is_over_and_others_are_not_ours() {
     assert_eq!(world.plan().actions, [Action::DeleteJob]);
     let foreign = job(|spec| spec.managed_by = Some("example.com/queue".into()));
     assert_eq!(foreign.plan(), Plan::default());
+    world.job.spec.as_mut().unwrap().managed_by = Some("example.com/queue".into());
+    assert_eq!(world.plan().actions, [Action::DeleteJob], "whoever ran it");
 }
 
 #[test]
 fn new_pods_are_held_until_they_are_counted() {
     let mut world = job(|_| {});
+    assert_eq!(world.plan().status.unwrap().active, None, "the pod may be refused");
     world.settle();
     assert_eq!(world.pods[0].metadata.finalizers, Some(vec![TRACKING.to_owned()]));
     world.end(0);

@@ -12,7 +12,7 @@ use k8s_openapi::api::batch::v1::JobSpec;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::policy::{self, Verdict};
-use super::{backoff, indexes};
+use super::{backoff, indexes, is_tracked};
 use crate::controllers::facts;
 
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
@@ -46,11 +46,11 @@ pub(super) struct Tries {
 }
 
 impl Tries {
-    /// Finds the newest pods.
+    /// Finds the newest pods that are held: one that the Job has dismissed was no try.
     pub(super) fn of(spec: &JobSpec, pods: &[Arc<Pod>]) -> Tries {
         let mut newest: BTreeMap<i32, Arc<Pod>> = BTreeMap::new();
         if spec.backoff_limit_per_index.is_some() {
-            for pod in pods {
+            for pod in pods.iter().filter(|pod| is_tracked(pod)) {
                 let Some(index) = indexes::of(pod) else { continue };
                 let is_newer = |known: &Arc<Pod>| Failures::before(known).all() < Failures::before(pod).all();
                 if newest.get(&index).is_none_or(is_newer) {

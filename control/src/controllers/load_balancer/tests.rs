@@ -22,7 +22,7 @@ fn service(name: &str, second: u8, more: &Value) -> Service {
 /// Carries out the plan, after which there is nothing to do; returns what was written, and what was said.
 fn settle(services: &mut [Service], nodes: &[Node]) -> (Vec<String>, String) {
     let nodes: Vec<&Node> = nodes.iter().collect();
-    let Plan { changed, pending } = plan(&services.iter().collect::<Vec<_>>(), &nodes, &[]);
+    let Plan { changed, pending } = plan(&services.iter().collect::<Vec<_>>(), &nodes, &[], &[]);
     let said = pending.into_iter().map(|(_, why)| why).collect();
     let mut written = Vec::new();
     for new in changed {
@@ -31,7 +31,7 @@ fn settle(services: &mut [Service], nodes: &[Node]) -> (Vec<String>, String) {
         let index = services.iter().position(|old| old.metadata == new.metadata).unwrap();
         services[index] = new;
     }
-    assert!(plan(&services.iter().collect::<Vec<_>>(), &nodes, &[]).changed.is_empty(), "a fixed point");
+    assert!(plan(&services.iter().collect::<Vec<_>>(), &nodes, &[], &[]).changed.is_empty(), "a fixed point");
     (written, said)
 }
 
@@ -56,7 +56,7 @@ fn a_port_goes_to_the_oldest_service_that_can_have_it() {
         "n/b has port 80/TCP of the nodes; choose another port. Its nodePort works all the same: 30001";
     for (of_older, written, said) in [
         (json!({}), vec![older], taken),
-        (json!({"ports": [{"port": 81}]}), vec![older, younger], ""),
+        (json!({"ports": [{"port": 443}]}), vec![older, younger], ""),
         (json!({"ports": [{"port": 80, "protocol": "UDP"}]}), vec![older, younger], ""),
         (json!({"ports": [{"port": 30002, "nodePort": 30002}]}), vec![older, younger], ""),
         (json!({"ports": [{"port": 80}, {"port": 30001}]}), vec![younger], "n/a has port 30001/TCP"),
@@ -94,8 +94,29 @@ fn a_port_of_the_machine_stays_with_a_pod_that_wants_it() {
             json!({"containers": [{"name": "c", "ports": [{"containerPort": 1, "hostPort": host_port}]}]});
         let pod =
             json!({"metadata": {"namespace": "n", "name": "p"}, "spec": spec, "status": {"phase": phase}});
-        let Plan { changed, pending } = plan(&[&service], &[&node], &[&serde_json::from_value(pod).unwrap()]);
+        let Plan { changed, pending } =
+            plan(&[&service], &[&node], &[&serde_json::from_value(pod).unwrap()], &[]);
         assert_eq!(changed.is_empty(), is_pending);
         assert_eq!(pending.iter().any(|(_, why)| why.contains("the pod n/p has port 80/TCP")), is_pending);
+    }
+}
+
+#[test]
+fn ports_of_members_and_of_the_machine_s_own_programs_go_to_no_service() {
+    let member = json!({"name": "m", "apiAddress": "m.example:6443", "peerAddress": "[::1]:6444"});
+    let (members, node) = ([serde_json::from_value(member).unwrap()], node("127.0.0.1", "True"));
+    for (port, protocol, said) in [
+        (6443, "TCP", Some("m has port 6443/TCP")),
+        (6444, "TCP", Some("m has port 6444/TCP")),
+        (6444, "UDP", None),
+        (22, "TCP", Some("port 22 is left to the machines")),
+        (53, "UDP", Some("port 53 is left to the machines")),
+        (443, "TCP", None),
+        (1024, "TCP", None),
+    ] {
+        let service = service("a", 0, &json!({"ports": [{"port": port, "protocol": protocol}]}));
+        let Plan { changed, pending } = plan(&[&service], &[&node], &[], &members);
+        assert_eq!(changed.is_empty(), said.is_some(), "{port}/{protocol}");
+        assert!(said.is_none_or(|said| pending[0].1.contains(said)), "{pending:?}");
     }
 }

@@ -1,6 +1,7 @@
 //! The controller of ReplicaSets and ReplicationControllers: what wakes it, what it looks at, how its plans are carried
 //! out.
 
+use std::collections::HashMap;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::Pod;
 
+use super::backoff::{Backoff, is_early_loss};
 use super::{Action, Observed, Plan, new_pod, plan, status};
 use crate::cache::{Cached, Change, Delta, ObjectKey, View};
 use crate::controllers::facts;
@@ -33,11 +35,30 @@ pub(crate) trait Replicated: Cached {
 
 /// Keeps the pods of a kind of sets.
 #[derive(Debug)]
-pub(crate) struct ReplicaSetController<T = ReplicaSet>(PhantomData<fn() -> T>);
+pub(crate) struct ReplicaSetController<T = ReplicaSet> {
+    /// Of the sets that have lost a young pod since their spec last changed.
+    backoffs: HashMap<ObjectKey, Backoff>,
+    kind: PhantomData<fn() -> T>,
+}
 
 impl<T> Default for ReplicaSetController<T> {
     fn default() -> Self {
-        ReplicaSetController(PhantomData)
+        ReplicaSetController { backoffs: HashMap::new(), kind: PhantomData }
+    }
+}
+
+impl<T: Replicated> ReplicaSetController<T> {
+    /// Notes it if a set has lost a young pod by this change.
+    fn note_loss(&mut self, delta: &Delta<Pod>, view: &View) {
+        let new = delta.new.as_deref();
+        let Some(old) = delta.old.as_deref().filter(|_| !new.is_some_and(facts::is_active)) else { return };
+        let Some(owner) = facts::controller_of(&old.metadata) else { return };
+        let key = ObjectKey::new(delta.key.namespace(), &owner.name);
+        let set = T::shelf(view).get(&key).filter(|set| facts::uid(set.metadata()) == owner.uid);
+        let now = Timestamp::now();
+        if set.is_some_and(|set| is_early_loss(&T::as_replica_set(set), old, new, now)) {
+            self.backoffs.entry(key).or_default().lose(now);
+        }
     }
 }
 
@@ -55,8 +76,14 @@ impl<T: Replicated> Controller for ReplicaSetController<T> {
 
     fn wakes(&mut self, change: &Change, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
         if let Some(delta) = T::delta(change) {
+            let [old, new] = [&delta.old, &delta.new]
+                .map(|set| set.as_ref().map(|set| (&set.metadata().uid, set.metadata().generation)));
+            if old != new {
+                self.backoffs.remove(&delta.key);
+            }
             wake(delta.key.clone());
         } else if let Change::Pod(delta) = change {
+            self.note_loss(delta, view);
             delta.both().for_each(|pod| wake_owners::<T>(pod, view, wake));
         }
     }
@@ -67,10 +94,12 @@ impl<T: Replicated> Controller for ReplicaSetController<T> {
         let controlled = view.pods.controlled_by(facts::uid(&replica_set.metadata));
         let pods: Vec<Arc<Pod>> = controlled.chain(view.pods.orphans(key.namespace())).cloned().collect();
         let siblings = siblings(&replica_set, &pods, view);
-        let mut plan = plan(&replica_set, Observed { pods, siblings }, now);
+        let (held_back, wait) = self.backoffs.get(key).and_then(|backoff| backoff.holds(now)).unzip();
+        let mut plan =
+            plan(&replica_set, Observed { pods, siblings, held_back: held_back.unwrap_or(0) }, now);
         // Not every kind has a place for all that a ReplicaSet's status says.
         plan.status = plan.status.filter(|status| object.with_status(status.clone()) != **object);
-        let again_after = plan.again_after;
+        let again_after = facts::sooner(plan.again_after, wait);
         let is_met = plan.actions.is_empty() && plan.status.is_none();
         let plan = (!is_met).then(|| Job { object: object.clone(), replica_set, plan });
         Planned { plan, again_after }

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::shell::ReplicaSetController;
 use super::{Action, Observed, facts, new_pod, plan, pods, status};
-use crate::cache::ObjectKey;
+use crate::cache::{Change, Delta, ObjectKey};
 use crate::controllers::runner::Controller;
 use crate::controllers::tests::stage::Stage;
 use crate::objects::DeleteOptions;
@@ -83,7 +83,7 @@ fn with(mut pod: Pod, change: impl FnOnce(&mut Pod)) -> Arc<Pod> {
 }
 
 fn actions(replicas: i32, pods: &[Arc<Pod>]) -> Vec<Action> {
-    let observed = Observed { pods: pods.to_vec(), siblings: pods.to_vec() };
+    let observed = Observed { pods: pods.to_vec(), siblings: pods.to_vec(), held_back: 0 };
     plan(&replica_set(replicas), observed, now()).actions
 }
 
@@ -101,6 +101,43 @@ fn missing_pods_are_created_up_to_a_bound() {
     assert_eq!(actions(2, &[Arc::new(pod("a"))]), [Action::Create { count: 1 }]);
     assert_eq!(actions(2000, &[]), [Action::Create { count: 500 }]);
     assert_eq!(actions(0, &[]), []);
+}
+
+#[test]
+fn only_the_places_that_are_held_back_stay_empty() {
+    for (replicas, expected) in [(1, vec![]), (2, vec![]), (4, vec![Action::Create { count: 2 }])] {
+        let observed = Observed { pods: vec![Arc::new(pod("a"))], held_back: 1, ..Observed::default() };
+        assert_eq!(plan(&replica_set(replicas), observed, now()).actions, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_set_that_loses_a_young_pod_waits_until_its_spec_changes() {
+    let stage = Stage::new().await;
+    let mut set = replica_set(1);
+    set.metadata =
+        ObjectMeta { namespace: Some("default".into()), name: set.metadata.name, ..ObjectMeta::default() };
+    let spec = serde_json::from_value(json!({"containers": [{"name": "c", "image": "i"}]})).unwrap();
+    set.spec.as_mut().unwrap().template.as_mut().unwrap().spec = Some(spec);
+    let set = stage.objects.create(set).await.unwrap();
+    let (key, view) = (ObjectKey::of(&set.metadata), stage.view().await);
+    let mut young = new_pod(&set, &set);
+    young.metadata.creation_timestamp = Some(Time(Timestamp::MAX));
+    let failed = with(young.clone(), |pod| pod.status.get_or_insert_default().phase = Some("Failed".into()));
+    let lost = Delta { key: ObjectKey::new("default", "a"), old: Some(Arc::new(young)), new: Some(failed) };
+    let lost = Change::Pod(lost);
+    let mut controller = ReplicaSetController::<ReplicaSet>::default();
+    // A wait may be over before the plan is made; the next one is longer.
+    let waits = (0..10).any(|_| {
+        controller.wakes(&lost, &view, &mut drop);
+        controller.plan(&key, &view, Timestamp::now()).again_after.is_some()
+    });
+    assert!(waits);
+    let mut scaled = set.clone();
+    scaled.metadata.generation = Some(7);
+    let scaled = Delta { key: key.clone(), old: Some(Arc::new(set)), new: Some(Arc::new(scaled)) };
+    controller.wakes(&Change::ReplicaSet(scaled), &view, &mut drop);
+    assert_eq!(controller.plan(&key, &view, Timestamp::now()).again_after, None);
 }
 
 #[test]
@@ -174,7 +211,7 @@ fn the_status_counts_pods_by_how_far_they_are() {
         with(pod("also not ready"), |pod| ready_at(pod, None)),
         with(pod("leaving"), |pod| pod.metadata.deletion_timestamp = Some(time(NOW))),
     ];
-    let plan = plan(&set, Observed { pods, siblings: Vec::new() }, now());
+    let plan = plan(&set, Observed { pods, siblings: Vec::new(), held_back: 0 }, now());
     let expected = ReplicaSetStatus {
         replicas: 4,
         fully_labeled_replicas: Some(4),
@@ -199,7 +236,7 @@ fn a_failure_is_noted_once_and_taken_back_when_the_pods_are_there() {
     let again =
         status::failed(&set, ReplicaSetStatus::default(), "FailedCreate", "other words".to_owned(), now());
     assert_eq!(Some(again), set.status);
-    let observed = Observed { pods: vec![Arc::new(pod("a"))], siblings: Vec::new() };
+    let observed = Observed { pods: vec![Arc::new(pod("a"))], siblings: Vec::new(), held_back: 0 };
     assert_eq!(plan(&set, observed, now()).status.unwrap().conditions, None);
 }
 
@@ -266,7 +303,7 @@ proptest! {
         }).collect();
         for pass in 0.. {
             prop_assert!(pass < 10, "no fixed point");
-            let plan = plan(&set, Observed { pods: pods.clone(), siblings: pods.clone() }, now());
+            let plan = plan(&set, Observed { pods: pods.clone(), siblings: pods.clone(), held_back: 0 }, now());
             if plan.actions.is_empty() && plan.status.is_none() {
                 break;
             }

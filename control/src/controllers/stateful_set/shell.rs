@@ -33,7 +33,13 @@ impl Controller for StatefulSetController {
     fn wakes(&mut self, change: &Change, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
         match change {
             Change::StatefulSet(delta) => wake(delta.key.clone()),
-            Change::Pod(delta) => delta.both().for_each(|pod| wake_owners(pod, view, wake)),
+            Change::Pod(delta) => {
+                delta.both().for_each(|pod| wake_owners(pod, view, wake));
+                if let (Some(gone), None) = (&delta.old, &delta.new) {
+                    // Whoever had it, its name is free now.
+                    wake_namesakes(gone, view, wake);
+                }
+            }
             Change::ControllerRevision(delta) => {
                 let owner = delta.latest().and_then(|own| facts::controller_of(&own.metadata));
                 let owner = owner.filter(|owner| owner.kind == StatefulSet::KIND);
@@ -53,6 +59,7 @@ impl Controller for StatefulSetController {
         let uid = facts::uid(&set.metadata);
         let pods = view.pods.controlled_by(uid).chain(view.pods.orphans(key.namespace()));
         let revisions = view.controller_revisions.controlled_by(uid);
+        let revisions = revisions.chain(view.controller_revisions.orphans(key.namespace()));
         let claims = view.persistent_volume_claims.in_namespace(key.namespace());
         let claims = claims.filter(|claim| claims::may_be_of(set, facts::name(&claim.metadata)));
         let observed = Observed {
@@ -126,10 +133,13 @@ fn wake_owners(pod: &Pod, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
     match facts::controller_of(&pod.metadata) {
         Some(owner) if owner.kind == StatefulSet::KIND => wake(ObjectKey::new(namespace, &owner.name)),
         Some(_) => {}
-        None => {
-            let sets = view.stateful_sets.in_namespace(namespace);
-            let own = sets.filter(|set| members::ordinal(set, pod).is_some());
-            own.for_each(|set| wake(ObjectKey::of(&set.metadata)));
-        }
+        None => wake_namesakes(pod, view, wake),
     }
+}
+
+/// Wakes the set that gives its pods such names.
+fn wake_namesakes(pod: &Pod, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
+    let sets = view.stateful_sets.in_namespace(facts::namespace(&pod.metadata));
+    let own = sets.filter(|set| members::ordinal(set, pod).is_some());
+    own.for_each(|set| wake(ObjectKey::of(&set.metadata)));
 }

@@ -89,7 +89,9 @@ impl World {
                     self.claims.push(Arc::new(claim));
                 }
             }
-            Action::Adopt { .. } | Action::Release { .. } => panic!("all pods are the set's"),
+            Action::Adopt { .. } | Action::Release { .. } | Action::Revise(revisions::Change::Adopt(_)) => {
+                panic!("all is the set's")
+            }
         }
     }
 

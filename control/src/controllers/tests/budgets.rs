@@ -1,6 +1,8 @@
 //! Disruption budgets for pods that a custom resource keeps.
 
-use isopod_spec::resource::Target;
+use std::sync::Arc;
+
+use isopod_spec::resource::{Kind, Target};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -25,17 +27,22 @@ fn squads() -> Value {
     })
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_custom_resource_says_how_many_pods_there_should_be() {
-    let cluster = Cluster::start(1).await;
+/// Declares them, and waits until they are served.
+pub(super) async fn declare_squads(cluster: &Cluster) -> Arc<Kind> {
     cluster.create::<CustomResourceDefinition>(serde_json::from_value(squads()).unwrap()).await;
     let objects = cluster.objects();
-    let kind = cluster
+    cluster
         .until("the kind is served", async || {
             let kinds = objects.kinds_at(&objects.store().snapshot());
             kinds.by_kind("example.com/v1", "Squad").cloned()
         })
-        .await;
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_custom_resource_says_how_many_pods_there_should_be() {
+    let cluster = Cluster::start(1).await;
+    let (kind, objects) = (declare_squads(&cluster).await, cluster.objects());
     let squad = kind.decode_value(&json!({"metadata": {"name": "red"}, "spec": {"size": 3}})).unwrap();
     let squad = objects.create_object(&kind, "default", squad, Commit::Write).await.unwrap().object;
     let owner = facts::controller_reference("example.com/v1", "Squad", squad.meta());

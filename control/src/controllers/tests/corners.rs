@@ -1,7 +1,7 @@
 //! What controllers do about objects that are left behind, cannot be met, or name times that never come.
 
 use isopod_spec::resource::Resource;
-use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::LimitRange;
 use serde::de::DeserializeOwned;
@@ -16,6 +16,12 @@ async fn create<T: Resource + DeserializeOwned>(cluster: &Cluster, name: &str, m
 
 fn job_spec() -> Value {
     json!({"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "v1"}]}}})
+}
+
+fn set_spec(app: &str, image: &str) -> Value {
+    let containers = json!([{"name": "c", "image": image}]);
+    let template = json!({"metadata": {"labels": {"app": app}}, "spec": {"containers": containers}});
+    json!({"spec": {"selector": {"matchLabels": {"app": app}}, "template": template}})
 }
 
 async fn pods(cluster: &Cluster, count: usize) -> Vec<Pod> {
@@ -173,5 +179,53 @@ async fn a_service_whose_slices_are_refused_is_told_why() {
     let told = event(&cluster, "FailedToUpdateEndpointSlices").await;
     assert_eq!((told.type_.as_deref(), told.involved_object.name.as_deref()), (Some("Warning"), Some("web")));
     assert!(told.message.as_ref().unwrap().contains("169.254.0.1"), "{:?}", told.message);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn workloads_with_the_longest_names_get_pods() {
+    let cluster = Cluster::start(1).await;
+    create::<Deployment>(&cluster, &"a".repeat(253), set_spec("a", "v1")).await;
+    create::<DaemonSet>(&cluster, &"b".repeat(253), set_spec("b", "v1")).await;
+    pods(&cluster, 2).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stateful_set_whose_pod_name_is_taken_counts_no_pod_until_it_is_free() {
+    let cluster = Cluster::start(1).await;
+    create::<StatefulSet>(&cluster, "db", set_spec("db", "v1")).await;
+    let counts = async |count: i32| {
+        let status = cluster.get::<StatefulSet>("default", "db").await?.status?;
+        ([status.replicas, status.ready_replicas.unwrap_or(0)] == [count; 2]).then_some(())
+    };
+    cluster.until("it has its pod", async || counts(1).await).await;
+    cluster.change::<Pod>("default", "db-0", |pod| pod.metadata.labels = None).await;
+    cluster.until("it has none", async || counts(0).await).await;
+    cluster.delete::<Pod>("default", "db-0", None).await;
+    cluster.until("it has a new one", async || counts(1).await).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revisions_that_were_left_behind_are_adopted() {
+    let cluster = Cluster::start(1).await;
+    for (name, app) in [("of-a", "a"), ("of-b", "b"), ("other", "other")] {
+        let metadata = json!({"name": name, "namespace": "default", "labels": {"app": app}});
+        let revision = json!({"metadata": metadata, "revision": 1, "data": set_spec(app, "v1")});
+        cluster.create::<ControllerRevision>(serde_json::from_value(revision).unwrap()).await;
+    }
+    create::<StatefulSet>(&cluster, "a", set_spec("a", "v2")).await;
+    create::<DaemonSet>(&cluster, "b", set_spec("b", "v2")).await;
+    pods(&cluster, 2).await;
+    let revisions = cluster.list::<ControllerRevision>("default");
+    let mut found: Vec<_> = revisions
+        .iter()
+        .map(|own| {
+            (facts::controller_of(&own.metadata).map_or("", |owner| owner.name.as_str()), own.revision)
+        })
+        .collect();
+    found.sort_unstable();
+    assert_eq!(found, [("", 1), ("a", 1), ("a", 2), ("b", 1), ("b", 2)]);
     cluster.stop().await;
 }

@@ -1,5 +1,6 @@
 //! Where a container answers: at the pod's address, and at ports of the machine that the pod wants.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -84,25 +85,25 @@ impl Starter {
         self.tell_unopened(request, |port| !is_tcp(port) && !is_udp(port));
         let inside = |port| SocketAddr::new(request.address, port);
         let traffic = self.local.traffic(request.address);
-        let connections = wanted(is_tcp).into_iter().map(|(at, port)| {
-            (at, port, OpenPort::open(at, inside(port), way.clone(), Arc::clone(&traffic)))
+        let failed = |at: SocketAddr, port: u16, error: &io::Error| {
+            let message = format!(
+                "Cannot listen on {at} of this machine: {error}. The cluster reaches port {port} of the pod all the same"
+            );
+            self.tell(request, Kind::Warning, "ListenFailed", message);
+        };
+        let connections = wanted(is_tcp).into_iter().filter_map(|(at, port)| {
+            let (to, way, traffic) = (inside(port), way.clone(), Arc::clone(&traffic));
+            let open = move || OpenPort::open(at, to, way.clone(), Arc::clone(&traffic));
+            OpenPort::when_free(open, |error| failed(at, port, error))
         });
-        let datagrams = wanted(is_udp).into_iter().map(|(at, port)| {
-            (at, port, OpenPort::take(&self.local.datagram_port(at), inside(port), way.clone()))
+        let datagrams = wanted(is_udp).into_iter().filter_map(|(at, port)| {
+            let (taken, to, way) = (self.local.datagram_port(at), inside(port), way.clone());
+            OpenPort::when_free(
+                move || OpenPort::take(&taken, to, way.clone()),
+                |error| failed(at, port, error),
+            )
         });
-        let mut open_ports = Vec::new();
-        for (at, port, opened) in connections.chain(datagrams) {
-            match opened {
-                Ok(open) => open_ports.push(open),
-                Err(error) => {
-                    let message = format!(
-                        "Cannot listen on {at} of this machine: {error}. The cluster reaches port {port} of the pod all the same"
-                    );
-                    self.tell(request, Kind::Warning, "ListenFailed", message);
-                }
-            }
-        }
-        open_ports
+        connections.chain(datagrams).collect()
     }
 
     /// The scheduler keeps host ports apart, also those on which nothing listens: better said than found out.

@@ -15,15 +15,20 @@ use crate::proxy::routes::{Routes, Side};
 
 /// Compiles a Service of this spec with these slices on node `here`, and renders all that was made of it.
 fn check(spec: Value, slices: &[Value], expected: Expect) {
+    let routes = Routes::new([compiled("web", spec, json!({}), slices)], [127, 0, 0, 1].into());
+    expected.assert_eq(&render(&routes));
+}
+
+fn compiled(name: &str, spec: Value, status: Value, slices: &[Value]) -> Arc<ServiceRoute> {
     let service: Service = serde_json::from_value(json!({
-        "metadata": {"namespace": "shop", "name": "web", "uid": "u1"}, "spec": spec,
+        "metadata": {"namespace": "shop", "name": name, "uid": "u1"}, "spec": spec, "status": status,
     }))
     .unwrap();
     let slices: Vec<SliceFacts> = slices
         .iter()
         .map(|slice| SliceFacts::of(&serde_json::from_value::<EndpointSlice>(slice.clone()).unwrap(), "here"))
         .collect();
-    let name = Arc::new(ServiceName::new("shop", "web"));
+    let name = Arc::new(ServiceName::new("shop", name));
     let endpoints = Endpoints::new(LocalPods::default());
     let route = compile(
         &name,
@@ -32,8 +37,7 @@ fn check(spec: Value, slices: &[Value], expected: Expect) {
         &Metrics::default().service(&name),
         &mut |addr, place| endpoints.intern(addr, place),
     );
-    let routes = Routes::new([Arc::new(route)], [127, 0, 0, 1].into());
-    expected.assert_eq(&render(&routes));
+    Arc::new(route)
 }
 
 fn render(routes: &Routes) -> String {
@@ -322,4 +326,22 @@ fn what_cannot_be_used_is_left_out() {
             hosts: =127.42.0.1
             listens: "#]],
     );
+}
+
+#[test]
+fn a_load_balancer_has_its_ports_at_the_node_s_address_but_for_those_of_endpoints() {
+    let ports = json!([{"name": "a", "port": 6443}, {"name": "b", "port": 80},
+        {"name": "c", "port": 5353, "protocol": "UDP"}, {"name": "d", "port": 5354, "protocol": "UDP"}]);
+    let spec = json!({"type": "LoadBalancer", "clusterIP": "127.43.0.8", "clusterIPs": ["127.43.0.8"], "ports": ports});
+    let balancer = compiled("web", spec, json!({"loadBalancer": {"ingress": [{"ip": "127.0.0.1"}]}}), &[]);
+    let ports = json!([{"name": "a", "port": 6443}, {"name": "d", "port": 5354, "protocol": "UDP"}]);
+    let slices = [slice(ports.clone(), json!([{"addresses": ["127.0.0.1"]}]))];
+    let api = compiled("api", with(one_port(), "ports", ports), json!({}), &slices);
+    let node = [127, 0, 0, 1].into();
+    let routes = Routes::new([balancer, api], node).balanced_at(node);
+    let at = |port| SocketAddr::new(node, port);
+    assert!(routes.by_addr(at(80)).is_some() && routes.by_addr(at(6443)).is_none());
+    assert!(routes.takers(at(5353)).is_some() && routes.takers(at(5354)).is_none());
+    assert!(routes.host_addresses().any(|(addr, _)| addr == at(80)));
+    assert!(routes.addresses().all(|(addr, _)| addr != at(80)), "in a pod's network the port is the pod's");
 }

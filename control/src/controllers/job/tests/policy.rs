@@ -3,7 +3,7 @@
 use super::*;
 
 /// A rule of a failure policy, about an exit code.
-fn on_code(action: &str, code: i32) -> PodFailurePolicyRule {
+pub(super) fn on_code(action: &str, code: i32) -> PodFailurePolicyRule {
     PodFailurePolicyRule {
         action: action.into(),
         on_exit_codes: Some(PodFailurePolicyOnExitCodesRequirement {
