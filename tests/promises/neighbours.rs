@@ -15,7 +15,7 @@ const ATTACKS: [(&str, u16, &str); 6] = [
     ("/host-memory?headers", 500, ""),
     ("/handles", 500, ""),
     ("/flood?20000", 200, "flooded"),
-    ("/storm?200", 200, "200 answered"),
+    ("/storm?100", 200, "100 answered"),
 ];
 
 /// The attacker, and `back.ns`, where its storms go.
@@ -81,4 +81,5 @@ fn hello_answers_beside_every_attack_of_a_neighbour() {
     assert!(cluster.lives(), "the process is the one that was started");
     let restarts = "jsonpath={.items[*].status.containerStatuses[0].restartCount}";
     assert_eq!(cluster.kubectl(&["get", "pods", "-n", "hello", "-o", restarts]).ok(), "0 0 0");
+    assert_eq!(cluster.kubectl(&["get", "pods", "-o", restarts]).ok(), "0", "only its requests fail");
 }

@@ -213,9 +213,9 @@ fn a_service_without_a_selector_leads_where_its_endpoints_say() {
 fn a_load_balancer_answers_at_the_address_of_the_node_and_the_next_waits_for_its_port() {
     let cluster = Cluster::start();
     super::kubectl::deploy_unruly(&cluster);
-    // Held at another address, so that the kernel is slow to give the number to anybody else.
-    let free = std::net::TcpListener::bind("127.5.0.2:0").expect("a free port");
-    let port = free.local_addr().expect("bound").port();
+    // Below the ports that the kernel gives out by itself, so that no other test gets it meanwhile.
+    let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    let port = (18_400..18_500).find(is_free).expect("a free port");
     let expose = |name: &str| {
         let (name, port) = (format!("--name={name}"), format!("--port={port}"));
         cluster
@@ -241,6 +241,10 @@ fn a_load_balancer_answers_at_the_address_of_the_node_and_the_next_waits_for_its
     assert!(event.contains("Its nodePort works"), "{event}");
     let row = cluster.kubectl(&["get", "service/second"]).ok();
     assert!(row.contains("<pending>"), "{row}");
+
+    let api = cluster.field("service/kubernetes", "{.spec.ports[0].targetPort}");
+    cluster.kubectl(&["create", "service", "loadbalancer", "greedy", &format!("--tcp={api}:80")]).ok();
+    cluster.await_event("greedy", "No external address: the member");
 
     cluster.kubectl(&["delete", "service/first"]).ok();
     cluster.await_field("service/second", addresses, "127.0.0.1");

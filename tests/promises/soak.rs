@@ -1,6 +1,6 @@
 //! Pods that come and go again and again leave nothing in the process. `bench/src/soak.rs` looks closer, and for longer.
 
-use isopod_tests::{Cluster, eventually};
+use isopod_tests::{Cluster, Options, eventually};
 use serde_json::json;
 
 use crate::kubectl::deploy_hello;
@@ -12,7 +12,7 @@ const ROUNDS: usize = 10;
 /// Caches, pools and the store's history have their size after so many.
 const WARM: usize = 4;
 /// Each pod carries so much. The history, which rightly grows up to its limit, is then soon full, and a pod that is kept weighs.
-const BALLAST_BYTES: usize = 20_000;
+const BALLAST_BYTES: usize = 60_000;
 
 /// What the process has.
 #[derive(Debug)]
@@ -74,7 +74,9 @@ fn pods_go(cluster: &Cluster) {
 
 #[test]
 fn pods_that_come_and_go_leave_no_descriptors_threads_or_memory() {
-    let cluster = Cluster::start();
+    // Otherwise the allocator of an idle process may keep free pages for good.
+    let env = vec![("MIMALLOC_PURGE_DELAY".to_owned(), "0".to_owned())];
+    let cluster = Cluster::with(Options { env, ..Options::default() });
     deploy_hello(&cluster);
     pods_go(&cluster);
     let metadata = json!({"annotations": {"ballast": "x".repeat(BALLAST_BYTES)}});
