@@ -34,6 +34,8 @@ use super::meter::{Counted, Meter};
 
 /// Calls of one container that are looked after by the threads that serve; more are a storm, and wait here.
 const CALLS: usize = 64;
+/// The same of calls that are sent from here, where a guest does not keep those threads from beginning with them at once.
+const CALLS_FROM_HERE: usize = 4;
 /// The same if its guests send from here more often than this, beyond a first hundred. Those threads go first, so they may answer
 /// as fast as it sends: then there are never many at a time, and yet they do nothing else.
 const CALL_EVERY: Duration = Duration::from_millis(1);
@@ -149,7 +151,12 @@ impl Background {
             drop(call);
             done
         };
-        if before < CALLS && (!Stopwatch::does_this_thread_yield() || meter.sending.take(CALL_EVERY)) {
+        let is_served = if Stopwatch::does_this_thread_yield() {
+            before < CALLS_FROM_HERE && meter.sending.take(CALL_EVERY)
+        } else {
+            before < CALLS
+        };
+        if is_served {
             return AbortOnDropHandle::new(self.serving.spawn(work));
         }
         let stay = self.take(Box::pin(work), Payer::new(meter.clone(), false));
@@ -355,7 +362,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_that_a_guest_sends_from_here_are_a_storm_when_they_come_fast_though_one_by_one() {
+    async fn calls_that_a_guest_sends_from_here_are_a_storm_when_they_come_together_or_fast() {
         let (background, handle) = (Background::new(Handle::current()), Handle::current());
         let (meter, serving) = (Arc::new(Meter::default()), thread::current().id());
         let guest = tokio::task::spawn_blocking(move || {
@@ -364,6 +371,11 @@ mod tests {
                 let call = background.call(&meter, async { thread::current().id() });
                 handle.block_on(call).expect("it ends") == serving
             };
+            let mut unanswered: Vec<_> =
+                (0..CALLS_FROM_HERE).map(|_| background.call(&meter, std::future::pending::<()>())).collect();
+            assert!(!is_served());
+            unanswered.iter().for_each(AbortOnDropHandle::abort);
+            handle.block_on(futures::future::join_all(&mut unanswered));
             assert!((0..50).all(|_| is_served()));
             let deadline = Instant::now() + Duration::from_secs(60);
             while is_served() {

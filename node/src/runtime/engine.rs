@@ -34,7 +34,7 @@ const TABLES_MAX: u32 = 32;
 /// Elements of a table at most. JavaScript engines need more than 20,000.
 const TABLE_ELEMENTS: usize = 32_768;
 /// One linear memory: all that 32 bits reach.
-const MEMORY_BYTES: usize = 4 << 30;
+pub(super) const MEMORY_BYTES: usize = 4 << 30;
 /// The host's record of one instance at most.
 const INSTANCE_BYTES: usize = 1 << 20;
 

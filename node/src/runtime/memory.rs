@@ -17,6 +17,7 @@ use wasmtime::ResourceLimiterAsync;
 use wasmtime_wasi::async_trait;
 
 pub(super) use self::growth::Growth;
+use super::engine::MEMORY_BYTES;
 use super::held::HeldByHost;
 use super::meter::{Counted, Meter};
 
@@ -34,8 +35,6 @@ pub(super) struct MemoryLimit {
     used_bytes: usize,
     /// The part of that which its memories and tables began with.
     first_bytes: usize,
-    /// What the growth under way would add, and whether it is of that part; given back if the engine cannot do it.
-    pending: (usize, bool),
     /// Held by the host on the instance's behalf, when that was last looked at.
     held_bytes: usize,
     refused: bool,
@@ -55,7 +54,6 @@ impl MemoryLimit {
             limit_bytes,
             used_bytes: 0,
             first_bytes: 0,
-            pending: (0, false),
             held_bytes: 0,
             refused: false,
             large_memories: 0,
@@ -93,34 +91,27 @@ impl MemoryLimit {
         self.used_bytes - self.first_bytes + shared_part(self.held_bytes)
     }
 
-    async fn grow(&mut self, by_bytes: usize, is_first: bool) -> bool {
-        self.pending = (0, false);
+    /// What the engine cannot do is not granted, so nothing is ever given back: its word that a growth failed may be of one that it
+    /// never asked for.
+    async fn grow(&mut self, by_bytes: usize, is_first: bool, is_possible: bool) -> bool {
         let (growth, room) = (&self.meter.growth, self.room_bytes());
-        let wanted = self.used_bytes.saturating_add(self.held_bytes).saturating_add(by_bytes);
+        let fits =
+            self.used_bytes.saturating_add(self.held_bytes).saturating_add(by_bytes) <= self.limit_bytes;
+        if fits && !is_possible {
+            return false;
+        }
         // An allocator that is refused asks again, for less: it has waited once.
-        let is_granted = wanted <= self.limit_bytes
+        let is_granted = fits
             && (is_first
                 || growth.try_add(by_bytes, room)
                 || (!self.refused && Box::pin(growth.add(by_bytes, room, self.grown_bytes())).await));
         if is_granted {
             self.used_bytes += by_bytes;
             self.first_bytes += if is_first { by_bytes } else { 0 };
-            self.pending = (by_bytes, is_first);
             self.meter.memory.grow(by_bytes);
         }
         self.refused |= !is_granted;
         is_granted
-    }
-
-    fn give_back(&mut self) {
-        let (bytes, is_first) = std::mem::take(&mut self.pending);
-        self.used_bytes -= bytes;
-        self.meter.memory.shrink(bytes);
-        if is_first {
-            self.first_bytes -= bytes;
-        } else {
-            self.meter.growth.give_back(bytes);
-        }
     }
 }
 
@@ -144,9 +135,10 @@ impl ResourceLimiterAsync for MemoryLimit {
         desired: usize,
         maximum: Option<usize>,
     ) -> wasmtime::Result<bool> {
-        let is_granted = self.grow(desired.saturating_sub(current), current == 0).await;
+        let is_possible = desired <= maximum.unwrap_or(MEMORY_BYTES).min(MEMORY_BYTES);
+        let is_granted = self.grow(desired.saturating_sub(current), current == 0, is_possible).await;
         let becomes_large = current <= LARGE_BYTES && LARGE_BYTES < desired;
-        if is_granted && becomes_large && maximum.is_none_or(|maximum| desired <= maximum) {
+        if is_granted && becomes_large {
             self.large_memories += 1;
             if self.large_memories == 2 {
                 self.unwieldy = Some(Counted::begin(&self.meter, |meter| &meter.unwieldy).0);
@@ -156,23 +148,14 @@ impl ResourceLimiterAsync for MemoryLimit {
         Ok(is_granted)
     }
 
-    fn memory_grow_failed(&mut self, _: wasmtime::Error) -> wasmtime::Result<()> {
-        self.give_back();
-        Ok(())
-    }
-
     async fn table_growing(
         &mut self,
         current: usize,
         desired: usize,
-        _: Option<usize>,
+        maximum: Option<usize>,
     ) -> wasmtime::Result<bool> {
-        Ok(self.grow(desired.saturating_sub(current).saturating_mul(size_of::<usize>()), current == 0).await)
-    }
-
-    fn table_grow_failed(&mut self, _: wasmtime::Error) -> wasmtime::Result<()> {
-        self.give_back();
-        Ok(())
+        let by_bytes = desired.saturating_sub(current).saturating_mul(size_of::<usize>());
+        Ok(self.grow(by_bytes, current == 0, maximum.is_none_or(|maximum| desired <= maximum)).await)
     }
 }
 
@@ -258,23 +241,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn growth_that_failed_is_not_counted() {
-        let mut limit = MemoryLimit::new(Some(1000), Arc::default());
+    async fn growth_that_cannot_be_is_not_counted() {
+        let mut limit = MemoryLimit::new(None, Arc::default());
         let meter = limit.meter.clone();
-        assert!(limit.memory_growing(0, 1000, None).await.unwrap());
-        limit.memory_grow_failed(wasmtime::Error::msg("no pages")).unwrap();
-        assert!(limit.memory_growing(0, 1000, None).await.unwrap());
-        assert_eq!(meter.counts().working_set_bytes, 1000);
+        assert!(limit.memory_growing(0, MEMORY_BYTES, None).await.unwrap());
+        assert!(!limit.memory_growing(MEMORY_BYTES, usize::MAX, None).await.unwrap());
+        assert!(!limit.memory_growing(0, 1000, Some(999)).await.unwrap());
+        assert!(!limit.table_growing(0, 1000, Some(999)).await.unwrap());
+        assert!(!limit.refused(), "no limit was met");
+        assert_eq!(meter.counts().working_set_bytes, MEMORY_BYTES as u64);
         drop(limit);
         meter.counts();
         assert_eq!(meter.counts().working_set_bytes, 0, "it went with the instance");
-    }
-
-    #[tokio::test]
-    async fn without_a_limit_nothing_is_refused() {
-        let mut limit = MemoryLimit::new(None, Arc::default());
-        assert!(limit.memory_growing(0, usize::MAX, None).await.unwrap());
-        assert!(limit.table_growing(0, usize::MAX, None).await.unwrap());
     }
 
     #[tokio::test]
@@ -285,7 +263,7 @@ mod tests {
         for (current, desired, maximum) in
             [(0, large, None), (large, 9 * large, None), (0, LARGE_BYTES, None), (0, large, beyond)]
         {
-            assert!(limit.memory_growing(current, desired, maximum).await.unwrap());
+            assert_eq!(limit.memory_growing(current, desired, maximum).await.unwrap(), maximum.is_none());
             assert!(!meter.is_unwieldy(), "{current} to {desired}");
         }
         assert!(limit.memory_growing(LARGE_BYTES, large, None).await.unwrap());

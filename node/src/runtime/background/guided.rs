@@ -289,26 +289,31 @@ mod tests {
         })
     }
 
+    /// Whether guests that take so many turns make their container one that computes, each of ten times: a busy machine may make
+    /// any turn a long one.
+    async fn always_computes(tally: Option<Tally>, count: u32) -> bool {
+        let background = Background::new(Handle::current());
+        for _ in 0..10 {
+            let meter = Arc::new(Meter::default());
+            for _ in 0..50 {
+                Guided::new(meter.clone(), tally.clone(), turns(count)).run(&background).await;
+            }
+            if !meter.cpu.computes() {
+                return false;
+            }
+        }
+        true
+    }
+
     #[tokio::test]
     async fn instances_that_are_kept_do_not_make_their_container_one_that_computes() {
-        let background = Background::new(Handle::current());
-        let meter = Arc::new(Meter::default());
-        for _ in 0..50 {
-            Guided::new(meter.clone(), Some(Tally::default()), turns(20)).run(&background).await;
-        }
-        assert!(!meter.cpu.computes());
+        assert!(!always_computes(Some(Tally::default()), 20).await);
     }
 
     #[tokio::test]
     async fn waiting_in_between_makes_no_container_one_that_computes_but_doing_so_all_the_time_does() {
-        let background = Background::new(Handle::current());
-        for (count, computes) in [(TURNS_USUAL, false), (20, true)] {
-            let meter = Arc::new(Meter::default());
-            for _ in 0..50 {
-                Guided::new(meter.clone(), None, turns(count)).run(&background).await;
-            }
-            assert_eq!(meter.cpu.computes(), computes, "{count} turns");
-        }
+        assert!(!always_computes(None, TURNS_USUAL).await);
+        assert!(always_computes(None, 20).await);
     }
 
     const CALLER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);

@@ -69,6 +69,27 @@ async fn tables_count_against_the_limit_of_memory() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn growth_that_fails_takes_nothing_off_the_account() {
+    // Eight times 4 MiB, and after each more than its memory and its table could ever have.
+    let text = r#"(module
+        (import "wasi_snapshot_preview1" "proc_exit" (func (param i32)))
+        (memory (export "memory") 1)
+        (table i64 1 funcref)
+        (func (export "_start") (local $rounds i32)
+          (loop $again
+            (if (i32.eq (memory.grow (i32.const 64)) (i32.const -1)) (then unreachable))
+            (drop (table.grow (ref.null func) (i64.const -1)))
+            (drop (memory.grow (i32.const 65536)))
+            (br_if $again (i32.lt_u (local.tee $rounds (i32.add (local.get $rounds) (i32.const 1))) (i32.const 8))))))"#;
+    let (node, bytes) = (Node::new(), wat::parse_str(text).unwrap());
+    let artifact = node.runtime.prepare(digest::Digest::of(&bytes).as_str(), bytes.into()).await.unwrap();
+    let change =
+        |spec: &mut ContainerSpec| (spec.artifact, spec.memory_limit_bytes) = (artifact, Some(16 << 20));
+    let (code, reason, message) = end(&node.start("tool", change).await).await;
+    assert_eq!((code, reason), (137, Reason::OomKilled), "{message}");
+}
+
 /// The test's one thread is the one that serves.
 #[tokio::test]
 async fn a_long_string_between_the_parts_of_a_component_is_not_copied_by_a_thread_that_serves() {
