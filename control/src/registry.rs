@@ -26,7 +26,7 @@ use isopod_raft_store::Store;
 pub use blobs::OpenError;
 pub use others::{Asked, Nobody, Others, OverTls};
 pub use reference::{Digest, RepositoryName};
-pub(crate) use runtimes::{Runtimes, is_component, unmet_imports};
+pub(crate) use runtimes::{Runtimes, imports, is_component, unmet_imports};
 
 /// Answers of the registry: small JSON, or a blob streamed from disk.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;

@@ -5,6 +5,7 @@
 //! wait for the writes of this one.
 
 mod class;
+mod imports;
 mod neighbours;
 mod node;
 mod pass;
@@ -43,7 +44,7 @@ use self::write::{Fate, Outcome};
 use crate::admission::runtime_class;
 use crate::cache::{Batch, Change};
 use crate::controllers::runner::Shell;
-use crate::registry::Runtimes;
+use crate::registry::{self, Runtimes};
 
 /// How many pods a pass may decide. The first of a scheduler has 256; as many follow as fit in [`PASS_TIME`].
 const PODS_PER_PASS: RangeInclusive<usize> = 64..=4096;
@@ -149,6 +150,7 @@ impl Scheduler {
         let state = self.shell.objects.store().snapshot();
         let handler_of = |class: &str| Some(runtime_class::find(&state, class).ok()??.handler);
         wants::ask_for_runtimes(&mut pods, handler_of, |image| self.artifacts.needs_docker(image));
+        imports::compare(&mut pods, self.picture.offers(), |image| registry::imports(&state, image));
         let held: Vec<_> = pods.iter().filter_map(|pod| Some((pod, self.picture.held_by(pod)?))).collect();
         let decisions = pass(&mut self.picture, &pods, self.decided);
         let is_freed = held.into_iter().any(|(pod, slot)| self.picture.held_by(pod) != Some(slot));
@@ -199,7 +201,11 @@ impl Scheduler {
             match fate {
                 Fate::Bound => {}
                 // It keeps its place, since its volumes are made there.
-                Fate::Awaits => self.pending.awaits(&key, now),
+                Fate::Awaits if self.pending.awaits(&key, now) => {}
+                Fate::Awaits => {
+                    self.picture.unassume(&key);
+                    self.pending.wake(Hopes { pods_leave: true, ..Hopes::default() }, now);
+                }
                 Fate::Refused(hopes) => self.pending.refused(&key, hopes, now),
                 Fate::Failed => {
                     self.picture.unassume(&key);

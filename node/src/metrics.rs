@@ -11,6 +11,7 @@ pub(crate) mod volumes;
 
 use std::fmt;
 
+use isopod_spec::exposition::is_open_metrics;
 use jiff::Timestamp;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
@@ -21,20 +22,6 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
 use crate::runtime::Runtime;
-
-/// The media type of [`text`], in the words of whoever asks for it: to older readers it is Prometheus' own format, of
-/// which the text makes no use that the newer one forbids.
-pub(crate) fn content_type(accept: &str) -> &'static str {
-    if is_open_metrics(accept) {
-        "application/openmetrics-text; version=1.0.0; charset=utf-8"
-    } else {
-        "text/plain; version=0.0.4; charset=utf-8"
-    }
-}
-
-fn is_open_metrics(accept: &str) -> bool {
-    accept.contains("application/openmetrics-text")
-}
 
 /// [`text`] with the time of measuring after each sample: in milliseconds in Prometheus' own format, in seconds in the
 /// newer one. The encoder writes none.

@@ -16,7 +16,7 @@ pub mod names;
 mod path;
 mod pattern;
 mod publish;
-mod structural;
+pub(crate) mod structural;
 #[cfg(test)]
 mod tests;
 

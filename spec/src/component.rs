@@ -7,7 +7,7 @@ mod offer;
 mod world;
 
 pub use self::inspect::{Form, Import, InspectError, Outline, inspect};
-pub use self::offer::{OFFERS, Offer, WASI_VERSION, WASI3_VERSION, is_offered};
+pub use self::offer::{OFFERED, OFFERS, Offer, WASI_VERSION, WASI3_VERSION, is_among, is_offered, offered};
 pub use self::world::{MissingImport, Preview, World, listed, missing_imports, of_exports};
 
 /// What nodes of this version call their kubelet's version.

@@ -18,6 +18,7 @@ pub mod core;
 pub mod decode;
 pub mod discovery;
 pub mod events;
+pub mod exposition;
 pub mod field_error;
 pub mod flowcontrol;
 pub mod managed;

@@ -223,11 +223,6 @@ impl Kinds {
                 || kind.kind.to_lowercase() == name
         })
     }
-
-    /// The kinds of a category: `all`.
-    pub fn in_category<'a>(&'a self, category: &'a str) -> impl Iterator<Item = &'a Arc<Kind>> {
-        self.kinds.iter().filter(move |kind| kind.categories.iter().any(|known| known == category))
-    }
 }
 
 #[cfg(test)]
@@ -293,7 +288,7 @@ mod tests {
             /registry/apps/replicasets/ apps/v1/ReplicaSet [rs] all Namespaced below [scale status] does [overwrite]
             /registry/apps/statefulsets/ apps/v1/StatefulSet [sts] all Namespaced below [scale status] does [overwrite]
             /registry/autoscaling/horizontalpodautoscalers/ autoscaling/v2/HorizontalPodAutoscaler [hpa] all Namespaced below [status] does [overwrite]
-            /registry/autoscaling/horizontalpodautoscalers/ autoscaling/v1/HorizontalPodAutoscaler [hpa]  Namespaced below [status] does [overwrite]
+            /registry/autoscaling/horizontalpodautoscalers/ autoscaling/v1/HorizontalPodAutoscaler [hpa] all Namespaced below [status] does [overwrite]
             /registry/batch/cronjobs/ batch/v1/CronJob [cj] all Namespaced below [status] does [overwrite]
             /registry/batch/jobs/ batch/v1/Job [] all Namespaced below [status] does [overwrite]
             /registry/certificates.k8s.io/certificatesigningrequests/ certificates.k8s.io/v1/CertificateSigningRequest [csr]  Cluster below [approval status] does [overwrite]
@@ -360,22 +355,6 @@ mod tests {
         assert_eq!((kind.api_version(), rest), ("v1", &b"default/a.b"[..]));
         assert!(builtin().of_key(b"/registry/apps/deployments").is_none());
         assert!(builtin().of_key(b"/registry/apps/unicorns/default/web").is_none());
-        let all: Vec<&str> = builtin().in_category("all").map(|kind| kind.plural.as_str()).collect();
-        assert_eq!(
-            all,
-            [
-                "pods",
-                "replicationcontrollers",
-                "services",
-                "daemonsets",
-                "deployments",
-                "replicasets",
-                "statefulsets",
-                "horizontalpodautoscalers",
-                "cronjobs",
-                "jobs"
-            ]
-        );
     }
 
     #[test]

@@ -172,16 +172,25 @@ fn a_component_of_another_world_is_refused_when_it_is_applied() {
     assert!(refused.contains("spec.template.spec.containers[0].image: Invalid value"), "{refused}");
     cluster.kubectl(&["scale", "deployment/web", "--replicas=2"]).ok();
 
-    // While a node of another version is there, that one might offer it: the node decides, and tells it by an event.
+    // While a node of another version is there, that one might offer it: the pod waits for a node that does.
     let node = r#"{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "newer"}}"#;
     cluster.apply(node);
     let newer = r#"{"status": {"nodeInfo": {"kubeletVersion": "v1.99.0"}}}"#;
     cluster.kubectl(&["patch", "node", "newer", "--subresource=status", "-p", newer]).ok();
     cluster.kubectl(&["cordon", "newer"]).ok();
     cluster.apply(pod);
-    cluster.await_event("other", "elsewhere:things/store@1.2.0");
+    cluster.await_event("other", "1 node(s) didn't offer elsewhere:things/store@1.2.0");
+
+    // Without a word of what it offers, the node gets the pod, and tells it by an event.
+    cluster.kubectl(&["annotate", "nodes", "--all", "isopod.dev/interfaces-"]).ok();
+    cluster.await_event("other", "this node does not offer: elsewhere:things/store@1.2.0");
     let why = cluster.isopod(&["why", "pod/other"]).ok();
     assert!(why.contains("import"), "{why}");
+
+    // An older node lacks what this version offers.
+    cluster.kubectl(&["annotate", "nodes", "--all", "isopod.dev/interfaces=wasi:io/poll@0.1.0"]).ok();
+    cluster.kubectl(&["run", "early", "--image=registry.local/hello:v1"]).ok();
+    cluster.await_event("early", "1 node(s) didn't offer wasi:");
 }
 
 #[test]

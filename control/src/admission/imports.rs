@@ -1,7 +1,7 @@
 //! Containers whose component could not start on any node: refused while the one who applies them still looks.
 //!
 //! Only for artifacts of the cluster's own registry, which knows what they import, and only while all nodes are of this
-//! version: another may offer more, or less, and then each node decides when the container starts, with an event.
+//! version: another may offer more, or less, and then the scheduler looks for one that offers it.
 
 use isopod_raft_store::{KeyRange, Snapshot};
 use isopod_spec::component::{NODE_VERSION, listed};

@@ -57,7 +57,7 @@ async fn may_delete(api: &Api, on: &Addressed<'_>, caller: Caller<'_>) -> Result
     Ok(object.meta().uid.clone())
 }
 
-/// Deletes the selected objects of a namespace, or of all of them, or a page of these if that is asked, and
+/// Deletes the selected objects of a namespace, or of a kind that has none, or a page of these if that is asked, and
 /// answers with the list of what it deleted.
 pub(crate) async fn delete_collection(
     api: &Api,

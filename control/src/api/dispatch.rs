@@ -49,7 +49,7 @@ pub(crate) async fn dispatch(api: &Api, route: &Route, call: &mut Call) -> Resul
 /// What there is to know about the cluster, besides its objects.
 async fn about(api: &Api, route: &Route, call: &Call) -> Result<Reply, Status> {
     match route {
-        Route::Metrics => Ok(api.metrics.answer()),
+        Route::Metrics => Ok(api.metrics.answer(call.header(&http::header::ACCEPT).unwrap_or_default())),
         Route::OpenIdConfiguration => Ok(openid::configuration(&api.address)),
         Route::OpenIdKeys => Ok(openid::keys(api.access.tokens().key())),
         Route::Unknown | Route::Resource(_) => Err(Status::no_such_resource()),
@@ -207,13 +207,15 @@ async fn collection(
     if !kind.verbs.contains(&verb.as_str()) {
         return Err(Status::method_not_allowed(&**kind, verb.as_str()));
     }
+    // Only reads reach across namespaces: a script whose namespace is empty must not clear the cluster.
+    let is_placed = kind.namespaced() == namespace.is_some();
     match verb {
         Verb::List if kind.origin == Origin::Measured => measured::list(api, kind, namespace, call).await,
         Verb::List if kind.origin == Origin::Checked => components::list(api, kind, call).await,
         Verb::List => list::list(api, kind, namespace, call).await,
         Verb::Watch => watch::watch(api, kind, namespace, call).await,
-        Verb::DeleteCollection => delete::delete_collection(api, kind, namespace, call).await,
-        Verb::Create if kind.namespaced() == namespace.is_some() => {
+        Verb::DeleteCollection if is_placed => delete::delete_collection(api, kind, namespace, call).await,
+        Verb::Create if is_placed => {
             let namespace = namespace.unwrap_or_default();
             match kind.origin {
                 Origin::Asked(question) => review::answer(api, kind, question, namespace, call).await,

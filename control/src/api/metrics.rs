@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use isopod_raft_store::{KeyRange, Store};
+use isopod_spec::exposition::as_accepted;
 use isopod_spec::resource::Kind;
 use isopod_spec::status::{Reason, Status};
 use prometheus_client::collector::Collector;
@@ -29,8 +30,6 @@ const DURATIONS: [f64; 18] = [
     0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 20.0,
     30.0, 60.0,
 ];
-
-const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// What a request was about, as far as metrics tell requests apart.
 #[derive(Clone, Debug, Default, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -213,15 +212,13 @@ impl Metrics {
         self.watch_events.get_or_create_owned(&watched)
     }
 
-    /// Answers `/metrics`.
-    pub(crate) fn answer(&self) -> Reply {
+    /// Answers `/metrics`, in the format that the `Accept` header asks for.
+    pub(crate) fn answer(&self, accept: &str) -> Reply {
         let mut text = String::new();
-        match encode(&mut text, &self.registry) {
-            Ok(()) => Reply::of(
-                StatusCode::OK,
-                http::HeaderValue::from_static(CONTENT_TYPE),
-                Content::Whole(text.into()),
-            ),
+        match encode(&mut text, &self.registry).map(|()| as_accepted(text, accept)) {
+            Ok((kind, text)) => {
+                Reply::of(StatusCode::OK, http::HeaderValue::from_static(kind), Content::Whole(text.into()))
+            }
             Err(_) => Reply::text(StatusCode::INTERNAL_SERVER_ERROR, "metrics cannot be encoded\n"),
         }
     }

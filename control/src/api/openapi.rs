@@ -78,7 +78,9 @@ const VERSION_2_SENT: &str = "application/com.github.proto-openapi.spec.v2.v1.0+
 /// that there is no such kind; finding no document, it would complain about that instead.
 pub(crate) async fn version_2(documents: &Arc<Documents>, call: &Call) -> Result<Reply, Status> {
     let accepted = call.header(&header::ACCEPT).unwrap_or_default();
-    if accepted.split(',').any(|range| range.trim().eq_ignore_ascii_case(VERSION_2)) {
+    let is_protobuf =
+        |range: &str| [VERSION_2, VERSION_2_SENT].iter().any(|own| range.trim().eq_ignore_ascii_case(own));
+    if accepted.split(',').any(is_protobuf) {
         let kind = HeaderValue::from_static(VERSION_2_SENT);
         return Ok(Reply::of(StatusCode::OK, kind, Content::Whole(empty_version_2().into())));
     }

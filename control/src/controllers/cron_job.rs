@@ -122,10 +122,11 @@ fn start_due(
     plan: &mut Plan,
 ) {
     let spec = &cron_job.spec;
-    let next = schedule.next(now, zone).map(|next| next.duration_since(now));
-    plan.again_after = next.and_then(|wait| Duration::try_from(wait).ok());
     let created = cron_job.metadata.creation_timestamp.as_ref();
     let Some(since) = status.last_schedule_time.as_ref().or(created).map(|time| time.0) else { return };
+    let schedule = schedule.counted_from(since);
+    let next = schedule.next(now, zone).map(|next| next.duration_since(now));
+    plan.again_after = next.and_then(|wait| Duration::try_from(wait).ok());
     let deadline = spec.starting_deadline_seconds.map(SignedDuration::from_secs);
     let earliest = deadline.and_then(|deadline| now.checked_sub(deadline).ok());
     let in_time = earliest.map_or(since, |earliest| since.max(earliest));

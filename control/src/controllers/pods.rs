@@ -95,7 +95,7 @@ impl<'a> Acting<'a> {
     /// Creates pods in batches that double as long as they succeed, so that a template which the API refuses costs one
     /// request and not five hundred. A name that is taken is an error too, but holds up no other pod.
     pub(crate) async fn create(&self, pods: Vec<Pod>) -> Result<(), Status> {
-        let (mut left, mut taken) = (pods.into_iter(), None);
+        let (mut left, mut refused) = (pods.into_iter(), None);
         for size in slow_start(left.len()) {
             let batch: Vec<Pod> = left.by_ref().take(size).collect();
             let mut failure = None;
@@ -105,7 +105,7 @@ impl<'a> Acting<'a> {
                         let message = format!("Created pod: {}", facts::name(&pod.metadata));
                         self.tell(Level::Normal, "SuccessfulCreate", message);
                     }
-                    Err(status) if outcome::is_taken(&status) => taken = Some(status),
+                    Err(status) if outcome::is_taken(&status) => refused = Some(status),
                     Err(status) => failure = Some(status),
                 }
             }
@@ -113,12 +113,14 @@ impl<'a> Acting<'a> {
                 None => {}
                 Some(status) if outcome::is_namespace_going(&status) => return Ok(()),
                 Some(status) => {
-                    self.tell(Level::Warning, "FailedCreate", format!("Error creating: {status}"));
-                    return Err(status);
+                    refused = Some(status);
+                    break;
                 }
             }
         }
-        taken.map_or(Ok(()), Err)
+        let Some(status) = refused else { return Ok(()) };
+        self.tell(Level::Warning, "FailedCreate", format!("Error creating: {status}"));
+        Err(status)
     }
 
     /// Deletes pods.

@@ -164,7 +164,7 @@ fn plan(kind: &Kind, old: &dyn Object, options: &DeleteOptions, now: Timestamp) 
         return step;
     }
     let mut object = old.boxed_clone();
-    object.meta_mut().finalizers = finalizers(old.meta(), options.propagation);
+    object.meta_mut().finalizers = finalizers(kind, old.meta(), options.propagation);
     let held = is_held(object.as_ref());
     if grace == 0 && !held {
         return Step::Remove;
@@ -190,7 +190,7 @@ fn plan_again(
     let mut object = old.boxed_clone();
     // Who waits for dependents that never go is freed by a deletion in the background.
     let propagation = options.propagation.filter(|_| !options.keeps_earlier_policy);
-    object.meta_mut().finalizers = finalizers(old.meta(), propagation);
+    object.meta_mut().finalizers = finalizers(kind, old.meta(), propagation);
     let names =
         |object: &dyn Object| object.meta().finalizers.iter().flatten().cloned().collect::<BTreeSet<_>>();
     if !shortens && names(object.as_ref()) == names(old) {
@@ -225,7 +225,8 @@ fn mark(kind: &Kind, object: &mut dyn Object, grace: i64, now: Timestamp) {
 }
 
 /// The finalizers that make the garbage collector do what the request asks for.
-fn finalizers(meta: &ObjectMeta, propagation: Option<Propagation>) -> Option<Vec<String>> {
+fn finalizers(kind: &Kind, meta: &ObjectMeta, propagation: Option<Propagation>) -> Option<Vec<String>> {
+    let propagation = if kind.is_collected { propagation } else { Some(Propagation::Background) };
     let is_said = meta.finalizers.iter().flatten().any(|own| own == ORPHAN || own == FOREGROUND);
     let wanted = match propagation {
         // What an earlier request or the object's author chose stands.

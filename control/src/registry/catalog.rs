@@ -3,8 +3,7 @@
 //! `/artifacts/manifests/<name>@<digest>` holds the media type, a line feed, and the manifest's bytes;
 //! `/artifacts/tags/<name>:<tag>` holds a digest, `/artifacts/platforms/<name>@<digest>` what a container image is for.
 //! `@` and `:` cannot be in a name, so a name is never a prefix of another's keys. `/artifacts/wants/<name>@<digest>`
-//! stands beside the manifest of a component that imports what nodes did not offer when it was pushed: the imports'
-//! names, one a line. Admission looks there.
+//! stands beside the manifest of a component: the names of its imports, one a line. Admission and the scheduler look there.
 
 use std::collections::HashSet;
 
@@ -30,7 +29,7 @@ pub(super) struct Pushed {
     pub(super) manifest: Manifest,
     /// What a container image is for.
     pub(super) platform: Option<String>,
-    /// What a component imports beyond what nodes offer.
+    /// What a component imports.
     pub(super) wants: Vec<String>,
 }
 
@@ -217,7 +216,7 @@ const TAGS: &str = "/artifacts/tags/";
 const PLATFORMS: &str = "/artifacts/platforms/";
 const WANTS: &str = "/artifacts/wants/";
 
-/// The imports of a component that nodes do not offer, as they were known when it was pushed.
+/// The imports of a component, as its config listed them.
 pub(super) fn wants(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> Vec<String> {
     let entry = snapshot.get(&wants_key(name, digest));
     let names = entry.map(|entry| String::from_utf8_lossy(&entry.value).into_owned()).unwrap_or_default();

@@ -40,10 +40,14 @@ pub(crate) fn is_component(snapshot: &Snapshot, image: &str) -> bool {
 /// What the component that `image` names imports beyond what nodes offer: nothing, for images of other registries and
 /// for names that this one does not know.
 pub(crate) fn unmet_imports(snapshot: &Snapshot, image: &str) -> Vec<MissingImport> {
+    imports(snapshot, image).iter().filter_map(|import| MissingImport::of(import)).collect()
+}
+
+/// All that it imports, as far as this registry knows.
+pub(crate) fn imports(snapshot: &Snapshot, image: &str) -> Vec<String> {
     let Some((name, reference)) = parse(image) else { return Vec::new() };
     let Ok(Some(digest)) = catalog::resolve(snapshot, &name, &reference) else { return Vec::new() };
-    // What was beyond the offer then may be part of it now.
-    catalog::wants(snapshot, &name, &digest).iter().filter_map(|import| MissingImport::of(import)).collect()
+    catalog::wants(snapshot, &name, &digest)
 }
 
 /// The name in this registry; `None` for images elsewhere.

@@ -25,8 +25,8 @@ const UPLOAD_UUID: HeaderName = HeaderName::from_static("docker-upload-uuid");
 const WASM_CONFIG: &str = "application/vnd.wasm.config.v0+json";
 /// A larger config is not read.
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
-/// Imports that are remembered of one artifact: one is enough to refuse it.
-const WANTS_MAX: usize = 16;
+/// Imports that are remembered of one artifact, of those that are offered and of the others: more than nodes offer.
+const WANTS_MAX: usize = 128;
 /// Most names in one page of tags or repositories.
 const PAGE_MAX: usize = 1000;
 
@@ -146,7 +146,7 @@ where
         Reference::Digest(_) => None,
     };
     let platform = platform(&registry.blobs, &content).await;
-    let wants = imports_beyond_offer(registry, &content).await;
+    let wants = imports(registry, &content).await;
     let manifest = Manifest { digest: digest.clone(), media_type, content };
     registry.catalog.put(name, tag, Pushed { manifest, platform, wants }).await?;
     Ok(created(&format!("/v2/{}/manifests/{digest}", name.as_str()), &digest))
@@ -187,9 +187,9 @@ async fn platform(blobs: &Blobs, manifest: &[u8]) -> Option<String> {
     Some(format!("{os}/{architecture}"))
 }
 
-/// What the component of a manifest imports that nodes do not offer, by what its config says of it (the CNCF's "Wasm OCI
+/// What the component of a manifest imports, by what its config says of it (the CNCF's "Wasm OCI
 /// Artifact layout"). Configs that say nothing are left to the nodes.
-async fn imports_beyond_offer(registry: &Registry, manifest: &[u8]) -> Vec<String> {
+async fn imports(registry: &Registry, manifest: &[u8]) -> Vec<String> {
     let named = serde_json::from_slice::<serde_json::Value>(manifest).unwrap_or_default();
     let config = &named["config"];
     if config["mediaType"] != WASM_CONFIG
@@ -205,8 +205,11 @@ async fn imports_beyond_offer(registry: &Registry, manifest: &[u8]) -> Vec<Strin
     let config = tokio::fs::read(registry.blobs.path(&digest)).await.unwrap_or_default();
     let config = serde_json::from_slice::<serde_json::Value>(&config).unwrap_or_default();
     let imports = config["component"]["imports"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let beyond = imports.iter().filter_map(|import| import.as_str()).filter(|import| !is_offered(import));
-    beyond.filter(|import| !import.contains('\n')).take(WANTS_MAX).map(str::to_owned).collect()
+    let names = imports.iter().filter_map(|import| import.as_str()).filter(|import| !import.contains('\n'));
+    // Each kind has its own limit, so that neither crowds the other out.
+    let (offered, beyond): (Vec<_>, Vec<_>) = names.partition(|import| is_offered(import));
+    let kept = [beyond, offered].into_iter().flat_map(|names| names.into_iter().take(WANTS_MAX));
+    kept.map(str::to_owned).collect()
 }
 
 async fn get_blob(registry: &Registry, digest: &Digest, head: bool) -> Result<Response<Body>, Error> {

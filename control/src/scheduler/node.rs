@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use isopod_spec::component::OFFERED;
 use isopod_spec::core::pod::host_ports::HostPort;
 use isopod_spec::quantity::Amount;
 use isopod_spec::scheduling::resources::Resources;
@@ -41,6 +42,8 @@ struct Facts {
     makes_volumes: bool,
     /// The handlers that it has. One that does not tell is taken to have all.
     runtimes: Option<Vec<String>>,
+    /// The interfaces that components may import. One that does not tell is taken to offer all.
+    offer: Option<Arc<str>>,
     /// Sizes of the images that it has, by each of their names.
     images: BTreeMap<String, i64>,
 }
@@ -104,6 +107,11 @@ impl NodeState {
         self.facts.iter().flat_map(|facts| &facts.images).map(|(name, size)| (name, *size))
     }
 
+    /// What it offers to components, if it tells.
+    pub(super) fn offer(&self) -> Option<&Arc<str>> {
+        self.facts.as_ref()?.offer.as_ref()
+    }
+
     /// The size of an image that it has.
     pub(super) fn image_bytes(&self, image: &str) -> Option<i64> {
         self.facts.as_ref()?.images.get(image).copied()
@@ -144,6 +152,9 @@ impl NodeState {
         }
         if !self.is_selected(wants) {
             return Err(Rejection::NotSelected);
+        }
+        if let Some(short) = wants.shortfalls.iter().find(|short| self.offer() == Some(&short.offer)) {
+            return Err(Rejection::NotOffered(short.words.clone()));
         }
         match (&wants.runtime, &facts.runtimes) {
             (Some(wanted), Some(own)) if !own.contains(&wanted.handler) => {
@@ -275,6 +286,7 @@ impl Facts {
             pods_max: pods.and_then(|pods| Amount::parse(&pods.0).ok()).map_or(0, Amount::value),
             makes_volumes: facts::annotation(&node.metadata, volumes::FOLDER).is_some(),
             runtimes: runtimes.map(|all| all.iter().filter_map(|one| one.name.clone()).collect()),
+            offer: facts::annotation(&node.metadata, OFFERED).map(Arc::from),
             images: named.collect(),
         }
     }

@@ -24,6 +24,8 @@ const BACKOFF_FIRST: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// A refused pod is tried again after this even if nothing seems to have changed.
 const PARKED_MAX: Duration = Duration::from_secs(300);
+/// A pod keeps its place for so long while its claims are not bound: they may never be.
+pub(super) const AWAITED_MAX: Duration = Duration::from_secs(600);
 
 /// The waiting pods.
 #[derive(Debug, Default)]
@@ -43,6 +45,8 @@ struct Waiting {
     rank: Rank,
     stage: Stage,
     attempts: u32,
+    /// When it first had a node, but for its claims.
+    awaits_since: Option<Instant>,
 }
 
 impl Waiting {
@@ -92,7 +96,8 @@ impl Pending {
         let candidate = Candidate { key: change.key.clone(), pod: pod.clone(), wants };
         let stage = Stage::Active;
         self.active.insert(rank.clone());
-        self.waiting.insert(change.key.clone(), Waiting { candidate, rank, stage, attempts: 0 });
+        self.waiting
+            .insert(change.key.clone(), Waiting { candidate, rank, stage, attempts: 0, awaits_since: None });
     }
 
     /// The cluster changed in such ways: refused pods whom that may help are tried again once their backoff is over.
@@ -154,10 +159,14 @@ impl Pending {
         self.park(key, due, due, Hopes::default());
     }
 
-    /// The pod has a node once its claims are bound: it is tried again at the next change of a volume.
-    pub(super) fn awaits(&mut self, key: &ObjectKey, now: Instant) {
+    /// The pod has a node once its claims are bound: it is tried again at the next change of a volume. Says whether it may keep
+    /// its place until then.
+    pub(super) fn awaits(&mut self, key: &ObjectKey, now: Instant) -> bool {
         let hopes = Hopes { volumes_change: true, ..Hopes::default() };
         self.park(key, now, now + self.backoff(key), hopes);
+        self.waiting
+            .get_mut(key)
+            .is_none_or(|waiting| now < *waiting.awaits_since.get_or_insert(now) + AWAITED_MAX)
     }
 
     /// When a pod has to be tried although nothing changes.

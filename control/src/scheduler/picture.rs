@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 
+use super::imports::Offers;
 use super::node::NodeState;
 use super::pass::Candidate;
 use super::preemption::{DISRUPTED, PREEMPTED};
@@ -34,6 +35,7 @@ pub(super) struct Picture {
     reserved: BTreeMap<ObjectKey, Reservation>,
     /// How many nodes have each image.
     images: HashMap<String, usize>,
+    offers: Offers,
     topologies: Topologies,
     tallies: Tallies,
     surroundings: Surroundings,
@@ -97,6 +99,11 @@ impl Picture {
     /// How many nodes have the image.
     pub(super) fn nodes_with(&self, image: &str) -> usize {
         self.images.get(image).copied().unwrap_or(0)
+    }
+
+    /// What nodes offer to components.
+    pub(super) fn offers(&self) -> &Offers {
+        &self.offers
     }
 
     /// The pods on a node, in the order of their keys.
@@ -174,11 +181,12 @@ impl Picture {
     /// Takes over a change of a node; true when that can help a waiting pod.
     pub(super) fn observe_node(&mut self, change: &Delta<Node>) -> bool {
         let slot = self.slot(change.key.name());
-        self.count_images(slot, |count| *count = count.saturating_sub(1));
+        self.count_stock(slot, |count| *count = count.saturating_sub(1));
         let existed = self.nodes[slot].exists();
         let matters = self.nodes[slot].observe(change.new.as_deref());
-        self.count_images(slot, |count| *count += 1);
+        self.count_stock(slot, |count| *count += 1);
         self.images.retain(|_, count| *count > 0);
+        self.offers.retain(|_, count| *count > 0);
         match (existed, change.new.is_some()) {
             (false, true) => self.existing += 1,
             (true, false) => self.existing -= 1,
@@ -190,7 +198,11 @@ impl Picture {
         matters
     }
 
-    fn count_images(&mut self, slot: usize, count: fn(&mut usize)) {
+    /// Counts the offer and the images of a node.
+    fn count_stock(&mut self, slot: usize, count: fn(&mut usize)) {
+        if let Some(offer) = self.nodes[slot].offer() {
+            count(self.offers.entry(offer.clone()).or_default());
+        }
         for (image, _) in self.nodes[slot].images() {
             count(self.images.entry(image.clone()).or_default());
         }

@@ -14,6 +14,8 @@ pub(super) enum Rejection {
     Tainted,
     NotSelected,
     NoRuntime(Runtime),
+    /// The node lacks these imports of an image.
+    NotOffered(Arc<str>),
     PortsTaken,
     TooManyPods,
     Insufficient(String),
@@ -59,6 +61,7 @@ impl Rejection {
                 };
                 return format!("node(s) had no {what}, which {needed_by} needs");
             }
+            Rejection::NotOffered(what) => return format!("node(s) didn't offer {what}"),
             Rejection::PortsTaken => "node(s) didn't have free ports for the requested pod ports",
             Rejection::TooManyPods => "Too many pods",
             Rejection::Insufficient(resource) | Rejection::NeverEnough(resource) => {
@@ -107,6 +110,7 @@ impl Rejection {
             | Rejection::Tainted
             | Rejection::NotSelected
             | Rejection::NoRuntime(_)
+            | Rejection::NotOffered(_)
             | Rejection::NeverEnough(_)
             | Rejection::OutsideTopology
             | Rejection::NotNear

@@ -1,6 +1,7 @@
 //! Who goes where, and why not.
 
 mod capacity;
+mod imports;
 mod kept;
 mod naive;
 mod preemption;
@@ -121,7 +122,11 @@ fn candidate(pod: Pod) -> Candidate {
 /// The node of each pod, or the reason why it has none; after that, who has to leave which node for it.
 fn decide(picture: &mut Picture, pods: Vec<Pod>) -> Vec<String> {
     let candidates: Vec<Candidate> = pods.into_iter().map(candidate).collect();
-    let decisions = pass(picture, &candidates, 0).into_iter().map(|decision| match decision {
+    decide_about(picture, &candidates)
+}
+
+fn decide_about(picture: &mut Picture, candidates: &[Candidate]) -> Vec<String> {
+    let decisions = pass(picture, candidates, 0).into_iter().map(|decision| match decision {
         Decision::Bind(node) => node.to_string(),
         Decision::Refuse { refusal, .. } => refusal.message.to_string(),
         Decision::Preempt { node, victims, refusal } => {

@@ -8,6 +8,7 @@ use isopod_spec::node::runtime_class::{self, DOCKER};
 use isopod_spec::scheduling::resources::Request;
 use k8s_openapi::api::core::v1::{Affinity, NodeAffinity, Pod, PodSpec, Toleration};
 
+use super::imports::Shortfall;
 use super::pass::Candidate;
 use super::terms::{Spread, Term};
 use super::volumes::{self, ClaimName};
@@ -41,6 +42,8 @@ pub(super) struct Wants {
     pub(super) runtime_class: Option<String>,
     /// Not in the pod: [`ask_for_runtimes`] finds it out.
     pub(super) runtime: Option<Runtime>,
+    /// Not in the pod either: [`super::imports::compare`] finds them.
+    pub(super) shortfalls: Vec<Shortfall>,
     pub(super) claims: Vec<ClaimName>,
     pub(super) spread: Vec<Spread>,
     /// Pods that must be in the same domain.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use isopod_spec::component::{OFFERED, offered};
 use isopod_spec::node::runtime_class::{DOCKER, WASM};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerImage, Node, NodeCondition};
@@ -19,7 +20,7 @@ const IMAGES: usize = 50;
 
 /// What the node sets on an object that exists already.
 pub(super) fn labels(facts: &Facts) -> Value {
-    json!({"metadata": {"annotations": {FOLDER: facts.volumes}, "labels": {
+    json!({"metadata": {"annotations": {FOLDER: facts.volumes, OFFERED: offered()}, "labels": {
         "kubernetes.io/hostname": facts.name,
         "kubernetes.io/os": "linux",
         "kubernetes.io/arch": facts.machine.architecture,
@@ -236,6 +237,11 @@ mod tests {
         let runtimes = status.runtime_handlers.unwrap().into_iter().filter_map(|runtime| runtime.name);
         assert_eq!(runtimes.collect::<Vec<_>>(), ["wasm", "docker"]);
         assert_eq!(node(&facts()).spec.unwrap().pod_cidr.as_deref(), Some("127.42.0.0/16"));
+    }
+
+    #[test]
+    fn a_node_says_which_interfaces_it_offers() {
+        assert_eq!(node(&facts()).metadata.annotations.unwrap()[OFFERED], offered());
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
+use isopod_spec::exposition::as_accepted;
 use prometheus_client::registry::Registry;
 use serde::Serialize;
 
@@ -99,8 +100,8 @@ fn exposed(registries: &[&Registry], accept: &str) -> Response<Body> {
 }
 
 fn encoded(counted: Result<String, std::fmt::Error>, accept: &str) -> Response<Body> {
-    match counted {
-        Ok(counted) => with_type(text(StatusCode::OK, counted), metrics::content_type(accept)),
+    match counted.map(|counted| as_accepted(counted, accept)) {
+        Ok((kind, counted)) => with_type(text(StatusCode::OK, counted), kind),
         Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "metrics cannot be encoded"),
     }
 }

@@ -225,7 +225,7 @@ async fn pods_are_told_of_in_the_words_of_kubelets() {
         (
             "/metrics/resource",
             vec![
-                "node_cpu_usage_seconds_total ".to_owned(),
+                "# TYPE node_cpu_usage_seconds_total counter\nnode_cpu_usage_seconds_total ".to_owned(),
                 "node_memory_working_set_bytes ".to_owned(),
                 format!("container_cpu_usage_seconds_total{{{own}}} 0.0"),
                 format!("container_memory_working_set_bytes{{{own}}} 0.0"),

@@ -135,13 +135,22 @@ pub(super) fn make_whole(value: &mut Value) {
     }
 }
 
+static METADATA: LazyLock<MessageRef<'static>> = LazyLock::new(|| {
+    schema::built_in()
+        .messages()
+        .find(|message| message.name() == merge::OBJECT_META)
+        .expect("the table has it")
+});
+
+/// The names in it that metadata does not have.
+pub(super) fn unknown_metadata(metadata: &Value) -> impl Iterator<Item = &String> {
+    let names = metadata.as_object().into_iter().flat_map(Map::keys);
+    names.filter(|name| METADATA.field(name).is_none())
+}
+
 /// Metadata is of a built-in type, and has its one spelling.
 pub(super) fn read_metadata(metadata: &Value) -> Result<ObjectMeta, serde_json::Error> {
-    static MESSAGE: LazyLock<MessageRef<'static>> = LazyLock::new(|| {
-        let mut all = schema::built_in().messages();
-        all.find(|message| message.name().ends_with(".meta.v1.ObjectMeta")).expect("the table has it")
-    });
-    serde_json::from_slice(&canonical(&serde_json::to_vec(metadata)?, *MESSAGE))
+    serde_json::from_slice(&canonical(&serde_json::to_vec(metadata)?, *METADATA))
 }
 
 /// The codec of a version.
@@ -184,11 +193,8 @@ impl CustomSchema for Version {
         let mut findings = duplicate_check(json)?;
         let mut fields: Map<String, Value> =
             serde_json::from_slice(json).map_err(|error| DecodeError::Json(error.to_string()))?;
-        let metadata = fields.get("metadata").and_then(Value::as_object);
-        if let Some(known) = schema::built_in().messages().find(|own| own.name() == merge::OBJECT_META) {
-            let unknown = metadata.into_iter().flatten().filter(|(name, _)| known.field(name).is_none());
-            findings.fields.extend(unknown.map(|(name, _)| Finding::Unknown(format!("metadata.{name}"))));
-        }
+        let unknown = fields.get("metadata").into_iter().flat_map(unknown_metadata);
+        findings.fields.extend(unknown.map(|name| Finding::Unknown(format!("metadata.{name}"))));
         prune_fields(&mut fields, &self.root, &mut |path| {
             findings.fields.push(Finding::Unknown(path.to_owned()))
         });

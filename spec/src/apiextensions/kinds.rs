@@ -127,6 +127,7 @@ fn declaration(
         delete_returns_object: false,
         graceful_delete: false,
         orphans_by_default: false,
+        is_collected: true,
         undeletable: &[],
         inert: None,
         deprecation: (version.deprecated == Some(true)).then(|| deprecation(definition, version)),

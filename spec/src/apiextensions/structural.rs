@@ -6,7 +6,7 @@
 pub(super) mod check;
 mod compile;
 mod defaults;
-pub(super) mod format;
+pub(crate) mod format;
 pub(super) mod prune;
 mod rules;
 #[cfg(test)]

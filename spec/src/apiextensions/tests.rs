@@ -377,6 +377,9 @@ fn the_metadata_of_an_embedded_object_is_pruned_and_checked() {
     let object = write("{name: B, junk: 1, creationTimestamp: null}").unwrap();
     let object: serde_json::Value = serde_json::from_slice(&object.to_stored()).unwrap();
     assert_eq!(object["spec"]["metadata"], serde_json::json!({"name": "B"}));
+    let findings = kind.findings(&body("{spec: {metadata: {junk: 1, creationTimestamp: null}}}"));
+    expect![[r#"strict decoding error: unknown field "spec.metadata.junk""#]]
+        .assert_eq(&findings.unwrap().unwrap().strict_error().unwrap());
     for (field, value) in [("labels", "{'a b': c}"), ("annotations", "{'a b': c}"), ("name", "a/b")] {
         let error = write(&format!("{{{field}: {value}}}")).unwrap_err().message;
         assert!(error.contains(&format!("spec.metadata.{field}: Invalid value")), "{error}");

@@ -22,12 +22,12 @@ const SHOWN: usize = 2;
 
 /// What every version of the kind declares.
 pub(super) fn declare(declaration: Declaration) -> Declaration {
-    declaration.short_names(&["hpa"]).subresources(&[Subresource::STATUS])
+    declaration.short_names(&["hpa"]).in_category_all().subresources(&[Subresource::STATUS])
 }
 
 impl Resource for HorizontalPodAutoscaler {
     fn declaration() -> Declaration {
-        declare(Declaration::of::<Self>("horizontalpodautoscaler").in_category_all())
+        declare(Declaration::of::<Self>("horizontalpodautoscaler"))
     }
 
     fn set_defaults(&mut self) {

@@ -1,5 +1,5 @@
 //! Schedules in the five fields of cron, as Kubernetes reads them: names of months and days, lists, ranges, steps, the
-//! `@` words; and when they are due, in any time zone.
+//! `@` words, `@every` with a duration; and when they are due, in any time zone.
 //!
 //! Meaning and messages follow the parser that Kubernetes uses. Two of its rules surprise: when both days (of the month
 //! and of the week) are restricted, either will do; a time that the clock skips in spring is not made up for.
@@ -7,6 +7,8 @@
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::{AmbiguousOffset, TimeZone};
+
+use crate::apiextensions::structural::format::duration_nanos;
 
 /// Nothing is looked for further ahead than this: the 29th of February comes within eight years.
 const DAYS_AHEAD: usize = 8 * 366;
@@ -25,6 +27,9 @@ pub enum ScheduleError {
     /// An `@` word that is none.
     #[error("unrecognized descriptor: {0}")]
     Descriptor(String),
+    /// What follows `@every` is no duration.
+    #[error("failed to parse duration {0}")]
+    Duration(String),
     /// Neither a number nor a name.
     #[error("failed to parse int from {0}")]
     Number(String),
@@ -48,9 +53,23 @@ pub enum ScheduleError {
     Zone,
 }
 
-/// When something is due, in local time.
+/// When something is due.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Schedule {
+pub struct Schedule(Rule);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Rule {
+    Calendar(Calendar),
+    /// Whenever a whole number of periods has passed since the origin. Both in seconds; the period is at least 1.
+    Every {
+        period: i64,
+        origin: i64,
+    },
+}
+
+/// The five fields, in local time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Calendar {
     minutes: u64,
     hours: u64,
     days: u64,
@@ -85,13 +104,17 @@ impl Schedule {
         if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
             return Err(ScheduleError::Zone);
         }
+        if let Some(duration) = text.strip_prefix("@every ") {
+            let nanos = duration_nanos(duration).ok_or_else(|| ScheduleError::Duration(text.to_owned()))?;
+            return Ok(Schedule(Rule::Every { period: (nanos / 1_000_000_000).max(1), origin: 0 }));
+        }
         let text = if text.starts_with('@') { word(text)? } else { text };
         let fields: Vec<&str> = text.split_whitespace().collect();
         let &[minutes, hours, days, months, weekdays] = fields.as_slice() else {
             return Err(ScheduleError::Fields { found: fields.len(), text: fields.join(" ") });
         };
         let ((days, any_day), (weekdays, any_weekday)) = (DAYS.parse(days)?, WEEKDAYS.parse(weekdays)?);
-        Ok(Schedule {
+        Ok(Schedule(Rule::Calendar(Calendar {
             minutes: MINUTES.parse(minutes)?.0,
             hours: HOURS.parse(hours)?.0,
             days,
@@ -99,19 +122,62 @@ impl Schedule {
             weekdays,
             any_day,
             any_weekday,
-        })
+        })))
+    }
+
+    /// The same, with the periods of `@every` counted from `start`: the last run, or the creation.
+    #[must_use]
+    pub fn counted_from(&self, start: Timestamp) -> Schedule {
+        match self.0 {
+            Rule::Calendar(_) => self.clone(),
+            Rule::Every { period, .. } => Schedule(Rule::Every { period, origin: start.as_second() }),
+        }
     }
 
     /// The first time after `after`; `None` when there is none in years.
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-        let first = zone.to_datetime(after).date();
-        let mut days = std::iter::successors(Some(first), |day| day.tomorrow().ok()).take(DAYS_AHEAD);
-        days.find_map(|day| self.due_on(day, zone).into_iter().find(|due| *due > after))
+        match self.0 {
+            Rule::Calendar(ref calendar) => calendar.next(after, zone),
+            Rule::Every { period, origin } => {
+                Timestamp::from_second(origin + (periods(origin, period, after) + 1) * period).ok()
+            }
+        }
     }
 
     /// The last time that is later than `after` and not later than `until`, and how many such times there are; more
     /// than `count_max` are not counted.
     pub fn last(
+        &self,
+        after: Timestamp,
+        until: Timestamp,
+        zone: &TimeZone,
+        count_max: usize,
+    ) -> Option<(Timestamp, usize)> {
+        match self.0 {
+            Rule::Calendar(ref calendar) => calendar.last(after, until, zone, count_max),
+            Rule::Every { period, origin } => {
+                let passed = periods(origin, period, until);
+                let count = usize::try_from(passed - periods(origin, period, after)).ok()?;
+                let due = Timestamp::from_second(origin + passed * period).ok()?;
+                (count > 0).then_some((due, count.min(count_max.saturating_add(1))))
+            }
+        }
+    }
+}
+
+/// How many whole periods lie between the origin and a time.
+fn periods(origin: i64, period: i64, time: Timestamp) -> i64 {
+    (time.as_second() - origin).div_euclid(period)
+}
+
+impl Calendar {
+    fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+        let first = zone.to_datetime(after).date();
+        let mut days = std::iter::successors(Some(first), |day| day.tomorrow().ok()).take(DAYS_AHEAD);
+        days.find_map(|day| self.due_on(day, zone).into_iter().find(|due| *due > after))
+    }
+
+    fn last(
         &self,
         after: Timestamp,
         until: Timestamp,

@@ -80,6 +80,23 @@ pub const OFFERS: &[Offer] = &[
     Offer { version: "0.2.0-rc.1", interfaces: &["wasi:config/store"] },
 ];
 
+/// The annotation in which a node says what it offers, as [`offered`] spells it.
+pub const OFFERED: &str = "isopod.dev/interfaces";
+
+/// What nodes of this version offer: `interface@version`, with commas between.
+pub fn offered() -> String {
+    let named =
+        |offer: &'static Offer| offer.interfaces.iter().map(|name| format!("{name}@{}", offer.version));
+    OFFERS.iter().flat_map(named).collect::<Vec<_>>().join(",")
+}
+
+/// Whether a node of any version, which says that it has `offered`, can satisfy an import of this name.
+pub fn is_among(import: &str, offered: &str) -> bool {
+    let (interface, wanted) = import.split_once('@').unwrap_or((import, ""));
+    let mut versions = offered.split(',').filter_map(|one| one.strip_prefix(interface)?.strip_prefix('@'));
+    versions.any(|version| compatible(wanted, version))
+}
+
 /// Whether an import of this name can be satisfied.
 pub fn is_offered(import: &str) -> bool {
     find(import).is_ok()
@@ -158,6 +175,7 @@ mod tests {
         ];
         for (import, expected) in cases {
             assert_eq!(find(import), expected, "{import}");
+            assert_eq!(is_among(import, &offered()), expected.is_ok(), "{import}");
         }
     }
 }

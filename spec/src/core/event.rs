@@ -33,6 +33,8 @@ impl Resource for Event {
         Declaration {
             create_on_update: true,
             name_rule: NameRule::PathSegment,
+            // As upstream: there are more of them than of anything else, they own nothing, and they go by their age.
+            is_collected: false,
             ..Declaration::of::<Self>("event").short_names(&["ev"])
         }
     }

@@ -138,6 +138,9 @@ impl Resource for Service {
         }
         self.status.clone_from(&old.status);
         if let (Some(spec), Some(old)) = (&mut self.spec, &old.spec) {
+            if spec.ip_family_policy.is_none() && service_type(spec) != ServiceType::ExternalName {
+                spec.ip_family_policy.clone_from(&old.ip_family_policy);
+            }
             give_families(spec);
             update::carry_over(spec, old);
             if let (Some(status), false) = (&mut self.status, service_type(spec) == ServiceType::LoadBalancer)

@@ -87,7 +87,7 @@ impl Writer<'_> {
             (Type::Quantity, Start::String | Start::Number) => {
                 let before = self.out.len();
                 self.copy(depth)?;
-                if let Ok(amount) = Amount::parse(self.out[before..].trim_matches('"')) {
+                if let Ok(amount) = Amount::parse(self.out[before..].trim_matches(['"', ' '])) {
                     self.out.replace_range(before.., &format!("\"{amount}\""));
                 }
             }
@@ -195,6 +195,7 @@ mod tests {
             ),
             (r#""hostPID":true,"unknown":[1],"hostPID":false"#, r#""hostPID":true,"hostPID":null"#),
             (r#""overhead":{"a":0.5,"b":"1024Mi"}"#, r#""overhead":{"a":"500m","b":"1Gi"}"#),
+            (r#""overhead":{"a":"1 ","b":" 1Gi"}"#, r#""overhead":{"a":"1","b":"1Gi"}"#),
             (r#""hostPID":0,"volumes":{}"#, r#""hostPID":0,"volumes":{}"#),
         ] {
             let whole = |spec: &str| format!(r#"{{"spec":{{{spec}}}}}"#);

@@ -24,8 +24,11 @@ const SELECTABLE: [&str; 10] = [
 
 /// The kind; its objects are those of the core group's.
 pub(crate) fn kind() -> Kind {
-    let declaration =
-        Declaration { create_on_update: true, ..Declaration::of::<Event>("event").short_names(&["ev"]) };
+    let declaration = Declaration {
+        create_on_update: true,
+        is_collected: false,
+        ..Declaration::of::<Event>("event").short_names(&["ev"])
+    };
     let selectable = SELECTABLE.map(str::to_owned).to_vec();
     Kind::new(declaration, CoreEvent::columns(), selectable, Box::new(View))
         .stored_as(&Kind::of::<CoreEvent>())

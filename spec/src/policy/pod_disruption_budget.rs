@@ -9,13 +9,14 @@ use k8s_openapi::jiff::Timestamp;
 
 use crate::apps::workload::{SPEC, STATUS, keep_unwritten};
 use crate::field_error::{FieldErrors, Path, Shown};
-use crate::resource::{Declaration, Resource, Subresource, Target};
+use crate::resource::{Declaration, NameRule, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
 use crate::{selector, validation};
 
 impl Resource for PodDisruptionBudget {
     fn declaration() -> Declaration {
         Declaration {
+            name_rule: NameRule::PathSegment,
             has_generation: true,
             unconditional_update: false,
             ..Declaration::of::<Self>("poddisruptionbudget")
@@ -137,6 +138,14 @@ mod tests {
                 spec.selector.matchExpressions[0].values: Required value: must be specified when `operator` is 'In' or 'NotIn'
                 spec.unhealthyPodEvictionPolicy: Unsupported value: "Never": supported values: "AlwaysAllow", "IfHealthyBudget""#]],
         );
+    }
+
+    #[test]
+    fn a_name_is_whatever_fits_in_a_path() {
+        for (name, is_taken) in [("A", true), ("a_b", true), ("A:b", true), ("a/b", false)] {
+            let budget = BUDGET.replace("name: web", &format!("name: '{name}'"));
+            assert_eq!(create::<PodDisruptionBudget>(&budget).is_ok(), is_taken, "{name}");
+        }
     }
 
     #[test]

@@ -269,6 +269,9 @@ pub struct Declaration {
     pub graceful_delete: bool,
     /// A DELETE that names no propagation policy leaves the object's dependents (the oldest workloads).
     pub orphans_by_default: bool,
+    /// The garbage collector follows its objects. Without it no propagation policy has an effect: nobody would
+    /// take the finalizer away.
+    pub is_collected: bool,
     /// Names of the objects that live as long as the cluster: DELETE refuses them.
     pub undeletable: &'static [&'static str],
     /// Warning for clients: stored, without effect yet.
@@ -338,6 +341,7 @@ impl Declaration {
             delete_returns_object: false,
             graceful_delete: false,
             orphans_by_default: false,
+            is_collected: true,
             undeletable: &[],
             inert: None,
             deprecation: None,

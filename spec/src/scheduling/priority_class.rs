@@ -18,7 +18,11 @@ pub const SYSTEM: [(&str, i32); 2] =
 
 impl Resource for PriorityClass {
     fn declaration() -> Declaration {
-        Declaration { has_generation: true, ..Declaration::of::<Self>("priorityclass").short_names(&["pc"]) }
+        Declaration {
+            has_generation: true,
+            undeletable: const { &[SYSTEM[0].0, SYSTEM[1].0] },
+            ..Declaration::of::<Self>("priorityclass").short_names(&["pc"])
+        }
     }
 
     fn set_defaults(&mut self) {

@@ -167,3 +167,23 @@ async fn what_lives_on_is_accepted_for_those_who_say_not_to_orphan_in_the_old_wa
         assert_eq!(answer.code, code, "{path}: {}", answer.text());
     }
 }
+
+#[tokio::test]
+async fn no_request_deletes_in_all_namespaces() {
+    let member = Member::start().await;
+    member.config_map("a", json!({})).await;
+    assert_eq!(member.delete("/api/v1/configmaps", None).await.code, 405);
+    assert_eq!(member.get(&format!("{MAPS}/a")).await.code, 200);
+    assert_eq!(member.delete("/api/v1/persistentvolumes", None).await.code, 200, "these have no namespace");
+}
+
+#[tokio::test]
+async fn the_systems_priority_classes_stay() {
+    let member = Member::start().await;
+    let classes = "/apis/scheduling.k8s.io/v1/priorityclasses";
+    for (name, value) in isopod_spec::scheduling::priority_class::SYSTEM {
+        // Refused if the member has made it already.
+        member.post(classes, &json!({"metadata": {"name": name}, "value": value})).await;
+        assert_eq!(member.delete(&format!("{classes}/{name}"), None).await.code, 403, "{name}");
+    }
+}

@@ -96,6 +96,7 @@ async fn openapi_documents_are_kept_by_their_address() {
     let nothing = member.get_as("/openapi/v2", protobuf).await;
     assert_eq!((nothing.code, nothing.header("content-type")), (200, protobuf.replace('@', ".")));
     assert!(nothing.text().contains("described by version 3"));
+    assert_eq!(member.get_as("/openapi/v2", &protobuf.replace('@', ".")).await.code, 200);
     let whole = member.get_as("/openapi/v2", "application/json").await.json();
     assert_eq!(whole["swagger"], "2.0");
     assert!(whole["definitions"]["io.k8s.api.apps.v1.Deployment"]["properties"]["spec"].is_object());
@@ -179,6 +180,9 @@ async fn metrics_count_requests_by_what_they_were_about() {
     assert!(text.contains("process_resident_memory_bytes"), "{text}");
     let build = r#"kubernetes_build_info{major="1",minor="36",git_version="v1.36.0+isopod.0.0.0","#;
     assert!(text.contains(build), "{text}");
+    assert!(text.contains("# TYPE apiserver_request_total counter\n"), "{text}");
+    let text = member.get_as("/metrics", "application/openmetrics-text;version=1.0.0").await.text();
+    assert!(text.contains("# TYPE apiserver_request counter\n"), "{text}");
 }
 
 #[tokio::test]

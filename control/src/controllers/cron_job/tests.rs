@@ -125,6 +125,23 @@ fn a_job_is_made_at_each_time_and_named_after_its_minute() {
 }
 
 #[test]
+fn the_periods_of_every_count_from_the_creation_and_then_from_the_last_run() {
+    let mut world = every_minute(|spec| {
+        spec.schedule = "@every 5m".into();
+        spec.starting_deadline_seconds = Some(20);
+    });
+    assert_eq!(world.pass(299), Some(Duration::from_secs(1)));
+    assert!(world.jobs.is_empty(), "nothing is due yet");
+    assert_eq!(world.pass(11), Some(Duration::from_secs(290)));
+    assert_eq!(world.names(), ["report-29453765"]);
+    world.pass(350);
+    assert_eq!(world.names().len(), 1, "too late for the second");
+    assert!(world.told.contains(&"MissSchedule"));
+    assert_eq!(world.pass(240), Some(Duration::from_secs(300)));
+    assert_eq!(world.names(), ["report-29453765", "report-29453775"]);
+}
+
+#[test]
 fn missed_times_are_made_up_for_by_one_job_unless_it_is_too_late() {
     for (deadline, wait, expected) in
         [(None, 600, Some("report-29453770")), (Some(20), 40, Some("report-29453761")), (Some(5), 40, None)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use isopod_spec::registry::Kinds;
-use isopod_spec::resource::Kind;
+use isopod_spec::resource::{Kind, Origin};
 use serde::Deserialize;
 
 use super::OwnerState;
@@ -247,7 +247,12 @@ impl Graph {
                 OwnerState::WaitsForDependents
             }
             Some(_) => OwnerState::Present,
-            None => OwnerState::Absent,
+            None if self.gone.contains_key(owner.uid.as_str()) => OwnerState::Absent,
+            // That it is not here says something only if it would be: the version is served and the kind is followed.
+            None => match kinds.by_kind(&owner.api_version, &owner.kind) {
+                Some(kind) if kind.origin == Origin::Stored && kind.is_collected => OwnerState::Absent,
+                _ => OwnerState::Unknown,
+            },
         }
     }
 

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use isopod_raft_store::KeyRange;
-use isopod_spec::registry;
 use isopod_spec::resource::{Kind, Target, plain_metadata};
 use isopod_spec::status::Status;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Event, ObjectReference};
+use k8s_openapi::api::core::v1::ObjectReference;
 
 use super::graph::{FOREGROUND, Graph, ORPHAN, Object};
 use super::{Verdict, judge};
@@ -57,7 +56,7 @@ impl Controller for GarbageCollector {
         match &batch.raw {
             Raw::Whole(snapshot) => {
                 self.graph = Graph::default();
-                for kind in batch.kinds.iter().filter(|kind| kind.is_stored() && is_collected(kind)) {
+                for kind in batch.kinds.iter().filter(|kind| kind.is_stored() && kind.is_collected) {
                     let prefix = kind.prefix(None);
                     for (key, entry) in snapshot.range(&KeyRange::prefix(prefix.clone())) {
                         let Some(key) = ObjectKey::from_store(&key[prefix.len()..]) else { continue };
@@ -69,7 +68,7 @@ impl Controller for GarbageCollector {
             }
             Raw::Events(events) => {
                 self.graph.serve(&batch.kinds);
-                for changed in events.iter().filter(|changed| is_collected(&changed.kind)) {
+                for changed in events.iter().filter(|changed| changed.kind.is_collected) {
                     let metadata = changed.entry.as_ref().map(|entry| plain_metadata(&entry.value));
                     let touched = self.graph.observe(&changed.kind, &changed.key, metadata.as_deref());
                     touched.iter().for_each(|uid| wake(ObjectKey::new("", uid)));
@@ -131,12 +130,6 @@ impl Controller for GarbageCollector {
     }
 }
 
-/// As upstream, events are left alone: there are more of them than of anything else, they own nothing, and they go by
-/// their age.
-fn is_collected(kind: &Arc<Kind>) -> bool {
-    !Arc::ptr_eq(kind, registry::kind_of::<Event>())
-}
-
 async fn delete(shell: &Shell, target: &Identity, propagation: Option<Propagation>) -> Result<(), Status> {
     let options = DeleteOptions {
         uid: Some(target.uid.clone()),
@@ -174,9 +167,10 @@ async fn change(
     edit: impl Fn(&mut k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta) + Send + Sync,
 ) -> Result<(), Status> {
     // A custom kind may have been defined anew since the target was seen.
-    let kinds = shell.objects.kinds_at(&shell.objects.store().snapshot());
-    let served =
-        kinds.of_key(&target.kind.key(target.key.namespace(), target.key.name())).map(|(kind, _)| kind);
+    let kinds =
+        target.kind.defined_by.as_ref().map(|_| shell.objects.kinds_at(&shell.objects.store().snapshot()));
+    let key = target.kind.key(target.key.namespace(), target.key.name());
+    let served = kinds.as_ref().and_then(|kinds| kinds.of_key(&key)).map(|(kind, _)| kind);
     let change = objects::Change {
         kind: served.unwrap_or(&target.kind),
         namespace: target.key.namespace(),

@@ -98,6 +98,24 @@ fn owners_of_unknown_kinds_and_impossible_places_keep_their_dependents() {
 }
 
 #[test]
+fn an_owner_that_cannot_be_looked_for_is_not_absent() {
+    for (version, kind, verdict) in [
+        ("apps/v1beta1", "Deployment", Verdict::Stays),
+        ("metrics.k8s.io/v1beta1", "PodMetrics", Verdict::Stays),
+        ("v1", "Event", Verdict::Stays),
+        ("autoscaling/v1", "HorizontalPodAutoscaler", Verdict::Delete),
+    ] {
+        let mut world = World::default();
+        let owner = json!({"apiVersion": version, "kind": kind, "name": "x", "uid": "x"});
+        world.put("ns", "child", json!({"ownerReferences": [owner]}));
+        assert_eq!(world.judge("child"), verdict, "{version} {kind}");
+        world.put("ns", "x", json!({}));
+        world.delete("ns", "x");
+        assert_eq!(world.judge("child"), Verdict::Delete, "{kind} was seen to go");
+    }
+}
+
+#[test]
 fn an_owner_in_another_namespace_is_no_owner() {
     let mut world = World::default();
     world.put("elsewhere", "a", json!({}));

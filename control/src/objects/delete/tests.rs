@@ -2,7 +2,7 @@
 
 use isopod_spec::registry;
 use isopod_spec::resource::Typed;
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, Event, Namespace, Pod};
 use serde_json::{Value, json};
 
 use super::*;
@@ -143,4 +143,23 @@ fn a_namespace_is_held_by_its_content() {
     let meta = json!({"name": "n", "deletionTimestamp": after(0), "deletionGracePeriodSeconds": 0});
     assert!(!may_vanish(marked.as_ref(), &namespace(meta.clone(), json!(["kubernetes"]))));
     assert!(may_vanish(marked.as_ref(), &namespace(meta, json!([]))));
+}
+
+#[test]
+fn events_wait_for_no_garbage_collector() {
+    let stuck =
+        json!({"finalizers": [FOREGROUND], "deletionTimestamp": after(0), "deletionGracePeriodSeconds": 0});
+    for version in ["v1", "events.k8s.io/v1"] {
+        let kind = registry::builtin().by_kind(version, "Event").expect("it is served");
+        for (meta, propagation) in [
+            (json!({}), Some(Propagation::Foreground)),
+            (json!({}), Some(Propagation::Orphan)),
+            (stuck.clone(), None),
+        ] {
+            let metadata = serde_json::from_value(meta).expect("metadata");
+            let event = Typed(Event { metadata, ..Event::default() });
+            let options = DeleteOptions { propagation, ..DeleteOptions::default() };
+            assert_eq!(shown(kind, &event, &options), "remove", "{version} {propagation:?}");
+        }
+    }
 }

@@ -12,6 +12,7 @@ use serde_json::json;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::super::pending::AWAITED_MAX;
 use super::super::refusal::Hopes;
 use super::super::{PODS_PER_PASS, PODS_PER_WRITE, Scheduler};
 use super::volumes::{claim, class, using};
@@ -138,7 +139,8 @@ async fn a_pod_keeps_its_place_while_its_claim_is_bound() {
     let key = ObjectKey::of(&second.metadata);
     let taken = scheduler.pending.take(2);
     scheduler.pending.refused(&key, Hopes { pods_leave: true, ..Hopes::default() }, Instant::now());
-    scheduler.pending.awaits(&taken[0].key, Instant::now());
+    assert!(!scheduler.pending.awaits(&taken[0].key, Instant::now() + AWAITED_MAX), "not for ever");
+    assert!(scheduler.pending.awaits(&taken[0].key, Instant::now()));
     scheduler.pending.wake(volumes_change, Instant::now());
     scheduler.picture.observe_volumes(&class("example.com/other", "Immediate"));
     scheduler.decide();

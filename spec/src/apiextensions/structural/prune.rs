@@ -5,7 +5,7 @@
 use serde_json::{Map, Value};
 
 use super::Node;
-use crate::apiextensions::custom::read_metadata;
+use crate::apiextensions::custom::{read_metadata, unknown_metadata};
 
 /// Fields of every object, and of an embedded one, that are kept whatever the schema says.
 pub(super) const OWN_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
@@ -51,6 +51,8 @@ impl Pruner<'_> {
             && let Some(metadata) = fields.get_mut("metadata").filter(|metadata| metadata.is_object())
             && let Ok(known) = read_metadata(metadata).and_then(serde_json::to_value)
         {
+            unknown_metadata(metadata)
+                .for_each(|name| (self.dropped)(&format!("{}.metadata.{name}", self.path)));
             *metadata = known;
         }
         let keeps_all = is_preserved || node.keeps_unknown();

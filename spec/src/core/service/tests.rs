@@ -289,3 +289,14 @@ fn a_service_is_a_row() {
         "{metadata: {name: web}, spec: {type: ExternalName, externalName: example.com}}",
     ));
 }
+
+#[test]
+fn the_family_policy_stays_unless_an_update_names_another() {
+    let with = |policy: &str| MINIMAL.replace("spec: {", &format!("spec: {{ipFamilyPolicy: {policy}, "));
+    for (new, policy) in [(MINIMAL.to_owned(), "PreferDualStack"), (with("SingleStack"), "SingleStack")] {
+        let updated =
+            crate::testing::update::<Service>(&with("PreferDualStack"), &new, Target::Main).unwrap();
+        let stored = crate::testing::stored(updated.as_ref());
+        assert!(stored.contains(&format!("ipFamilyPolicy: {policy}")), "{stored}");
+    }
+}

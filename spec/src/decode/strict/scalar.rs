@@ -61,10 +61,11 @@ fn is_integer<T: FromStr>(number: &str) -> bool {
     number != "-0" && number.parse::<T>().is_ok()
 }
 
-/// A signed number and a known suffix, each in upstream's words if wrong.
+/// A signed number and a known suffix, perhaps between spaces, each in upstream's words if wrong.
 fn check_quantity(text: &str) -> Result<(), Mismatch<'static>> {
     const FORM: &str =
         "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
+    let text = text.trim_matches(' ');
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     let number_length =
         unsigned.len() - unsigned.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.').len();

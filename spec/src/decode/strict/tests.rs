@@ -161,9 +161,18 @@ fn quantities_are_told_from_other_strings() {
     let check = |value: &str| {
         pod(&format!(r#"{{"spec":{{"overhead":{{"cpu":{value}}}}}}}"#)).map_err(|error| error.to_string())
     };
-    for value in
-        [r#""1""#, r#""100m""#, r#""1.5Gi""#, r#""-3""#, r#""+.5""#, r#""1e3""#, r#""2E""#, "0.5", "1e-3"]
-    {
+    for value in [
+        r#""1""#,
+        r#""100m""#,
+        r#""1.5Gi""#,
+        r#""-3""#,
+        r#""+.5""#,
+        r#""1e3""#,
+        r#""2E""#,
+        r#"" 1 ""#,
+        "0.5",
+        "1e-3",
+    ] {
         assert!(check(value).is_ok(), "{value}");
     }
     for value in [r#""""#, r#""m""#, r#""1 Gi""#, r#""1gb""#, "true", r#""1.2.3""#, r#""1mm""#, r#""1e""#] {
