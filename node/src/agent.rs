@@ -20,6 +20,7 @@ mod happened;
 mod hooks;
 mod last_words;
 pub mod leave;
+mod once;
 pub mod plan;
 pub mod pod;
 mod pods;

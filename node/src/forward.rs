@@ -10,7 +10,7 @@ mod session;
 mod wire;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::local::LocalPods;
+use crate::namespace::LOCALHOST;
 use crate::proxy::Range;
 use crate::server::{Body, text};
 use crate::spdy;
@@ -84,6 +85,24 @@ impl Doors {
         let stream = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
         stream.set_nodelay(true)?;
         Ok(stream)
+    }
+
+    /// The same, and if nobody listens there, to the pod's localhost. Only a pod with a network of its own has one: that of any
+    /// other is the machine's.
+    async fn connect_within(&self, to: SocketAddr) -> io::Result<TcpStream> {
+        let refused = match self.connect(to).await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => error,
+            other => return other,
+        };
+        if let Some(network) = self.local.network(to.ip()) {
+            for localhost in [LOCALHOST, Ipv6Addr::LOCALHOST.into()] {
+                let connecting = network.connect(SocketAddr::new(localhost, to.port()), None);
+                if let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
+                    return Ok(stream);
+                }
+            }
+        }
+        Err(refused)
     }
 }
 
@@ -155,9 +174,8 @@ fn agreed(headers: &HeaderMap, query: &str) -> Result<Protocol, String> {
         }
     };
     if offered.is_empty() {
-        return Err(format!(
-            "no WebSocket protocol is offered: {SPDY_IN_WEBSOCKET} and {CHANNELS} are spoken"
-        ));
+        // As in Kubernetes, who names no protocol means channels.
+        return ports(query).map(Protocol::Channels);
     }
     for own in &offered {
         match *own {
@@ -236,7 +254,7 @@ async fn carry(
     frame: impl Fn(&[u8]) -> Bytes,
 ) -> Result<(), String> {
     let failed = |error: io::Error| format!("error forwarding port {port} to pod {}: {error}", target.pod);
-    let stream = target.doors.connect(SocketAddr::new(target.address, port)).await.map_err(failed)?;
+    let stream = target.doors.connect_within(SocketAddr::new(target.address, port)).await.map_err(failed)?;
     let (mut read, mut write) = stream.into_split();
     let upward = async {
         while let Some(bytes) = up.recv().await {

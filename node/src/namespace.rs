@@ -10,6 +10,7 @@ use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, OnceLock, mpsc};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -83,6 +84,19 @@ impl Namespace {
         // The kernel's own route for all of them is less exact, and that for 127.0.0.1 more so.
         let halves = [Ipv4Addr::new(127, 0, 0, 0), Ipv4Addr::new(127, 128, 0, 0)];
         self.within(move || halves.iter().try_for_each(|half| routes::to_itself(*half, 9, own))).await
+    }
+
+    /// Lets every user in there listen at all ports and send pings, as in a network that the Docker daemon makes.
+    pub(crate) async fn open_to_all_users(self: &Arc<Self>) -> io::Result<()> {
+        if self.file.metadata()?.ino() == std::fs::metadata("/proc/self/ns/net")?.ino() {
+            return Err(io::Error::other("it is the machine's own network"));
+        }
+        // These files are those of the network of the thread that opens them.
+        self.within(|| {
+            std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
+            std::fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647")
+        })
+        .await
     }
 
     /// Takes datagrams at an address in there.

@@ -120,6 +120,10 @@ fn listed<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Vec<&'a str> {
 /// Tells a client that its connection becomes a WebSocket that speaks `protocol`.
 pub(crate) fn to_web_socket(headers: &HeaderMap, protocol: &'static str) -> Response<Body> {
     let mut response = switching("websocket", header::SEC_WEBSOCKET_PROTOCOL, protocol);
+    // A client breaks off when it is told a protocol that it did not offer (RFC 6455, 4.1).
+    if listed(headers, &header::SEC_WEBSOCKET_PROTOCOL).is_empty() {
+        response.headers_mut().remove(header::SEC_WEBSOCKET_PROTOCOL);
+    }
     if let Some(key) = headers.get(header::SEC_WEBSOCKET_KEY) {
         let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()));
         let accept = accept.expect("base64 is a header value");

@@ -16,6 +16,7 @@ mod message;
 mod mounted;
 pub(crate) mod named;
 mod ownership;
+mod places;
 mod read_only;
 mod refresh;
 mod single;
@@ -26,7 +27,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -162,8 +163,11 @@ impl Volumes {
             if ready.is_ok() {
                 self.mounted.ready(uid, &volume.name);
             }
-            mounts.push(ready.map_err(|reason| VolumeError::SetUp { volume: volume.name.clone(), reason })?);
+            let ready = ready.map_err(|reason| VolumeError::SetUp { volume: volume.name.clone(), reason })?;
+            mounts.push((ready, plugin));
         }
+        places::make_nested(&mounts, takes);
+        let mut mounts: Vec<_> = mounts.into_iter().map(|(mount, _)| mount).collect();
         // Of two folders of which one lies in the other, the inner one must come last.
         mounts.sort_by(|one, other| one.guest_path.cmp(&other.guest_path));
         // Single files with one parent share a folder.
@@ -255,9 +259,16 @@ impl Volumes {
             }
             // A part is of a copy that nothing brings up to date: that would delete the files which the container holds.
             let copy = part.as_ref().map(|_| self.copy_folder(uid, inputs.container, mount));
-            match &copy {
-                Some(copy) => new(copy).make(&self.sources, &self.host).await?,
-                None => made.make(&self.sources, &self.host).await?,
+            let fresh = match &copy {
+                Some(copy) => new(copy).make(&self.sources, &self.host).await,
+                None => made.make(&self.sources, &self.host).await,
+            };
+            match fresh {
+                // It keeps its last files. The refresher tries again, and tells what is the matter.
+                Err(_) if swap::current(copy.as_ref().unwrap_or(&folder)).exists() => {
+                    self.table.take_up(uid, new(&folder));
+                }
+                other => other?,
             }
             made.ready();
             if let (Some(copy), Some(part), Takes::Folders) = (&copy, &part, takes)
@@ -267,13 +278,8 @@ impl Volumes {
             }
             (copy.unwrap_or(folder), false)
         };
-        let optional = [
-            volume.config_map.as_ref().map(|map| map.optional),
-            volume.secret.as_ref().map(|own| own.optional),
-        ];
-        let missing =
-            if writable || optional.contains(&Some(Some(true))) { Missing::Made } else { Missing::Told };
-        let held = part.map(|path| beneath::part(&folder, &path, missing, takes)).transpose()?;
+        let missing = if writable { Missing::Made } else { Missing::Told };
+        let held = part.map(|path| hold_part(volume, &folder, &path, missing, takes)).transpose()?;
         let access = match writable && mount.read_only != Some(true) {
             true => Access::ReadWrite,
             false => Access::ReadOnly,
@@ -285,7 +291,7 @@ impl Volumes {
             _ => None,
         };
         let (host_path, held) = way.map_or((host_path, held), |(path, way)| (path, Some(way)));
-        Ok(Mount { host_path, guest_path: mount.mount_path.clone(), access, held, filling: None })
+        Ok(Mount { host_path, guest_path: places::guest_path(mount), access, held, filling: None })
     }
 
     /// Where the copy of a volume lies that is for one mount of one container alone.
@@ -303,8 +309,25 @@ impl Volumes {
         });
         let way = self.read_only.way_inside(&folder);
         let (host_path, held) = way.map_or((folder, None), |(path, way)| (path, Some(way)));
-        let guest_path = mount.mount_path.clone();
+        let guest_path = places::guest_path(mount);
         Mount { host_path, guest_path, access: Access::ReadOnly, held, filling: Some(filling) }
+    }
+}
+
+/// Opens a part of the volume in `folder`. What a volume made of objects lacks is an empty folder, as upstream.
+fn hold_part(
+    volume: &Volume,
+    folder: &Path,
+    part: &str,
+    missing: Missing,
+    takes: Takes,
+) -> Result<Held, String> {
+    match beneath::part(folder, part, missing, takes) {
+        // Among the files, so that it goes with them and never hides a key that comes later.
+        Err(_) if Plugin::of(volume).is_in_table() => {
+            beneath::part(&swap::current(folder), part, Missing::Made, takes)
+        }
+        other => other,
     }
 }
 

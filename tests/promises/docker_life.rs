@@ -156,6 +156,7 @@ fn all_containers_of_a_pod_move_into_its_new_sandbox() {
         docker.docker(&["kill", &id_of(&docker, name)]).ok();
     }
     cluster.await_field("pod/web", "{.status.containerStatuses[*].restartCount}", "1 1");
+    cluster.await_event("web", "SandboxChanged: Pod sandbox changed");
     cluster.await_ready("web");
     assert_eq!(cluster.await_answer("web", "/name"), "web\n");
 }

@@ -3,7 +3,8 @@
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 use isopod_tests::{Cluster, Options, eventually};
 
-use super::docker::{SERVE, cluster};
+use super::docker::{SERVE, cluster, run_script};
+use super::forwarding::Forward;
 
 /// What `command` says in a container, once it succeeds.
 #[track_caller]
@@ -79,6 +80,26 @@ spec: {{selector: {{app: nobody}}, ports: [{{port: 80}}]}}
     // Who waits for a Service by connecting to it is not told that it is there before it is.
     let answer = cluster.kubectl(&["exec", "db-1", "--", "wget", "-q", "-O", "-", "http://nobody/"]);
     assert!(answer.stderr.contains("Connection refused"), "{}", answer.stderr);
+}
+
+#[test]
+fn a_port_is_forwarded_to_the_address_of_the_pod_and_else_to_its_localhost() {
+    let Some(docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    // Each goes into the background once it listens.
+    let script =
+        "cd /tmp; hostname > name; httpd -p 127.0.0.1:9090 && httpd -p $IP:9091 && echo > up; sleep 1000";
+    let address = "    env: [{name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]";
+    run_script(&cluster, "web", script, address, "");
+    cluster.await_ready("web");
+    said(&cluster, "web", &["sh", "-c", "[ -e /tmp/up ]"]);
+    for port in [9090, 9091] {
+        assert_eq!(Forward::start(&cluster, "pod/web", port).answer("/name"), "web\n", "{port}");
+    }
+    // Sockets that listen, as the kernel spells them: none of those for Services may be reached this way.
+    let sockets = said(&cluster, "web", &["cat", "/proc/net/tcp"]);
+    let at_localhost = sockets.lines().filter(|line| line.contains(": 0100007F:") && line.contains(" 0A "));
+    assert_eq!(at_localhost.count(), 1, "{sockets}");
 }
 
 #[test]

@@ -28,6 +28,7 @@ impl Agent {
             self.wake(uid, now + RESYNC);
         }
         let Some(entry) = self.pods.get_mut(uid) else { return };
+        entry.state.finished |= entry.has_final_phase() && !entry.state.is_busy();
         self.admission.release_if_over(entry);
         if entry.standing == Standing::Waits {
             return;
@@ -119,7 +120,9 @@ impl Agent {
         let declared = entry.state.declared(slot).into_owned();
         let beside = entry.state.target(slot);
         let pod = entry.state.pod.clone();
+        let once = entry.state.runs_once(entry.state.container(slot).role);
         let state = entry.state.container_mut(slot);
+        state.recalled = false;
         if let Phase::Terminated(end) = std::mem::replace(&mut state.phase, Phase::Starting { since: now }) {
             state.crashes.advance(end.finished_at, now);
             state.last = Some(end);
@@ -129,8 +132,18 @@ impl Agent {
         let again = state.last.is_some() && resumes.is_none();
         let restart = state.restarts + u32::from(again);
         let (stop, stopped) = watch::channel(None);
-        let request =
-            Request { pod, declared, slot, role: state.role, address, restart, resumes, beside, stopped };
+        let request = Request {
+            pod,
+            declared,
+            slot,
+            role: state.role,
+            address,
+            restart,
+            once,
+            resumes,
+            beside,
+            stopped,
+        };
         entry.stops[slot.0] = Some(stop);
         let (starter, uid) = (self.starter.clone(), uid.clone());
         self.tasks.spawn(async move {

@@ -141,6 +141,7 @@ impl Entry {
             .collect();
         for slot in changed {
             let container = self.state.container_mut(slot);
+            container.crashes = Backoff::default();
             match &mut container.phase {
                 Phase::Starting { .. } | Phase::Running(_) | Phase::Stopping { .. } => {
                     container.outdated = true
@@ -217,7 +218,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::agent::pod::Running;
+    use crate::agent::plan::{Action, plan};
+    use crate::agent::pod::{Running, Termination};
+
+    #[test]
+    fn another_image_does_not_wait_for_the_crashes_of_the_old_one() {
+        let pod = |image: &str| {
+            let metadata = json!({"name": "p", "namespace": "ns", "uid": "u"});
+            let spec = json!({"containers": [{"name": "c", "image": image}]});
+            serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod")
+        };
+        let now = Timestamp::UNIX_EPOCH;
+        let (_, mut entry) = Entry::new(pod("bad"), now).expect("a whole pod");
+        entry.state.containers[0].phase = Phase::Terminated(Termination::cannot_run(String::new(), now));
+        entry.state.containers[0].crashes.advance(now, now);
+        entry.update(pod("bad"));
+        assert_eq!(plan(&entry.state, now).actions, []);
+        entry.update(pod("good"));
+        assert_eq!(plan(&entry.state, now).actions, [Action::AssignAddress, Action::Start(Slot(0))]);
+    }
 
     #[test]
     fn a_start_or_an_end_has_a_moment_before_it_is_told() {

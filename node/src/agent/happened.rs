@@ -14,6 +14,7 @@ use super::api::WriteError;
 use super::entry::{Entry, Removing, Uid, Write, Writing};
 use super::events::{Events, Kind};
 use super::last_words::LastWords;
+use super::once::Mark;
 use super::pod::{
     Blocked, Cause, ContainerState, Failure, Phase, PodState, Role, Running, Slot, Termination,
     WaitingReason, spec,
@@ -105,6 +106,7 @@ impl Agent {
         if entry.written.start_time.is_some() && self.starter.volumes.has_lost_files(&entry.state.pod) {
             entry.state.initialize_again();
         }
+        entry.state.lose_untold(|name| Mark::new(&self.starter.volumes, &uid, name).is_set());
         self.starter.logs.add_pod(start::pod_ref(&entry.state.pod));
         self.starter.volumes.mind_limits(&entry.state.pod);
         let refusal = self.refusal(&entry);

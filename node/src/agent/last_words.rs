@@ -26,21 +26,43 @@ impl LastWords {
         Box::new(Self { file: volumes.message_file(pod, declared), log })
     }
 
-    /// The end with a message for it: what the container left to say, what the runtime says, or if the pod wants that,
-    /// the end of its log.
+    /// The end with a message for it: what the container left to say, or if the pod wants that the end of its log,
+    /// or else what the runtime says.
     pub(super) async fn tell(self: Box<Self>, logs: &Logs, mut end: Termination) -> Termination {
         let Self { file, log } = *self;
         let left = tokio::task::spawn_blocking(move || file.and_then(|file| file.read())).await;
         if let Some(left) = left.ok().flatten().filter(|left| !left.is_empty()) {
             end.message = left;
-        }
-        if let Some((pod, container)) = log
+        } else if let Some((pod, container)) = log
             && end.exit_code != 0
-            && end.message.is_empty()
+            && !is_told(&end)
         {
-            end.message = logs.end_of(&pod, &container, LOG_LINES, LOG_BYTES).await;
+            let said = logs.end_of(&pod, &container, LOG_LINES, LOG_BYTES).await;
+            if !said.is_empty() {
+                end.message = said;
+            }
         }
         end.message.truncate(end.message.floor_char_boundary(MESSAGE_BYTES));
         end
+    }
+}
+
+/// Whether the end has the container's own words already: for a Docker container its runtime reads the file.
+fn is_told(end: &Termination) -> bool {
+    end.id.starts_with("docker://") && !end.message.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_message_of_a_docker_container_may_be_its_own() {
+        for (id, message, want) in
+            [("docker://1", "bye", true), ("docker://1", "", false), ("wasmtime://1", "stopped", false)]
+        {
+            let end = Termination::cannot_run(message.into(), jiff::Timestamp::UNIX_EPOCH);
+            assert_eq!(is_told(&Termination { id: id.into(), ..end }), want, "{id} {message}");
+        }
     }
 }

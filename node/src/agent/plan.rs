@@ -209,10 +209,11 @@ fn initialize(pod: &PodState, now: Timestamp, plan: &mut Plan, wanted: &mut Vec<
     true
 }
 
+/// What ended in an earlier life of the agent does not count: a pod that died with its node comes up in order again.
 fn later_ones_ran(pod: &PodState, slot: Slot) -> bool {
     let untouched = Phase::Waiting { blocked: None };
     pod.slots().any(|(other, container)| {
-        let ran = container.phase != untouched || container.resumes.is_some();
+        let ran = (container.phase != untouched && !container.recalled) || container.resumes.is_some();
         other > slot && container.role != Role::Ephemeral && ran
     })
 }

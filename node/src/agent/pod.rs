@@ -227,6 +227,24 @@ impl PodState {
         }
     }
 
+    /// Whether such a container is not started again, even when it was interrupted.
+    pub fn runs_once(&self, role: Role) -> bool {
+        !self.restarts(role, 1)
+    }
+
+    /// Takes for lost those that run once and `ran`, by their name, before the API was told of it.
+    pub fn lose_untold(&mut self, ran: impl Fn(&str) -> bool) {
+        for index in 0..self.containers.len() {
+            let container = &self.containers[index];
+            let waits = matches!(container.phase, Phase::Waiting { .. }) && container.resumes.is_none();
+            if waits && self.runs_once(container.role) && ran(&container.name) {
+                let container = &mut self.containers[index];
+                container.phase = Phase::Terminated(Termination::lost(String::new(), None, self.seen_at));
+                container.recalled = true;
+            }
+        }
+    }
+
     /// Whether the pod is on its way out, whatever the cause: nothing more is started.
     pub fn is_ending(&self) -> bool {
         self.removed || self.finished || self.failure.is_some() || self.deletion_deadline.is_some()

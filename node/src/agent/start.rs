@@ -21,6 +21,7 @@ use self::resources::{cpu_limit, cpu_request, memory_limit};
 use super::env::{self, Host, Inputs, Objects};
 use super::events::{Events, Kind};
 use super::hooks;
+use super::once::Mark;
 use super::pod::{Beside, Role, Slot, WaitingReason, spec};
 use super::services::{Scope, Services};
 use super::sources::Sources;
@@ -89,6 +90,8 @@ pub struct Request {
     pub address: IpAddr,
     /// How often it was started before.
     pub restart: u32,
+    /// It must not run twice.
+    pub once: bool,
     /// The id under which it ran when the agent last ended, if its runtime outlives the agent.
     pub resumes: Option<String>,
     /// The container whose processes it is to see.
@@ -244,6 +247,26 @@ impl Starter {
         turn: SemaphorePermit<'_>,
     ) -> Result<Started, Refused> {
         let spec = self.container_spec(request, image, artifact).await?;
+        let mark = request.once.then(|| Mark::new(&self.volumes, request.uid(), &request.declared.name));
+        if let Some(mark) = &mark {
+            mark.set().await.map_err(|error| Refused {
+                reason: WaitingReason::CreateContainerConfigError,
+                message: format!("its run cannot be noted on the disk: {error}"),
+            })?;
+        }
+        let started = self.run_wasm(request, spec, image);
+        if let Some(mark) = mark.filter(|_| started.is_err()) {
+            mark.clear().await;
+        }
+        let started = started?;
+        // A hook may take as long as it likes.
+        drop(turn);
+        self.after_start(request, None).await?;
+        self.tell(request, Kind::Normal, "Started", format!("Started container {}", request.declared.name));
+        Ok(started)
+    }
+
+    fn run_wasm(&self, request: &Request, spec: ContainerSpec, image: &Image) -> Result<Started, Refused> {
         self.tell(request, Kind::Normal, "Created", format!("Created container: {}", request.declared.name));
         let container = self.runtime.start(spec, self.outbound.clone()).map_err(|error| Refused {
             reason: WaitingReason::RunContainerError,
@@ -253,10 +276,6 @@ impl Starter {
             Some(handler) => (self.register(request, &handler)?, Vec::new()),
             None => (Vec::new(), self.open_own(request)),
         };
-        // A hook may take as long as it likes.
-        drop(turn);
-        self.after_start(request, None).await?;
-        self.tell(request, Kind::Normal, "Started", format!("Started container {}", request.declared.name));
         let (container, image_id) = (Workload::Wasm(container), image.id.clone());
         Ok(Started { container, image_id, registrations, open_ports })
     }

@@ -159,7 +159,8 @@ impl Supervised {
         let message = first_lines(&message, TRAP_BYTES).to_owned();
         self.events.tell((*self.about).clone(), Kind::Warning, reason, message);
         let State::Running { started_at } = *self.container.state().borrow() else { return None };
-        out_of_memory.then(|| Termination {
+        // A command ends with its only instance, and that is told as its end.
+        (out_of_memory && !self.registrations.is_empty()).then(|| Termination {
             id: self.container.id().to_owned(),
             exit_code: 137,
             reason: Reason::OomKilled.as_str().to_owned(),

@@ -254,6 +254,7 @@ async fn memory_beyond_the_limit_is_an_oom_kill() {
     let pod = fixture.api.pod("p", |pod| pod["status"]["phase"] == "Failed").await;
     let end = &state(&pod)["terminated"];
     assert_eq!((&end["reason"], &end["exitCode"]), (&json!("OOMKilled"), &json!(137)));
+    assert!(pod["status"]["containerStatuses"][0]["lastState"]["terminated"].is_null(), "it ran once: {pod}");
 }
 
 /// Waits until the container `c` of the pod `p` has ended so twice, and checks all that is told of it.

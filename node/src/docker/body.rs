@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use bollard::models::{ContainerCreateBody, HostConfig, HostConfigLogConfig};
+use bollard::models::{ContainerCreateBody, HealthConfig, HostConfig, HostConfigLogConfig};
 use k8s_openapi::api::core::v1::{Container as Declared, Pod};
 
 use super::{
@@ -66,21 +66,31 @@ pub(super) enum Network {
 impl Network {
     /// As the pod needs it: parameters of a network can be set by the daemon only, on one that it made.
     pub(super) fn of(pod: &Pod) -> Network {
-        let security = spec(pod).security_context.as_ref();
-        let mut sysctls = security.and_then(|security| security.sysctls.as_ref()).into_iter().flatten();
         match spec(pod).host_network {
             Some(true) => Network::OfMachine,
-            _ if sysctls.any(|one| one.name.starts_with("net.")) => Network::ByDaemon,
+            _ if sysctls(pod).keys().any(|name| name.starts_with("net.")) => Network::ByDaemon,
             _ => Network::BySandbox,
         }
     }
 }
 
-/// The container that holds the pod's network.
-pub(super) fn sandbox(pod: &Pod, home: &Path, network: Network) -> ContainerCreateBody {
+/// The kernel's parameters that the pod sets, by the names that the daemon knows.
+fn sysctls(pod: &Pod) -> HashMap<String, String> {
     let security = spec(pod).security_context.as_ref();
     let sysctls = security.and_then(|security| security.sysctls.as_ref()).into_iter().flatten();
-    let sysctls: HashMap<_, _> = sysctls.map(|one| (one.name.clone(), one.value.clone())).collect();
+    sysctls.map(|one| (dotted(&one.name), one.value.clone())).collect()
+}
+
+/// As in sysctl.d(5): where a slash comes before any dot, the two change places.
+fn dotted(name: &str) -> String {
+    if name.matches(['.', '/']).next() != Some("/") {
+        return name.to_owned();
+    }
+    name.split('/').map(|part| part.replace('.', "/")).collect::<Vec<_>>().join(".")
+}
+
+/// The container that holds the pod's network.
+pub(super) fn sandbox(pod: &Pod, home: &Path, network: Network) -> ContainerCreateBody {
     let makes_network = network == Network::BySandbox;
     let rights = ["SYS_ADMIN", "NET_ADMIN", "SETUID", "SETGID"].map(str::to_owned);
     let host = HostConfig {
@@ -91,7 +101,7 @@ pub(super) fn sandbox(pod: &Pod, home: &Path, network: Network) -> ContainerCrea
         cap_add: makes_network.then(|| rights.to_vec()),
         readonly_rootfs: Some(true),
         security_opt: Some(vec!["no-new-privileges".to_owned()]),
-        sysctls: Some(sysctls).filter(|sysctls| !sysctls.is_empty()),
+        sysctls: Some(sysctls(pod)).filter(|sysctls| !sysctls.is_empty()),
         log_config: Some(HostConfigLogConfig { typ: Some("none".to_owned()), config: None }),
         // As upstream: all else in the pod goes before it.
         oom_score_adj: Some(-998),
@@ -117,6 +127,7 @@ pub(super) fn container(
 ) -> Result<ContainerCreateBody, String> {
     let Wanted { pod, declared, image, .. } = wanted;
     security::check(pod, declared)?;
+    check_paths(wanted)?;
     let user = security::user(wanted)?;
     let mut labels = labels(pod, home, "container");
     labels.insert(CONTAINER_NAME.to_owned(), declared.name.clone());
@@ -131,6 +142,8 @@ pub(super) fn container(
         working_dir: declared.working_dir.clone().filter(|folder| !folder.is_empty()),
         user,
         stop_signal: declared.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone()),
+        // Probes decide on health: the check of the image is never run.
+        healthcheck: Some(HealthConfig { test: Some(vec!["NONE".to_owned()]), ..Default::default() }),
         tty: declared.tty,
         open_stdin: declared.stdin,
         stdin_once: declared.stdin_once,
@@ -181,6 +194,19 @@ fn host_config(wanted: &Wanted<'_>, home: &Path, sandbox: &str) -> HostConfig {
             config: Some(LOG_OPTIONS.map(|(name, value)| (name.to_owned(), value.to_owned())).into()),
         }),
         ..Default::default()
+    }
+}
+
+/// The daemon cuts what [`binds`] gives it at each colon.
+fn check_paths(wanted: &Wanted<'_>) -> Result<(), String> {
+    let inside = wanted.mounts.iter().map(|mount| &mount.guest_path);
+    let inside = inside.chain(&wanted.declared.termination_message_path).map(Path::new);
+    let mut paths = inside.chain(wanted.mounts.iter().map(|mount| mount.host_path.as_path()));
+    match paths.find(|path| path.to_string_lossy().contains(':')) {
+        Some(path) => {
+            Err(format!("{path:?} cannot be mounted in a Docker container: use a path without a colon"))
+        }
+        None => Ok(()),
     }
 }
 
@@ -237,13 +263,18 @@ pub(super) mod tests {
         container_spec: Value,
         image: Image,
     ) -> Result<ContainerCreateBody, String> {
-        made_in(Path::new("/home"), pod(spec, container_spec), image)
+        made_in(Path::new("/home"), pod(spec, container_spec), image, ("/v", "/data"))
     }
 
-    fn made_in(home: &Path, pod: Pod, image: Image) -> Result<ContainerCreateBody, String> {
+    fn made_in(
+        home: &Path,
+        pod: Pod,
+        image: Image,
+        (from, to): (&str, &str),
+    ) -> Result<ContainerCreateBody, String> {
         let folder = Mount {
-            host_path: "/v".into(),
-            guest_path: "/data".into(),
+            host_path: from.into(),
+            guest_path: to.into(),
             access: Access::ReadOnly,
             held: None,
             filling: None,
@@ -267,9 +298,29 @@ pub(super) mod tests {
         let home = tempfile::TempDir::new().unwrap();
         let file = home.path().join("u/hosts");
         files::write(&file, "").unwrap();
-        let body = made_in(home.path(), pod(json!({"hostNetwork": true}), json!({})), Image::default());
+        let pod = pod(json!({"hostNetwork": true}), json!({}));
+        let body = made_in(home.path(), pod, Image::default(), ("/v", "/data"));
         let binds = body.unwrap().host_config.unwrap().binds.unwrap();
         assert!(binds.contains(&format!("{}:/etc/hosts:rw", file.display())), "{binds:?}");
+    }
+
+    #[test]
+    fn a_path_with_a_colon_is_refused_by_name() {
+        for (own, mount) in [
+            (json!({}), ("/v", "/a:b")),
+            (json!({}), ("/a:b", "/data")),
+            (json!({"terminationMessagePath": "/a:b"}), ("/v", "/data")),
+        ] {
+            let error =
+                made_in(Path::new("/home"), pod(json!({}), own), Image::default(), mount).unwrap_err();
+            assert!(error.starts_with("\"/a:b\" cannot be mounted"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_health_check_of_an_image_is_turned_off() {
+        let body = made(json!({}), json!({}), Image::default()).unwrap();
+        assert_eq!(body.healthcheck.unwrap().test.unwrap(), ["NONE"]);
     }
 
     #[test]
@@ -330,14 +381,15 @@ pub(super) mod tests {
 
     #[test]
     fn sysctls_are_set_on_the_sandbox_and_those_of_a_network_need_one_of_the_daemon() {
-        for (name, network, mode) in [
-            ("kernel.shm_rmid_forced", Network::BySandbox, "host"),
-            ("net.ipv4.tcp_syncookies", Network::ByDaemon, "none"),
+        for (name, told, network, mode) in [
+            ("kernel.shm_rmid_forced", "kernel.shm_rmid_forced", Network::BySandbox, "host"),
+            ("net.ipv4.conf.e/1.forwarding", "net.ipv4.conf.e/1.forwarding", Network::ByDaemon, "none"),
+            ("net/ipv4/conf/e.1/forwarding", "net.ipv4.conf.e/1.forwarding", Network::ByDaemon, "none"),
         ] {
             let pod = pod(json!({"securityContext": {"sysctls": [{"name": name, "value": "1"}]}}), json!({}));
             assert_eq!(Network::of(&pod), network);
             let host = sandbox(&pod, Path::new("/home"), network).host_config.unwrap();
-            assert_eq!(host.sysctls, Some([(name.to_owned(), "1".to_owned())].into()));
+            assert_eq!(host.sysctls, Some([(told.to_owned(), "1".to_owned())].into()));
             assert_eq!(host.network_mode.as_deref(), Some(mode));
         }
     }

@@ -25,7 +25,7 @@ use crate::volumes::named::Named;
 const RETRY: Duration = Duration::from_secs(1);
 /// What a container said last may take this long to arrive once it has ended.
 const LAST_WORDS: Duration = Duration::from_secs(5);
-/// A line of a terminal that is longer is written in parts.
+/// The daemon keeps a line that is longer in parts.
 const LINE_BYTES: usize = 16 * 1024;
 
 /// A container that was started. Dropping it leaves it running: it is found again.
@@ -282,7 +282,7 @@ impl Follower {
                 // A terminal's output is not cut into lines.
                 LogOutput::Console { message } | LogOutput::StdIn { message } => {
                     for part in message.split_inclusive(|byte| *byte == b'\n') {
-                        line.extend_from_slice(part);
+                        line.extend(stamped_once(part));
                         if part.ends_with(b"\n") || line.len() > LINE_BYTES {
                             self.copy_line(&mut writers.0, &line, before).await;
                             line.clear();
@@ -307,6 +307,21 @@ impl Follower {
         write(&self.logs, writer, said, line.get(at + 1..).unwrap_or_default()).await;
         self.logged = Some(said);
     }
+}
+
+/// A line of a terminal without the times inside it: the daemon puts the same one before each part. A part may be longer
+/// than [`LINE_BYTES`], as the daemon replaces what is no UTF-8, such as a character that it cut in two.
+fn stamped_once(line: &[u8]) -> Vec<u8> {
+    let Some(space) = line.iter().position(|byte| *byte == b' ') else { return line.to_vec() };
+    let (stamp, mut rest) = line.split_at(space + 1);
+    let mut once = stamp.to_vec();
+    while let Some(more) = rest.windows(stamp.len()).skip(LINE_BYTES).position(|bytes| bytes == stamp) {
+        let (part, next) = rest.split_at(LINE_BYTES + more);
+        once.extend_from_slice(part);
+        rest = &next[stamp.len()..];
+    }
+    once.extend_from_slice(rest);
+    once
 }
 
 async fn write(logs: &LogSink, writer: &mut Writer, said: Timestamp, mut line: &[u8]) {
@@ -395,6 +410,17 @@ fn name_parts(home: &Path, mounts: &mut [Mount]) -> Result<Vec<Named>, DockerErr
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_line_of_a_terminal_keeps_only_its_first_time() {
+        let stamp = "2026-01-01T00:00:00.500000000Z ";
+        let full = "a".repeat(LINE_BYTES);
+        let cut = format!("{}\u{fffd}", &full[1..]);
+        for parts in [vec!["a b\n"], vec![stamp], vec![&full, "\n"], vec![&cut, &full, "end"]] {
+            let sent = format!("{stamp}{}", parts.join(stamp));
+            assert_eq!(stamped_once(sent.as_bytes()), format!("{stamp}{}", parts.concat()).into_bytes());
+        }
+    }
 
     #[test]
     fn an_end_is_told_in_kubernetes_words() {

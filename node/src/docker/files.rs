@@ -1,6 +1,7 @@
 //! Files that are mounted into a pod's containers: `/etc/hosts`, `/etc/resolv.conf`, and what a container leaves to
 //! say when it ends.
 
+use std::collections::HashSet;
 use std::io::{self, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -14,9 +15,34 @@ use crate::agent::pod::spec;
 pub(crate) const NAME_SERVER: &str = "127.0.0.53";
 /// A termination message is cut here, as upstream.
 const MESSAGE_BYTES: u64 = 4096;
+/// The kernel takes no longer host name.
+const HOSTNAME_BYTES: usize = 64;
 
 /// The pod's host name.
 pub(crate) fn hostname(pod: &Pod) -> String {
+    let full = full_name(pod).filter(|_| spec(pod).set_hostname_as_fqdn == Some(true));
+    full.unwrap_or_else(|| short_name(pod))
+}
+
+/// Refuses a pod whose host name the kernel would not take.
+pub(super) fn check_hostname(pod: &Pod) -> Result<(), String> {
+    let name = hostname(pod);
+    if name.len() > HOSTNAME_BYTES && spec(pod).host_network != Some(true) {
+        return Err(format!(
+            "the host name {name} is longer than {HOSTNAME_BYTES} bytes: shorten it, or do without setHostnameAsFQDN"
+        ));
+    }
+    Ok(())
+}
+
+/// The pod's name in its subdomain, if it has one.
+fn full_name(pod: &Pod) -> Option<String> {
+    let domain = spec(pod).subdomain.as_deref().filter(|domain| !domain.is_empty())?;
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    Some(format!("{}.{domain}.{namespace}.svc.cluster.local", short_name(pod)))
+}
+
+fn short_name(pod: &Pod) -> String {
     let given = spec(pod).hostname.clone().filter(|name| !name.is_empty());
     let mut name = given.or_else(|| pod.metadata.name.clone()).unwrap_or_default();
     // The kernel's limit; a name must not end in a sign that only joins.
@@ -27,16 +53,13 @@ pub(crate) fn hostname(pod: &Pod) -> String {
 /// `/etc/hosts` as upstream writes it: on the machine's network it begins with the file `of_machine`.
 pub(super) fn hosts(pod: &Pod, address: IpAddr, of_machine: impl FnOnce() -> String) -> String {
     let mut text = "# Kubernetes-managed hosts file.\n".to_owned();
-    let (name, spec) = (hostname(pod), spec(pod));
+    let (name, spec) = (short_name(pod), spec(pod));
     if spec.host_network == Some(true) {
         text.push_str(&format!("{}\n", of_machine().trim_end()));
     } else {
         text.push_str("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        match spec.subdomain.as_deref().filter(|domain| !domain.is_empty()) {
-            Some(domain) => {
-                text.push_str(&format!("{address}\t{name}.{domain}.{namespace}.svc.cluster.local\t{name}\n"));
-            }
+        match full_name(pod) {
+            Some(full) => text.push_str(&format!("{address}\t{full}\t{name}\n")),
             None => text.push_str(&format!("{address}\t{name}\n")),
         }
     }
@@ -73,10 +96,13 @@ pub(super) fn resolv_conf(pod: &Pod, of_machine: impl FnOnce() -> String) -> Str
             let Some(name) = option.name.as_deref() else { continue };
             // Of two of a name, some resolvers take the first.
             options.retain(|other| other.split(':').next() != Some(name));
-            options.push(
-                option.value.as_ref().map_or_else(|| name.to_owned(), |value| format!("{name}:{value}")),
-            );
+            let value = option.value.as_ref().filter(|value| !value.is_empty());
+            options.push(value.map_or_else(|| name.to_owned(), |value| format!("{name}:{value}")));
         }
+    }
+    for list in [&mut servers, &mut searches] {
+        let mut seen = HashSet::new();
+        list.retain(|one| seen.insert(one.clone()));
     }
     let mut text = String::new();
     for server in servers {
@@ -164,6 +190,19 @@ mod tests {
         let on_machine = pod(json!({"containers": [], "hostNetwork": true, "hostAliases": aliases}));
         let text = hosts(&on_machine, address, || "127.0.0.1 machine".to_owned());
         assert!(text.ends_with("file.\n127.0.0.1 machine\n127.0.0.9\ta\tb\n"), "{text}");
+    }
+
+    #[test]
+    fn the_full_name_is_the_host_name_if_asked_for_and_not_too_long() {
+        let named = |domain: &str, is_full: bool| {
+            pod(json!({"containers": [], "subdomain": domain, "setHostnameAsFQDN": is_full}))
+        };
+        assert_eq!(hostname(&named("web", true)), "web-0.web.shop.svc.cluster.local");
+        assert_eq!(hostname(&named("web", false)), "web-0");
+        assert_eq!(hostname(&named("", true)), "web-0");
+        for (bytes, is_full, is_taken) in [(35, true, true), (36, true, false), (36, false, true)] {
+            assert_eq!(check_hostname(&named(&"d".repeat(bytes), is_full)).is_ok(), is_taken, "{bytes}");
+        }
     }
 
     #[test]

@@ -45,12 +45,14 @@ impl Sandbox {
 
 impl Docker {
     /// The sandbox of a pod: the one that runs, or a new one. Once `is_made` is gone, containers can be made in it, if
-    /// there will be one; they can start when this returns.
+    /// there will be one; they can start when this returns. `has_killed` is called if containers that still ran in the
+    /// one before were ended for it.
     pub async fn sandbox(
         &self,
         pod: &Pod,
         address: IpAddr,
         is_made: Option<Sender<()>>,
+        has_killed: impl FnOnce(),
     ) -> Result<Arc<Sandbox>, DockerError> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let is_new = !self.knows(&uid);
@@ -75,7 +77,9 @@ impl Docker {
                 if !is_new {
                     // One that was made and does not run is of no use.
                     self.remove(&name).await?;
-                    self.end_containers(pod).await?;
+                    if self.end_containers(pod).await? {
+                        has_killed();
+                    }
                 }
                 self.make_sandbox(pod, &name, is_made).await?
             }
@@ -97,17 +101,19 @@ impl Docker {
     }
 
     /// Ends what still runs in the network of a sandbox that is gone, so that it starts again in the next. By force: a
-    /// program that ended well when asked to would count as having done its work.
-    async fn end_containers(&self, pod: &Pod) -> Result<(), DockerError> {
+    /// program that ended well when asked to would count as having done its work. Says whether anything ran.
+    async fn end_containers(&self, pod: &Pod) -> Result<bool, DockerError> {
+        let mut has_killed = false;
         let labels = [format!("{POD_UID}={}", pod.metadata.uid.as_deref().unwrap_or_default())];
         for (_, id, _) in self.listed(&labels).await? {
             match self.inner.client.kill_container(&id, None::<KillContainerOptions>).await {
                 // It is gone, or does not run.
                 Err(ApiError::DockerResponseServerError { status_code: 404 | 409, .. }) => {}
-                other => other?,
+                Err(error) => return Err(error.into()),
+                Ok(()) => has_killed = true,
             }
         }
-        Ok(())
+        Ok(has_killed)
     }
 
     fn write_files(&self, pod: &Pod, address: IpAddr) -> Result<(), DockerError> {
@@ -140,6 +146,7 @@ impl Docker {
         name: &str,
         is_made: Option<Sender<()>>,
     ) -> Result<(String, u32), DockerError> {
+        files::check_hostname(pod).map_err(DockerError::Call)?;
         let by_sandbox = &self.inner.sandboxes_make_networks;
         let (network, is_known) = match (Network::of(pod), by_sandbox.get()) {
             (Network::BySandbox, Some(false)) => (Network::ByDaemon, true),
@@ -187,6 +194,13 @@ impl Docker {
             DockerError::Call("the pod's sandbox ended as soon as it was started".to_owned())
         })?;
         settled(pid).await?;
+        if network == Network::BySandbox {
+            let opened = async { Arc::new(Namespace::of_process(pid)?).open_to_all_users().await };
+            // Most pods do without.
+            if let Err(error) = opened.await {
+                tracing::warn!(sandbox = name, %error, "low ports or pings stay closed to users other than root");
+            }
+        }
         Ok((id, pid))
     }
 

@@ -22,6 +22,10 @@ pub(super) fn check(pod: &Pod, declared: &Declared) -> Result<(), String> {
     if declared.volume_devices.as_ref().is_some_and(|devices| !devices.is_empty()) {
         return Err("volumeDevices are not supported by this node: it mounts volumes as folders".to_owned());
     }
+    let mut mounts = declared.volume_mounts.iter().flatten();
+    if mounts.any(|mount| mount.recursive_read_only.as_deref() == Some("Enabled")) {
+        return Err("recursiveReadOnly: Enabled is not supported by this node: use IfPossible".to_owned());
+    }
     Ok(())
 }
 
@@ -131,6 +135,11 @@ mod tests {
                 plain.clone(),
                 json!({"volumeDevices": [{"name": "a", "devicePath": "/dev/a"}]}),
                 "volumeDevices",
+            ),
+            (
+                plain.clone(),
+                json!({"volumeMounts": [{"name": "a", "mountPath": "/a", "recursiveReadOnly": "Enabled"}]}),
+                "recursiveReadOnly",
             ),
         ] {
             let error = made(pod, own, Image::default()).err().unwrap_or_default();

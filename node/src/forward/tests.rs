@@ -168,6 +168,24 @@ async fn channels_carry_one_connection_for_each_port() {
     assert!(String::from_utf8_lossy(&said[3][2..]).starts_with("error forwarding port"), "{said:?}");
 }
 
+#[tokio::test]
+async fn the_machines_localhost_is_not_that_of_a_pod() {
+    let (target, port) = pod().await;
+    let refused = target.doors.connect_within(SocketAddr::from(([127, 42, 0, 7], port))).await;
+    assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+}
+
+#[test]
+fn a_client_that_offers_no_protocol_is_told_none() {
+    let mut headers = HeaderMap::new();
+    let told = |headers: &HeaderMap| {
+        to_web_socket(headers, CHANNELS).headers().contains_key(header::SEC_WEBSOCKET_PROTOCOL)
+    };
+    assert!(!told(&headers));
+    headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(CHANNELS));
+    assert!(told(&headers));
+}
+
 #[test]
 fn the_protocol_is_the_first_of_the_clients_that_is_spoken() {
     let headers = |upgrade: &'static str, protocols: &'static str| {
@@ -184,9 +202,10 @@ fn the_protocol_is_the_first_of_the_clients_that_is_spoken() {
     assert_eq!(spoken("websocket", "x, SPDY/3.1+portforward.k8s.io", ""), Ok(Protocol::SpdyInWebSocket));
     let ports = Ok(Protocol::Channels(vec![80, 81, 82]));
     assert_eq!(spoken("WebSocket", "v4.channel.k8s.io", "ports=80&ports=81%2C82"), ports);
+    assert_eq!(spoken("websocket", "", "ports=80"), Ok(Protocol::Channels(vec![80])));
     for (upgrade, protocols, query, why) in [
         ("h2c", "", "", "needs a connection that is upgraded"),
-        ("websocket", "", "", "no WebSocket protocol is offered"),
+        ("websocket", "", "", "the ports are missing"),
         ("websocket", "v9.channel.k8s.io", "", "v9.channel.k8s.io is not spoken"),
         ("websocket", "v4.channel.k8s.io", "", "the ports are missing"),
         ("websocket", "v4.channel.k8s.io", "ports=0", "\"0\" is no port"),

@@ -31,7 +31,7 @@ use super::routes::Side;
 use crate::datagrams::carry;
 use crate::docker::NAME_SERVER;
 use crate::local::PodIdentity;
-use crate::namespace::{LOCALHOST, Namespace, Steering};
+use crate::namespace::{Namespace, Steering};
 use crate::traffic::Stream;
 
 /// What could not be opened is tried again after this, and containers of the same pod are looked for.
@@ -42,6 +42,8 @@ const REST: Duration = Duration::from_millis(50);
 const CONNECTIONS: usize = 1024;
 /// The port of name servers.
 const NAMES: u16 = 53;
+/// Where listeners are bound that connections are led to. Not localhost: who may forward a port of the pod would reach every Service.
+const UNLISTED: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 54)), 0);
 
 /// Keeps the listeners inside.
 pub(crate) struct Inside {
@@ -91,7 +93,7 @@ impl House {
     /// Listens at the address of a Service, and leaves its port to the programs of the pod where the kernel can.
     async fn listen_as_service(&self, addr: SocketAddr) -> io::Result<TcpListener> {
         if let (Some(steering), SocketAddr::V4(at)) = (&self.steering, addr) {
-            let listener = self.network.listen(SocketAddr::new(LOCALHOST, 0)).await?;
+            let listener = self.network.listen(UNLISTED).await?;
             if steering.lead(at, &listener).is_ok() {
                 return Ok(listener);
             }
@@ -104,8 +106,8 @@ impl House {
         let IpAddr::V4(own) = self.pod.addr else { return Ok(None) };
         self.network.speak_as(own).await?;
         let Some(steering) = &self.steering else { return Ok(None) };
-        let any = SocketAddr::new(LOCALHOST, 0);
-        let (listener, socket) = (self.network.listen(any).await?, self.network.datagrams(any).await?);
+        let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let (listener, socket) = (self.network.listen(UNLISTED).await?, self.network.datagrams(any).await?);
         steering.lead_others(&listener)?;
         steering.lead_other_datagrams(&socket)?;
         if out.outside.reaches_any(&self.pod) {

@@ -208,6 +208,7 @@ async fn a_spdy_client_cannot_pile_up_input_before_its_streams_are_open() {
 fn the_protocol_is_the_first_of_the_clients_that_is_spoken() {
     assert_eq!(Protocol::agreed(&["v9", "v5.channel.k8s.io", "v4.channel.k8s.io"]), Ok(Protocol::V5));
     assert_eq!(Protocol::agreed(&["base64.channel.k8s.io"]), Ok(Protocol::V1Base64));
+    assert_eq!(Protocol::agreed(&[]), Ok(Protocol::V1));
     let refused = Protocol::agreed(&["v9"]).unwrap_err();
     assert!(refused.contains("v5.channel.k8s.io, v4.channel.k8s.io"), "{refused}");
 }

@@ -65,8 +65,11 @@ impl Protocol {
         }
     }
 
-    /// The first of the client's protocols that is spoken here.
+    /// The first of the client's protocols that is spoken here. As in Kubernetes, who names none means the oldest.
     pub(super) fn agreed(offered: &[&str]) -> Result<Self, String> {
+        if offered.is_empty() {
+            return Ok(Self::V1);
+        }
         let known = |name: &&str| Self::ALL.into_iter().find(|own| own.name() == *name);
         offered.iter().find_map(known).ok_or_else(|| {
             let spoken = Self::ALL.map(Self::name).join(", ");

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use rustix::fs::{Mode, OFlags, open, openat};
 
 use super::beneath::{self, Missing};
-use super::{Takes, Volumes};
+use super::{Takes, Volumes, places};
 use crate::agent::pod::spec;
 use crate::runtime::{Access, Mount};
 
@@ -67,10 +67,9 @@ impl Volumes {
 
 /// The volume that is mounted where `path` is, and the place where it is.
 fn mounted<'a>(container: &'a Container, path: &Path) -> Option<(&'a str, PathBuf)> {
-    let mounts = container.volume_mounts.iter().flatten();
-    let above = mounts.filter(|mount| path.starts_with(&mount.mount_path));
-    let nearest = above.max_by_key(|mount| Path::new(&mount.mount_path).components().count())?;
-    Some((&nearest.name, PathBuf::from(&nearest.mount_path)))
+    let mounts =
+        container.volume_mounts.iter().flatten().map(|mount| (mount.name.as_str(), places::of(mount)));
+    mounts.filter(|(_, at)| path.starts_with(at)).max_by_key(|(_, at)| at.components().count())
 }
 
 /// A file that a container may have written before it ended.

@@ -5,12 +5,12 @@
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use k8s_openapi::api::core::v1::VolumeMount;
 
 use super::beneath::{self, Missing};
-use super::{COPIES, Takes, Volumes, message, swap};
+use super::{COPIES, Takes, Volumes, message, places, swap};
 use crate::agent::env::Inputs;
 use crate::runtime::{Access, Mount};
 
@@ -25,9 +25,9 @@ impl Volumes {
     ) -> Result<Option<Mount>, String> {
         let found = beneath::part(copy, part, Missing::Told, Takes::Files).ok();
         let Some(file) = found.filter(|found| found.path().is_file()) else { return Ok(None) };
-        let at = guest_path(mount);
+        let at = places::of(mount);
         let (Some(parent), Some(name)) = (at.parent(), at.file_name()) else { return Ok(None) };
-        let all = || inputs.container.volume_mounts.iter().flatten().map(guest_path);
+        let all = || inputs.container.volume_mounts.iter().flatten().map(places::of);
         let has_message = message::place(inputs.container).is_some_and(|(folder, _)| folder == parent);
         // The new folder would hide what the container has there.
         if has_message || all().any(|other| parent.starts_with(other)) {
@@ -45,11 +45,6 @@ impl Volumes {
         let guest_path = parent.to_string_lossy().into_owned();
         Ok(Some(Mount { host_path, guest_path, access: Access::ReadOnly, held, filling: None }))
     }
-}
-
-/// In one spelling.
-fn guest_path(mount: &VolumeMount) -> PathBuf {
-    Path::new("/").join(&mount.mount_path).components().collect()
 }
 
 /// Gives the file a second name, in place of the file of the container's last run.

@@ -4,18 +4,23 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::content::Files;
 use super::ownership;
 
 const DATA: &str = "..data";
 
+/// The way to the files that `folder` shows now. It leads nowhere until there were some.
+pub(super) fn current(folder: &Path) -> PathBuf {
+    folder.join(DATA)
+}
+
 /// Makes `folder` show exactly these files, which `group` may read whatever their modes say. Does nothing if it does
 /// already.
 pub(super) fn replace(folder: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
     make_folders(folder, Path::new(""))?;
-    if shows(&folder.join(DATA), files) {
+    if shows(&current(folder), files) {
         return Ok(());
     }
     let before = fs::read_link(folder.join(DATA)).ok();
@@ -72,7 +77,9 @@ fn link_names(folder: &Path, files: &Files) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if !name.starts_with("..") && !files.keys().any(|path| first(path) == name) {
+        let is_gone = !name.starts_with("..") && !files.keys().any(|path| first(path) == name);
+        // A real folder is the place of another mount.
+        if is_gone && !entry.file_type()?.is_dir() {
             fs::remove_file(entry.path())?;
         }
     }

@@ -205,6 +205,70 @@ async fn single_files_share_a_folder_above_them_that_hides_no_other() {
     }
 }
 
+#[tokio::test]
+async fn a_mount_path_has_one_spelling() {
+    let fixture = Fixture::new();
+    for (path, want) in [
+        ("/opt/", "/opt"),
+        ("/a//b", "/a/b"),
+        ("/a/./b", "/a/b"),
+        ("data", "/data"),
+        ("/../a/../b", "/b"),
+        ("/", "/"),
+    ] {
+        let mounts = json!([{"name": "v", "mountPath": path}]);
+        let mounts = fixture.mounts(json!([{"name": "v", "emptyDir": {}}]), mounts).await.unwrap();
+        assert_eq!(mounts[0].guest_path, want);
+    }
+}
+
+#[tokio::test]
+async fn a_mount_is_listed_in_the_one_around_it_but_never_behind_a_link() {
+    let (fixture, outside) = (Fixture::new(), TempDir::new().unwrap());
+    let volumes = json!([{"name": "a", "emptyDir": {}}, {"name": "b", "emptyDir": {}}]);
+    let wanted = |at: &str| json!([{"name": "b", "mountPath": at}, {"name": "a", "mountPath": "/e"}]);
+    let mounts = fixture.mounts(volumes.clone(), wanted("/e/deep/conf")).await.unwrap();
+    assert!(mounts[0].host_path.join("deep/conf").is_dir());
+    std::os::unix::fs::symlink(outside.path(), mounts[0].host_path.join("out")).unwrap();
+    fixture.mounts(volumes, wanted("/e/out/conf")).await.unwrap();
+    assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn the_place_of_another_mount_outlasts_a_change() {
+    let folder = TempDir::new().unwrap();
+    fs::create_dir(folder.path().join("place")).unwrap();
+    swap::replace(folder.path(), &files(&[("a", "1")]), None).unwrap();
+    assert!(folder.path().join("place").is_dir());
+}
+
+#[tokio::test]
+async fn a_sub_path_that_names_no_key_is_an_empty_folder_until_there_is_one() {
+    let fixture = Fixture::new();
+    let volumes = |path: &str| json!([{"name": "d", "downwardAPI": {"items": [{"path": path, "fieldRef": {"fieldPath": "metadata.name"}}]}}]);
+    let wanted = json!([{"name": "d", "mountPath": "/etc/key", "subPath": "key"}]);
+    let mounts = fixture.mounts(volumes("other"), wanted.clone()).await.unwrap();
+    assert_eq!(fs::read_dir(&mounts[0].host_path).unwrap().count(), 0);
+    let mounts = fixture.mounts(volumes("key"), wanted).await.unwrap();
+    assert_eq!(fs::read_to_string(mounts[0].host_path.join("key")).unwrap(), "p");
+}
+
+#[tokio::test]
+async fn a_container_starts_again_with_the_last_files_of_an_object_that_cannot_be_had() {
+    let fixture = Fixture::new();
+    let item = json!({"path": "name", "fieldRef": {"fieldPath": "metadata.name"}});
+    let wanted = json!([{"name": "v", "mountPath": "/all"}, {"name": "v", "mountPath": "/one/name", "subPath": "name"}]);
+    // There is no API, so the first files come from elsewhere.
+    let gone = json!([{"name": "v", "configMap": {"name": "gone"}}]);
+    fixture.mounts(gone.clone(), wanted.clone()).await.unwrap_err();
+    fixture.mounts(json!([{"name": "v", "downwardAPI": {"items": [item]}}]), wanted.clone()).await.unwrap();
+    let mounts = fixture.mounts(gone, wanted).await.unwrap();
+    let read: Vec<_> =
+        mounts.iter().map(|mount| fs::read_to_string(mount.host_path.join("name")).unwrap()).collect();
+    assert_eq!(read, ["p", "p"]);
+    assert_eq!(due(&fixture.volumes.table).await, ["v"], "it is tried again");
+}
+
 #[test]
 fn files_have_the_mode_that_was_asked_for() {
     use std::os::unix::fs::MetadataExt as _;
@@ -285,7 +349,7 @@ fn a_token_is_replaced_when_most_of_its_life_is_over() {
 }
 
 /// An API with one claim, whose volume lies in `folder`.
-fn one_claim(folder: &std::path::Path) -> kube::Client {
+fn one_claim(folder: &Path) -> kube::Client {
     let claim = json!({"metadata": {"name": "data", "namespace": "ns", "uid": "c"}, "spec": {"volumeName": "pv"},
                        "status": {"phase": "Bound"}});
     let volume =

@@ -337,3 +337,23 @@ fn a_sidecar_that_starts_again_holds_up_nobody() {
         [Action::Stop { slot: Slot(1), deadline: at(30), cause: StopCause::Unhealthy }]
     );
 }
+
+#[test]
+fn a_pod_that_died_with_the_agent_waits_for_its_sidecar_again() {
+    let ran = |name: &str| {
+        json!([{"name": name, "image": "i", "imageID": "d", "ready": true, "started": true, "restartCount": 0,
+                "containerID": "wasmtime://x", "state": {"running": {}}}])
+    };
+    let status =
+        json!({"podIP": "127.42.0.9", "initContainerStatuses": ran("s"), "containerStatuses": ran("c")});
+    let spec =
+        json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}], "containers": [{"name": "c"}]});
+    let pod =
+        serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec, "status": status})).unwrap();
+    let mut pod = PodState::first_seen(Arc::new(pod), at(0));
+    assert_eq!(actions(&pod), [Action::Start(Slot(0))]);
+    pod.containers[0].phase = running();
+    assert_eq!(actions(&pod), []);
+    pod.containers[0].started = true;
+    assert_eq!(actions(&pod), [Action::Start(Slot(1))]);
+}

@@ -34,6 +34,8 @@ pub struct ContainerState {
     pub outdated: bool,
     /// As what it ran when the agent last ended, if its runtime outlives the agent: to be found again.
     pub resumes: Option<Running>,
+    /// The API told of it, and this life of the agent has not tried to start it yet.
+    pub recalled: bool,
     /// Between an exit and the next start.
     pub crashes: Backoff,
     /// Between failures to get its image.
@@ -198,6 +200,7 @@ impl ContainerState {
             unhealthy_grace: None,
             outdated: false,
             resumes: None,
+            recalled: known.is_some(),
             crashes: Backoff::default(),
             pulls: Backoff::default(),
         };
@@ -258,7 +261,7 @@ impl ContainerState {
 
 impl Termination {
     /// Of a container that ran when the agent last ended, so that nobody saw how it ended.
-    fn lost(id: String, started_at: Option<Timestamp>, now: Timestamp) -> Self {
+    pub(super) fn lost(id: String, started_at: Option<Timestamp>, now: Timestamp) -> Self {
         Self {
             id,
             exit_code: 137,

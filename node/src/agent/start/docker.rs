@@ -159,7 +159,8 @@ impl Starter {
                     let read = move || logs.last_time(&pod, &name, attempt);
                     tokio::task::spawn_blocking(read).await.ok().flatten()
                 };
-                let sandbox = docker.sandbox(&request.pod, request.address, None).await;
+                let sandbox =
+                    docker.sandbox(&request.pod, request.address, None, || self.tell_killed(request)).await;
                 let sandbox = sandbox.map_err(no_sandbox)?;
                 let logs = self.logs.open(&pod_ref(&request.pod), name, attempt);
                 let container = docker.follow_found(found, Run { uid, name, attempt }, logs, logged).await;
@@ -214,7 +215,8 @@ impl Starter {
             sandbox_is_made.await.ok();
             docker.make(wanted).await
         };
-        let (sandbox, made) = tokio::join!(docker.sandbox(pod, request.address, Some(is_made)), making);
+        let sandbox = docker.sandbox(pod, request.address, Some(is_made), || self.tell_killed(request));
+        let (sandbox, made) = tokio::join!(sandbox, making);
         let sandbox = sandbox.map_err(|error| {
             let message = format!("Failed to create pod sandbox: {error}");
             self.events.pod(pod, None, Kind::Warning, "FailedCreatePodSandBox", message);
@@ -244,6 +246,13 @@ impl Starter {
         }
         self.tell(request, Kind::Normal, "Started", format!("Started container {}", declared.name));
         Ok(started)
+    }
+
+    /// Says why containers that were well have ended.
+    fn tell_killed(&self, request: &Request) {
+        let message =
+            "Pod sandbox changed: it had ended, so the containers that still ran in it were killed.";
+        self.events.pod(&request.pod, None, Kind::Normal, "SandboxChanged", message.to_owned());
     }
 
     /// A machine may run programs of another by emulation, so this is no refusal; without it they end at once.

@@ -105,6 +105,11 @@ impl Api {
         self.change_pod(name, "MODIFIED", |pod| pod["spec"]["containers"][0]["image"] = json!(image));
     }
 
+    /// Gives it `activeDeadlineSeconds`.
+    pub(super) fn set_deadline(&self, name: &str, seconds: i64) {
+        self.change_pod(name, "MODIFIED", |pod| pod["spec"]["activeDeadlineSeconds"] = json!(seconds));
+    }
+
     /// Gives it a finalizer: a deletion leaves it there.
     pub(super) fn hold_pod(&self, name: &str) {
         self.change_pod(name, "MODIFIED", |pod| pod["metadata"]["finalizers"] = json!(["example.com/hold"]));

@@ -51,3 +51,42 @@ async fn readiness_is_probed_while_a_container_stops() {
     fixture.api.delete_pod("p", 1);
     fixture.api.pod("p", Value::is_null).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_must_not_run_twice_has_failed_if_the_agent_ended_before_it_told_of_the_start() {
+    let mut fixture = Fixture::new().await;
+    let mut spec = tool(&["args"]);
+    spec["containers"][0]["lifecycle"] = json!({"postStart": {"sleep": {"seconds": 3600}}});
+    fixture.api.create_pod("p", spec);
+    fixture.api.event("Created").await;
+    fixture.restart().await;
+    let pod = fixture.api.pod("p", |pod| pod["status"]["phase"] == "Failed").await;
+    assert_eq!(state(&pod)["terminated"]["reason"], "ContainerStatusUnknown");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_takes_the_place_of_a_trap_if_the_pod_wants_that() {
+    let fixture = Fixture::new().await;
+    let mut spec = tool(&["trap"]);
+    spec["containers"][0]["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
+    fixture.api.create_pod("p", spec);
+    let pod = fixture.api.pod("p", |pod| pod["status"]["phase"] == "Failed").await;
+    let (message, log) = (state(&pod)["terminated"]["message"].as_str().unwrap(), fixture.log("p").await);
+    assert!(!message.is_empty() && log.ends_with(message), "{message}");
+    assert!(log.len() > 2048 || message.contains("as asked"), "{message}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deadline_is_nothing_to_a_pod_that_has_ended() {
+    let fixture = Fixture::new().await;
+    let has_failed = |pod: &Value| pod["status"]["phase"] == "Failed";
+    fixture.api.create_pod("p", tool(&["exit", "3"]));
+    fixture.api.pod("p", has_failed).await;
+    fixture.api.set_deadline("p", 0);
+    // Changes are taken in their order.
+    fixture.api.create_pod("later", tool(&["exit", "3"]));
+    fixture.api.pod("later", has_failed).await;
+    let pod = fixture.api.pod("p", has_failed).await;
+    assert!(pod["status"]["reason"].is_null(), "{pod}");
+    assert!(fixture.api.events("DeadlineExceeded").is_empty());
+}

@@ -1,0 +1,81 @@
+//! What a program finds inside a Docker container, and what the node leaves there.
+
+use isopod_tests::dockerd::Dockerd;
+use isopod_tests::{Cluster, eventually};
+
+use crate::docker::{SERVE, cluster, run_script};
+
+/// The log of a pod, once it ends with `last`.
+#[track_caller]
+fn await_log(cluster: &Cluster, name: &str, last: &str) -> String {
+    eventually("all is said", || {
+        let log = cluster.kubectl(&["logs", name]);
+        if log.stdout.ends_with(last) { Ok(log.stdout) } else { Err(format!("{}{}", log.stdout, log.stderr)) }
+    })
+}
+
+#[test]
+fn a_docker_container_without_rights_knows_its_names_and_listens_at_port_80() {
+    let Some(docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    // `httpd` goes into the background once it listens.
+    let script = "exec 2>&1; httpd -p 127.0.0.1:80 && echo listens; cat /proc/sys/net/ipv4/ping_group_range; \
+                  hostname; echo $HOSTNAME; cat /etc/hosts /etc/resolv.conf; echo ends; exec sleep 7777";
+    let rights = "    securityContext: {runAsUser: 1000, capabilities: {drop: [ALL]}}";
+    let names = "
+  hostname: h
+  subdomain: sub
+  setHostnameAsFQDN: true
+  hostAliases: [{ip: 127.0.0.9, hostnames: [a, b]}]
+  dnsConfig:
+    nameservers: [127.0.0.53, 127.0.0.8]
+    searches: [cluster.local, shop.test]
+    options: [{name: edns0, value: ''}]";
+    run_script(&cluster, "plain", script, rights, names);
+    cluster.await_ready("plain");
+    let (address, full) = (cluster.field("pod/plain", "{.status.podIP}"), "h.sub.default.svc.cluster.local");
+    let want = format!(
+        "listens
+0\t2147483647
+{full}
+{full}
+# Kubernetes-managed hosts file.
+127.0.0.1\tlocalhost
+::1\tlocalhost ip6-localhost ip6-loopback
+{address}\t{full}\th
+127.0.0.9\ta\tb
+nameserver 127.0.0.53
+nameserver 127.0.0.8
+search default.svc.cluster.local svc.cluster.local cluster.local shop.test
+options ndots:5 edns0
+ends
+"
+    );
+    assert_eq!(await_log(&cluster, "plain", "ends\n"), want);
+}
+
+#[test]
+fn a_long_line_of_a_terminal_is_logged_as_it_was_written() {
+    let Some(docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    let script = "dd if=/dev/zero bs=1000 count=40 2> /dev/null | tr '\\0' a; echo ends; exec sleep 7777";
+    run_script(&cluster, "long", script, "    tty: true", "");
+    assert_eq!(await_log(&cluster, "long", "ends\r\n"), format!("{}ends\r\n", "a".repeat(40_000)));
+}
+
+#[test]
+fn the_program_of_a_probe_that_times_out_is_killed() {
+    let Some(docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    // Each run notes the folder of its process.
+    let probe = "    readinessProbe:
+      exec: {command: [sh, -c, 'cd -P /proc/self; echo $PWD >> /tmp/probes; exec sleep 7777']}
+      periodSeconds: 1";
+    run_script(&cluster, "slow", SERVE, probe, "");
+    let one_is_gone = "for one in $(cat /tmp/probes); do [ -e $one ] || exit 0; done; exit 1";
+    eventually("a probe has ended", || {
+        let looked = cluster.kubectl(&["exec", "slow", "--", "sh", "-c", one_is_gone]);
+        if looked.success { Ok(()) } else { Err(looked.stderr) }
+    });
+    assert_eq!(cluster.field("pod/slow", "{.status.containerStatuses[0].restartCount}"), "0");
+}
