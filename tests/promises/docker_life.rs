@@ -14,8 +14,8 @@ fn a_docker_container_is_probed_by_its_ports_and_its_programs() {
     let cluster = cluster(&docker);
     let probes = "
     startupProbe: {tcpSocket: {port: 8080}, periodSeconds: 1, failureThreshold: 60}
-    readinessProbe: {exec: {command: [cat, /tmp/ready]}, periodSeconds: 1}
-    livenessProbe: {exec: {command: [sh, -c, '[ ! -e /tmp/ill ] || { echo ill; exit 4; }']}, periodSeconds: 1, failureThreshold: 2}";
+    readinessProbe: {exec: {command: [cat, /tmp/ready]}, periodSeconds: 1, timeoutSeconds: 30}
+    livenessProbe: {exec: {command: [sh, -c, '[ ! -e /tmp/ill ] || { echo ill; exit 4; }']}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 2}";
     run_script(&cluster, "probed", SERVE, probes, "");
     let missing = "cat: can't open '/tmp/ready': No such file or directory";
     cluster.await_event("probed", &format!("Unhealthy: Readiness probe failed: {missing}"));
@@ -59,7 +59,7 @@ fn hooks_run_programs_in_a_docker_container() {
     cluster.await_ready("hooked");
     let said = || std::fs::read_to_string(host.path().join("hooks")).expect("a hook has written");
     assert_eq!(said(), "started\n");
-    cluster.kubectl(&["delete", "pod", "hooked", "--timeout=60s"]).ok();
+    cluster.kubectl(&["delete", "pod", "hooked", "--grace-period=30", "--timeout=60s"]).ok();
     assert_eq!(said(), "started\nstopping\n");
 
     let fails = "    lifecycle: {postStart: {exec: {command: [sh, -c, 'echo no; exit 3']}}}";
@@ -74,6 +74,7 @@ fn kubectl_forwards_a_port_to_a_docker_pod() {
     let cluster = cluster(&docker);
     run_script(&cluster, "web", SERVE, "    ports: [{containerPort: 8080}]", "");
     cluster.await_ready("web");
+    cluster.await_answer("web", "/name");
     let forward = Forward::start(&cluster, "pod/web", 8080);
     assert_eq!(forward.answer("/name"), "web\n");
     assert_eq!(forward.end(), "");

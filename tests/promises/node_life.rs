@@ -254,11 +254,13 @@ spec:
         said if said == wanted => Ok(()),
         said => Err(said),
     });
-    assert_eq!(get("pod/system", "{.status.phase}"), "Running", "it ends after the others");
     eventually("the other pod ends too", || match get("pod/system", ended) {
         said if said == wanted => Ok(()),
         said => Err(said),
     });
+    let finished = "{.status.containerStatuses[0].state.terminated.finishedAt}";
+    let (plain, system) = (get("pod/plain", finished), get("pod/system", finished));
+    assert!(!plain.is_empty() && plain < system, "it ends after the others: {plain:?}, {system:?}");
     assert!(two.ended());
     eventually("all of the sample is on the other node", || {
         let now: Vec<_> = pods_running(server);
@@ -281,7 +283,7 @@ spec:
   containers:
   - name: c
     image: {BUSYBOX}
-    command: [sh, -c, 'trap \"sleep 1; echo goodbye > /said/last; exit 0\" TERM; sleep 600 & wait']
+    command: [sh, -c, 'trap \"sleep 1; echo goodbye > /said/last; exit 0\" TERM; echo > /said/up; sleep 600 & wait']
     volumeMounts: [{{name: said, mountPath: /said}}]
   volumes: [{{name: said, hostPath: {{path: {}}}}}]
 ",
@@ -290,6 +292,8 @@ spec:
     let server = fixture.server();
     server.kubectl_with(&["apply", "-f", "-"], &pod).ok();
     server.kubectl(&["wait", "pod/orderly", "--for=condition=Ready", "--timeout=60s"]).ok();
+    let up = said.path().join("up");
+    eventually("the trap is set", || if up.exists() { Ok(()) } else { Err("no file yet".to_owned()) });
     node.terminate();
     assert!(node.ended());
     let last = std::fs::read_to_string(said.path().join("last"));

@@ -202,7 +202,7 @@ fn grpc_probes_ask_a_grpc_server_how_it_is() {
 fn a_startup_probe_holds_the_others_back() {
     let cluster = Cluster::start();
     let probes = "    startupProbe: {httpGet: {path: '/read?/state/started', port: web}, periodSeconds: 1, failureThreshold: 600}
-    livenessProbe: {httpGet: {path: '/read?/state/started', port: web}, periodSeconds: 1, failureThreshold: 1}
+    livenessProbe: {httpGet: {path: '/read?/state/started', port: web}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 1}
     readinessProbe: {httpGet: {path: '/', port: web}, periodSeconds: 1}";
     serve(&cluster, "slow", "other", probes);
     cluster.await_event("slow", "Unhealthy: Startup probe failed: HTTP probe failed with statuscode: 503");

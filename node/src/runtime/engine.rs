@@ -7,6 +7,7 @@ use std::hash::Hash;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use isopod_spec::component::{Outline, inspect};
+use wasmparser::{ElementItems, ElementKind, Parser, Payload};
 use wasmtime::component::{Component, InstancePre, Linker};
 use wasmtime::error::Context as _;
 use wasmtime::{
@@ -33,6 +34,8 @@ const MEMORIES_MAX: u32 = 16;
 const TABLES_MAX: u32 = 32;
 /// Elements of a table at most. JavaScript engines need more than 20,000.
 const TABLE_ELEMENTS: usize = 32_768;
+/// Passive element segments of a component, and their items, at most. Toolchains write none.
+const PASSIVE_ELEMENTS: u64 = 1024;
 /// One linear memory: all that 32 bits reach.
 pub(super) const MEMORY_BYTES: usize = 4 << 30;
 /// The host's record of one instance at most.
@@ -115,6 +118,7 @@ impl Engines {
 /// Native code of a component, for the synchronous engine if that can run it. Blocks for as long as it takes.
 pub(super) fn precompile(component: &[u8]) -> wasmtime::Result<Vec<u8>> {
     let outline = inspect(component)?;
+    check_elements(component)?;
     let changed = adapt::in_pieces(component);
     let component = changed.as_deref().unwrap_or(component);
     let compile = |abi| engine(abi, 1)?.precompile_component(component);
@@ -126,6 +130,28 @@ pub(super) fn precompile(component: &[u8]) -> wasmtime::Result<Vec<u8>> {
         Err(error) if !error.is::<OutOfMemory>() => compile(Abi::Async),
         compiled => compiled,
     }
+}
+
+/// The engine copies passive elements for each core instance, and asks no limit.
+fn check_elements(component: &[u8]) -> wasmtime::Result<()> {
+    let mut count = 0;
+    for payload in Parser::new(0).parse_all(component) {
+        let Payload::ElementSection(segments) = payload? else { continue };
+        for segment in segments {
+            let segment = segment?;
+            let items = match segment.items {
+                ElementItems::Functions(items) => items.count(),
+                ElementItems::Expressions(_, items) => items.count(),
+            };
+            count += if matches!(segment.kind, ElementKind::Passive) { 1 + u64::from(items) } else { 0 };
+        }
+    }
+    if count > PASSIVE_ELEMENTS {
+        wasmtime::bail!(
+            "it has {count} passive elements, and may have {PASSIVE_ELEMENTS}: make their segments active"
+        );
+    }
+    Ok(())
 }
 
 fn names_wasi_3(outline: &Outline) -> bool {
@@ -210,5 +236,15 @@ mod tests {
         });
         Linker::new(component.engine()).instantiate(&mut store, &component).unwrap();
         assert!(*store.data() >= 64, "{} times in 16 MiB", store.data());
+    }
+
+    #[test]
+    fn only_few_elements_may_be_passive() {
+        let compile = |place: &str, count| {
+            let module = format!("(table 2000 funcref) (func) (elem {place} func {})", "0 ".repeat(count));
+            precompile(&wat::parse_str(format!("(component (core module {module}))")).unwrap())
+        };
+        assert!(compile("", 1023).is_ok() && compile("(i32.const 0)", 2000).is_ok());
+        assert!(compile("", 1024).unwrap_err().to_string().contains("1025 passive elements"));
     }
 }

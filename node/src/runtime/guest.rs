@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use wasmtime::component::{HasData, Resource, ResourceTable};
@@ -39,6 +40,8 @@ const HANDLES: usize = 10_000;
 const STREAM_HANDLES: usize = 10 * HANDLES;
 /// Bytes a guest may hand to the host in one call; they are copied. Streams take far less at a time.
 const CALL_BYTES: usize = 16 << 20;
+/// For so long a guest may hand requests and headers to the host before these are counted.
+const UNCOUNTED: Duration = Duration::from_millis(2);
 /// Random bytes a guest may ask for in one call.
 const RANDOM_BYTES: u64 = 1 << 20;
 
@@ -125,6 +128,8 @@ pub(super) struct Guest {
     wasi: WasiCtx,
     http: WasiHttpCtx,
     outgoing: Outgoing,
+    /// When it was last counted what the host holds for it.
+    counted_at: Instant,
 }
 
 impl Guest {
@@ -144,7 +149,8 @@ impl Guest {
         let (wasi, http) = (wasi.build(), WasiHttpCtx::new());
         let (open, senders) = (HashMap::new(), HashMap::new());
         let files = OpenFiles::default();
-        let guest = Self { grants, memory, table, open, senders, files, wasi, http, outgoing };
+        let counted_at = Instant::now();
+        let guest = Self { grants, memory, table, open, senders, files, wasi, http, outgoing, counted_at };
         let mut store = Store::new(engine, guest);
         store.limiter_async(|guest| &mut guest.memory);
         if let Some(table) = store.concurrent_resource_table() {
@@ -163,6 +169,7 @@ impl Guest {
     fn check_bounds(&mut self) -> wasmtime::Result<()> {
         self.files.sweep();
         let held = HeldByHost::of(&mut self.table);
+        self.counted_at = Instant::now();
         if !self.memory.hold(held) {
             wasmtime::bail!("the host holds too much for the instance");
         }
@@ -178,6 +185,12 @@ impl WasiView for Guest {
 
 impl WasiHttpView for Guest {
     fn http(&mut self) -> WasiHttpCtxView<'_> {
+        // Code without loops and calls of its own never gives way. Nothing can fail here, so the guest loses its handles, and the
+        // call that wants one is its trap.
+        if self.counted_at.elapsed() > UNCOUNTED && self.check_bounds().is_err() {
+            self.table = ResourceTable::new();
+            self.table.set_max_capacity(0);
+        }
         WasiHttpCtxView { ctx: &mut self.http, table: &mut self.table, hooks: &mut self.outgoing }
     }
 }

@@ -166,16 +166,25 @@ async fn a_stopped_command_ends_whether_it_spins_or_waits() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn processor_time_is_held_to_the_limit() {
     let node = Node::new();
+    let mut start = None;
     let container = node
         .start("tool", |spec| {
             spec.args = vec!["spin".into()];
             spec.cpu_limit_millis = Some(100);
+            // After compiling, before the meter is made.
+            start = Some(std::time::Instant::now());
         })
         .await;
-    let start = std::time::Instant::now();
+    let start = start.unwrap();
     // What the first period grants at once is 10 ms; the rest comes at a tenth of a core.
     while container.meter().counts().cpu < Duration::from_millis(60) {
         assert!(start.elapsed() < DEADLINE, "it never gets its time");
+        tokio::task::yield_now().await;
+    }
+    // A turn is counted at once and paid for afterwards: the next one comes when it is paid.
+    let used = container.meter().counts().cpu;
+    while container.meter().counts().cpu == used {
+        assert!(start.elapsed() < DEADLINE, "it never gets another turn");
         tokio::task::yield_now().await;
     }
     assert!(start.elapsed() >= Duration::from_millis(400), "{:?}", start.elapsed());

@@ -82,12 +82,58 @@ async fn growth_that_fails_takes_nothing_off_the_account() {
             (drop (table.grow (ref.null func) (i64.const -1)))
             (drop (memory.grow (i32.const 65536)))
             (br_if $again (i32.lt_u (local.tee $rounds (i32.add (local.get $rounds) (i32.const 1))) (i32.const 8))))))"#;
+    let (code, reason, message) = end_within_16_mib(text).await;
+    assert_eq!((code, reason), (137, Reason::OomKilled), "{message}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_the_host_holds_is_counted_though_the_guest_never_gives_way() {
+    // A new request, whose method is 1 MiB long; 300 times without a loop.
+    let hand_over =
+        "(drop (call $name (call $request (call $fields)) (i32.const 9) (i32.const 0) (i32.const 0x100000)))";
+    let text = format!(
+        r#"(component
+        (import "wasi:http/types@0.2.12" (instance $http
+          (export "fields" (type $fields (sub resource)))
+          (export "outgoing-request" (type $request (sub resource)))
+          (type $any (variant (case "get") (case "head") (case "post") (case "put") (case "delete") (case "connect")
+            (case "options") (case "trace") (case "patch") (case "other" string)))
+          (export "method" (type $method (eq $any)))
+          (export "[constructor]fields" (func (result (own $fields))))
+          (export "[constructor]outgoing-request" (func (param "headers" (own $fields)) (result (own $request))))
+          (export "[method]outgoing-request.set-method"
+            (func (param "self" (borrow $request)) (param "method" $method) (result (result))))))
+        (core module $memory (memory (export "memory") 16))
+        (core instance $memory (instantiate $memory))
+        (alias core export $memory "memory" (core memory $bytes))
+        (core func $fields (canon lower (func $http "[constructor]fields")))
+        (core func $request (canon lower (func $http "[constructor]outgoing-request")))
+        (core func $name (canon lower (func $http "[method]outgoing-request.set-method") (memory $bytes)))
+        (core module $main
+          (import "" "memory" (memory 16))
+          (import "" "fields" (func $fields (result i32)))
+          (import "" "request" (func $request (param i32) (result i32)))
+          (import "" "name" (func $name (param i32 i32 i32 i32) (result i32)))
+          (func (export "run") (result i32)
+            (memory.fill (i32.const 0) (i32.const 65) (i32.const 0x100000)) {} (i32.const 0)))
+        (core instance $main (instantiate $main (with "" (instance (export "memory" (memory $bytes))
+          (export "fields" (func $fields)) (export "request" (func $request)) (export "name" (func $name))))))
+        (func $run (result (result)) (canon lift (core func $main "run")))
+        (instance $command (export "run" (func $run)))
+        (export "wasi:cli/run@0.2.12" (instance $command)))"#,
+        hand_over.repeat(300)
+    );
+    let (code, reason, message) = end_within_16_mib(&text).await;
+    assert_eq!((code, reason), (137, Reason::OomKilled), "{message}");
+}
+
+/// How a command in the text format ends with that limit.
+async fn end_within_16_mib(text: &str) -> (i32, Reason, String) {
     let (node, bytes) = (Node::new(), wat::parse_str(text).unwrap());
     let artifact = node.runtime.prepare(digest::Digest::of(&bytes).as_str(), bytes.into()).await.unwrap();
     let change =
         |spec: &mut ContainerSpec| (spec.artifact, spec.memory_limit_bytes) = (artifact, Some(16 << 20));
-    let (code, reason, message) = end(&node.start("tool", change).await).await;
-    assert_eq!((code, reason), (137, Reason::OomKilled), "{message}");
+    end(&node.start("tool", change).await).await
 }
 
 /// The test's one thread is the one that serves.
