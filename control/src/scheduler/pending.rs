@@ -145,6 +145,9 @@ impl Pending {
     pub(super) fn refused(&mut self, key: &ObjectKey, hopes: Hopes, now: Instant) {
         let not_before = now + self.backoff(key);
         self.park(key, not_before, now + PARKED_MAX, hopes);
+        if let Some(waiting) = self.waiting.get_mut(key) {
+            waiting.awaits_since = None;
+        }
     }
 
     /// The pod of this name as it is now, while it waits because no node could take it.
@@ -163,10 +166,15 @@ impl Pending {
     /// its place until then.
     pub(super) fn awaits(&mut self, key: &ObjectKey, now: Instant) -> bool {
         let hopes = Hopes { volumes_change: true, ..Hopes::default() };
-        self.park(key, now, now + self.backoff(key), hopes);
-        self.waiting
-            .get_mut(key)
-            .is_none_or(|waiting| now < *waiting.awaits_since.get_or_insert(now) + AWAITED_MAX)
+        let Some(waiting) = self.waiting.get_mut(key) else { return true };
+        let keeps_place = now < *waiting.awaits_since.get_or_insert(now) + AWAITED_MAX;
+        if keeps_place {
+            self.park(key, now, now + self.backoff(key), hopes);
+        } else {
+            // Not again at once: it would take the place back, and from those that have come to it meanwhile.
+            self.refused(key, hopes, now);
+        }
+        keeps_place
     }
 
     /// When a pod has to be tried although nothing changes.

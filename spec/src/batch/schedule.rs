@@ -105,7 +105,13 @@ impl Schedule {
             return Err(ScheduleError::Zone);
         }
         if let Some(duration) = text.strip_prefix("@every ") {
-            let nanos = duration_nanos(duration).ok_or_else(|| ScheduleError::Duration(text.to_owned()))?;
+            // As Go reads it, which has no days and no words.
+            let mut units = duration.split(|char: char| char.is_ascii_digit() || ".+-".contains(char));
+            let is_plain =
+                units.all(|unit| ["", "ns", "us", "µs", "μs", "ms", "s", "m", "h"].contains(&unit));
+            let nanos = duration_nanos(duration)
+                .filter(|_| is_plain)
+                .ok_or_else(|| ScheduleError::Duration(text.to_owned()))?;
             return Ok(Schedule(Rule::Every { period: (nanos / 1_000_000_000).max(1), origin: 0 }));
         }
         let text = if text.starts_with('@') { word(text)? } else { text };

@@ -152,7 +152,9 @@ impl Graph {
         if !is_news {
             return;
         }
-        let old_owners = old.map(|old| old.owners.clone()).unwrap_or_default();
+        let mut old_owners = old.map(|old| old.owners.clone()).unwrap_or_default();
+        // Of those that it keeps it may be known that they are gone.
+        old_owners.retain(|old| object.owners.iter().all(|owner| owner.uid != old.uid));
         self.unlink(&uid, &old_owners, touched);
         for owner in &object.owners {
             let owner_uid: Arc<str> = Arc::from(owner.uid.as_str());

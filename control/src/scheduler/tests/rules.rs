@@ -7,11 +7,15 @@ use k8s_openapi::api::core::v1::{
     ReplicationControllerSpec, Service, ServiceSpec, TopologySpreadConstraint, WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::json;
 
 use super::{
     bound, created, decide, labelled, node, one, owned, picture, pod, selector, string_map, tainted, with,
 };
 use crate::cache::Change;
+use crate::scheduler::score;
+use crate::scheduler::terms::Force;
+use crate::scheduler::wants::Wants;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 const HOST: &str = "kubernetes.io/hostname";
@@ -313,6 +317,30 @@ fn a_preferred_node_is_taken_even_if_others_have_more_room() {
 }
 
 #[test]
+fn required_affinity_to_nodes_leaves_only_those_that_match() {
+    let terms = json!([{"matchExpressions": [{"key": ZONE, "operator": "NotIn", "values": ["a"]}]}]);
+    let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
+    let affinity = serde_json::from_value(json!({"nodeAffinity": required})).unwrap();
+    let pod = with(pod("w", &[]), |spec| spec.affinity = Some(affinity));
+    assert_eq!(takers(&nodes(), &[], &pod), ["b1", "none"]);
+}
+
+#[test]
+fn room_and_balance_weigh_one_each_and_the_emptier_node_is_taken() {
+    let nodes = ["n1", "n2"].map(|name| node(name, "8", "8Gi", "110"));
+    let next = pod("next", &[("cpu", "1"), ("memory", "1Gi")]);
+    for (cpu, memory, expected) in [("3", "3Gi", 50.0 + 100.0), ("5", "1Gi", 50.0 + 75.0)] {
+        let there = bound(pod("a", &[("cpu", cpu), ("memory", memory)]), "n1");
+        let found = score::load(&picture(&nodes[..1], &[there]).nodes()[0], &Wants::of(&next));
+        assert!((found - expected).abs() < 1e-9, "{cpu} {memory}: {found}");
+    }
+    for (fuller, emptier) in [("n1", "n2"), ("n2", "n1")] {
+        let there = bound(pod("a", &[("cpu", "3"), ("memory", "3Gi")]), fuller);
+        assert_eq!(one(&mut picture(&nodes, &[there]), next.clone()), emptier);
+    }
+}
+
+#[test]
 fn of_nodes_with_as_much_room_the_one_that_stays_balanced_is_taken() {
     let nodes = ["n1", "n2"].map(|name| node(name, "8", "8Gi", "110"));
     for (lopsided, balanced) in [("n1", "n2"), ("n2", "n1")] {
@@ -334,6 +362,10 @@ fn pods_behind_a_service_are_spread_by_node_and_zone() {
         status: None,
     };
     picture.observe_other(&Change::Service(created(&service.metadata, &service)));
+    let usual = picture.surroundings().usual_spread(&Wants::of(&app("2", "web")));
+    let usual: Vec<_> =
+        usual.iter().map(|own| (&*own.term.topology, own.max_skew, own.force == Force::Should)).collect();
+    assert_eq!(usual, [(HOST, 3, true), (ZONE, 5, true)]);
     let chosen = decide(&mut picture, vec![app("2", "web"), app("3", "web"), app("4", "web")]);
     assert_eq!(chosen[..2], ["b1", "a2"]);
     assert_eq!(chosen[2], "b1", "the smaller zone is filled up to the size of the larger one");

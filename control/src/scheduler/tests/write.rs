@@ -140,6 +140,10 @@ async fn a_pod_keeps_its_place_while_its_claim_is_bound() {
     let taken = scheduler.pending.take(2);
     scheduler.pending.refused(&key, Hopes { pods_leave: true, ..Hopes::default() }, Instant::now());
     assert!(!scheduler.pending.awaits(&taken[0].key, Instant::now() + AWAITED_MAX), "not for ever");
+    assert!(
+        scheduler.pending.awaits(&taken[0].key, Instant::now() + AWAITED_MAX),
+        "the next time counts anew"
+    );
     assert!(scheduler.pending.awaits(&taken[0].key, Instant::now()));
     scheduler.pending.wake(volumes_change, Instant::now());
     scheduler.picture.observe_volumes(&class("example.com/other", "Immediate"));

@@ -79,6 +79,7 @@ fn what_is_no_schedule_is_told_why() {
         "* * * *",
         "@never",
         "@every often",
+        "@every 1d",
         "60 * * * *",
         "* * 0 * *",
         "a * * * *",
@@ -94,6 +95,7 @@ fn what_is_no_schedule_is_told_why() {
         "* * * *": expected exactly 5 fields, found 4: [* * * *]
         "@never": unrecognized descriptor: @never
         "@every often": failed to parse duration @every often
+        "@every 1d": failed to parse duration @every 1d
         "60 * * * *": 60 is outside of 0 to 59: 60
         "* * 0 * *": 0 is outside of 1 to 31: 0
         "a * * * *": failed to parse int from a
