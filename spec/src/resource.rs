@@ -4,8 +4,9 @@
 //! API's verbs, controllers' caches, the command line) sees a [`Kind`] and a `Box<dyn` [`Object`]`>` and asks
 //! them everything, so that a new kind touches nothing but its file and one line of [`crate::registry`].
 //!
-//! The way of a write: [`Kind::decode`] → [`write::prepare_create`] or [`write::prepare_update`] → admission →
-//! [`write::validate_create`] or [`write::validate_update`] → [`Object::to_stored`] → the store.
+//! The way of a write: [`Kind::decode`] → [`write::begin_create`] and [`Object::prepare_create`], or
+//! [`write::prepare_update`] → admission → [`write::validate_create`] or [`write::validate_update`] →
+//! [`Object::to_stored`] → the store.
 
 use std::any::Any;
 use std::borrow::Cow;

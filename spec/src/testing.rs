@@ -27,6 +27,16 @@ pub(crate) fn decoded<T: Resource>(yaml: &str) -> Box<dyn Object> {
     kind_of::<T>().decode(&body(yaml)).unwrap()
 }
 
+/// A manifest as a new object, as the server hands it to admission.
+pub(crate) fn prepared(kind: &Kind, yaml: &str) -> Result<Box<dyn Object>, Status> {
+    let mut object = kind.decode(&body(yaml))?;
+    let namespace = if kind.namespaced() { "default" } else { "" };
+    let new = NewObject { namespace, uid: "uid-1".to_owned(), now: now(), name_seed: 1 };
+    write::begin_create(kind, object.as_mut(), new)?;
+    object.prepare_create();
+    Ok(object)
+}
+
 /// What a client gets that creates this.
 pub(crate) fn create<T: Resource>(yaml: &str) -> Result<Box<dyn Object>, Status> {
     create_of(kind_of::<T>(), yaml)
@@ -34,10 +44,7 @@ pub(crate) fn create<T: Resource>(yaml: &str) -> Result<Box<dyn Object>, Status>
 
 /// The same for a kind of any type.
 pub(crate) fn create_of(kind: &Kind, yaml: &str) -> Result<Box<dyn Object>, Status> {
-    let mut object = kind.decode(&body(yaml))?;
-    let namespace = if kind.namespaced() { "default" } else { "" };
-    let new = NewObject { namespace, uid: "uid-1".to_owned(), now: now(), name_seed: 1 };
-    write::prepare_create(kind, object.as_mut(), new)?;
+    let mut object = prepared(kind, yaml)?;
     write::validate_create(kind, object.as_ref())?;
     object.meta_mut().resource_version = Some("1".to_owned());
     Ok(object)
@@ -74,10 +81,7 @@ pub(crate) fn check_stored<T: Resource>(yaml: &str, expected: Expect) {
 /// Everything that is wrong with a manifest, one error to a line.
 pub(crate) fn check_invalid<T: Resource>(yaml: &str, expected: Expect) {
     let kind = kind_of::<T>();
-    let mut object = decoded::<T>(yaml);
-    let namespace = if kind.namespaced() { "default" } else { "" };
-    let new = NewObject { namespace, uid: "uid-1".to_owned(), now: now(), name_seed: 1 };
-    write::prepare_create(kind, object.as_mut(), new).unwrap();
+    let object = prepared(kind, yaml).unwrap();
     let mut errors = FieldErrors::new();
     crate::meta::validate(object.meta(), kind.scope, kind.name_rule, &mut errors);
     object.validate(&mut errors);

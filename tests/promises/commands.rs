@@ -241,3 +241,32 @@ fn every_way_to_change_an_object_changes_it() {
         ],
     );
 }
+
+#[test]
+fn names_are_completed_and_the_kubeconfig_takes_other_clusters() {
+    check(
+        &Cluster::start(),
+        &[
+            ("completion bash", "__start_kubectl"),
+            // What that script asks at a tab.
+            ("__complete get statefuls", "statefulsets.apps"),
+            ("__complete get namespace kube-s", "kube-system"),
+            ("config current-context", "isopod"),
+            ("config get-clusters", "isopod"),
+            ("config get-users", "isopod"),
+            ("config set-cluster other --server=https://127.0.0.1:1", "set"),
+            ("config set-credentials other --token=t", "set"),
+            ("config set-context other --user=other", "created"),
+            ("config set contexts.other.cluster other", "set"),
+            ("config rename-context other away", "renamed"),
+            ("config use-context away", "Switched"),
+            ("! get namespaces", "127.0.0.1:1"),
+            ("config use-context isopod", "Switched"),
+            ("config unset contexts.away.cluster", "unset"),
+            ("config delete-context away", "deleted"),
+            ("config delete-user other", "deleted"),
+            ("config delete-cluster other", "deleted"),
+            ("get namespaces", "kube-system"),
+        ],
+    );
+}

@@ -20,6 +20,11 @@ pub(super) fn unchanged(
     let Some(name) = &kind.defined_by else { return Ok(None) };
     let key = registry::kind_of::<CustomResourceDefinition>().key("", name);
     let entry = snapshot.get(&key).ok_or_else(Status::no_such_resource)?;
+    let compare = Compare::Modified(key.into(), entry.modified);
+    // The metadata may hold the whole definition once more, as an annotation: the usual update does not read it.
+    if old.is_some() && kind.defined_in == Some(entry.modified.0) {
+        return Ok(Some(compare));
+    }
     let MetadataView { uid, generation, deletion_timestamp, .. } = MetadataView::of(&entry.value);
     if old.is_none() && deletion_timestamp.is_some() {
         let mut status = Status::method_not_allowed(kind, "create");
@@ -30,7 +35,7 @@ pub(super) fn unchanged(
         let why = "its CustomResourceDefinition was changed meanwhile; please try again";
         return Err(Status::conflict(kind, object.name(), why));
     }
-    Ok(Some(Compare::Modified(key.into(), entry.modified)))
+    Ok(Some(compare))
 }
 
 /// Objects are read as of the storage version, so that stays while there are some that a webhook would have to convert.

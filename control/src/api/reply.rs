@@ -315,6 +315,11 @@ mod tests {
         assert_eq!(warnings(&["a \"b\"\n", "x", "x"]), [r#"299 - "a \"b\" ""#, r#"299 - "x""#]);
         let long = "y".repeat(5000);
         assert_eq!(warnings(&[&long])[0].len(), WARNING_CHARS_MAX + r#"299 - """#.len());
+        // As long as all together are within 4096 bytes, none is cut; beyond that each is, to 256 characters.
+        let (one, other) = ("a".repeat(3796), "é".repeat(300));
+        let told = |text: &str| format!("299 - \"{text}\"");
+        assert_eq!(warnings(&[&one, &other[..300]]), [told(&one), told(&other[..300])]);
+        assert_eq!(warnings(&[&one, &other]), [told(&one[..256]), told(&other[..512])]);
     }
 
     #[test]

@@ -134,6 +134,7 @@ fn declaration(
         origin: Origin::Stored,
         defined_by: definition.metadata.name.clone(),
         defined_at: definition.metadata.uid.clone().zip(definition.metadata.generation),
+        defined_in: definition.metadata.resource_version.as_deref().and_then(|own| own.parse().ok()),
         converted_from: only_version(definition).filter(|_| !version.storage).map(str::to_owned),
     }
 }

@@ -7,10 +7,10 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 
 use super::names::Outline;
 use crate::registry::builtin;
-use crate::resource::write::{self, NewObject};
+use crate::resource::write;
 use crate::resource::{Kind, Object, Target};
 use crate::status::Status;
-use crate::testing::{body, create, now, stored};
+use crate::testing::{body, create, now, prepared, stored};
 
 /// A definition of one version with this schema of `spec`.
 pub(super) fn definition(spec: &str) -> String {
@@ -42,9 +42,7 @@ pub(super) fn kind(spec: &str) -> Kind {
 }
 
 pub(super) fn made(kind: &Kind, yaml: &str) -> Result<Box<dyn Object>, Status> {
-    let mut object = kind.decode(&body(yaml))?;
-    let new = NewObject { namespace: "default", uid: "uid-1".to_owned(), now: now(), name_seed: 1 };
-    write::prepare_create(kind, object.as_mut(), new)?;
+    let object = prepared(kind, yaml)?;
     write::validate_create(kind, object.as_ref())?;
     Ok(object)
 }

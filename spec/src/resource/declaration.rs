@@ -284,6 +284,8 @@ pub struct Declaration {
     pub defined_by: Option<String>,
     /// The uid and the generation of that definition when the kind was made of it.
     pub defined_at: Option<(String, i64)>,
+    /// The resourceVersion that the definition had then. It moves with labels and status too.
+    pub defined_in: Option<u64>,
     /// The version in which the objects are stored, if only a webhook could make this one of it. None is called.
     pub converted_from: Option<String>,
 }
@@ -348,6 +350,7 @@ impl Declaration {
             origin: Origin::Stored,
             defined_by: None,
             defined_at: None,
+            defined_in: None,
             converted_from: None,
         }
     }

@@ -207,7 +207,7 @@ fn bodies_that_do_not_fit_are_explained() {
 fn prepare(yaml: &str, namespace: &str) -> Result<Box<dyn Object>, Status> {
     let mut object = decoded::<ConfigMap>(yaml);
     let new = NewObject { namespace, uid: "u".to_owned(), now: now(), name_seed: 5 };
-    write::prepare_create(kind_of::<ConfigMap>(), object.as_mut(), new).map(|()| object)
+    write::begin_create(kind_of::<ConfigMap>(), object.as_mut(), new).map(|()| object)
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! What every write does to an object, whatever its kind.
 //!
-//! Follows `k8s.io/apiserver/pkg/registry/rest` (BeforeCreate, BeforeUpdate): the caller decodes, calls the
-//! `prepare_` function, runs admission, calls the `validate_` function, and commits the stored form compared
+//! Follows `k8s.io/apiserver/pkg/registry/rest` (BeforeCreate, BeforeUpdate): the caller decodes, prepares the
+//! object, runs admission, calls the `validate_` function, and commits the stored form compared
 //! against the revision it read. Time, uid and seed are arguments.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -25,14 +25,10 @@ pub struct NewObject<'a> {
     pub name_seed: u64,
 }
 
-/// A new object before admission: system metadata, generated name, defaults, and the kind's own rules.
+/// A new object as its maker owns it: system metadata, generated name and defaults. The kind's own rules
+/// ([`Object::prepare_create`]) come next.
 ///
 /// May be called again with another seed after a name clash, on a copy from before the first call.
-pub fn prepare_create(kind: &Kind, object: &mut dyn Object, new: NewObject<'_>) -> Result<(), Status> {
-    begin_create(kind, object, new).map(|()| object.prepare_create())
-}
-
-/// [`prepare_create`] without the kind's own rules: the object as its maker owns it.
 pub fn begin_create(kind: &Kind, object: &mut dyn Object, new: NewObject<'_>) -> Result<(), Status> {
     let meta = object.meta_mut();
     match_namespace(kind, meta, new.namespace)?;

@@ -71,6 +71,19 @@ fn messages_are_word_for_word_what_clients_expect() {
 }
 
 #[test]
+fn details_name_the_resource_and_when_to_come_again() {
+    let named = serde_json::json!({"name": "x", "group": "apps", "kind": "deployments"});
+    let details = |status: Status| {
+        serde_json::from_slice::<serde_json::Value>(&status.to_json()).unwrap()["details"].take()
+    };
+    assert_eq!(details(Status::already_exists(DEPLOYMENTS, "x")), named);
+    assert_eq!(details(Status::modified(DEPLOYMENTS, "x")), named);
+    assert_eq!(details(Status::forbidden(DEPLOYMENTS, "x", "no")), named);
+    assert_eq!(details(Status::server_timeout(PODS, "create", 2))["retryAfterSeconds"], 2);
+    assert_eq!(details(Status::unavailable("no leader"))["retryAfterSeconds"], 1);
+}
+
+#[test]
 fn bodies_have_the_shape_of_a_status_object() {
     let spec = Path::new("spec");
     let mut errors = FieldErrors::new();

@@ -50,7 +50,8 @@ fn create(kind: &Kind, json: &[u8]) {
     let new = NewObject { namespace, uid: "uid-1".to_owned(), now: moment(), name_seed: 1 };
     object.meta_mut().resource_version = None;
     object.meta_mut().namespace = None;
-    if write::prepare_create(kind, object.as_mut(), new).is_ok() {
+    if write::begin_create(kind, object.as_mut(), new).is_ok() {
+        object.prepare_create();
         black_box(write::validate_create(kind, object.as_ref()).is_ok());
         black_box(object.warnings());
     }

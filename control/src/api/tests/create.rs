@@ -119,6 +119,27 @@ async fn a_dry_run_answers_and_stores_nothing() {
 }
 
 #[tokio::test]
+async fn a_dry_run_is_filled_in_admitted_and_validated() {
+    let member = Member::start().await;
+    let before = member.objects.store().snapshot().revision();
+    let dry = async |spec| {
+        let pod = json!({"metadata": {"name": "p"}, "spec": spec});
+        member.post("/api/v1/namespaces/default/pods?dryRun=All", &pod).await
+    };
+    let containers = json!([{"name": "a", "image": "i"}]);
+    let made = dry(json!({"containers": containers})).await.json();
+    assert_eq!(made["spec"]["restartPolicy"], "Always", "{made}");
+    assert_eq!(made["spec"]["serviceAccountName"], "default", "{made}");
+    let refused = dry(json!({"containers": containers, "serviceAccountName": "absent"})).await;
+    assert_eq!(refused.code, 403, "{}", refused.text());
+    assert_eq!(
+        dry(json!({"containers": [{"name": "a"}]})).await.status(),
+        "422 Invalid: Pod \"p\" is invalid: spec.containers[0].image: Required value"
+    );
+    assert_eq!(member.objects.store().snapshot().revision(), before);
+}
+
+#[tokio::test]
 async fn bodies_have_bounds() {
     let member = Member::start().await;
     let large = vec![b' '; (3 << 20) + 1];

@@ -344,3 +344,22 @@ async fn a_write_that_a_change_of_its_definition_overtook_is_a_conflict() {
     let updated = member.objects.update_object(&change, |current| Ok(current.object.boxed_clone())).await;
     assert_eq!([created, updated].map(|written| written.err().map(|status| status.code)), [Some(409); 2]);
 }
+
+#[tokio::test]
+async fn a_kind_knows_the_revision_of_its_definition_and_outlives_a_new_label_on_it() {
+    let member = Member::start().await;
+    declare(&member, &definition()).await;
+    member.created(WIDGETS, &widget("a")).await;
+    let kinds = member.objects.kinds_now().await;
+    let kind = kinds.by_plural("example.com", "v1", "widgets").expect("it is served");
+    let path = format!("{DEFINITIONS}/widgets.example.com");
+    let mut labelled = member.get(&path).await.json();
+    let known = kind.defined_in.expect("it was made of a stored definition");
+    assert_eq!(labelled["metadata"]["resourceVersion"], known.to_string());
+    labelled["metadata"]["labels"] = json!({"a": "b"});
+    assert_eq!(member.put(&path, &labelled).await.code, 200);
+    let change =
+        Change { kind, namespace: "default", name: "a", target: Target::Main, commit: Commit::Write };
+    let updated = member.objects.update_object(&change, |current| Ok(current.object.boxed_clone())).await;
+    assert_eq!(updated.err().map(|status| status.message), None);
+}

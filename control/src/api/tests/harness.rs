@@ -261,9 +261,15 @@ impl Frames {
                 let frame: Vec<u8> = self.buffer.drain(..=end).collect();
                 return Some(serde_json::from_slice(&frame).expect("a frame of JSON"));
             }
-            let frame = tokio::time::timeout(DEADLINE, self.body.frame()).await.expect("a frame in time")?;
-            self.buffer.extend_from_slice(&frame.expect("a sound stream").into_data().expect("data"));
+            let chunk = self.chunk().await?;
+            self.buffer.extend_from_slice(&chunk);
         }
+    }
+
+    /// The next bytes as the connection is given them; `None` at the end.
+    pub(super) async fn chunk(&mut self) -> Option<Bytes> {
+        let frame = tokio::time::timeout(DEADLINE, self.body.frame()).await.expect("a frame in time")?;
+        Some(frame.expect("a sound stream").into_data().expect("data"))
     }
 
     /// `TYPE name` of the next frame.

@@ -231,3 +231,15 @@ async fn one_watch_too_many_is_turned_away_until_another_ends() {
     drop(last);
     member.watch(&watch).await;
 }
+
+#[tokio::test]
+async fn a_change_is_encoded_once_for_all_who_watch() {
+    let member = Member::start().await;
+    let watch =
+        format!("{MAPS}?watch=1&resourceVersion={}", revision(&member.config_map("a", json!({})).await));
+    let (mut all, mut some) =
+        (member.watch(&watch).await, member.watch(&format!("{watch}&labelSelector=x")).await);
+    member.config_map("b", json!({"x": "y"})).await;
+    let (one, other) = (all.chunk().await.expect("an event"), some.chunk().await.expect("an event"));
+    assert_eq!(one.as_ptr(), other.as_ptr(), "{one:?} and {other:?}");
+}
