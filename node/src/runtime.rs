@@ -18,6 +18,7 @@ mod cpu;
 mod descriptors;
 mod digest;
 mod engine;
+mod excuses;
 mod failure;
 mod files;
 mod filling;
@@ -32,6 +33,7 @@ mod meter;
 mod offer;
 mod outgoing;
 mod output;
+mod parts;
 mod preparations;
 mod remarks;
 mod sockets;
@@ -166,6 +168,10 @@ impl Runtime {
         }
         if live_instances < config.live_instances {
             tracing::warn!(live_instances, wanted = config.live_instances, "this host limits live instances");
+        }
+        // A guest that writes one byte would be given 2 MiB, and be charged for 4 KiB.
+        if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+            tracing::warn!(%error, "guests may take more memory than they are charged for");
         }
         let engines = Arc::new(Engines::new(live_instances).map_err(engine_error)?);
         let cache = CodeCache::open(&config.cache_dir, &engines)

@@ -23,8 +23,9 @@ fn build(out: &Path, names: &[&str]) {
 #[test]
 fn samples_and_guests_build_from_their_sources() {
     let out = tempfile::tempdir().expect("a temporary folder");
-    let guests =
-        ["hello", "greeter", "keeper", "batch-core", "stranger", "tool", "unruly", "conform", "posix"];
+    let samples = ["hello", "greeter", "keeper", "batch-core"];
+    let of_tests = ["stranger", "tool", "unruly", "conform", "command3", "service3", "posix"];
+    let guests = [&samples[..], &of_tests].concat();
     build(out.path(), &guests);
     for name in guests {
         let built = std::fs::metadata(out.path().join(format!("{name}.wasm"))).expect("it was built");

@@ -25,7 +25,7 @@ pub(super) use self::headroom::with_headroom;
 pub(super) use self::pieces::in_pieces;
 
 /// Counts up when code that was compiled after earlier changes must not run any more.
-pub(super) const REVISION: u32 = 2;
+pub(super) const REVISION: u32 = 3;
 
 /// Wraps a core module: one with `_start` becomes a command, others export what their embedded world says.
 /// The error names what the module lacks.

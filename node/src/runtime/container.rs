@@ -34,7 +34,7 @@ pub struct ContainerSpec {
     pub env: Vec<(String, String)>,
     /// The folders it sees, and no others.
     pub mounts: Vec<Mount>,
-    /// Linear memory and tables at most: what one instance begins with, and what all of them grow by.
+    /// Linear memory and tables at most: what one instance begins with, and what all of them grow by or write.
     pub memory_limit_bytes: Option<u64>,
     /// Processor time of all its instances together, in thousandths of a core.
     pub cpu_limit_millis: Option<u32>,

@@ -12,12 +12,11 @@ use wasmtime::component::{Component, InstancePre, Linker};
 use wasmtime::error::Context as _;
 use wasmtime::{
     Config, Enabled, Engine, InstanceAllocationStrategy, OutOfMemory, PoolingAllocationConfig, Strategy,
-    WasmBacktraceDetails,
+    WasmBacktraceDetails, WasmFeatures,
 };
 
-use super::adapt;
 use super::guest::Guest;
-use super::offer;
+use super::{adapt, offer, parts};
 
 /// Memory of a slot that is cleared and kept instead of given back to the kernel when its instance ends: most of
 /// what a small guest touches, and what makes a fresh instance per request half as expensive.
@@ -29,7 +28,7 @@ const TABLES: u32 = 3;
 /// Core instances of one component at most. Interpreters come as some dozens of libraries.
 const CORE_INSTANCES_MAX: u32 = 256;
 /// Linear memories of one component at most; composed components have one each.
-const MEMORIES_MAX: u32 = 16;
+pub(super) const MEMORIES_MAX: u32 = 16;
 /// Tables of one component at most.
 const TABLES_MAX: u32 = 32;
 /// Elements of a table at most. JavaScript engines need more than 20,000.
@@ -40,6 +39,15 @@ const PASSIVE_ELEMENTS: u64 = 1024;
 pub(super) const MEMORY_BYTES: usize = 4 << 30;
 /// The host's record of one instance at most.
 const INSTANCE_BYTES: usize = 1 << 20;
+/// Stacks for each unit of [`weight`] with [`Abi::Async`]. A part lets no task in while one is blocked in it, so an instance needs
+/// one for each of its [`parts`], and one to hand them what they wait for.
+const ASYNC_STACKS: u32 = 2;
+/// All that a guest may use, whatever wasmtime comes to turn on. Nothing would count the heap of collected objects and exceptions,
+/// shared memories, error contexts, or the stacks of threads, continuations and stackful tasks. `GC` without `GC_TYPES` has no heap.
+const FEATURES: WasmFeatures = WasmFeatures::WASM3
+    .difference(WasmFeatures::GC_TYPES.union(WasmFeatures::EXCEPTIONS).union(WasmFeatures::THREADS))
+    .union(WasmFeatures::COMPONENT_MODEL)
+    .union(WasmFeatures::CM_ASYNC);
 
 /// How many engines a process may come to have, each with pools of its own.
 pub(super) const ENGINES: u64 = 2;
@@ -121,6 +129,8 @@ pub(super) fn precompile(component: &[u8]) -> wasmtime::Result<Vec<u8>> {
     check_elements(component)?;
     let changed = adapt::in_pieces(component);
     let component = changed.as_deref().unwrap_or(component);
+    let weighed = parts::weighed(component)?;
+    let component = weighed.as_deref().unwrap_or(component);
     let compile = |abi| engine(abi, 1)?.precompile_component(component);
     if names_wasi_3(&outline) {
         return compile(Abi::Async);
@@ -174,7 +184,7 @@ fn engine(abi: Abi, live_instances: u32) -> wasmtime::Result<Engine> {
         .total_core_instances(live_instances.saturating_mul(CORE_INSTANCES_MAX))
         .total_memories(live_instances)
         .total_tables(live_instances.saturating_mul(TABLES))
-        .total_stacks(live_instances)
+        .total_stacks(live_instances.saturating_mul(if abi == Abi::Async { ASYNC_STACKS } else { 1 }))
         .max_core_instances_per_component(CORE_INSTANCES_MAX)
         .max_memories_per_component(MEMORIES_MAX)
         .max_tables_per_component(TABLES_MAX)
@@ -191,6 +201,7 @@ fn engine(abi: Abi, live_instances: u32) -> wasmtime::Result<Engine> {
     config
         .strategy(Strategy::Cranelift)
         .allocation_strategy(InstanceAllocationStrategy::Pooling(pool))
+        .wasm_features(!FEATURES, false)
         .epoch_interruption(true)
         .concurrency_support(abi == Abi::Async)
         // Source lines in backtraces, where a component brings them.

@@ -2,7 +2,7 @@
 
 use wasmtime::WasmBacktrace;
 
-use super::memory::MemoryLimit;
+use super::memory::{MemoryLimit, WrittenTooMuch};
 
 /// What a termination message may have.
 const MESSAGE_BYTES: usize = 4096;
@@ -26,7 +26,7 @@ impl Failure {
         if error.is::<wasmtime::PoolConcurrencyLimitError>() {
             return Self::NoRoom;
         }
-        if memory.refused() {
+        if memory.refused() || error.is::<WrittenTooMuch>() {
             return Self::OutOfMemory(describe(error));
         }
         Self::Trap(describe(error))

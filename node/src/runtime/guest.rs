@@ -38,6 +38,9 @@ use crate::volumes::Held;
 const HANDLES: usize = 10_000;
 /// The same for the tasks, streams and futures of WASI 0.3, each of which takes several.
 const STREAM_HANDLES: usize = 10 * HANDLES;
+/// Handles that the parts of an instance may hold at once, those of their own resources too. Each part keeps the room for the most
+/// that it had: 2 MiB or so at worst.
+const PART_HANDLES: usize = 100_000;
 /// Bytes a guest may hand to the host in one call; they are copied. Streams take far less at a time.
 const CALL_BYTES: usize = 16 << 20;
 /// For so long a guest may hand requests and headers to the host before these are counted.
@@ -156,6 +159,7 @@ impl Guest {
         if let Some(table) = store.concurrent_resource_table() {
             table.set_max_capacity(STREAM_HANDLES);
         }
+        store.set_max_component_handles(PART_HANDLES);
         store.set_hostcall_fuel(CALL_BYTES);
         store.set_epoch_deadline(1);
         store.epoch_deadline_callback(|mut guest| {

@@ -42,6 +42,7 @@ use super::commons::{Share, Taken, WAIT};
 use super::failure::Failure;
 use super::guest::{Grants, Guest};
 use super::host::Host;
+use super::memory::Written;
 use super::traps::TrapLog;
 use crate::local::{Body, BoxError, CallError, Caller, HttpHandler, full_body};
 
@@ -181,7 +182,8 @@ impl HttpContainer {
     ) -> (Result<(), Failure>, Store<Guest>) {
         let asked = Asked(request.method().clone(), request.uri().clone());
         let mut store = Guest::store(self.component.engine(), self.grants.clone());
-        let answer = self.component.answer_once(&mut store, request, sender);
+        let written = store.data().memory.written();
+        let answer = Written::watch(written, self.component.answer_once(&mut store, request, sender));
         let answered = self.grants.meter.cpu.run(&self.host.ticker, answer).await;
         let failure = match answered {
             Ok(()) => return (Ok(()), store),

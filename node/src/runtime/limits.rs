@@ -8,8 +8,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::engine::ENGINES;
 
-/// Memory maps of one live pooled instance, measured: linear memory, tables and fiber stack, each with guards.
-const MAPS_PER_INSTANCE: u64 = 6;
+/// Memory maps of one live pooled instance, measured: linear memory, tables and fiber stack, each with guards. That is 6, and 8 in
+/// the engine that has two stacks for each.
+const MAPS_PER_INSTANCE: u64 = 7;
 /// Address space of one slot: 4 GiB of linear memory with its guards, tables, and the fiber stack.
 const ADDRESS_SPACE_PER_INSTANCE: u64 = (4 << 30) + (128 << 20);
 /// Used where the kernel's limit cannot be read; it is Linux' default.
@@ -64,8 +65,8 @@ mod tests {
     fn live_instances_follow_the_scarcest_limit() {
         let cases = [
             (65_530, None, 2_000, 2_000),
-            (65_530, None, 1_000_000, 4_550),
-            (262_144, None, 1_000_000, 18_204),
+            (65_530, None, 1_000_000, 3_900),
+            (262_144, None, 1_000_000, 15_603),
             (65_530, Some(64 << 30), 2_000, 3),
             (65_530, Some(1 << 30), 2_000, 0),
         ];

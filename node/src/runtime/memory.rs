@@ -1,6 +1,7 @@
 //! The memory limit of a container as one instance meets it, and the memory of having met it.
 //!
-//! An instance may have the whole limit, less what the container's other instances have grown by ([`growth`]).
+//! An instance may have the whole limit, less what the container's other instances have grown by ([`growth`]) and have
+//! [`written`] to the memory that they began with.
 //!
 //! A refused growth is not yet a failure: `memory.grow` returns -1 and the guest may make do. What ends after a
 //! refusal, though, ended for want of memory.
@@ -10,6 +11,7 @@
 //! of the two memories, so the instance gives way before the second one becomes large, and goes on in the background.
 
 mod growth;
+mod written;
 
 use std::sync::Arc;
 
@@ -17,6 +19,7 @@ use wasmtime::ResourceLimiterAsync;
 use wasmtime_wasi::async_trait;
 
 pub(super) use self::growth::Growth;
+pub(super) use self::written::{Written, WrittenTooMuch};
 use super::engine::MEMORY_BYTES;
 use super::held::HeldByHost;
 use super::meter::{Counted, Meter};
@@ -37,6 +40,8 @@ pub(super) struct MemoryLimit {
     first_bytes: usize,
     /// Held by the host on the instance's behalf, when that was last looked at.
     held_bytes: usize,
+    /// Where there is a limit.
+    written: Option<Arc<Written>>,
     refused: bool,
     /// How often a memory was let become large.
     large_memories: u32,
@@ -47,11 +52,11 @@ pub(super) struct MemoryLimit {
 impl MemoryLimit {
     /// `None` leaves only the 4 GiB that a 32-bit memory can have.
     pub(super) fn new(limit_bytes: Option<u64>, meter: Arc<Meter>) -> Self {
-        let limit_bytes =
-            limit_bytes.map_or(usize::MAX, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        let limit_bytes = limit_bytes.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         Self {
+            written: limit_bytes.map(|limit| Arc::new(Written::new(meter.clone(), limit))),
             meter,
-            limit_bytes,
+            limit_bytes: limit_bytes.unwrap_or(usize::MAX),
             used_bytes: 0,
             first_bytes: 0,
             held_bytes: 0,
@@ -66,12 +71,22 @@ impl MemoryLimit {
         self.refused
     }
 
+    /// Whether it had better be replaced: see [`Written::is_worn`].
+    pub(super) fn is_worn(&self) -> bool {
+        self.written.as_ref().is_some_and(|written| written.is_worn())
+    }
+
+    /// For [`Written::watch`].
+    pub(super) fn written(&self) -> Option<Arc<Written>> {
+        self.written.clone()
+    }
+
     /// Counts what the host holds for the instance now. False if that is more than it may have.
     pub(super) fn hold(&mut self, held: HeldByHost) -> bool {
         let [before, now] = [self.held_bytes, held.headers].map(shared_part);
         let fits = self.used_bytes.saturating_add(held.headers) <= self.limit_bytes
             && !held.is_too_much()
-            && (now <= before || self.meter.growth.try_add(now - before, self.room_bytes()));
+            && (now <= before || self.meter.growth.try_add(now - before, self.limit_bytes, self.first_bytes));
         if fits {
             self.meter.growth.give_back(before.saturating_sub(now));
             self.meter.memory.shrink(std::mem::replace(&mut self.held_bytes, held.headers));
@@ -81,12 +96,7 @@ impl MemoryLimit {
         fits
     }
 
-    /// What the instances of the container may grow by together.
-    fn room_bytes(&self) -> usize {
-        self.limit_bytes - self.first_bytes
-    }
-
-    /// This one's part of that.
+    /// Its part of what the instances of the container have grown by.
     fn grown_bytes(&self) -> usize {
         self.used_bytes - self.first_bytes + shared_part(self.held_bytes)
     }
@@ -94,7 +104,7 @@ impl MemoryLimit {
     /// What the engine cannot do is not granted, so nothing is ever given back: its word that a growth failed may be of one that it
     /// never asked for.
     async fn grow(&mut self, by_bytes: usize, is_first: bool, is_possible: bool) -> bool {
-        let (growth, room) = (&self.meter.growth, self.room_bytes());
+        let (growth, limit, first) = (&self.meter.growth, self.limit_bytes, self.first_bytes);
         let fits =
             self.used_bytes.saturating_add(self.held_bytes).saturating_add(by_bytes) <= self.limit_bytes;
         if fits && !is_possible {
@@ -103,12 +113,15 @@ impl MemoryLimit {
         // An allocator that is refused asks again, for less: it has waited once.
         let is_granted = fits
             && (is_first
-                || growth.try_add(by_bytes, room)
-                || (!self.refused && Box::pin(growth.add(by_bytes, room, self.grown_bytes())).await));
+                || growth.try_add(by_bytes, limit, first)
+                || (!self.refused && Box::pin(growth.add(by_bytes, limit, first, self.grown_bytes())).await));
         if is_granted {
             self.used_bytes += by_bytes;
             self.first_bytes += if is_first { by_bytes } else { 0 };
             self.meter.memory.grow(by_bytes);
+            if let Some(written) = &self.written {
+                written.resize(self.first_bytes, self.used_bytes - self.first_bytes);
+            }
         }
         self.refused |= !is_granted;
         is_granted

@@ -10,7 +10,7 @@ use wasmtime_wasi_config::WasiConfig;
 
 use super::engine::Abi;
 use super::guest::{Guest, HasGuest};
-use super::{files, sockets};
+use super::{excuses, files, sockets};
 
 /// The linker behind [`OFFERS`], with WASI 0.3 if the engine can run that.
 pub(super) fn linker(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
@@ -44,6 +44,7 @@ fn add_preview_3(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     p3::cli::environment::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
     p3::filesystem::preopens::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
     p3::sockets::ip_name_lookup::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
+    excuses::add_to_linker(linker)?;
     files::add_preview_3(linker)?;
     sockets::add_preview_3(linker)
 }

@@ -12,6 +12,7 @@ use http::{Request, Response};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, StreamBody};
 use tokio::sync::mpsc;
+use tokio::time::Sleep;
 use tokio_util::task::AbortOnDropHandle;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
@@ -81,7 +82,9 @@ impl WasiHttpHooks for Outgoing {
                 .map_err(|_| Error::ConnectionTerminated)?
                 .map_err(|error| error_code(&error))?;
             drop(for_head);
-            let response = response.map(|body| Answer { body: apart(body), slot: Some(slot) }.boxed_unsync());
+            let patience = Patience { time: options.between_bytes_timeout, end: None };
+            let response =
+                response.map(|body| Answer { body: apart(body), slot: Some(slot), patience }.boxed_unsync());
             Ok((response, Box::new(std::future::ready(Ok(()))) as Exchange))
         })
     }
@@ -104,6 +107,26 @@ impl WasiHttpHooks for Outgoing {
 struct Answer {
     body: Body,
     slot: Option<Slot>,
+    patience: Patience,
+}
+
+/// How long a guest waits for the next piece of a body: its `between-bytes-timeout`.
+struct Patience {
+    time: Option<Duration>,
+    /// Of the wait that is under way. The time in which the guest does not read is no part of it.
+    end: Option<Pin<Box<Sleep>>>,
+}
+
+impl Patience {
+    /// What the body gave, or an error if it has given nothing for too long.
+    fn wait<T>(&mut self, polled: Poll<T>, cx: &mut Context<'_>) -> Poll<Result<T, Error>> {
+        let Some(time) = self.time.filter(|_| polled.is_pending()) else {
+            self.end = None;
+            return polled.map(Ok);
+        };
+        let end = self.end.get_or_insert_with(|| Box::pin(tokio::time::sleep(time)));
+        end.as_mut().poll(cx).map(|()| Err(Error::ConnectionReadTimeout))
+    }
 }
 
 impl http_body::Body for Answer {
@@ -114,7 +137,8 @@ impl http_body::Body for Answer {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        let frame = std::task::ready!(self.patience.wait(polled, cx))?;
         if frame.is_none() {
             (self.body, self.slot) = (empty_body(), None);
         }
@@ -169,5 +193,30 @@ fn body_error(error: BoxError) -> Error {
     match error.downcast::<Error>() {
         Ok(error) => *error,
         Err(error) => Error::InternalError(Some(error.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{FutureExt as _, StreamExt as _, stream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_body_that_stalls_fails_if_the_guest_has_set_a_time_between_bytes() {
+        let stalling = |time| {
+            let frames = stream::iter([Ok(Frame::data(Bytes::from("a")))]).chain(stream::pending());
+            Answer {
+                body: StreamBody::new(frames).boxed_unsync(),
+                slot: None,
+                patience: Patience { time, end: None },
+            }
+        };
+        let (mut hasty, mut patient) = (stalling(Some(Duration::from_millis(1))), stalling(None));
+        assert!(hasty.frame().await.unwrap().is_ok() && patient.frame().await.unwrap().is_ok());
+        assert!(patient.frame().now_or_never().is_none());
+        let failed = tokio::time::timeout(Duration::from_secs(60), hasty.frame()).await.expect("it gives up");
+        assert!(matches!(failed, Some(Err(Error::ConnectionReadTimeout))));
+        assert!(patient.frame().now_or_never().is_none());
     }
 }

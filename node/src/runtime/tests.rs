@@ -1,5 +1,6 @@
 //! Real guests in a real engine, in this process. The guests are in `tests/guests` and `samples`, prebuilt.
 
+mod bounds;
 mod command;
 mod commons;
 mod console;

@@ -60,7 +60,10 @@ impl Linked {
             Self::P3(linked) => {
                 let service = linked.instantiate_async(&mut *store).await?;
                 let work = store.run_concurrent(async |guests| {
-                    answer_beside_others(&service, guests, request, sender).await?;
+                    let (is_read, gone) = oneshot::channel::<()>();
+                    answer_beside_others(&service, guests, request, sender, is_read).await?;
+                    // Streams and trailers that the guest only passes on flow through its store, though it has nothing to do.
+                    let _ = gone.await;
                     poll_fn(|cx| guests.poll_no_interesting_tasks(cx)).await;
                     Ok(())
                 });
@@ -84,12 +87,13 @@ pub(super) async fn answer_alone(
     proxy.wasi_http_incoming_handler().call_handle(store, request, out).await
 }
 
-/// Has an instance of WASI 0.3 answer a request. On return it may still be writing the body.
+/// Has an instance of WASI 0.3 answer a request. On return it may still be writing the body, which keeps `kept` until it is dropped.
 pub(super) async fn answer_beside_others(
     service: &Service,
     guests: &Accessor<Guest>,
     request: Request<Body>,
     sender: ResponseSender,
+    kept: impl Send + 'static,
 ) -> wasmtime::Result<()> {
     let request = with_whole_uri(request).map(incoming);
     let (request, sent) = guests.with(|mut guest| {
@@ -97,7 +101,15 @@ pub(super) async fn answer_beside_others(
         (request, Box::pin(sent) as Pin<Box<dyn Future<Output = _> + Send>>)
     });
     let response = match service.handle(guests, request).await? {
-        Ok(response) => Ok(guests.with(|guest| response.into_http(guest, sent))?),
+        Ok(response) => {
+            let keeping = move |error| {
+                let _kept = &kept;
+                error
+            };
+            Ok(guests
+                .with(|guest| response.into_http(guest, sent))?
+                .map(|body| body.map_err(keeping).boxed_unsync()))
+        }
         Err(code) => Err(ErrorCode::InternalError(Some(format!("{code:?}")))),
     };
     // Whoever asked may have gone.

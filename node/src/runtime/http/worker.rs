@@ -20,6 +20,7 @@ use crate::runtime::commons::Taken;
 use crate::runtime::failure::Failure;
 use crate::runtime::guest::Guest;
 use crate::runtime::host::Host;
+use crate::runtime::memory::Written;
 
 /// Runs an instance until it has answered all that it may, was idle for long, or failed.
 pub(super) async fn run(
@@ -33,7 +34,8 @@ pub(super) async fn run(
     let mut store = Guest::store(container.component.engine(), container.grants.clone());
     let (component, host) = (&container.component, &container.host);
     let worker = Worker { component, host, instance: &instance, pool: &pool, id, tally };
-    let work = container.grants.meter.cpu.run(&container.host.ticker, worker.work(&mut store, &mut jobs));
+    let work = Written::watch(store.data().memory.written(), worker.work(&mut store, &mut jobs));
+    let work = container.grants.meter.cpu.run(&container.host.ticker, work);
     let result = tokio::select! {
         biased;
         result = work => result.map_err(Some),
@@ -161,9 +163,9 @@ impl Worker<'_> {
         }
     }
 
-    /// An instance that was refused memory gets no more requests.
+    /// An instance that was refused memory, or soon will be, gets no more requests.
     fn retire_if_starved(&self, guest: &Guest) {
-        if guest.memory.refused() {
+        if guest.memory.refused() || guest.memory.is_worn() {
             self.pool.retire(self.id);
         }
     }
@@ -171,7 +173,7 @@ impl Worker<'_> {
 
 async fn call(service: &Service, guests: &Accessor<Guest>, job: Job) -> wasmtime::Result<()> {
     let Job { request, sender, turn, gone } = job;
-    answer_beside_others(service, guests, request, sender).await?;
+    answer_beside_others(service, guests, request, sender, ()).await?;
     turn.answered();
     // It may still be writing the body, and works on the request until that has been taken.
     let _ = gone.await;

@@ -127,8 +127,45 @@ async fn what_the_host_holds_is_counted_though_the_guest_never_gives_way() {
     assert_eq!((code, reason), (137, Reason::OomKilled), "{message}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_instances_write_to_the_memory_that_they_begin_with_counts_for_all_of_them() {
+    let node = Node::new();
+    let kept = Instances::Reused(Reuse { requests: 10, at_a_time: 1, idle: DEADLINE });
+    // 12 MiB: from the beginning, or in one step from nothing.
+    for (first, instances) in [(192, Instances::Fresh), (0, Instances::Fresh), (192, kept)] {
+        let text = format!(
+            r#"(component
+            (import "wasi:http/types@0.2.0" (instance $types
+              (export "incoming-request" (type (sub resource))) (export "response-outparam" (type (sub resource)))))
+            (alias export $types "incoming-request" (type $request))
+            (alias export $types "response-outparam" (type $answer))
+            (core module $main (memory {first})
+              (func (export "handle") (param i32 i32)
+                (drop (memory.grow (i32.const {})))
+                (memory.fill (i32.const 0) (i32.const 1) (i32.const 0xc00000))
+                (loop (br 0))))
+            (core instance $main (instantiate $main))
+            (func $handle (param "request" (own $request)) (param "response-out" (own $answer))
+              (canon lift (core func $main "handle")))
+            (instance $handler (export "handle" (func $handle)))
+            (export "wasi:http/incoming-handler@0.2.0" (instance $handler)))"#,
+            192 - first
+        );
+        let bytes = wat::parse_str(text).unwrap();
+        let artifact = node.runtime.prepare(digest::Digest::of(&bytes).as_str(), bytes.into()).await.unwrap();
+        let change = |spec: &mut ContainerSpec| {
+            (spec.artifact, spec.instances, spec.memory_limit_bytes) = (artifact, instances, Some(16 << 20));
+        };
+        let container = node.start("hello", change).await;
+        let requests = (0..8).map(|_| Box::pin(get(&container, "/")));
+        let (ended, ..) = futures::future::select_all(requests).await;
+        let Err(CallError::Trap(message)) = ended else { panic!("none ends by itself") };
+        assert!(message.starts_with("out of memory: the instances of the container"), "{message}");
+    }
+}
+
 /// How a command in the text format ends with that limit.
-async fn end_within_16_mib(text: &str) -> (i32, Reason, String) {
+pub(super) async fn end_within_16_mib(text: &str) -> (i32, Reason, String) {
     let (node, bytes) = (Node::new(), wat::parse_str(text).unwrap());
     let artifact = node.runtime.prepare(digest::Digest::of(&bytes).as_str(), bytes.into()).await.unwrap();
     let change =

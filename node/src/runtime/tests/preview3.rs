@@ -52,6 +52,27 @@ async fn bodies_and_trailers_pass_through_a_service_of_wasi_0_3() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_body_that_a_service_of_wasi_0_3_passes_on_may_come_after_the_guest_is_done() {
+    let node = Node::new();
+    let container = node.start("service3", |_| ()).await;
+    for is_whole in [true, false] {
+        let (sender, frames) = futures::channel::mpsc::unbounded();
+        let body = http_body_util::StreamBody::new(frames).boxed_unsync();
+        let mut echoed = ask(&container, request("/echo", body)).await.unwrap().into_body();
+        for piece in ["one", "two"] {
+            sender.unbounded_send(Ok(http_body::Frame::data(Bytes::from(piece)))).unwrap();
+            let frame = tokio::time::timeout(DEADLINE, echoed.frame()).await.unwrap().unwrap().unwrap();
+            assert_eq!(frame.into_data().unwrap(), piece);
+        }
+        if !is_whole {
+            sender.unbounded_send(Err("the client is gone".into())).unwrap();
+        }
+        drop(sender);
+        assert_eq!(tokio::time::timeout(DEADLINE, echoed.collect()).await.unwrap().is_ok(), is_whole);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_of_wasi_0_3_reaches_the_names_of_the_cluster_alone() {
     let node = Node::new();
     let front = node.start("service3", |_| ()).await;

@@ -4,12 +4,17 @@ use super::*;
 
 const LISTED: &str = include_str!("../../../../docs/wasi.md");
 
-/// Runs a guest with a folder to write in and one that is read-only; each of its lines must begin with `ok`, and stand in
-/// the document's table.
-async fn keeps_its_promises(guest: &str, more: &[&str], heading: &str) {
+/// A node on which `back.ns` answers, and the container that does.
+async fn node_with_back() -> (Node, Container) {
     let node = Node::new();
     let back = node.start("unruly", |spec| spec.logs = node.logs.open(&pod_ref(), "back", 0)).await;
     node.network.hosts.lock().unwrap().insert("back.ns".into(), back.handler().unwrap());
+    (node, back)
+}
+
+/// Runs a guest with a folder to write in and one that is read-only.
+async fn keeps_its_promises(guest: &str, more: &[&str], heading: &str) {
+    let (node, _back) = node_with_back().await;
     let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     std::fs::write(folders[1].path().join("x"), "kept").unwrap();
     let mount = |index: usize, guest_path: &str, access| Mount {
@@ -28,9 +33,14 @@ async fn keeps_its_promises(guest: &str, more: &[&str], heading: &str) {
         .await;
     let (code, _, message) = end(&container).await;
     let log = node.log().await;
+    assert_eq!(code, 0, "{message}\n{log}");
+    all_hold_and_are_listed(&log, heading);
+}
+
+/// Each line must begin with `ok`, and stand in the document's list.
+fn all_hold_and_are_listed(log: &str, heading: &str) {
     let section = LISTED.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
-    let broken: Vec<_> = log.lines().filter(|line| !line.starts_with("ok ")).collect();
-    assert!(code == 0 && broken.is_empty(), "exit code {code} {message}\n{log}");
+    assert!(log.lines().all(|line| line.starts_with("ok ")), "{log}");
     let listed: Vec<_> = section.lines().filter_map(|line| line.strip_prefix("- ")).collect();
     let asked: Vec<_> = log.lines().filter_map(|line| line.strip_prefix("ok ")).collect();
     assert_eq!(listed, asked, "docs/wasi.md does not list what is asked");
@@ -39,6 +49,19 @@ async fn keeps_its_promises(guest: &str, more: &[&str], heading: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wasi_0_2_is_as_specified() {
     keeps_its_promises("conform", &["back.ns"], "WASI 0.2").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wasi_0_3_is_as_specified() {
+    keeps_its_promises("command3", &["conform"], "WASI 0.3").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn http_of_wasi_0_3_is_as_specified() {
+    let (node, _back) = node_with_back().await;
+    let service = node.start("service3", |_| ()).await;
+    let told = text(get(&service, "/conform?back.ns").await.unwrap()).await;
+    all_hold_and_are_listed(&told, "HTTP of WASI 0.3");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

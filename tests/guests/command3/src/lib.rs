@@ -1,4 +1,5 @@
 //! A command of WASI 0.3: writes what it was given, and does as its first argument says.
+mod conform;
 mod files;
 mod network;
 
@@ -19,6 +20,7 @@ impl wasip3::exports::cli::run::Guest for Command {
             ["sockets"] => Some(Ok(network::sockets())),
             ["streams", target] => Some(network::streams(target).await),
             ["files"] => Some(files::hoard().await),
+            [folder, read_only, "conform"] => Some(Ok(conform::check(folder, read_only).await)),
             _ => None,
         };
         if let Some(said) = said {

@@ -20,14 +20,14 @@ async fn remote(target: &str) -> Result<Ipv4SocketAddress, String> {
     Ok(Ipv4SocketAddress { port: port.parse().expect("a port"), address: address.ok_or("no address")? })
 }
 
-fn local(addr: &str) -> IpSocketAddress {
+pub fn local(addr: &str) -> IpSocketAddress {
     let addr: SocketAddrV4 = addr.parse().expect("an address");
     let [a, b, c, d] = addr.ip().octets();
     IpSocketAddress::Ipv4(Ipv4SocketAddress { port: addr.port(), address: (a, b, c, d) })
 }
 
 /// Whether it is the address that was asked for.
-fn is_from(remote: Ipv4SocketAddress, from: IpSocketAddress) -> bool {
+pub fn is_from(remote: Ipv4SocketAddress, from: IpSocketAddress) -> bool {
     matches!(from, IpSocketAddress::Ipv4(at) if (at.address, at.port) == (remote.address, remote.port))
 }
 

@@ -2,6 +2,9 @@
 
 #[path = "../../canary.rs"]
 mod canary;
+#[path = "../../checks.rs"]
+mod checks;
+mod conform;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -44,6 +47,8 @@ impl wasip3::exports::http::handler::Guest for Service {
             }
             // Looks for what another instance left in memory; then leaves its own mark there.
             "/canary" => Ok(text(canary::look())),
+            // A line for each promise of the specification, with the host of the query for the other side.
+            "/conform" => Ok(text(conform::check(query).await)),
             "/trap" => core::arch::wasm32::unreachable(),
             "/fail" => Err(ErrorCode::InternalError(Some("as asked".into()))),
             _ => Ok(text("calm\n".into())),
