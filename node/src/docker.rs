@@ -109,6 +109,8 @@ struct Inner {
     sandboxes_make_networks: OnceLock<bool>,
     /// Pods that have, or may have, something in the daemon.
     pods: Mutex<HashMap<String, sandbox::Place>>,
+    /// How often a pod's sandbox was found dead, for those where it was.
+    renewals: Mutex<HashMap<String, u32>>,
 }
 
 /// Why Docker cannot be used, or did not do what it was asked to.
@@ -202,6 +204,7 @@ impl Docker {
             local,
             sandboxes_make_networks: OnceLock::new(),
             pods: Mutex::default(),
+            renewals: Mutex::default(),
         };
         let docker = Self { inner: Arc::new(inner) };
         docker.recall().await?;
@@ -267,6 +270,7 @@ impl Docker {
             self.remove(&id).await?;
         }
         lock(&self.inner.pods).remove(uid);
+        lock(&self.inner.renewals).remove(uid);
         let folder = self.pod_folder(uid);
         match tokio::fs::remove_dir_all(&folder).await {
             Err(source) if source.kind() != io::ErrorKind::NotFound => {

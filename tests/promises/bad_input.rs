@@ -194,6 +194,18 @@ fn a_component_of_another_world_is_refused_when_it_is_applied() {
 }
 
 #[test]
+fn an_import_of_another_version_is_refused_with_the_nearest() {
+    let (cluster, folder) = (Cluster::start(), tempfile::tempdir().expect("a temporary folder"));
+    let file = folder.path().join("later.wasm");
+    // A component that is nothing but this import.
+    let bytes = b"\0asm\x0d\0\x01\0\x07\x03\x01\x42\0\x0a\x1a\x01\0\x15wasi:http/types@0.4.0\x05\0";
+    std::fs::write(&file, bytes).expect("it is written");
+    cluster.isopod(&["push", &file.display().to_string(), "registry.local/later:v1"]).ok();
+    let refused = cluster.kubectl(&["run", "later", "--image=registry.local/later:v1"]).err();
+    assert!(refused.contains("wasi:http/types@0.4.0 (offered: wasi:http/types@0.2.12)"), "{refused}");
+}
+
+#[test]
 fn a_corrupt_file_is_refused_when_it_is_pushed() {
     let cluster = Cluster::start();
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -253,6 +265,7 @@ fn a_trap_fails_its_request_alone_and_is_reported_with_its_backtrace() {
         .kubectl(&["run", "divides", "--image=registry.local/posix:v1", "--restart=Never", "--", "trap"])
         .ok();
     await_event(&cluster, "divides", "Trapped: Ended because of a trap: wasm trap: integer divide by zero");
+    await_event(&cluster, "divides", line);
     let state = cluster.field("pod/divides", "{.status.containerStatuses[0].state.terminated}");
     assert!(state.contains("integer divide by zero") && state.contains(line), "{state}");
     let log = cluster.kubectl(&["logs", "divides"]).ok();
@@ -325,6 +338,11 @@ fn a_missing_config_map_key_is_named() {
     pod(&cluster, "config", "registry.local/hello:v1", env);
     let state = await_reason(&cluster, "config", "CreateContainerConfigError");
     assert!(state.contains("configmap \\\"absent\\\" not found"), "{state}");
+
+    cluster.kubectl(&["create", "configmap", "partial", "--from-literal=other=1"]).ok();
+    pod(&cluster, "key", "registry.local/hello:v1", &env.replace("absent", "partial"));
+    let state = await_reason(&cluster, "key", "CreateContainerConfigError");
+    assert!(state.contains("couldn't find key k in ConfigMap default/partial"), "{state}");
 }
 
 #[test]

@@ -93,7 +93,7 @@ fn a_docker_pod_ends_as_its_program_does() {
         once,
     );
     let who = "    securityContext: {runAsUser: 7, runAsGroup: 8, readOnlyRootFilesystem: true}";
-    run_script(&cluster, "who", "(id -u > /tmp/x) 2> /dev/null || { id -u; id -g; exit 3; }", who, once);
+    run_script(&cluster, "who", "id -u; id -g; grep -q ' / [^ ]* ro' /proc/mounts && exit 3", who, once);
     run_script(&cluster, "terminal", "echo begins; echo -n ends", "    tty: true", once);
     let end = await_ended(&cluster, "seven");
     assert_eq!((end["exitCode"].as_i64(), end["reason"].as_str()), (Some(7), Some("Error")), "{end}");

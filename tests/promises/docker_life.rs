@@ -147,17 +147,30 @@ fn a_container_that_is_found_again_stays_started_and_ready() {
 }
 
 #[test]
-fn all_containers_of_a_pod_move_into_its_new_sandbox() {
+fn a_pod_whose_sandbox_dies_comes_up_in_a_new_one_from_its_init_containers_on() {
     let Some(docker) = Dockerd::start() else { return };
     let cluster = cluster(&docker);
+    let mounts = "volumeMounts: [{name: v, mountPath: /v}]";
     let other = format!("  - {{name: other, image: {BUSYBOX}, command: [sleep, '1000']}}");
-    run_script(&cluster, "web", SERVE, &format!("    ports: [{{containerPort: 8080}}]\n{other}"), "");
+    let more = format!("    ports: [{{containerPort: 8080}}]\n    {mounts}\n{other}");
+    let spec = format!(
+        "
+  initContainers: [{{name: first, image: {BUSYBOX}, command: [sh, -c, 'echo first >> /v/order'], {mounts}}}]
+  volumes: [{{name: v, emptyDir: {{}}}}]"
+    );
+    run_script(
+        &cluster,
+        "web",
+        &format!("echo then >> /v/order; cat /v/order > /tmp/order; {SERVE}"),
+        &more,
+        &spec,
+    );
     cluster.await_ready("web");
-    for name in ["POD", "other"] {
-        docker.docker(&["kill", &id_of(&docker, name)]).ok();
-    }
+    assert_eq!(cluster.await_answer("web", "/order"), "first\nthen\n");
+    docker.docker(&["kill", &id_of(&docker, "POD")]).ok();
     cluster.await_field("pod/web", "{.status.containerStatuses[*].restartCount}", "1 1");
     cluster.await_event("web", "SandboxChanged: Pod sandbox changed");
     cluster.await_ready("web");
-    assert_eq!(cluster.await_answer("web", "/name"), "web\n");
+    assert_eq!(cluster.await_answer("web", "/order"), "first\nthen\nfirst\nthen\n");
+    assert_eq!(cluster.field("pod/web", "{.status.initContainerStatuses[0].restartCount}"), "1");
 }

@@ -206,6 +206,8 @@ fn numbers_for_prometheus(cluster: &Cluster) {
     let told = get("metrics/cadvisor");
     let traps: f64 = told.lines().filter_map(|line| value(line, "isopod_container_traps_total{")).sum();
     assert_eq!(traps, 1.0, "{told}");
+    let counted = |line| value(line, "isopod_container_request_duration_seconds_count{");
+    assert!(told.lines().filter_map(counted).sum::<f64>() >= 2.0, "the answer and the trap: {told}");
     let periods: f64 = told.lines().filter_map(|line| value(line, "container_cpu_cfs_periods_total{")).sum();
     assert!(periods > 0.0, "{told}");
 }

@@ -164,4 +164,18 @@ fn a_node_with_a_full_disk_says_so_and_needs_room_for_the_artifact_only() {
     server.kubectl(&["wait", "pod", "late", "--for=condition=Ready", "--timeout=60s"]).ok();
     let kept = run(Command::new("find").arg(&data_dir).args(["-name", "*.cwasm"]), "").ok();
     assert_eq!(kept, "", "the code is in memory only");
+
+    // A volume needs space too.
+    while ballast.write_all(&[0; 4096]).is_ok() {}
+    server.kubectl(&["create", "configmap", "settings", "--from-literal=colour=green"]).ok();
+    let mounts =
+        "volumeMounts: [{name: v, mountPath: /v}]}], volumes: [{name: v, configMap: {name: settings}}]}";
+    let pod = pod.replace("late", "mounts").replace("'}]}", &format!("', {mounts}"));
+    server.kubectl_with(&["apply", "-f", "-"], &pod).ok();
+    eventually("the volume waits for space", || {
+        let events = server.kubectl(&["events", "--for=pod/mounts"]).ok();
+        if events.contains(&format!("volume \"v\" : {why}")) { Ok(()) } else { Err(events) }
+    });
+    ballast.set_len(0).expect("a file can be cut");
+    server.kubectl(&["wait", "pod", "mounts", "--for=condition=Ready", "--timeout=60s"]).ok();
 }

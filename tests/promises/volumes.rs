@@ -213,20 +213,27 @@ fn a_changed_config_map_secret_or_label_reaches_a_running_container() {
 }
 
 #[test]
-fn a_missing_config_map_or_key_is_named_and_awaited() {
+fn a_missing_config_map_secret_or_key_is_named_and_awaited() {
     let cluster = Cluster::start();
     cluster.push_guest("unruly");
     cluster.kubectl(&["create", "configmap", "partial", "--from-literal=a=other"]).ok();
+    cluster.kubectl(&["create", "secret", "generic", "partial", "--from-literal=a=other"]).ok();
     let cases = [
-        ("waits", "{name: later}", "configmap \"later\" not found"),
+        ("waits", "configMap: {name: later}", "configmap \"later\" not found"),
         (
             "lacks",
-            "{name: partial, items: [{key: late, path: a}]}",
-            "references non-existent config key: late",
+            "configMap: {name: partial, items: [{key: late, path: a}]}",
+            "configmap references non-existent config key: late",
+        ),
+        ("secret-waits", "secret: {secretName: later}", "secret \"later\" not found"),
+        (
+            "secret-lacks",
+            "secret: {secretName: partial, items: [{key: late, path: a}]}",
+            "references non-existent secret key: late",
         ),
     ];
     for (name, source, _) in cases {
-        let volumes = format!("[{{name: cfg, configMap: {source}}}]");
+        let volumes = format!("[{{name: cfg, {source}}}]");
         serve_files(&cluster, name, "[{name: cfg, mountPath: /cfg}]", &volumes);
     }
     for (name, _, reason) in cases {
@@ -239,6 +246,8 @@ fn a_missing_config_map_or_key_is_named_and_awaited() {
     }
     cluster.kubectl(&["create", "configmap", "later", "--from-literal=a=b"]).ok();
     cluster.kubectl(&["patch", "configmap", "partial", "-p", r#"{"data":{"late":"b"}}"#]).ok();
+    cluster.kubectl(&["create", "secret", "generic", "later", "--from-literal=a=b"]).ok();
+    cluster.kubectl(&["patch", "secret", "partial", "-p", r#"{"stringData":{"late":"b"}}"#]).ok();
     for (name, ..) in cases {
         cluster.await_ready(name);
         assert_eq!(cluster.await_answer(name, "/read?/cfg/a"), "b");

@@ -121,6 +121,7 @@ impl Agent {
         let beside = entry.state.target(slot);
         let pod = entry.state.pod.clone();
         let once = entry.state.runs_once(entry.state.container(slot).role);
+        let renewals = entry.state.follows_inits(slot).then_some(entry.renewals);
         let state = entry.state.container_mut(slot);
         state.recalled = false;
         if let Phase::Terminated(end) = std::mem::replace(&mut state.phase, Phase::Starting { since: now }) {
@@ -141,6 +142,7 @@ impl Agent {
             restart,
             once,
             resumes,
+            renewals,
             beside,
             stopped,
         };

@@ -49,6 +49,8 @@ pub(super) struct Entry {
     pub(super) watched: Vec<Option<Arc<Watched>>>,
     /// By slot: the restart whose back-off was told.
     pub(super) told: Vec<Option<u32>>,
+    /// How many sandboxes it had before the one that its init containers run in.
+    pub(super) renewals: u32,
     /// The pod has ended, and its volumes are gone.
     pub(super) cleaned: bool,
     /// Waits to be planned.
@@ -105,6 +107,7 @@ impl Entry {
             stops: vec![None; slots],
             watched: vec![None; slots],
             told: vec![None; slots],
+            renewals: 0,
             cleaned: false,
             marked: false,
             wake_at: None,
@@ -154,6 +157,18 @@ impl Entry {
                 Phase::Terminated(_) => {}
             }
         }
+    }
+
+    /// Has the pod come up in order again if its sandbox is another by now, and says whether it is.
+    pub(super) fn note_renewals(&mut self, renewals: u32) -> bool {
+        if std::mem::replace(&mut self.renewals, renewals) == renewals {
+            return false;
+        }
+        self.state.initialize_again();
+        for container in &mut self.state.containers {
+            container.recalled = true;
+        }
+        true
     }
 
     fn image_changed(&self, slot: Slot, before: &Pod) -> bool {

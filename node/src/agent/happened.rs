@@ -293,6 +293,8 @@ impl Agent {
         entry.stops[slot.0] = None;
         let now = Timestamp::now();
         let Refused { reason, message } = refused;
+        let docker = self.starter.docker.as_ref().filter(|_| entry.state.follows_inits(slot));
+        let is_renewed = docker.is_some_and(|docker| entry.note_renewals(docker.renewals(uid)));
         let state = entry.state.container_mut(slot);
         // These count as a run, for the restart policy to judge.
         let end = match reason {
@@ -301,8 +303,8 @@ impl Agent {
             _ => None,
         };
         state.restarts += u32::from(end.is_some() && state.last.is_some());
-        if std::mem::take(&mut state.outdated) {
-            // What kept the old image from starting says nothing of the new one.
+        if std::mem::take(&mut state.outdated) || (is_renewed && end.is_none()) {
+            // What kept the old image from starting says nothing of the new one; a new sandbox keeps it only for its turn.
             state.last = end.or(state.last.take());
             state.phase = Phase::Waiting { blocked: None };
             return;

@@ -174,7 +174,7 @@ fn run(pod: &PodState, now: Timestamp, plan: &mut Plan) {
             keep_up(pod, slot, container, now, plan, &mut wanted);
         }
     }
-    if pod.containers.iter().any(outlives_mains) && (mains_are_done(pod) || an_init_has_failed(pod)) {
+    if pod.containers.iter().any(outlives_mains) && (pod.mains_are_done() || an_init_has_failed(pod)) {
         wanted.clear();
         stop_outliving(pod, now, plan);
     }
@@ -250,13 +250,6 @@ fn keep_up(
 /// Until when a container that ended is held back; `None` when it may start at once.
 pub fn crash_wait(container: &ContainerState, end: &Termination) -> Option<Timestamp> {
     container.crashes.wait(end.finished_at).map(|(_, until)| until)
-}
-
-/// Whether all main containers have ended for good.
-fn mains_are_done(pod: &PodState) -> bool {
-    pod.containers.iter().filter(|container| container.role == Role::Main).all(|container| {
-        matches!(&container.phase, Phase::Terminated(end) if !pod.restarts(Role::Main, end.exit_code))
-    })
 }
 
 /// Whether an init container has failed for good, so that the main containers never run.

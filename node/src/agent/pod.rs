@@ -151,7 +151,7 @@ impl PodState {
 
     /// Has the init containers run once more before the others do, if those run again at all.
     pub fn initialize_again(&mut self) {
-        if self.is_ending() || self.restart_policy() == RestartPolicy::Never {
+        if self.is_ending() || self.restart_policy() == RestartPolicy::Never || self.mains_are_done() {
             return;
         }
         for container in self.containers.iter_mut().filter(|container| container.role == Role::Init) {
@@ -160,6 +160,13 @@ impl PodState {
                 container.phase = Phase::Waiting { blocked: None };
             }
         }
+    }
+
+    /// Whether this container waits for init containers or sidecars once more when the pod has a new sandbox.
+    pub fn follows_inits(&self, slot: Slot) -> bool {
+        self.restart_policy() != RestartPolicy::Never
+            && self.container(slot).role != Role::Ephemeral
+            && self.containers.iter().any(|container| matches!(container.role, Role::Init | Role::Sidecar))
     }
 
     /// Gives a deletion under way its whole grace again.
@@ -271,6 +278,13 @@ impl PodState {
     /// Whether something of it may run.
     pub fn is_busy(&self) -> bool {
         self.containers.iter().any(|container| container.occupies() || container.is_to_be_found())
+    }
+
+    /// Whether all main containers have ended for good.
+    pub fn mains_are_done(&self) -> bool {
+        self.containers.iter().filter(|container| container.role == Role::Main).all(|container| {
+            matches!(&container.phase, Phase::Terminated(end) if !self.restarts(Role::Main, end.exit_code))
+        })
     }
 
     /// Whether all init containers did their part.

@@ -94,6 +94,8 @@ pub struct Request {
     pub once: bool,
     /// The id under which it ran when the agent last ended, if its runtime outlives the agent.
     pub resumes: Option<String>,
+    /// How many sandboxes the pod had before that of its init containers, if those must run again in a later one.
+    pub renewals: Option<u32>,
     /// The container whose processes it is to see.
     pub beside: Option<Beside>,
     /// Told when the container is not wanted any more.

@@ -22,7 +22,7 @@ use crate::runtime::{Mount, Reason, State};
 use crate::volumes::named::Named;
 
 /// A daemon that does not answer is asked again after this.
-const RETRY: Duration = Duration::from_secs(1);
+pub(super) const RETRY: Duration = Duration::from_secs(1);
 /// What a container said last may take this long to arrive once it has ended.
 const LAST_WORDS: Duration = Duration::from_secs(5);
 /// The daemon keeps a line that is longer in parts.
@@ -335,7 +335,7 @@ async fn write(logs: &LogSink, writer: &mut Writer, said: Timestamp, mut line: &
 }
 
 /// Waits for the end of a container, however often the daemon goes away meanwhile. `None` if it was removed.
-async fn end(docker: &Docker, id: &str) -> Option<ContainerState> {
+pub(super) async fn end(docker: &Docker, id: &str) -> Option<ContainerState> {
     loop {
         let options = WaitContainerOptions { condition: "not-running".to_owned() };
         let mut wait = docker.inner.client.wait_container(id, Some(options));

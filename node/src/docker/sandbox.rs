@@ -13,9 +13,10 @@ use k8s_openapi::api::core::v1::Pod;
 use rustix::thread::{CapabilitySet, capabilities};
 use tokio::sync::oneshot::Sender;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::body::Network;
-use super::{Docker, DockerError, POD_UID, body, files, is_missing, lock, pause};
+use super::{Docker, DockerError, KIND, POD_UID, body, container, files, is_missing, lock, pause};
 use crate::agent::pod::spec;
 use crate::agent::start::identity;
 use crate::local::Housing;
@@ -31,6 +32,7 @@ pub struct Sandbox {
     pid: u32,
     /// `None` on the machine's own network.
     network: Option<(Arc<Namespace>, Housing)>,
+    _watcher: AbortOnDropHandle<()>,
 }
 
 /// Where a pod's sandbox is kept. Held while it is made, so that two containers of a pod get the same.
@@ -45,18 +47,18 @@ impl Sandbox {
 
 impl Docker {
     /// The sandbox of a pod: the one that runs, or a new one. Once `is_made` is gone, containers can be made in it, if
-    /// there will be one; they can start when this returns. `has_killed` is called if containers that still ran in the
-    /// one before were ended for it.
+    /// there will be one; they can start when this returns. `has_killed` is called when containers are ended
+    /// because their sandbox has: the one before, or later this one.
     pub async fn sandbox(
         &self,
         pod: &Pod,
         address: IpAddr,
         is_made: Option<Sender<()>>,
-        has_killed: impl FnOnce(),
+        has_killed: impl Fn() + Send + 'static,
     ) -> Result<Arc<Sandbox>, DockerError> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let is_new = !self.knows(&uid);
-        let place = lock(&self.inner.pods).entry(uid).or_default().clone();
+        let place = lock(&self.inner.pods).entry(uid.clone()).or_default().clone();
         let mut place = place.lock().await;
         if let Some(known) = &*place
             && self.pid(&known.id).await? == Some(known.pid)
@@ -64,7 +66,9 @@ impl Docker {
             return Ok(known.clone());
         }
         // Its network goes first: the address may have only one.
-        *place = None;
+        if place.take().is_some() {
+            *lock(&self.inner.renewals).entry(uid.clone()).or_default() += 1;
+        }
         self.write_files(pod, address)?;
         let name = name(pod);
         let running = if is_new { None } else { self.pid(&name).await? };
@@ -75,9 +79,14 @@ impl Docker {
             }
             None => {
                 if !is_new {
+                    let labels = [format!("{POD_UID}={uid}"), format!("{KIND}=container")];
+                    if self.listed(&labels).await?.iter().any(|(_, _, unstarted)| !unstarted) {
+                        // One of an earlier life of the agent counts too: once, however many tries the next takes.
+                        lock(&self.inner.renewals).entry(uid.clone()).or_insert(1);
+                    }
                     // One that was made and does not run is of no use.
                     self.remove(&name).await?;
-                    if self.end_containers(pod).await? {
+                    if self.end_containers(&uid).await? {
                         has_killed();
                     }
                 }
@@ -95,16 +104,42 @@ impl Docker {
                 Some((entered, local.house(identity(pod, address, local), namespace)))
             }
         };
-        let sandbox = Arc::new(Sandbox { id, pid, network });
+        let watcher = tokio::spawn(self.clone().watch_sandbox(uid, id.clone(), has_killed));
+        let sandbox = Arc::new(Sandbox { id, pid, network, _watcher: AbortOnDropHandle::new(watcher) });
         *place = Some(sandbox.clone());
         Ok(sandbox)
     }
 
+    /// How often this life of the agent has found the pod's sandbox dead.
+    pub fn renewals(&self, uid: &str) -> u32 {
+        lock(&self.inner.renewals).get(uid).copied().unwrap_or(0)
+    }
+
+    /// Ends the pod's containers when their sandbox ends. The first to start again makes the next.
+    async fn watch_sandbox(self, uid: String, id: String, has_killed: impl Fn() + Send + 'static) {
+        loop {
+            container::end(&self, &id).await;
+            let Some(place) = lock(&self.inner.pods).get(&uid).cloned() else { return };
+            // Held, so that nothing starts in the next one meanwhile.
+            let place = place.lock().await;
+            if place.as_ref().is_none_or(|current| current.id != id) {
+                return;
+            }
+            match self.end_containers(&uid).await {
+                Ok(true) => return has_killed(),
+                Ok(false) => return,
+                Err(error) => tracing::warn!(sandbox = id, %error, "containers outlive their sandbox"),
+            }
+            drop(place);
+            tokio::time::sleep(container::RETRY).await;
+        }
+    }
+
     /// Ends what still runs in the network of a sandbox that is gone, so that it starts again in the next. By force: a
     /// program that ended well when asked to would count as having done its work. Says whether anything ran.
-    async fn end_containers(&self, pod: &Pod) -> Result<bool, DockerError> {
+    async fn end_containers(&self, uid: &str) -> Result<bool, DockerError> {
         let mut has_killed = false;
-        let labels = [format!("{POD_UID}={}", pod.metadata.uid.as_deref().unwrap_or_default())];
+        let labels = [format!("{POD_UID}={uid}")];
         for (_, id, _) in self.listed(&labels).await? {
             match self.inner.client.kill_container(&id, None::<KillContainerOptions>).await {
                 // It is gone, or does not run.

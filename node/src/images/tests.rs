@@ -208,6 +208,8 @@ async fn what_is_too_large_is_not_taken() {
     let fixture = Fixture::new(content).await;
     let error = fixture.ensure("registry.local/app:v1", PullPolicy::IfNotPresent).await.unwrap_err();
     assert!(error.ends_with("is larger than the limit of 1000 bytes"), "{error}");
+    let for_docker = fixture.images.archive("registry.local/app:v1", "amd64").await;
+    assert_eq!(for_docker.err().map(|error| error.to_string()), Some(error));
 }
 
 #[tokio::test]

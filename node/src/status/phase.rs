@@ -89,7 +89,8 @@ pub(super) fn phase(
             && container.last.is_some()
             && matches!(container.phase, Container::Waiting { .. } | Container::Starting { .. })
     };
-    match (by_policy, pod.containers.iter().find(runs_again).filter(|_| !pod.is_ending())) {
+    let goes_on = !pod.is_ending() && !pod.mains_are_done();
+    match (by_policy, pod.containers.iter().find(runs_again).filter(|_| goes_on)) {
         (Phase::Failed | Phase::Succeeded, Some(container)) if container.role == Role::Init => Phase::Pending,
         (Phase::Failed | Phase::Succeeded, Some(_)) => Phase::Running,
         (phase, _) => phase,

@@ -155,6 +155,18 @@ fn a_pod_ends_with_its_last_sidecar() {
 }
 
 #[test]
+fn an_init_container_that_was_to_run_again_holds_up_no_pod_whose_work_is_done() {
+    let inits = json!([{"name": "i"}, {"name": "s", "restartPolicy": "Always"}]);
+    let spec = json!({"restartPolicy": "OnFailure", "initContainers": inits, "containers": [{"name": "c"}]});
+    let mut pod = pod(spec);
+    pod.containers[0].phase = ended(0, "Completed");
+    pod.initialize_again();
+    // Only now is it found to have ended.
+    pod.containers[2].phase = ended(0, "Completed");
+    assert_eq!(status_at(&pod, 3).phase.as_deref(), Some("Succeeded"));
+}
+
+#[test]
 fn a_pod_is_no_readier_than_its_sidecars() {
     let mut pod = pod(
         json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}], "containers": [{"name": "c"}]}),

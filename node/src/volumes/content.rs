@@ -204,11 +204,16 @@ fn place(data: BTreeMap<String, Vec<u8>>, source: &Source<'_>, files: &mut Part<
     let Some(items) = source.items.filter(|items| !items.is_empty()) else {
         return data.into_iter().try_for_each(|(key, content)| files.add(&key, content, source.mode));
     };
+    // In the kubelet's words.
+    let lacks = match source.reference {
+        Reference::ConfigMap(_) => "configmap references non-existent config key",
+        Reference::Secret(_) => "references non-existent secret key",
+    };
     for item in items {
         match data.get(&item.key) {
             Some(content) => files.add(&item.path, content.clone(), item.mode.unwrap_or(source.mode))?,
             None if source.optional => {}
-            None => return Err(format!("references non-existent config key: {}", item.key)),
+            None => return Err(format!("{lacks}: {}", item.key)),
         }
     }
     Ok(())

@@ -357,3 +357,31 @@ fn a_pod_that_died_with_the_agent_waits_for_its_sidecar_again() {
     pod.containers[0].started = true;
     assert_eq!(actions(&pod), [Action::Start(Slot(1))]);
 }
+
+#[test]
+fn init_containers_run_again_only_for_main_containers_that_do() {
+    for (exit_code, want) in [(0, vec![]), (1, vec![Action::Start(Slot(0))])] {
+        let mut pod = pod(json!({"restartPolicy": "OnFailure", "initContainers": [{"name": "i"}],
+                                 "containers": [{"name": "c"}]}));
+        pod.containers[0].phase = ended(0);
+        pod.containers[1].phase = ended(exit_code);
+        pod.initialize_again();
+        assert_eq!(actions(&pod), want, "{exit_code}");
+    }
+}
+
+#[test]
+fn init_containers_that_were_to_run_again_do_so_after_a_restart_of_the_agent() {
+    let known = |name: &str, state: &serde_json::Value| {
+        json!({"name": name, "image": "i", "imageID": "d", "ready": false, "restartCount": 0,
+               "state": state, "lastState": {"terminated": {"exitCode": 0}}})
+    };
+    let (done, waits) = (json!({"terminated": {"exitCode": 0}}), json!({"waiting": {}}));
+    let status = json!({"podIP": "127.42.0.9", "containerStatuses": [known("c", &waits)],
+                        "initContainerStatuses": [known("i1", &done), known("i2", &waits)]});
+    let mut object = (*with_init().pod).clone();
+    object.status = serde_json::from_value(status).unwrap();
+    let pod = PodState::first_seen(Arc::new(object), at(0));
+    assert_eq!(actions(&pod), [Action::Start(Slot(1))]);
+    assert!(pod.containers[1].last.is_some(), "its next run counts as a restart");
+}

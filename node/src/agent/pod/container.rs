@@ -34,7 +34,7 @@ pub struct ContainerState {
     pub outdated: bool,
     /// As what it ran when the agent last ended, if its runtime outlives the agent: to be found again.
     pub resumes: Option<Running>,
-    /// The API told of it, and this life of the agent has not tried to start it yet.
+    /// It is known from an earlier life of the agent or an earlier sandbox, and was not tried to be started since.
     pub recalled: bool,
     /// Between an exit and the next start.
     pub crashes: Backoff,
@@ -228,8 +228,8 @@ impl ContainerState {
                 return;
             }
             self.phase = Phase::Terminated(Termination::lost(id, started_at, now));
-        } else if let Some(last) = self.last.take() {
-            // It waited for its next start.
+        } else if let Some(last) = self.last.take_if(|last| self.role != Role::Init || last.exit_code != 0) {
+            // It waited for its next start. An init container that did so after a success is yet to run again.
             self.phase = Phase::Terminated(last);
         }
     }

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 
 use super::resources::{Bound, amount, cpu_limit, cpu_request, memory_limit};
 use super::{Refused, Request, Started, Starter, pod_ref, refused_image};
-use crate::agent::events::Kind;
+use crate::agent::events::{Events, Kind};
 use crate::agent::pod::{Beside, WaitingReason, spec};
 use crate::agent::workload::Workload;
 use crate::docker::{Docker, DockerError, Image, Limits, PullError, Run, Sandbox, Wanted};
@@ -160,7 +160,7 @@ impl Starter {
                     tokio::task::spawn_blocking(read).await.ok().flatten()
                 };
                 let sandbox =
-                    docker.sandbox(&request.pod, request.address, None, || self.tell_killed(request)).await;
+                    docker.sandbox(&request.pod, request.address, None, self.tells_killed(request)).await;
                 let sandbox = sandbox.map_err(no_sandbox)?;
                 let logs = self.logs.open(&pod_ref(&request.pod), name, attempt);
                 let container = docker.follow_found(found, Run { uid, name, attempt }, logs, logged).await;
@@ -215,13 +215,16 @@ impl Starter {
             sandbox_is_made.await.ok();
             docker.make(wanted).await
         };
-        let sandbox = docker.sandbox(pod, request.address, Some(is_made), || self.tell_killed(request));
+        let sandbox = docker.sandbox(pod, request.address, Some(is_made), self.tells_killed(request));
         let (sandbox, made) = tokio::join!(sandbox, making);
         let sandbox = sandbox.map_err(|error| {
             let message = format!("Failed to create pod sandbox: {error}");
             self.events.pod(pod, None, Kind::Warning, "FailedCreatePodSandBox", message);
             no_sandbox(error)
         })?;
+        if request.renewals.is_some_and(|known| known != docker.renewals(uid)) {
+            return Err(inits_go_first());
+        }
         let made = made.map_err(|error| match error {
             DockerError::Call(message) => {
                 Refused { reason: WaitingReason::CreateContainerConfigError, message }
@@ -249,10 +252,11 @@ impl Starter {
     }
 
     /// Says why containers that were well have ended.
-    fn tell_killed(&self, request: &Request) {
+    fn tells_killed(&self, request: &Request) -> impl Fn() + Send + use<> {
+        let (events, about) = (self.events.clone(), Events::about(&request.pod, None));
         let message =
             "Pod sandbox changed: it had ended, so the containers that still ran in it were killed.";
-        self.events.pod(&request.pod, None, Kind::Normal, "SandboxChanged", message.to_owned());
+        move || events.tell(about.clone(), Kind::Normal, "SandboxChanged", message.to_owned())
     }
 
     /// A machine may run programs of another by emulation, so this is no refusal; without it they end at once.
@@ -338,6 +342,11 @@ fn no_docker() -> Refused {
 
 fn no_sandbox(_: DockerError) -> Refused {
     // Told as an event of the pod.
+    Refused { reason: WaitingReason::ContainerCreating, message: String::new() }
+}
+
+/// The sandbox is new, and the init containers have not run in it. What was made is discarded by the next try.
+fn inits_go_first() -> Refused {
     Refused { reason: WaitingReason::ContainerCreating, message: String::new() }
 }
 
