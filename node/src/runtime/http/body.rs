@@ -13,6 +13,7 @@ use wasmtime_wasi_http::WasiBody;
 use super::reuse::Asking;
 use super::{Admitted, Running};
 use crate::local::{Body, BoxError, empty_body, full_body};
+use crate::runtime::failure::Failure;
 
 /// A body that is still being written: its guest runs whenever more is asked for.
 pub(super) struct GuestBody {
@@ -47,6 +48,10 @@ impl HttpBody for GuestBody {
         {
             self.failed = ended.is_err();
             self.guest = None;
+            // A body that it only passed on would flow for ever without it.
+            if matches!(ended, Err(Failure::Cancelled)) {
+                return Poll::Ready(Some(Err(Box::new(Broken))));
+            }
         }
         match std::task::ready!(Pin::new(&mut self.body).poll_frame(cx)) {
             // A guest that fails lets go of its body, which then looks whole.
@@ -86,6 +91,9 @@ impl HttpBody for SharedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        if self.asking.was_cancelled() {
+            return Poll::Ready(Some(Err(Box::new(Broken))));
+        }
         match std::task::ready!(Pin::new(&mut self.body).poll_frame(cx)) {
             None if self.asking.has_failed() => Poll::Ready(Some(Err(Box::new(Broken)))),
             None => Poll::Ready(None),

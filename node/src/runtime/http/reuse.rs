@@ -185,8 +185,23 @@ impl Pool {
         if seat.working_on > 0 {
             return false;
         }
-        seat.jobs = None;
+        seat.retire();
         true
+    }
+
+    /// Ends when nobody has asked a seat for `time`. A guest that computes without a pause keeps it from leaving.
+    pub(super) async fn forsaken(&self, id: u64, ended: &watch::Sender<Option<Failure>>, time: Duration) {
+        let mut before = None;
+        loop {
+            tokio::time::sleep(time).await;
+            // The seat listens for the end, and so does whoever asks.
+            let turns = self.seats().find(id).map(|seat| seat.next_turn);
+            let now = turns.filter(|_| ended.receiver_count() == 1);
+            if now.is_some() && now == before {
+                return;
+            }
+            before = now;
+        }
     }
 
     /// Gives no more requests to this seat.
@@ -325,6 +340,11 @@ impl Asking {
         self.ended.borrow().is_some()
     }
 
+    /// Whether the instance was ended from outside.
+    pub(super) fn was_cancelled(&self) -> bool {
+        matches!(*self.ended.borrow(), Some(Failure::Cancelled))
+    }
+
     /// Why there is no response.
     pub(super) async fn end(&mut self) -> End {
         // However the call ends, its turn goes with it.
@@ -359,5 +379,39 @@ impl Drop for Asking {
         }
         seat.given_up.push((self.number, Instant::now() + time));
         seat.settle();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::local::empty_body;
+
+    fn asked() -> (Arc<Pool>, Asking, Seated) {
+        let pool = Pool::new(Reuse { requests: 10, at_a_time: 1, idle: Duration::from_secs(1) }, 1);
+        let Ok((asking, seated)) = pool.seat(Request::new(empty_body()), oneshot::channel().0) else {
+            panic!("there is room")
+        };
+        (pool, asking, seated)
+    }
+
+    #[tokio::test]
+    async fn an_instance_that_leaves_has_a_time_by_which_it_must_be_done() {
+        let (pool, _asking, mut seated) = asked();
+        drop(seated.jobs.recv().await);
+        assert!(seated.deadline.borrow().is_none());
+        assert!(pool.leave(seated.id));
+        assert!(seated.deadline.borrow().is_some());
+    }
+
+    #[tokio::test]
+    async fn an_instance_that_never_comes_back_is_forsaken_once_nobody_asks() {
+        let (pool, asking, mut seated) = asked();
+        let job = seated.jobs.recv().await.unwrap();
+        job.turn.answered();
+        let forsaken = || pool.forsaken(seated.id, &seated.ended, Duration::from_millis(1));
+        assert!(tokio::time::timeout(Duration::from_millis(50), forsaken()).await.is_err());
+        drop(asking);
+        tokio::time::timeout(FINISH_TIME, forsaken()).await.expect("nobody asks");
     }
 }

@@ -12,9 +12,9 @@ use wasmtime::component::Accessor;
 use wasmtime_wasi_http::p2::bindings::Proxy;
 use wasmtime_wasi_http::p3::bindings::Service;
 
-use super::HttpContainer;
 use super::call::{Linked, answer_alone, answer_beside_others};
 use super::reuse::{Job, Pool, Seated};
+use super::{FINISH_TIME, HttpContainer};
 use crate::runtime::background::Tally;
 use crate::runtime::commons::Taken;
 use crate::runtime::failure::Failure;
@@ -41,6 +41,7 @@ pub(super) async fn run(
         result = work => result.map_err(Some),
         () = container.cancel.cancelled() => Err(None),
         () = passed(deadline) => Err(None),
+        () = pool.forsaken(id, &ended, pool.reuse.idle + FINISH_TIME) => Err(None),
     };
     let failure = match result {
         Ok(()) => None,

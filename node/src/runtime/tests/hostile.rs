@@ -246,9 +246,14 @@ async fn trailers_pass_both_ways() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gigabyte_streams_through_a_pod_without_staying_in_it() {
+    echo_a_gigabyte("unruly").await;
+}
+
+/// Fails if the body stays in memory on its way through `guest`.
+pub(super) async fn echo_a_gigabyte(guest: &'static str) {
     const BYTES: u64 = 1 << 30;
     let node = Node::new();
-    let container = node.start("unruly", |_| ()).await;
+    let container = node.start(guest, |_| ()).await;
     let piece = Bytes::from(vec![b'x'; 64 << 10]);
     let pieces = (0..BYTES / piece.len() as u64).map(move |_| Ok(http_body::Frame::data(piece.clone())));
     let body = http_body_util::StreamBody::new(futures::stream::iter(pieces)).boxed_unsync();

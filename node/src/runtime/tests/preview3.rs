@@ -73,6 +73,46 @@ async fn a_body_that_a_service_of_wasi_0_3_passes_on_may_come_after_the_guest_is
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gigabyte_streams_through_a_service_of_wasi_0_3_without_staying_in_it() {
+    hostile::echo_a_gigabyte("service3").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_response_that_a_service_of_wasi_0_3_passes_on_ends_with_the_service() {
+    let node = Node::new();
+    let back = node.start("service3", |_| ()).await;
+    node.network.hosts.lock().unwrap().insert("back.ns".into(), back.handler().unwrap());
+    let reuse = Reuse { requests: 100, at_a_time: 2, idle: DEADLINE };
+    for instances in [Instances::Fresh, Instances::Reused(reuse)] {
+        let front = node.start("service3", |spec| spec.instances = instances).await;
+        let mut body = get(&front, "/proxy?back.ns/endless").await.unwrap().into_body();
+        body.frame().await.unwrap().unwrap();
+        front.stop(Duration::ZERO).await;
+        let broken = async { while body.frame().await.expect("it does not look whole").is_ok() {} };
+        tokio::time::timeout(DEADLINE, broken).await.expect("it breaks off");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_of_wasi_0_3_that_traps_or_loops_fails_its_request_and_can_be_stopped() {
+    let node = Node::new();
+    let reuse = Reuse { requests: 100, at_a_time: 1, idle: DEADLINE };
+    for instances in [Instances::Fresh, Instances::Reused(reuse)] {
+        let container = node.start("service3", |spec| spec.instances = instances).await;
+        if let Ok(begun) = get(&container, "/endless?trap").await {
+            assert!(tokio::time::timeout(DEADLINE, begun.into_body().collect()).await.unwrap().is_err());
+        }
+        assert_eq!(get(&container, "/empty").await.unwrap().status(), 204);
+        assert_eq!(text(get(&container, "/linger").await.unwrap()).await, "calm\n");
+        let stop = container.stop(Duration::from_millis(200));
+        let (spun, ()) = tokio::join!(biased; get(&container, "/spin"), stop);
+        assert!(spun.is_err());
+        let all = node.runtime.host.instances.all.free.acquire_many(node.runtime.live_instances());
+        drop(tokio::time::timeout(DEADLINE, all).await.expect("no instance is left"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_of_wasi_0_3_reaches_the_names_of_the_cluster_alone() {
     let node = Node::new();
     let front = node.start("service3", |_| ()).await;

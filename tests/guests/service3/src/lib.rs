@@ -9,7 +9,7 @@ mod conform;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use wasip3::http::client;
-use wasip3::http::types::{ErrorCode, Fields, Request, Response, Scheme};
+use wasip3::http::types::{ErrorCode, Fields, Method, Request, Response, Scheme};
 use wasip3::{wit_bindgen, wit_future, wit_stream};
 
 struct Service;
@@ -40,6 +40,33 @@ impl wasip3::exports::http::handler::Guest for Service {
             }
             // Asks the host of the query, and passes the answer on.
             "/fetch" => Ok(text(fetch(query).await)),
+            // Has the host of the query echo the body, and returns its response as it is.
+            "/proxy" => {
+                let (body, trailers) = Request::consume_body(request, wit_future::new(|| Ok(())).1);
+                let (onward, _) = Request::new(Fields::new(), Some(body), trailers, None);
+                let _ = onward.set_method(&Method::Post);
+                let _ = onward.set_scheme(Some(&Scheme::Http));
+                let (authority, path) = query.find('/').map_or((query, "/echo"), |at| query.split_at(at));
+                let _ = onward.set_authority(Some(authority));
+                let _ = onward.set_path_with_query(Some(path));
+                client::send(onward).await
+            }
+            // A body without an end; or, if the query says so, one whose writer traps after the first bytes.
+            "/endless" => Ok(endless(query == "trap")),
+            // Answers, and a moment later begins to compute without an end.
+            "/linger" => {
+                wit_bindgen::spawn_local(async {
+                    wasip3::clocks::monotonic_clock::wait_for(100_000_000).await;
+                    spin()
+                });
+                Ok(text("calm\n".into()))
+            }
+            "/empty" => {
+                let (response, _) = Response::new(Fields::new(), None, wit_future::new(|| Ok(None)).1);
+                let _ = response.set_status_code(204);
+                Ok(response)
+            }
+            "/spin" => spin(),
             // The addresses of a name.
             "/lookup" => {
                 let found = wasip3::sockets::ip_name_lookup::resolve_addresses(query.to_owned()).await;
@@ -63,6 +90,25 @@ fn text(text: String) -> Response {
     wit_bindgen::spawn_local(async move {
         // Whoever asked may be gone.
         let _ = body.write_all(text.into_bytes()).await;
+    });
+    response
+}
+
+fn spin() -> ! {
+    loop {
+        std::hint::spin_loop();
+    }
+}
+
+fn endless(traps: bool) -> Response {
+    let (mut body, reader) = wit_stream::new();
+    let (response, _) = Response::new(Fields::new(), Some(reader), wit_future::new(|| Ok(None)).1);
+    wit_bindgen::spawn_local(async move {
+        while body.write_all(vec![b'x'; 4096]).await.is_empty() {
+            if traps {
+                core::arch::wasm32::unreachable();
+            }
+        }
     });
     response
 }
