@@ -73,8 +73,8 @@ enum Measurement {
     Pods,
     /// Ten thousand idle pods on one node: when they are ready, what each takes, how soon one answers
     Density,
-    /// Two thousand pods that come and go ten times, and what is left of them
-    Soak,
+    /// Two thousand pods that come and go again and again, and what is left of them
+    Soak(soak::Args),
     /// From the create of a Docker pod to its readiness, beside `docker run` of the same image
     Docker(docker::Args),
     /// Requests per second through a Service, beside the same component in a plain wasmtime host
@@ -137,7 +137,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Measurement::Scheduler => scheduler::run(&bench).await?,
         Measurement::Pods => pods::run(&bench).await?,
         Measurement::Density => density::run(&bench).await?,
-        Measurement::Soak => soak::run(&bench).await?,
+        Measurement::Soak(args) => soak::run(&bench, &args).await?,
         Measurement::Docker(args) => docker::run(&bench, &args).await?,
         Measurement::Serve => serve::run(&bench).await?,
         Measurement::InProcess => in_process::run(&bench).await?,

@@ -13,8 +13,6 @@ use crate::workload::{HELLO, NAMESPACE, namespace, push, remove, replicate};
 
 /// Pods that come and go together.
 const PODS: u32 = 2_000;
-/// How often they do.
-const ROUNDS: usize = 10;
 /// Caches and pools have their size after so many. What is held then goes up and down by a tenth, so the median of the first
 /// half of the other rounds stands beside that of the second.
 const WARM: usize = 2;
@@ -25,6 +23,14 @@ const SETTLE: Duration = Duration::from_secs(15);
 /// What a cluster may have more in the end than when it was warm.
 const SLACK: f64 = 1.05;
 
+/// How long it lasts.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// How often the pods come and go; a round takes about 20 seconds
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u8).range(4..))]
+    rounds: u8,
+}
+
 /// What a cluster has while it has no pods.
 struct Held {
     memory_mib: f64,
@@ -34,15 +40,16 @@ struct Held {
 }
 
 /// Measures one cluster after each round.
-pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
+pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure>> {
+    let count = usize::from(args.rounds);
     let server = Server::dev(bench, Cores::All).await?;
     let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
     push(bench, &server.banner.kubeconfig).await?;
     let mut connection = Connection::open(&endpoint).await?;
     namespace(&mut connection).await?;
     let events = format!("/api/v1/namespaces/{NAMESPACE}/events");
-    let mut rounds = Vec::with_capacity(ROUNDS);
-    for round in 1..=ROUNDS {
+    let mut rounds = Vec::with_capacity(count);
+    for round in 1..=count {
         replicate(&mut connection, &HELLO, PODS, PATIENCE).await?;
         remove(&mut connection, &HELLO, PATIENCE).await?;
         // Events stay for an hour, as they should: what is looked for is what else does.
@@ -57,10 +64,10 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     }
     server.stop().await?;
 
-    let (before, after) = rounds[WARM..].split_at((ROUNDS - WARM) / 2);
+    let (before, after) = rounds[WARM..].split_at((count - WARM) / 2);
     let figure = |what: &str, unit, of: fn(&Held) -> f64| {
         let [before, after] = [before, after].map(|rounds| median(rounds.iter().map(of).collect()));
-        let what = format!("{what} after {PODS} pods came and went {ROUNDS} times");
+        let what = format!("{what} after {PODS} pods came and went {count} times");
         Figure::new(what, after, unit).beside("the same cluster before", before).goal(before * SLACK)
     };
     Ok(vec![
