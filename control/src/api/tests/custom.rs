@@ -1,7 +1,10 @@
 //! Custom kinds behind the API: served as soon as they are declared, and under the rules of their definition.
 
+use std::sync::Arc;
+
 use http::Method;
-use isopod_spec::resource::Target;
+use isopod_spec::resource::{Kind, Target};
+use isopod_spec::status::Status;
 use serde_json::{Value, json};
 
 use super::harness::{Answer, Member, revision};
@@ -325,11 +328,24 @@ async fn what_a_webhook_would_have_to_convert_is_refused() {
     assert_eq!(member.put(&path, &moved).await.code, 200);
 }
 
-#[tokio::test]
-async fn a_write_that_a_change_of_its_definition_overtook_is_a_conflict() {
+/// It has the widget `a`.
+async fn with_a_widget() -> Member {
     let member = Member::start().await;
     declare(&member, &definition()).await;
     member.created(WIDGETS, &widget("a")).await;
+    member
+}
+
+/// Writes that widget as it is, as one of `kind`, which may be out of date.
+async fn refusal_of_an_update(member: &Member, kind: &Arc<Kind>) -> Option<Status> {
+    let change =
+        Change { kind, namespace: "default", name: "a", target: Target::Main, commit: Commit::Write };
+    member.objects.update_object(&change, |current| Ok(current.object.boxed_clone())).await.err()
+}
+
+#[tokio::test]
+async fn a_write_that_a_change_of_its_definition_overtook_is_a_conflict() {
+    let member = with_a_widget().await;
     let kinds = member.objects.kinds_now().await;
     let kind = kinds.by_plural("example.com", "v1", "widgets").expect("it is served");
     let path = format!("{DEFINITIONS}/widgets.example.com");
@@ -339,17 +355,16 @@ async fn a_write_that_a_change_of_its_definition_overtook_is_a_conflict() {
     assert_eq!(member.put(&path, &wider).await.code, 200);
     let object = kind.decode(widget("b").to_string().as_bytes()).expect("a widget");
     let created = member.objects.create_object(kind, "default", object, Commit::Write).await;
-    let change =
-        Change { kind, namespace: "default", name: "a", target: Target::Main, commit: Commit::Write };
-    let updated = member.objects.update_object(&change, |current| Ok(current.object.boxed_clone())).await;
-    assert_eq!([created, updated].map(|written| written.err().map(|status| status.code)), [Some(409); 2]);
+    assert_eq!(
+        [created.err(), refusal_of_an_update(&member, kind).await]
+            .map(|refusal| refusal.map(|status| status.code)),
+        [Some(409); 2]
+    );
 }
 
 #[tokio::test]
 async fn a_kind_knows_the_revision_of_its_definition_and_outlives_a_new_label_on_it() {
-    let member = Member::start().await;
-    declare(&member, &definition()).await;
-    member.created(WIDGETS, &widget("a")).await;
+    let member = with_a_widget().await;
     let kinds = member.objects.kinds_now().await;
     let kind = kinds.by_plural("example.com", "v1", "widgets").expect("it is served");
     let path = format!("{DEFINITIONS}/widgets.example.com");
@@ -358,8 +373,5 @@ async fn a_kind_knows_the_revision_of_its_definition_and_outlives_a_new_label_on
     assert_eq!(labelled["metadata"]["resourceVersion"], known.to_string());
     labelled["metadata"]["labels"] = json!({"a": "b"});
     assert_eq!(member.put(&path, &labelled).await.code, 200);
-    let change =
-        Change { kind, namespace: "default", name: "a", target: Target::Main, commit: Commit::Write };
-    let updated = member.objects.update_object(&change, |current| Ok(current.object.boxed_clone())).await;
-    assert_eq!(updated.err().map(|status| status.message), None);
+    assert_eq!(refusal_of_an_update(&member, kind).await.map(|status| status.message), None);
 }
