@@ -33,6 +33,8 @@ pub(super) struct Queue {
     ready: VecDeque<ObjectKey>,
     /// Keys that wait for the cache to reach a revision.
     held: BTreeSet<(Revision, ObjectKey)>,
+    /// Keys with nothing to do, of which only that revision is kept: they are forgotten when the cache has reached it.
+    lingering: BTreeSet<(Revision, ObjectKey)>,
     timers: BTreeSet<(Instant, ObjectKey)>,
     /// Keys that were worked on lately, and until when they rest.
     resting: BTreeSet<(Instant, ObjectKey)>,
@@ -112,6 +114,11 @@ impl Queue {
     /// The cache has reached `revision`.
     pub(super) fn reach(&mut self, revision: Revision) {
         self.reached = revision;
+        while self.lingering.first().is_some_and(|(floor, _)| *floor <= revision)
+            && let Some((_, key)) = self.lingering.pop_first()
+        {
+            self.forget_if_idle(&key);
+        }
         while let Some((floor, key)) = self.held.pop_first() {
             if floor > revision {
                 self.held.insert((floor, key));
@@ -191,15 +198,13 @@ impl Queue {
     }
 
     fn forget_if_idle(&mut self, key: &ObjectKey) {
-        let reached = self.reached;
-        let is_idle = |item: &Item| {
-            item.place == Place::Nowhere
-                && item.timer.is_none()
-                && item.failures == 0
-                && item.floor <= reached
-        };
-        if self.items.get(key).is_some_and(is_idle) {
+        let is_idle =
+            |item: &&Item| item.place == Place::Nowhere && item.timer.is_none() && item.failures == 0;
+        let Some(item) = self.items.get(key).filter(is_idle) else { return };
+        if item.floor <= self.reached {
             self.items.remove(key);
+        } else {
+            self.lingering.insert((item.floor, key.clone()));
         }
     }
 }
@@ -267,6 +272,18 @@ mod tests {
         assert_eq!(queue.take(now), None);
         queue.reach(Revision(8));
         assert_eq!(taken(&mut queue, now), ["a"]);
+    }
+
+    #[tokio::test]
+    async fn a_key_that_never_comes_again_is_forgotten_when_the_cache_shows_its_writes() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        queue.add(key("a"), now);
+        assert_eq!(taken(&mut queue, now), ["a"]);
+        queue.done(&key("a"), Ended::Well, Revision(8), now, NO_REST);
+        queue.reach(Revision(7));
+        assert_eq!(queue.items.len(), 1);
+        queue.reach(Revision(8));
+        assert!(queue.items.is_empty() && queue.lingering.is_empty());
     }
 
     #[tokio::test]
