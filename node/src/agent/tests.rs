@@ -291,7 +291,7 @@ async fn images_that_cannot_be_run_say_why() {
     let pod = |image: &str| json!({"containers": [container(image, json!({}))]});
     for (name, image, reason, message) in [
         ("missing", "registry.local/none:v1", "ErrImagePull", "not found"),
-        ("invalid", "registry.local/UPPER:v1", "InvalidImageName", "invalid reference format"),
+        ("invalid", "registry.local/UPPER:v1", "InvalidImageName", "must be lowercase"),
         ("broken", "registry.local/broken:v1", "CreateContainerError", "cannot be run: "),
         (
             "stranger",
