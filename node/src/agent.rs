@@ -284,8 +284,7 @@ impl Agent {
         if let Some(entry) = self.pods.outline(uid)
             && entry.wake_at.is_none_or(|before| at < before)
         {
-            entry.wake_at = Some(at);
-            self.timers.set(at, uid.clone());
+            self.timers.shift(uid, entry.wake_at.replace(at), Some(at));
         }
     }
 

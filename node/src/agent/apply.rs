@@ -197,6 +197,7 @@ impl Agent {
 
     fn forget(&mut self, uid: &Uid) {
         let Some(entry) = self.pods.remove(uid) else { return };
+        self.timers.shift(uid, entry.wake_at, None);
         if let Some(address) = entry.state.address {
             self.addresses.release(address);
             self.starter.local.release(address);
@@ -244,7 +245,13 @@ impl Agent {
     fn write_status(&mut self, uid: &Uid, now: Timestamp) {
         let host = self.host();
         let Some(entry) = self.pods.get_mut(uid) else { return };
-        let Some(failures) = may_write(entry, now) else { return };
+        if let Writing::Idle { not_before, .. } = &mut entry.writing {
+            *not_before = not_before.filter(|at| now < *at);
+            if let Some(at) = *not_before {
+                return self.wake(uid, at);
+            }
+        }
+        let Some(failures) = may_write(entry) else { return };
         if let Some(soon) = entry.moves_now(now, self.starter.is_busy()) {
             return self.wake(uid, soon);
         }
@@ -263,11 +270,6 @@ impl Agent {
             });
         }
         if let Some(at) = wakes {
-            self.wake(uid, at);
-        }
-        if let Some(Writing::Idle { not_before: Some(at), .. }) =
-            self.pods.outline(uid).map(|entry| entry.writing)
-        {
             self.wake(uid, at);
         }
     }
@@ -295,7 +297,7 @@ impl Agent {
 }
 
 /// `Some` with the number of failures so far, if a status may be written now.
-fn may_write(entry: &Entry, now: Timestamp) -> Option<u32> {
+fn may_write(entry: &Entry) -> Option<u32> {
     // The object is gone, or is about to go without ever having run: nobody would read it. Finalizers keep it.
     let is_held = entry.state.pod.metadata.finalizers.as_ref().is_some_and(|all| !all.is_empty());
     let never_ran = entry
@@ -308,7 +310,6 @@ fn may_write(entry: &Entry, now: Timestamp) -> Option<u32> {
     }
     match entry.writing {
         Writing::UnderWay { .. } => None,
-        Writing::Idle { not_before: Some(at), .. } if now < at => None,
         Writing::Idle { failures, .. } => Some(failures),
     }
 }

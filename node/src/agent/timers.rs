@@ -1,30 +1,32 @@
 //! When which pod is to be looked at again.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
 use super::entry::Uid;
 
-/// Times in order. A pod may be in it several times; the owner knows which of them still counts.
+/// Times in order. The owner keeps each pod's own, and takes it out when it no longer counts: a pod that has lived for a second must
+/// not leave times behind that are minutes away.
 #[derive(Debug, Default)]
-pub(super) struct Timers {
-    heap: BinaryHeap<Reverse<(Timestamp, Uid)>>,
-}
+pub(super) struct Timers(BTreeSet<(Timestamp, Uid)>);
 
 impl Timers {
-    pub(super) fn set(&mut self, at: Timestamp, uid: Uid) {
-        self.heap.push(Reverse((at, uid)));
+    /// Moves the time of a pod; `None` is no time.
+    pub(super) fn shift(&mut self, uid: &Uid, from: Option<Timestamp>, to: Option<Timestamp>) {
+        if let Some(from) = from {
+            self.0.remove(&(from, uid.clone()));
+        }
+        self.0.extend(to.map(|to| (to, uid.clone())));
     }
 
     pub(super) fn next(&self) -> Option<Timestamp> {
-        self.heap.peek().map(|Reverse((at, _))| *at)
+        self.0.first().map(|(at, _)| *at)
     }
 
     pub(super) fn pop_due(&mut self, now: Timestamp) -> Option<Uid> {
         let due = self.next().is_some_and(|at| at <= now);
-        if due { self.heap.pop().map(|Reverse((_, uid))| uid) } else { None }
+        if due { self.0.pop_first().map(|(_, uid)| uid) } else { None }
     }
 }
 
@@ -33,16 +35,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gives_what_is_due_in_order() {
+    fn gives_what_is_due_in_order_and_keeps_nothing_of_a_time_that_was_moved() {
         let at = |seconds| Timestamp::from_second(seconds).unwrap();
         let mut timers = Timers::default();
-        for (seconds, uid) in [(30, "c"), (10, "a"), (20, "b")] {
-            timers.set(at(seconds), uid.into());
+        for (seconds, uid) in [(30, "c"), (600, "a"), (20, "b")] {
+            timers.shift(&uid.into(), None, Some(at(seconds)));
         }
+        timers.shift(&"a".into(), Some(at(600)), Some(at(10)));
         assert_eq!(timers.next(), Some(at(10)));
         assert_eq!(timers.pop_due(at(9)), None);
         assert_eq!(timers.pop_due(at(20)).as_deref(), Some("a"));
         assert_eq!(timers.pop_due(at(20)).as_deref(), Some("b"));
         assert_eq!(timers.pop_due(at(20)), None);
+        timers.shift(&"c".into(), Some(at(30)), None);
+        assert_eq!(timers.next(), None);
     }
 }

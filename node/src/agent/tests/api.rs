@@ -38,6 +38,8 @@ struct State {
     node: Option<Value>,
     events: Vec<Value>,
     status_writes: usize,
+    /// So many of the next ones fail, and whether they take effect all the same.
+    failing_writes: (usize, bool),
     registry: HashMap<String, Vec<u8>>,
 }
 
@@ -115,6 +117,11 @@ impl Api {
         self.change_pod(name, "MODIFIED", |pod| pod["metadata"]["finalizers"] = json!(["example.com/hold"]));
     }
 
+    /// Has the next writes of a status fail; those that `take_effect` only lose their answer.
+    pub(super) fn fail_writes(&self, count: usize, take_effect: bool) {
+        self.state.lock().unwrap().failing_writes = (count, take_effect);
+    }
+
     /// Asks for a graceful deletion.
     pub(super) fn delete_pod(&self, name: &str, seconds: i64) {
         let end = jiff::Timestamp::now() + std::time::Duration::from_secs(seconds.unsigned_abs());
@@ -125,7 +132,10 @@ impl Api {
     }
 
     fn change_pod(&self, name: &str, kind: &str, change: impl FnOnce(&mut Value)) {
-        let mut state = self.state.lock().unwrap();
+        self.change_in(&mut self.state.lock().unwrap(), name, kind, change);
+    }
+
+    fn change_in(&self, state: &mut State, name: &str, kind: &str, change: impl FnOnce(&mut Value)) {
         state.version += 1;
         let version = state.version;
         let pod = state.pods.entry(name.to_owned()).or_default();
@@ -136,7 +146,6 @@ impl Api {
             state.pods.remove(name);
         }
         state.changes.push((version, told));
-        drop(state);
         self.changed.send_replace(version);
     }
 
@@ -285,15 +294,23 @@ impl Api {
 
     fn patch(&self, name: &str, body: &[u8]) -> Response<Body> {
         let patch: Value = serde_json::from_slice(body).unwrap();
-        {
-            let mut state = self.state.lock().unwrap();
-            state.status_writes += 1;
-            if state.pods.get(name).is_none_or(|pod| pod["metadata"]["uid"] != patch["metadata"]["uid"]) {
-                return not_found();
-            }
+        let mut state = self.state.lock().unwrap();
+        state.status_writes += 1;
+        if state.pods.get(name).is_none_or(|pod| pod["metadata"]["uid"] != patch["metadata"]["uid"]) {
+            return not_found();
         }
-        self.change_pod(name, "MODIFIED", |pod| merge(&mut pod["status"], &patch["status"]));
-        json_body(&self.state.lock().unwrap().pods[name])
+        let (failing, take_effect) = state.failing_writes;
+        if failing == 0 || take_effect {
+            self.change_in(&mut state, name, "MODIFIED", |pod| merge(&mut pod["status"], &patch["status"]));
+        }
+        if failing > 0 {
+            state.failing_writes.0 -= 1;
+            return Response::builder()
+                .status(StatusCode::INTERNAL_SERVER_ERROR)
+                .body(full("no".to_owned()))
+                .unwrap();
+        }
+        json_body(&state.pods[name])
     }
 }
 

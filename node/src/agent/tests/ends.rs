@@ -90,3 +90,25 @@ async fn a_deadline_is_nothing_to_a_pod_that_has_ended() {
     assert!(pod["status"]["reason"].is_null(), "{pod}");
     assert!(fixture.api.events("DeadlineExceeded").is_empty());
 }
+
+fn hello() -> Value {
+    json!({"containers": [container("registry.local/hello:v1", json!({}))]})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_status_is_written_after_many_tries_though_nothing_else_happens() {
+    let fixture = Fixture::new().await;
+    fixture.api.fail_writes(5, false);
+    fixture.api.create_pod("p", hello());
+    fixture.api.pod("p", is_ready).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_is_removed_though_the_answer_to_its_last_status_was_lost() {
+    let fixture = Fixture::new().await;
+    fixture.api.create_pod("p", hello());
+    fixture.api.pod("p", is_ready).await;
+    fixture.api.fail_writes(usize::MAX, true);
+    fixture.api.delete_pod("p", 30);
+    fixture.api.pod("p", Value::is_null).await;
+}
