@@ -305,7 +305,10 @@ impl Volumes {
         let (sources, host) = (self.sources.clone(), self.host.clone());
         let filling = Filling::new(move || {
             let (made, sources, host) = (made.clone(), sources.clone(), host.clone());
-            Box::pin(async move { made.make(&sources, &host).await })
+            Box::pin(async move {
+                let failed = |reason| VolumeError::SetUp { volume: made.name().to_owned(), reason };
+                made.make(&sources, &host).await.map_err(|reason| failed(reason).to_string())
+            })
         });
         let way = self.read_only.way_inside(&folder);
         let (host_path, held) = way.map_or((folder, None), |(path, way)| (path, Some(way)));

@@ -32,7 +32,7 @@ impl Filling {
     }
 
     /// Fills the folder, or waits for whoever does.
-    pub(super) async fn fill(&self) -> Result<(), String> {
+    pub(crate) async fn fill(&self) -> Result<(), String> {
         self.0.done.get_or_try_init(|| (self.0.fill)()).await.copied()
     }
 }

@@ -21,12 +21,28 @@ pub(super) fn current(folder: &Path) -> PathBuf {
 pub(super) fn replace(folder: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
     make_folders(folder, Path::new(""))?;
     if shows(&current(folder), files) {
-        return Ok(());
+        // The last try may have failed before it came to them.
+        return link_names(folder, files);
     }
     let before = fs::read_link(folder.join(DATA)).ok();
     let name = format!("..{}", uuid::Uuid::new_v4().simple());
+    if let Err(error) = write(folder, &name, files, group) {
+        // Every try would leave another on a disk that is full. The first error says more than a second.
+        let _ = fs::remove_dir_all(folder.join(&name));
+        return Err(error);
+    }
+    unlink_others(folder, files)?;
+    link_names(folder, files)?;
+    if let Some(before) = before {
+        fs::remove_dir_all(folder.join(before))?;
+    }
+    Ok(())
+}
+
+/// Writes the files into `name` in `folder`, and makes that the current one.
+fn write(folder: &Path, name: &str, files: &Files, group: Option<u32>) -> io::Result<()> {
     for (path, file) in files {
-        let path = Path::new(&name).join(path);
+        let path = Path::new(name).join(path);
         make_folders(folder, path.parent().unwrap_or(Path::new("")))?;
         let path = folder.join(path);
         let mut target = File::options().write(true).create_new(true).mode(file.mode).open(&path)?;
@@ -35,16 +51,11 @@ pub(super) fn replace(folder: &Path, files: &Files, group: Option<u32>) -> io::R
         target.set_permissions(fs::Permissions::from_mode(file.mode))?;
         ownership::let_read(&path, file.mode, group)?;
     }
-    make_folders(folder, Path::new(&name))?;
+    make_folders(folder, Path::new(name))?;
     let fresh = folder.join("..data_tmp");
     remove_if_there(&fresh)?;
-    symlink(&name, &fresh)?;
-    fs::rename(&fresh, folder.join(DATA))?;
-    link_names(folder, files)?;
-    if let Some(before) = before {
-        fs::remove_dir_all(folder.join(before))?;
-    }
-    Ok(())
+    symlink(name, &fresh)?;
+    fs::rename(&fresh, folder.join(DATA))
 }
 
 /// Makes what is missing of `folder` and of the `way` in it, for every user of a container to enter.
@@ -71,9 +82,12 @@ fn count(folder: &Path) -> io::Result<usize> {
     Ok(count)
 }
 
-/// The names that containers use: made for what is new, removed for what is gone.
-fn link_names(folder: &Path, files: &Files) -> io::Result<()> {
-    let first = |path: &str| path.split('/').next().unwrap_or(path).to_owned();
+fn first(path: &str) -> &str {
+    path.split('/').next().unwrap_or(path)
+}
+
+/// Removes the names of what is gone.
+fn unlink_others(folder: &Path, files: &Files) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -83,8 +97,13 @@ fn link_names(folder: &Path, files: &Files) -> io::Result<()> {
             fs::remove_file(entry.path())?;
         }
     }
+    Ok(())
+}
+
+/// Makes the names that containers use, where they are missing.
+fn link_names(folder: &Path, files: &Files) -> io::Result<()> {
     for name in files.keys().map(|path| first(path)) {
-        match symlink(Path::new(DATA).join(&name), folder.join(&name)) {
+        match symlink(Path::new(DATA).join(name), folder.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             other => other?,
         }

@@ -44,6 +44,18 @@ fn files_are_replaced_as_a_whole() {
     assert!(!volume.join(before).exists(), "the old files are gone");
 }
 
+#[test]
+fn a_change_that_fails_leaves_nothing_and_the_next_one_makes_up_for_it() {
+    let folder = TempDir::new().unwrap();
+    swap::replace(folder.path(), &files(&[("a", "1"), ("a/b", "below a file")]), None).unwrap_err();
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+    // The second time is after one that had no room for the name.
+    for _ in 0..2 {
+        swap::replace(folder.path(), &files(&[("a", "1")]), None).unwrap();
+        fs::remove_file(folder.path().join("a")).expect("it has its name");
+    }
+}
+
 /// One thread replaces the files without pause; another finds all of them as they were at one time.
 #[test]
 fn readers_never_see_half_of_a_change() {
@@ -409,13 +421,52 @@ fn tokens() -> kube::Client {
     kube::Client::new(service, "default")
 }
 
+/// The mount of a volume with a token that lives so long.
+async fn token_mount(fixture: &Fixture, name: &str, seconds: u32) -> Mount {
+    let token = json!({"serviceAccountToken": {"path": "token", "expirationSeconds": seconds}});
+    let volumes = json!([{"name": name, "projected": {"sources": [token]}}]);
+    fixture.mounts(volumes, json!([{"name": name, "mountPath": "/v"}])).await.unwrap().remove(0)
+}
+
+#[tokio::test]
+async fn a_token_that_cannot_be_written_names_its_volume_and_is_written_at_the_next_look() {
+    let fixture = Fixture::with(tokens());
+    let mount = token_mount(&fixture, "kube-api-access-x", 600).await;
+    let (filling, pod) = (mount.filling.as_ref().unwrap(), fixture.volumes.folder("u"));
+    fs::create_dir_all(&pod).unwrap();
+    let in_the_way = pod.join("kube-api-access-x");
+    fs::write(&in_the_way, "").unwrap();
+    let told = filling.fill().await.unwrap_err();
+    assert!(told.starts_with(r#"MountVolume.SetUp failed for volume "kube-api-access-x" : "#), "{told}");
+    assert!(told.contains("os error"), "{told}");
+    fs::remove_file(in_the_way).unwrap();
+    filling.fill().await.unwrap();
+    assert_eq!(fs::read_to_string(mount.host_path.join("token")).unwrap(), "token 1");
+}
+
+#[tokio::test]
+async fn the_refresher_replaces_a_token_that_is_old_though_nothing_has_changed() {
+    let fixture = Fixture::with(tokens());
+    let mount = token_mount(&fixture, "v", 0).await;
+    let refresher = fixture.volumes.refresher(tokens(), Events::new(tokens(), "n").0);
+    let replaced = async {
+        while !fs::read_to_string(mount.host_path.join("token")).is_ok_and(|token| token == "token 1") {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        () = refresher.run(tokio_util::sync::CancellationToken::new()) => panic!("nobody ends it"),
+        done = tokio::time::timeout(std::time::Duration::from_secs(120), replaced) => done.unwrap(),
+    }
+    let volumes = fixture.volumes.clone();
+    tokio::task::spawn_blocking(move || volumes.remove_pod("u")).await.unwrap().unwrap();
+}
+
 #[tokio::test]
 async fn a_container_finds_a_new_token_before_the_old_one_ends() {
     let fixture = Fixture::with(tokens());
-    let token = json!({"serviceAccountToken": {"path": "token", "expirationSeconds": 600}});
-    let volumes = json!([{"name": "v", "projected": {"sources": [token]}}]);
-    let mounts = fixture.mounts(volumes, json!([{"name": "v", "mountPath": "/v"}])).await.unwrap();
-    let read = || fs::read_to_string(mounts[0].host_path.join("token")).unwrap();
+    let mount = token_mount(&fixture, "v", 600).await;
+    let read = || fs::read_to_string(mount.host_path.join("token")).unwrap();
     assert_eq!(read(), "token 0");
     let (table, now) = (&fixture.volumes.table, tokio::time::Instant::now());
     table.renew(now + std::time::Duration::from_secs(470));
