@@ -165,3 +165,13 @@ spec:
     cluster.await_field("pod/other", "{.status.phase}", "Succeeded");
     assert_eq!(cluster.kubectl(&["logs", "other"]).ok(), "ho, ho\n");
 }
+
+#[test]
+fn a_pod_on_the_machines_network_is_told_that_it_does_not_get_the_clusters_names() {
+    let Some(docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    let spec = "  restartPolicy: Never\n  hostNetwork: true\n  dnsPolicy: ClusterFirstWithHostNet";
+    run_script(&cluster, "host", "true", "", spec);
+    cluster.await_event("host", "MissingClusterDNS: dnsPolicy ClusterFirstWithHostNet works as Default");
+    cluster.await_event("host", "Started: ");
+}

@@ -185,12 +185,12 @@ impl Starter {
         let (pod, declared) = (&request.pod, &request.declared);
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         self.tell_platform(request, docker, image);
+        self.tell_missing_names(request);
         let prepared = self.prepare(request, &image.env, &image.entrypoint, &image.cmd, Takes::Files).await?;
         if docker.knows(uid) {
             docker.remove_others(uid, &declared.name).await.map_err(not_started)?;
         }
-        let mut command = vec![prepared.program];
-        command.extend(prepared.args);
+        let mut command: Vec<_> = std::iter::once(prepared.program).chain(prepared.args).collect();
         if declared.command.as_ref().is_none_or(Vec::is_empty) && image.entrypoint.is_empty() {
             // Without either, the first word is not a program but the container's name.
             command.remove(0);
@@ -269,6 +269,16 @@ impl Starter {
                 image.platform
             );
             self.tell(request, Kind::Warning, "WrongPlatform", message);
+        }
+    }
+
+    /// Nobody answers the cluster's names on the machine's network. The reason is the kubelet's for the same fallback.
+    fn tell_missing_names(&self, request: &Request) {
+        let spec = spec(&request.pod);
+        if spec.host_network == Some(true) && spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet") {
+            let message = "dnsPolicy ClusterFirstWithHostNet works as Default here: with hostNetwork the names of \
+                           Services and pods are not known. Do without hostNetwork if the pod needs them";
+            self.events.pod(&request.pod, None, Kind::Warning, "MissingClusterDNS", message.to_owned());
         }
     }
 
