@@ -3,6 +3,7 @@
 //! The adapter that does it knows only success and failure when a program exits, so a module's `proc_exit` is first
 //! led past it, to the function of the same shape that takes the code.
 
+mod checks;
 mod headroom;
 mod pieces;
 mod realloc;
@@ -25,7 +26,7 @@ pub(super) use self::headroom::with_headroom;
 pub(super) use self::pieces::in_pieces;
 
 /// Counts up when code that was compiled after earlier changes must not run any more.
-pub(super) const REVISION: u32 = 3;
+pub(super) const REVISION: u32 = 4;
 
 /// Wraps a core module: one with `_start` becomes a command, others export what their embedded world says.
 /// The error names what the module lacks.

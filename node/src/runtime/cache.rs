@@ -5,7 +5,7 @@
 //! as our own is, so only a folder that belongs to this user alone is used, and only files whose checksum holds.
 
 use std::fs;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -24,9 +24,7 @@ pub(super) struct CodeCache {
 impl CodeCache {
     /// Opens or creates the folder, and removes those of other engines: nothing will read them again.
     pub(super) fn open(cache_dir: &Path, engines: &Engines) -> io::Result<Self> {
-        let mut hasher = DefaultHasher::new();
-        engines.compatibility().hash(&mut hasher);
-        let name = format!("{:016x}", hasher.finish());
+        let name = folder_name(engines.compatibility());
         let folder = cache_dir.join(&name);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
         for dir in [cache_dir, &folder] {
@@ -132,6 +130,12 @@ pub(super) fn load_fresh(engines: &Engines, code: &[u8]) -> wasmtime::Result<Com
     engines.load(|engine| unsafe { Component::deserialize(engine, code) })
 }
 
+fn folder_name(compatibility: impl Hash) -> String {
+    let mut hasher = DefaultHasher::new();
+    compatibility.hash(&mut hasher);
+    format!("{:016x}", hasher.finish())
+}
+
 fn checksum(code: &[u8]) -> String {
     hex(&Sha256::digest(code))
 }
@@ -150,6 +154,7 @@ fn owned_by_us_alone(dir: &Path) -> io::Result<()> {
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
+    use super::super::adapt::REVISION;
     use super::super::engine::precompile;
     use super::*;
 
@@ -195,6 +200,19 @@ mod tests {
         let freed = cache.remove_unused(|hex| hex == digest().hex()).unwrap();
         assert_eq!(freed, 6 + 64, "the code and its checksum");
         assert!(cache.path(&digest(), "cwasm").exists() && !cache.path(&other, "cwasm").exists());
+    }
+
+    #[test]
+    fn the_folder_is_another_for_other_settings_of_the_engine_and_for_other_adaptations() {
+        let engines = engines();
+        let component = load_fresh(&engines, &precompile(EMPTY).unwrap()).unwrap();
+        let name = |revision, engine: &wasmtime::Engine| {
+            folder_name((revision, engine.precompile_compatibility_hash()))
+        };
+        let own = folder_name(engines.compatibility());
+        assert_eq!(own, name(REVISION, component.engine()));
+        assert_ne!(own, name(REVISION + 1, component.engine()));
+        assert_ne!(own, name(REVISION, &wasmtime::Engine::default()));
     }
 
     #[test]

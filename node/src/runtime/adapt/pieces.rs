@@ -3,16 +3,18 @@
 //! The engine interrupts a guest between instructions. One `memory.fill` of gigabytes would keep its thread for seconds, whatever
 //! its limit of processor time, and nothing could end it. So that instruction, `memory.copy` and `memory.init` become calls of
 //! functions that do the same in a loop. One that is out of bounds may now write some pieces before it traps; nobody sees them,
-//! since a component that has trapped is not entered again.
+//! since a component that has trapped is not entered again. Long rows of other instructions get [`checks`] in between.
 //!
 //! Debug information counts from the beginning of a module's code, so instructions stay where they are. A call is as short as what
 //! it replaces in all but the largest modules; there the next calls give the byte back, as linkers write them with room to spare.
+//! A check after a call takes that call's own room.
 
 use std::collections::BTreeMap;
 
 use wasm_encoder::{BlockType, Function, InstructionSink, Module, RawSection, SectionId, ValType};
 use wasmparser::{BinaryReader, BinaryReaderError, CodeSectionReader, FunctionBody, MemoryType, Operator};
 
+use super::checks::{self, CHECK};
 use super::sections::{Census, encoded, is_debug_information, length, sections, with_entries, with_modules};
 
 /// Bytes of a piece: some hundred microseconds where the kernel has to find each page first.
@@ -22,7 +24,7 @@ const BEHIND_MAX: usize = 8;
 const CALL: u8 = 0x10;
 const NOP: u8 = 0x01;
 
-/// The component with such calls; `None` if it needs none.
+/// The component with such calls and checks; `None` if it needs none.
 pub(in crate::runtime) fn in_pieces(component: &[u8]) -> Option<Vec<u8>> {
     // What cannot be read is for the compiler to judge.
     with_modules(component, in_module).ok().flatten()
@@ -35,11 +37,12 @@ fn in_module(module: &[u8]) -> Result<Option<Vec<u8>>, BinaryReaderError> {
     };
     let census = Census::of(&sections)?;
     let functions = functions_for(code, &census)?;
-    if functions.is_empty() {
+    let imported = census.functions.saturating_sub(BinaryReader::new(code, 0).read_var_u32()?);
+    let mut writer = Writer { functions: &functions, imported, behind: 0, most_behind: 0 };
+    let written = writer.code(code)?;
+    if written == *code {
         return Ok(None);
     }
-    let mut writer = Writer { functions: &functions, behind: 0, most_behind: 0 };
-    let code = writer.code(code)?;
     let mut copy = Module::new();
     for (id, data) in sections {
         let changed = match id {
@@ -50,7 +53,7 @@ fn in_module(module: &[u8]) -> Result<Option<Vec<u8>>, BinaryReaderError> {
                 let types = census.types..census.types + length(functions.iter());
                 with_entries(data, &types.map(|ty| encoded(&ty)).collect::<Vec<_>>())?
             }
-            _ if id == SectionId::Code as u8 => code.clone(),
+            _ if id == SectionId::Code as u8 => written.clone(),
             // No lines are better than wrong ones.
             _ if writer.most_behind > BEHIND_MAX && is_debug_information(id, data)? => continue,
             _ => data.to_vec(),
@@ -216,6 +219,8 @@ impl Replacement {
 /// Writes a code section anew, with each instruction at its place if that can be.
 struct Writer<'a> {
     functions: &'a BTreeMap<Bulk, Replacement>,
+    /// How many functions the module imports.
+    imported: u32,
     /// Bytes by which what is written next comes later than it did.
     behind: usize,
     most_behind: usize,
@@ -244,18 +249,38 @@ impl Writer<'_> {
         let (bytes, begin) = (body.as_bytes(), body.range().start);
         let (mut copy, mut copied) = (Vec::new(), 0);
         let (mut operators, mut before) = (body.get_operators_reader()?, Operator::Nop);
+        let mut places = checks::places(body, self.imported)?;
         while !operators.eof() {
             let (operator, at) = operators.read_with_offset()?;
-            let called = match operator {
-                Operator::Call { function_index } if self.behind > 0 => Some(function_index),
-                _ => Bulk::of(&operator, &before).and_then(|bulk| Some(self.functions.get(&bulk)?.index)),
+            let (at, end) = (at - begin, operators.original_position() - begin);
+            let has_check = places.pop_if(|place| *place == begin + end).is_some();
+            self.behind += if has_check { CHECK.len() } else { 0 };
+            // An opcode, its number, and where what they replace ends.
+            let anew = match operator {
+                Operator::Call { function_index: index }
+                | Operator::CallIndirect { type_index: index, .. }
+                | Operator::GlobalGet { global_index: index }
+                | Operator::GlobalSet { global_index: index }
+                    if self.behind > 0 =>
+                {
+                    let digits = 1 + bytes[at + 1..].iter().take_while(|byte| **byte >= 0x80).count();
+                    Some((bytes[at], index, at + 1 + digits))
+                }
+                _ => Bulk::of(&operator, &before)
+                    .and_then(|bulk| Some((CALL, self.functions.get(&bulk)?.index, end))),
             };
             before = operator;
-            let Some(function) = called else { continue };
-            copy.extend_from_slice(&bytes[copied..at - begin]);
-            copied = operators.original_position() - begin;
-            copy.push(CALL);
-            self.number(&mut copy, function, copied - (at - begin) - 1);
+            if let Some((opcode, number, until)) = anew {
+                copy.extend_from_slice(&bytes[copied..at]);
+                copy.push(opcode);
+                self.number(&mut copy, number, until - at - 1);
+                copied = until;
+            }
+            if has_check {
+                copy.extend(bytes[copied..end].iter().chain(&CHECK));
+                copied = end;
+                self.most_behind = self.most_behind.max(self.behind);
+            }
         }
         copy.extend_from_slice(&bytes[copied..]);
         Ok(copy)

@@ -125,6 +125,87 @@ fn a_guest_can_be_interrupted_after_each_piece() {
     }
 }
 
+/// How often a guest can be interrupted while it runs `code`, in which `$deep` calls the same function, 100 frames deep.
+fn looks_in(code: &str) -> u32 {
+    let deeper = "(i32.sub (local.get 0) (i32.const 1))";
+    let code = code.replace("$deep", &format!("(call 0 {deeper})"));
+    let code = code.replace("$indirect", &format!("(call_indirect (param i32) {deeper} (i32.const 0))"));
+    let text = format!(
+        r#"(module (memory 1) (table funcref (elem 0))
+        (func (export "run") (param i32) (br_if 0 (i32.eqz (local.get 0))) {code}))"#
+    );
+    let module = wat::parse_str(text).expect("valid");
+    let mut guest = Guest::new(&in_module(&module).expect("it can be read").unwrap_or(module));
+    guest.looks.store(0, Ordering::Relaxed);
+    guest.call("run", [100, 0, 0]).expect("no trap");
+    guest.looks.load(Ordering::Relaxed)
+}
+
+const STORE: &str = "(i32.store (local.get 0) (local.get 0))";
+
+#[test]
+fn a_recursion_can_be_interrupted_while_it_unwinds_unless_that_is_quick() {
+    let entries = looks_in("$deep");
+    let cases = [
+        (format!("$deep {STORE}"), 100),
+        (format!("$indirect {STORE}"), 100),
+        (format!("$deep {}", "(drop (local.get 0))".repeat(100)), 100),
+        ("$deep (drop (memory.grow (i32.const 0)))".to_owned(), 100),
+        // A check that is passed by is none.
+        (format!("$deep (if (i32.const 0) (then (loop))) {STORE}"), 100),
+        (format!("$deep (if (i32.const 0) (then (loop)) (else {STORE}))"), 100),
+        (format!("(if (i32.const 1) (then $deep) (else (loop))) {STORE}"), 100),
+        (format!("$deep (block (br_if 0 (i32.const 1)) (loop)) {STORE}"), 100),
+        (format!("$deep (block (block (br_table 1 0 (i32.const 0))) (loop)) {STORE}"), 100),
+        (format!("(loop $deep {STORE} (br_if 0 (i32.const 0)))"), 200),
+        (format!("$deep {STORE} return (loop)"), 100),
+        // None is added where there is one, or little to do.
+        (format!("$deep (loop) {STORE}"), 100),
+        (format!("{STORE} $deep (drop (local.get 0))"), 0),
+    ];
+    for (code, more) in cases {
+        assert_eq!(looks_in(&code) - entries, more, "{code}");
+    }
+}
+
+#[test]
+fn a_long_row_can_be_interrupted() {
+    let entries = looks_in("");
+    let passed_by = STORE.repeat(100) + "(if (i32.const 0) (then (loop)))";
+    assert!(looks_in(&passed_by.repeat(100)) >= entries + 4);
+    assert_eq!(looks_in(&"(drop (memory.grow (i32.const 0)))".repeat(10)), entries + 9);
+    assert_eq!(looks_in(&STORE.repeat(1000)), entries);
+}
+
+#[test]
+fn checks_take_the_room_that_linkers_leave_in_calls() {
+    const PADDED: [u8; 5] = [0x80, 0x80, 0x80, 0x80, 0];
+    let lines = |call: &[u8]| {
+        let mut function = Function::new([]);
+        for _ in 0..10 {
+            function.instructions().i32_const(0).if_(BlockType::Empty).i32_const(0);
+            function.raw(call.iter().copied());
+            function.instructions().memory_grow(0).br_if(1).unreachable().end();
+        }
+        function.instructions().end();
+        let plain = wat::parse_str("(module (table 1 funcref) (memory 1) (func))").expect("valid");
+        let mut module = Module::new();
+        for (id, data) in sections(&plain).expect("it can be read") {
+            match id == SectionId::Code as u8 {
+                true => module.section(CodeSection::new().function(&function)),
+                false => module.section(&RawSection { id, data }),
+            };
+        }
+        module.section(&CustomSection { name: ".debug_line".into(), data: [].as_slice().into() });
+        let module = module.finish();
+        places(&changed(&module)).map(|after| Some(after) == places(&module))
+    };
+    assert_eq!(lines(&[&[CALL], &PADDED[..]].concat()), Some(true));
+    // `i32.const 0`, `call_indirect`.
+    assert_eq!(lines(&[&[0x41, 0, 0x11], &PADDED[..], &[0]].concat()), Some(true));
+    assert_eq!(lines(&[CALL, 0]), None);
+}
+
 /// Has debug information and so many functions. The first ones fill, make a call of `call_bytes`, and trap.
 fn with_lines(functions: u32, call_bytes: usize) -> Vec<u8> {
     let mut types = TypeSection::new();
