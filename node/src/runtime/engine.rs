@@ -18,9 +18,9 @@ use wasmtime::{
 use super::guest::Guest;
 use super::{adapt, offer, parts};
 
-/// Memory of a slot that is cleared and kept instead of given back to the kernel when its instance ends: most of
-/// what a small guest touches, and what makes a fresh instance per request half as expensive.
-const KEPT_MEMORY_BYTES: usize = 64 * 1024;
+/// Written pages of a slot that are set back and kept instead of given to the kernel when its instance ends: all that a small guest
+/// or a JavaScript engine writes for a request, and what makes a fresh instance for each half as expensive.
+const KEPT_MEMORY_BYTES: usize = 256 * 1024;
 /// The same for tables.
 const KEPT_TABLE_BYTES: usize = 4096;
 /// Tables of a live component on average: its own, and that of its shims.
