@@ -235,14 +235,13 @@ impl Runtime {
             Entry::Http(_) => None,
             Entry::Command(_) => Input::new(spec.standard),
         };
-        let (mut env, mut mounts) = (spec.env, spec.mounts);
+        let mut mounts = spec.mounts;
         // They stay as they are for the life of the container.
-        env.shrink_to_fit();
         mounts.shrink_to_fit();
         let grants = Arc::new(Grants {
             pod: spec.pod,
             args,
-            env,
+            env: spec.env.into(),
             mounts,
             memory_limit_bytes: spec.memory_limit_bytes,
             logs: spec.logs,

@@ -8,10 +8,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
-use wasmtime::component::{HasData, Resource, ResourceTable};
+use wasmtime::component::{HasData, Linker, Resource, ResourceTable};
 use wasmtime::{Engine, Store, UpdateDeadline};
 use wasmtime_wasi::filesystem::Descriptor;
-use wasmtime_wasi::p2::bindings::cli::environment;
 use wasmtime_wasi::p2::bindings::filesystem::preopens;
 use wasmtime_wasi::p3::bindings as p3;
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
@@ -21,6 +20,7 @@ use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 use super::background::Background;
 use super::console::Input;
 use super::descriptors::Quota;
+use super::engine::Abi;
 use super::files::{OpenFiles, OpenMounts};
 use super::filling::Filling;
 use super::held::HeldByHost;
@@ -76,7 +76,7 @@ pub enum Access {
 pub(super) struct Grants {
     pub(super) pod: PodIdentity,
     pub(super) args: Vec<String>,
-    pub(super) env: Vec<(String, String)>,
+    pub(super) env: Arc<[(String, String)]>,
     pub(super) mounts: Vec<Mount>,
     pub(super) open_mounts: OpenMounts,
     pub(super) memory_limit_bytes: Option<u64>,
@@ -147,7 +147,8 @@ impl Guest {
         wasi.max_random_size(RANDOM_BYTES);
         let mut table = ResourceTable::new();
         table.set_max_capacity(HANDLES);
-        let memory = MemoryLimit::new(grants.memory_limit_bytes, grants.meter.clone());
+        let mut memory = MemoryLimit::new(grants.memory_limit_bytes, grants.meter.clone());
+        memory.has_streams = Abi::of(engine) == Abi::Async;
         let outgoing = Outgoing::new(grants.clone());
         let (wasi, http) = (wasi.build(), WasiHttpCtx::new());
         let (open, senders) = (HashMap::new(), HashMap::new());
@@ -189,8 +190,8 @@ impl WasiView for Guest {
 
 impl WasiHttpView for Guest {
     fn http(&mut self) -> WasiHttpCtxView<'_> {
-        // Code without loops and calls of its own never gives way. Nothing can fail here, so the guest loses its handles, and the
-        // call that wants one is its trap.
+        // The thread that moves the epoch may be late, and a guest hands over megabytes in a millisecond. Nothing can fail here, so the
+        // guest loses its handles, and the call that wants one is its trap.
         if self.counted_at.elapsed() > UNCOUNTED && self.check_bounds().is_err() {
             self.table = ResourceTable::new();
             self.table.set_max_capacity(0);
@@ -221,32 +222,10 @@ impl p3::filesystem::preopens::Host for Guest {
     }
 }
 
-/// In the place of wasmtime's own, which wants a copy of the whole environment for every instance, asked for or
-/// not.
-impl environment::Host for Guest {
-    fn get_environment(&mut self) -> wasmtime::Result<Vec<(String, String)>> {
-        Ok(self.grants.env.clone())
-    }
-
-    fn get_arguments(&mut self) -> wasmtime::Result<Vec<String>> {
-        Ok(self.grants.args.clone())
-    }
-
-    fn initial_cwd(&mut self) -> wasmtime::Result<Option<String>> {
-        Ok(None)
-    }
-}
-
-impl p3::cli::environment::Host for Guest {
-    fn get_environment(&mut self) -> wasmtime::Result<Vec<(String, String)>> {
-        environment::Host::get_environment(self)
-    }
-
-    fn get_arguments(&mut self) -> wasmtime::Result<Vec<String>> {
-        environment::Host::get_arguments(self)
-    }
-
-    fn get_initial_cwd(&mut self) -> wasmtime::Result<Option<String>> {
-        environment::Host::initial_cwd(self)
-    }
+/// In the place of wasmtime's own of this version of WASI, which copies the whole environment for every instance and again for every
+/// call. The other functions stay: an instance has no folder to begin in.
+pub(super) fn add_environment(linker: &mut Linker<Guest>, version: &str) -> wasmtime::Result<()> {
+    let mut interface = linker.instance(&format!("wasi:cli/environment@{version}"))?;
+    interface.func_wrap("get-environment", |store, ()| Ok((store.data().grants.env.clone(),)))?;
+    interface.func_wrap("get-arguments", |store, ()| Ok((store.data().grants.args.clone(),)))
 }

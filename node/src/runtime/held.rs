@@ -17,6 +17,10 @@ use super::outgoing::{BODY_CHUNK_BYTES, BODY_CHUNKS};
 const ENTRY_BYTES: usize = 100;
 /// What is held for an instance at most, whatever it may have of its own.
 const HELD_BYTES_MAX: usize = 256 << 20;
+/// What may wait in a body that a guest writes.
+const BODY_BYTES: usize = BODY_CHUNKS * BODY_CHUNK_BYTES;
+/// Bodies up to this are an instance's own affair: they count as full, and most are nearly empty.
+const OWN_BODY_BYTES: usize = 8 * BODY_BYTES;
 
 /// Bytes, about.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,27 +34,42 @@ pub(super) struct HeldByHost {
 impl HeldByHost {
     /// Looks through all handles of an instance.
     pub(super) fn of(table: &mut ResourceTable) -> Self {
-        table.iter_mut().fold(Self::default(), |held, entry| held.and(entry))
+        let (mut headers, mut writers, mut unsent) = (0, 0, 0);
+        for entry in table.iter_mut() {
+            headers += head_size(entry);
+            writers += usize::from(entry.is::<HostOutgoingBody>());
+            unsent += usize::from(has_body(entry));
+        }
+        // A body stays with its request when its writer is gone, and the other way round. Mostly they are the same ones.
+        Self { headers, bodies: writers.max(unsent) * BODY_BYTES }
     }
 
-    fn and(mut self, entry: &dyn Any) -> Self {
-        let headers = None
-            .or_else(|| entry.downcast_ref::<FieldMap>())
-            .or_else(|| Some(&entry.downcast_ref::<HostOutgoingRequest>()?.headers))
-            .or_else(|| Some(&entry.downcast_ref::<HostOutgoingResponse>()?.headers))
-            .or_else(|| Some(&entry.downcast_ref::<p3::Request>()?.headers))
-            .or_else(|| Some(&entry.downcast_ref::<p3::Response>()?.headers));
-        self.headers += headers.map_or(0, |headers| size(headers)) + first_line_size(entry);
-        if entry.is::<HostOutgoingBody>() {
-            self.bodies += BODY_CHUNKS * BODY_CHUNK_BYTES;
-        }
-        self
+    /// What counts against the limit of memory.
+    pub(super) fn counted(self) -> usize {
+        self.headers + self.bodies.saturating_sub(OWN_BODY_BYTES)
     }
 
     /// Whether the host holds more than it would for anybody.
     pub(super) fn is_too_much(self) -> bool {
         self.headers.saturating_add(self.bodies) > HELD_BYTES_MAX
     }
+}
+
+/// Of a request, a response or a set of headers; 0 of anything else.
+fn head_size(entry: &dyn Any) -> usize {
+    let headers = None
+        .or_else(|| entry.downcast_ref::<FieldMap>())
+        .or_else(|| Some(&entry.downcast_ref::<HostOutgoingRequest>()?.headers))
+        .or_else(|| Some(&entry.downcast_ref::<HostOutgoingResponse>()?.headers))
+        .or_else(|| Some(&entry.downcast_ref::<p3::Request>()?.headers))
+        .or_else(|| Some(&entry.downcast_ref::<p3::Response>()?.headers));
+    headers.map_or(0, |headers| size(headers)) + first_line_size(entry)
+}
+
+/// Whether it is a request or a response that has not been sent, with a body.
+fn has_body(entry: &dyn Any) -> bool {
+    entry.downcast_ref::<HostOutgoingRequest>().is_some_and(|request| request.body.is_some())
+        || entry.downcast_ref::<HostOutgoingResponse>().is_some_and(|response| response.body.is_some())
 }
 
 /// Of a request that is being made; 0 of anything else.

@@ -8,7 +8,8 @@
 //!
 //! This is also where an instance is found to be *unwieldy*: two of its memories are large. The engine copies a string from one
 //! part of a composed component to another in one go, and nothing can interrupt that. Such a string is no longer than the smaller
-//! of the two memories, so the instance gives way before the second one becomes large, and goes on in the background.
+//! of the two memories, so the instance gives way before the second one becomes large, and goes on in the background. The same holds
+//! for one huge memory of an instance that can make streams: it may write to one of them what it reads from it.
 
 mod growth;
 mod written;
@@ -26,8 +27,10 @@ use super::meter::{Counted, Meter};
 
 /// A memory beyond this is large: as much as a guest may hand to the host in one call.
 const LARGE_BYTES: usize = 16 << 20;
-/// Headers up to this are an instance's own affair: they cannot wait for room, and no request shall fail for want of a few bytes.
-const OWN_HEADER_BYTES: usize = 64 << 10;
+/// One beyond this is too large to copy half of it to the other half where others wait. Interpreters begin with less.
+const HUGE_BYTES: usize = 64 << 20;
+/// What the host holds up to this is an instance's own affair: that cannot wait for room, and no request shall fail for want of a few bytes.
+const OWN_HELD_BYTES: usize = 64 << 10;
 
 /// Counts what the instance's linear memories and tables take, with what the host holds for it, and refuses what is beyond
 /// the limit.
@@ -45,7 +48,8 @@ pub(super) struct MemoryLimit {
     refused: bool,
     /// How often a memory was let become large.
     large_memories: u32,
-    /// From the second time on.
+    /// Whether its engine has streams.
+    pub(super) has_streams: bool,
     unwieldy: Option<Counted>,
 }
 
@@ -62,6 +66,7 @@ impl MemoryLimit {
             held_bytes: 0,
             refused: false,
             large_memories: 0,
+            has_streams: false,
             unwieldy: None,
         }
     }
@@ -83,14 +88,15 @@ impl MemoryLimit {
 
     /// Counts what the host holds for the instance now. False if that is more than it may have.
     pub(super) fn hold(&mut self, held: HeldByHost) -> bool {
-        let [before, now] = [self.held_bytes, held.headers].map(shared_part);
-        let fits = self.used_bytes.saturating_add(held.headers) <= self.limit_bytes
+        let bytes = held.counted();
+        let [before, now] = [self.held_bytes, bytes].map(shared_part);
+        let fits = self.used_bytes.saturating_add(bytes) <= self.limit_bytes
             && !held.is_too_much()
             && (now <= before || self.meter.growth.try_add(now - before, self.limit_bytes, self.first_bytes));
         if fits {
             self.meter.growth.give_back(before.saturating_sub(now));
-            self.meter.memory.shrink(std::mem::replace(&mut self.held_bytes, held.headers));
-            self.meter.memory.grow(held.headers);
+            self.meter.memory.shrink(std::mem::replace(&mut self.held_bytes, bytes));
+            self.meter.memory.grow(bytes);
         }
         self.refused |= !fits;
         fits
@@ -110,11 +116,12 @@ impl MemoryLimit {
         if fits && !is_possible {
             return false;
         }
+        let (own, written) = (self.grown_bytes(), self.written.as_deref());
         // An allocator that is refused asks again, for less: it has waited once.
         let is_granted = fits
             && (is_first
                 || growth.try_add(by_bytes, limit, first)
-                || (!self.refused && Box::pin(growth.add(by_bytes, limit, first, self.grown_bytes())).await));
+                || (!self.refused && Box::pin(growth.add(by_bytes, limit, first, own, written)).await));
         if is_granted {
             self.used_bytes += by_bytes;
             self.first_bytes += if is_first { by_bytes } else { 0 };
@@ -128,9 +135,9 @@ impl MemoryLimit {
     }
 }
 
-/// What counts of so many bytes of headers for the whole container.
-fn shared_part(header_bytes: usize) -> usize {
-    header_bytes.saturating_sub(OWN_HEADER_BYTES)
+/// What counts of so many bytes that the host holds for the whole container.
+fn shared_part(held_bytes: usize) -> usize {
+    held_bytes.saturating_sub(OWN_HELD_BYTES)
 }
 
 impl Drop for MemoryLimit {
@@ -150,13 +157,11 @@ impl ResourceLimiterAsync for MemoryLimit {
     ) -> wasmtime::Result<bool> {
         let is_possible = desired <= maximum.unwrap_or(MEMORY_BYTES).min(MEMORY_BYTES);
         let is_granted = self.grow(desired.saturating_sub(current), current == 0, is_possible).await;
-        let becomes_large = current <= LARGE_BYTES && LARGE_BYTES < desired;
-        if is_granted && becomes_large {
-            self.large_memories += 1;
-            if self.large_memories == 2 {
-                self.unwieldy = Some(Counted::begin(&self.meter, |meter| &meter.unwieldy).0);
-                tokio::task::yield_now().await;
-            }
+        let passes = |bytes| is_granted && current <= bytes && bytes < desired;
+        self.large_memories += u32::from(passes(LARGE_BYTES));
+        if self.unwieldy.is_none() && (self.large_memories >= 2 || (self.has_streams && passes(HUGE_BYTES))) {
+            self.unwieldy = Some(Counted::begin(&self.meter, |meter| &meter.unwieldy).0);
+            tokio::task::yield_now().await;
         }
         Ok(is_granted)
     }
@@ -222,8 +227,8 @@ mod tests {
         let meter = Arc::<Meter>::default();
         let [mut first, mut second] = [(); 2].map(|()| MemoryLimit::new(Some(1 << 20), meter.clone()));
         let held = |headers| HeldByHost { headers, ..HeldByHost::default() };
-        assert!(first.hold(held(1 << 20)) && second.hold(held(2 * OWN_HEADER_BYTES)));
-        assert!(!second.hold(held(2 * OWN_HEADER_BYTES + 1)));
+        assert!(first.hold(held(1 << 20)) && second.hold(held(2 * OWN_HELD_BYTES)));
+        assert!(!second.hold(held(2 * OWN_HELD_BYTES + 1)));
         assert!(first.hold(held(0)) && second.hold(held(1 << 20)));
     }
 

@@ -1,15 +1,15 @@
 //! The linker behind what this node offers to components (`isopod_spec::component::OFFERS`); a test compares the two.
 
+use isopod_spec::component::{WASI_VERSION, WASI3_VERSION};
 use wasmtime::Engine;
 use wasmtime::component::Linker;
-use wasmtime_wasi::p2::bindings::cli::environment;
 use wasmtime_wasi::p2::bindings::filesystem::preopens;
 use wasmtime_wasi::p2::bindings::sockets::ip_name_lookup;
 use wasmtime_wasi::p3::bindings as p3;
 use wasmtime_wasi_config::WasiConfig;
 
 use super::engine::Abi;
-use super::guest::{Guest, HasGuest};
+use super::guest::{Guest, HasGuest, add_environment};
 use super::{excuses, files, sockets};
 
 /// The linker behind [`OFFERS`], with WASI 0.3 if the engine can run that.
@@ -31,7 +31,7 @@ pub(super) fn linker(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
 fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     wasmtime_wasi::p2::add_to_linker_async(linker)?;
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(linker)?;
-    environment::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
+    add_environment(linker, WASI_VERSION)?;
     preopens::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
     ip_name_lookup::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
     files::add_preview_2(linker)?;
@@ -41,7 +41,7 @@ fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
 fn add_preview_3(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     wasmtime_wasi::p3::add_to_linker(linker)?;
     wasmtime_wasi_http::p3::add_to_linker(linker)?;
-    p3::cli::environment::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
+    add_environment(linker, WASI3_VERSION)?;
     p3::filesystem::preopens::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
     p3::sockets::ip_name_lookup::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
     excuses::add_to_linker(linker)?;

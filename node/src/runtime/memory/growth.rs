@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 
+use super::written::Written;
 use crate::runtime::commons::WAIT;
 
 /// The account of one container, in bytes.
@@ -17,7 +18,9 @@ pub(in crate::runtime) struct Growth {
     stuck: AtomicUsize,
     /// Of the memory that they began with.
     written: AtomicUsize,
-    /// Whether that is large enough to be looked at.
+    /// The part of that of instances that wait.
+    pub(super) stuck_written: AtomicUsize,
+    /// Whether what they began with is large enough to be looked at.
     pub(super) begins_large: AtomicBool,
     freed: Notify,
 }
@@ -31,11 +34,20 @@ impl Growth {
         self.all.fetch_update(Ordering::SeqCst, Ordering::SeqCst, added).is_ok()
     }
 
-    /// The same for an instance that has `own`, which waits for others to end. False after [`WAIT`], and at once if it would wait for
-    /// those that wait themselves. Cancel-safe.
-    pub(super) async fn add(&self, bytes: usize, limit: usize, first: usize, own: usize) -> bool {
+    /// The same for an instance that has `own` and what it has `written`, which waits for others to end. False after [`WAIT`], and at
+    /// once if it would wait for those that wait themselves. Cancel-safe.
+    pub(super) async fn add(
+        &self,
+        bytes: usize,
+        limit: usize,
+        first: usize,
+        own: usize,
+        written: Option<&Written>,
+    ) -> bool {
         let stuck = self.stuck.fetch_add(own, Ordering::SeqCst) + own;
         let _stuck = Stuck(&self.stuck, own);
+        let _waiting = written.map(Written::waiting);
+        let room = limit.saturating_sub(first.max(self.stuck_written.load(Ordering::SeqCst)));
         let added = async {
             loop {
                 let freed = self.freed.notified();
@@ -45,7 +57,7 @@ impl Growth {
                 freed.await;
             }
         };
-        stuck.saturating_add(bytes) <= limit - first && tokio::time::timeout(WAIT, added).await.is_ok()
+        stuck.saturating_add(bytes) <= room && tokio::time::timeout(WAIT, added).await.is_ok()
     }
 
     /// Adds what has been written already. False if the container is beyond `limit` with it.

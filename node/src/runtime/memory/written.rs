@@ -7,7 +7,8 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::task::Poll;
 
 use nix::sys::resource::{UsageWho, getrusage};
@@ -33,12 +34,17 @@ pub(in crate::runtime) struct Written {
     touched: AtomicUsize,
     /// What its container has been told of.
     told: AtomicUsize,
+    /// Whether it waits for room to grow.
+    waits: AtomicBool,
 }
+
+/// An instance that waits: what it has written does not come back by itself.
+pub(super) struct Waiting<'a>(&'a Written);
 
 impl Written {
     pub(super) fn new(meter: Arc<Meter>, limit: usize) -> Self {
         let [first, grown, touched, told] = [0; 4].map(AtomicUsize::new);
-        Self { meter, limit, first, grown, touched, told }
+        Self { meter, limit, first, grown, touched, told, waits: AtomicBool::new(false) }
     }
 
     /// Notes the size of the instance.
@@ -77,12 +83,23 @@ impl Written {
         0 < own && own < all && all > self.limit / 4 * 3
     }
 
+    /// Counts it among those that wait, until that is dropped.
+    pub(super) fn waiting(&self) -> Waiting<'_> {
+        self.waits.store(true, Relaxed);
+        self.meter.growth.stuck_written.fetch_add(self.told.load(Relaxed), SeqCst);
+        Waiting(self)
+    }
+
     /// False if the container has no room for it. What the instance has grown by is counted already, written or not.
     fn touch(&self, bytes: usize) -> bool {
         let touched = self.touched.fetch_add(bytes, Relaxed) + bytes;
         let of_first = touched.saturating_sub(self.grown.load(Relaxed)).min(self.first.load(Relaxed));
         let counts = of_first.saturating_sub(OWN_BYTES);
         let more = counts.saturating_sub(self.told.fetch_max(counts, Relaxed));
+        // The turn in which it began to wait is counted afterwards.
+        if self.waits.load(Relaxed) {
+            self.meter.growth.stuck_written.fetch_add(more, SeqCst);
+        }
         more == 0 || self.meter.growth.write(more, self.limit)
     }
 }
@@ -90,6 +107,13 @@ impl Written {
 impl Drop for Written {
     fn drop(&mut self) {
         self.meter.growth.forget_written(*self.told.get_mut());
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.waits.store(false, Relaxed);
+        self.0.meter.growth.stuck_written.fetch_sub(self.0.told.load(Relaxed), SeqCst);
     }
 }
 
@@ -102,6 +126,8 @@ fn faults() -> usize {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
 
     const MIB: usize = 1 << 20;
@@ -140,6 +166,20 @@ mod tests {
         assert!(first.touch(20 * MIB) && second.touch(12 * MIB));
         let grows = |bytes| first.meter.growth.try_add(bytes, first.limit, 20 * MIB);
         assert!(grows(4 * MIB) && !grows(1));
+    }
+
+    #[tokio::test]
+    async fn instances_do_not_wait_for_what_those_have_written_that_wait() {
+        let [first, second] = instances();
+        let (growth, limit) = (&first.meter.growth, first.limit);
+        assert!(first.touch(16 * MIB) && second.touch(18 * MIB));
+        let mut more = Box::pin(growth.add(6 * MIB, limit, 20 * MIB, 0, Some(&first)));
+        assert!((&mut more).now_or_never().is_none());
+        assert!(first.touch(2 * MIB), "in the turn in which it began to wait");
+        assert_eq!(growth.add(MIB, limit, 20 * MIB, 0, Some(&second)).now_or_never(), Some(false));
+        drop(second);
+        assert!(more.await);
+        assert_eq!(growth.stuck_written.load(SeqCst), 0);
     }
 
     #[test]

@@ -87,10 +87,20 @@ fn what_nothing_counts_cannot_be_compiled() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_host_keeps_little_of_an_error_that_a_guest_writes() {
+    write_futures("run").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn trailers_that_nobody_reads_give_their_handle_back() {
+    write_futures("unread").await;
+}
+
+/// Fails unless this `entry` of `excuses.wat` ends well, with requests and with responses.
+async fn write_futures(entry: &str) {
     let options = [r#"(param "options" (option (own $options)))"#, "i32 i32", "(i32.const 0) (i32.const 0)"];
     for (kind, [options, slots, none]) in [("request", options), ("response", [""; 3])] {
         let text = include_str!("excuses.wat").replace("KEPT", &excuses::TEXT_BYTES.to_string());
-        let text = text.replace("MESSAGE", kind).replace("OPTIONS", options);
+        let text = text.replace("MESSAGE", kind).replace("OPTIONS", options).replace("ENTRY", entry);
         let (code, _, message) = end_within_16_mib(&text.replace("SLOTS", slots).replace("NONE", none)).await;
         assert_eq!(code, 0, "{kind}: {message}");
     }

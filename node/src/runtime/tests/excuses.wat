@@ -1,5 +1,6 @@
 ;; A command of WASI 0.3 that writes an error with a text of 1 MiB into both futures that it hands over with a MESSAGE, and reads
 ;; them back. It traps unless each text is then KEPT bytes long. The test fills in the words in capitals.
+;; With another ENTRY than `run` it writes trailers that nobody reads.
 (component
   (import "wasi:http/types@0.3.0" (instance $http
     (export "fields" (type $fields (sub resource)))
@@ -50,6 +51,7 @@
   (core func $trailers (canon future.new $trailers))
   (core func $write-trailers (canon future.write $trailers async (memory $memory)))
   (core func $read-trailers (canon future.read $trailers async (memory $memory) (realloc $realloc)))
+  (core func $drop-trailers (canon future.drop-readable $trailers))
   (core func $outcome (canon future.new $outcome))
   (core func $write-outcome (canon future.write $outcome async (memory $memory)))
   (core func $read-outcome (canon future.read $outcome async (memory $memory) (realloc $realloc)))
@@ -65,6 +67,7 @@
     (import "" "trailers" (func $trailers (result i64)))
     (import "" "write-trailers" (func $write-trailers (param i32 i32) (result i32)))
     (import "" "read-trailers" (func $read-trailers (param i32 i32) (result i32)))
+    (import "" "drop-trailers" (func $drop-trailers (param i32)))
     (import "" "outcome" (func $outcome (result i64)))
     (import "" "write-outcome" (func $write-outcome (param i32 i32) (result i32)))
     (import "" "read-outcome" (func $read-outcome (param i32 i32) (result i32)))
@@ -81,11 +84,27 @@
       (if (i32.ne (i32.load (i32.const 152)) (i32.const KEPT)) (then unreachable))
       (i32.store (i32.const 152) (i32.const 0)))
     ;; The ends of its futures are at 64 and 72, what `new` returns at 80, what `consume-body` does at 88.
-    (func (export "run") (result i32)
+    (func $hand-over
       (i64.store (i32.const 64) (call $trailers))
       (i64.store (i32.const 72) (call $outcome))
       (call $new (call $fields) (i32.const 0) (i32.const 0) (i32.load (i32.const 64)) NONE (i32.const 80))
-      (call $consume (i32.load (i32.const 80)) (i32.load (i32.const 72)) (i32.const 88))
+      (call $consume (i32.load (i32.const 80)) (i32.load (i32.const 72)) (i32.const 88)))
+    ;; Takes all but a hundred of the 10,000 handles that an instance may have, then writes 200 sets of trailers.
+    ;; At 192: ok(some(the fields at 204)).
+    (func (export "unread") (result i32) (local $count i32)
+      (loop $more
+        (drop (call $fields))
+        (br_if $more (i32.lt_u (local.tee $count (i32.add (local.get $count) (i32.const 1))) (i32.const 9900))))
+      (i32.store (i32.const 200) (i32.const 1))
+      (loop $more
+        (call $hand-over)
+        (call $drop-trailers (i32.load (i32.const 92)))
+        (i32.store (i32.const 204) (call $fields))
+        (drop (call $write-trailers (i32.load (i32.const 68)) (i32.const 192)))
+        (br_if $more (i32.lt_u (local.tee $count (i32.add (local.get $count) (i32.const 1))) (i32.const 10100))))
+      (i32.const 0))
+    (func (export "run") (result i32)
+      (call $hand-over)
       (drop (call $write-trailers (i32.load (i32.const 68)) (i32.const 0)))
       (drop (call $write-outcome (i32.load (i32.const 76)) (i32.const 0)))
       (call $check (i32.load (i32.const 84)) (call $read-outcome (i32.load (i32.const 84)) (i32.const 128)))
@@ -96,7 +115,8 @@
     (export "consume" (func $consume)) (export "trailers" (func $trailers)) (export "outcome" (func $outcome))
     (export "write-trailers" (func $write-trailers)) (export "read-trailers" (func $read-trailers))
     (export "write-outcome" (func $write-outcome)) (export "read-outcome" (func $read-outcome))
+    (export "drop-trailers" (func $drop-trailers))
     (export "set" (func $set)) (export "join" (func $join)) (export "wait" (func $wait))))))
-  (func $run async (result (result)) (canon lift (core func $main "run")))
+  (func $run async (result (result)) (canon lift (core func $main "ENTRY")))
   (instance $command (export "run" (func $run)))
   (export "wasi:cli/run@0.3.0" (instance $command)))

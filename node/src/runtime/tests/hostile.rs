@@ -87,7 +87,7 @@ async fn growth_that_fails_takes_nothing_off_the_account() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_host_holds_is_counted_though_the_guest_never_gives_way() {
+async fn what_the_host_holds_is_counted_though_the_guest_has_no_loop() {
     // A new request, whose method is 1 MiB long; 300 times without a loop.
     let hand_over =
         "(drop (call $name (call $request (call $fields)) (i32.const 9) (i32.const 0) (i32.const 0x100000)))";
@@ -171,6 +171,89 @@ pub(super) async fn end_within_16_mib(text: &str) -> (i32, Reason, String) {
     let change =
         |spec: &mut ContainerSpec| (spec.artifact, spec.memory_limit_bytes) = (artifact, Some(16 << 20));
     end(&node.start("tool", change).await).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bodies_that_wait_in_requests_count_against_the_limit_of_memory() {
+    // Keeps so many requests whose bodies it has let go of, and then takes its time.
+    let keeping = |count: u32| {
+        format!(
+            r#"(component
+            (import "wasi:http/types@0.2.12" (instance $http
+              (export "fields" (type $fields (sub resource)))
+              (export "outgoing-request" (type $request (sub resource)))
+              (export "outgoing-body" (type $body (sub resource)))
+              (export "[constructor]fields" (func (result (own $fields))))
+              (export "[constructor]outgoing-request" (func (param "headers" (own $fields)) (result (own $request))))
+              (export "[method]outgoing-request.body" (func (param "self" (borrow $request)) (result (result (own $body)))))))
+            (alias export $http "outgoing-body" (type $body))
+            (core module $memory (memory (export "memory") 1))
+            (core instance $memory (instantiate $memory))
+            (alias core export $memory "memory" (core memory $bytes))
+            (core func $fields (canon lower (func $http "[constructor]fields")))
+            (core func $request (canon lower (func $http "[constructor]outgoing-request")))
+            (core func $body (canon lower (func $http "[method]outgoing-request.body") (memory $bytes)))
+            (core func $drop (canon resource.drop $body))
+            (core module $main
+              (import "" "memory" (memory 1))
+              (import "" "fields" (func $fields (result i32)))
+              (import "" "request" (func $request (param i32) (result i32)))
+              (import "" "body" (func $body (param i32 i32)))
+              (import "" "drop" (func $drop (param i32)))
+              (func (export "run") (result i32) (local $rounds i32)
+                (loop $again
+                  (if (i32.lt_u (local.get $rounds) (i32.const {count})) (then
+                    (call $body (call $request (call $fields)) (i32.const 0))
+                    (call $drop (i32.load (i32.const 4)))))
+                  (br_if $again (i32.lt_u (local.tee $rounds (i32.add (local.get $rounds) (i32.const 1))) (i32.const 0x40000000))))
+                (i32.const 0)))
+            (core instance $main (instantiate $main (with "" (instance (export "memory" (memory $bytes))
+              (export "fields" (func $fields)) (export "request" (func $request)) (export "body" (func $body))
+              (export "drop" (func $drop))))))
+            (func $run (result (result)) (canon lift (core func $main "run")))
+            (instance $command (export "run" (func $run)))
+            (export "wasi:cli/run@0.2.12" (instance $command)))"#
+        )
+    };
+    for (count, expected) in [(60, (0, Reason::Completed)), (80, (137, Reason::OomKilled))] {
+        let (code, reason, message) = end_within_16_mib(&keeping(count)).await;
+        assert_eq!((code, reason), expected, "{count}: {message}");
+    }
+}
+
+/// The test's one thread is the one that serves.
+#[tokio::test]
+async fn a_long_stream_from_a_guest_to_itself_is_not_copied_by_a_thread_that_serves() {
+    // 128 MiB from one half of its memory to the other.
+    let text = r#"(component
+        (type $bytes (stream u8))
+        (core module $memory (memory (export "memory") 4096))
+        (core instance $memory (instantiate $memory))
+        (alias core export $memory "memory" (core memory $all))
+        (core func $new (canon stream.new $bytes))
+        (core func $read (canon stream.read $bytes async (memory $all)))
+        (core func $write (canon stream.write $bytes async (memory $all)))
+        (core module $main
+          (import "" "new" (func $new (result i64)))
+          (import "" "read" (func $read (param i32 i32 i32) (result i32)))
+          (import "" "write" (func $write (param i32 i32 i32) (result i32)))
+          (func (export "run") (result i32) (local $ends i64)
+            (drop (call $read (i32.wrap_i64 (local.tee $ends (call $new))) (i32.const 0) (i32.const 0x8000000)))
+            (i32.ne (i32.const 0x80000000) (call $write (i32.wrap_i64 (i64.shr_u (local.get $ends) (i64.const 32)))
+              (i32.const 0x8000000) (i32.const 0x8000000)))))
+        (core instance $main (instantiate $main (with "" (instance
+          (export "new" (func $new)) (export "read" (func $read)) (export "write" (func $write))))))
+        (func $run (result (result)) (canon lift (core func $main "run")))
+        (instance $command (export "run" (func $run)))
+        (export "wasi:cli/run@0.2.12" (instance $command)))"#;
+    let (node, bytes) = (Node::new(), wat::parse_str(text).unwrap());
+    let artifact = node.runtime.prepare(digest::Digest::of(&bytes).as_str(), bytes.into()).await.unwrap();
+    let serving = cpu::Stopwatch::exact();
+    let container = node.start("tool", |spec| spec.artifact = artifact).await;
+    let (code, _, message) = end(&container).await;
+    assert_eq!(code, 0, "{message}");
+    let (here, in_all) = (serving.worked(), container.meter().counts().cpu);
+    assert!(here < in_all / 2, "{here:?} of {in_all:?}");
 }
 
 /// The test's one thread is the one that serves.

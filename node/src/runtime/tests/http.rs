@@ -285,7 +285,8 @@ async fn a_folder_may_be_filled_when_a_guest_first_looks_for_it() {
     };
     let container = node.start("unruly", |spec| spec.mounts = vec![mount]).await;
     assert_eq!(times.load(Ordering::Relaxed), 0);
-    assert!(matches!(get(&container, "/read?/late/token").await, Err(CallError::Trap(_))));
+    let Err(CallError::Trap(why)) = get(&container, "/read?/late/token").await else { panic!("it traps") };
+    assert!(why.starts_with("not yet"), "{why}");
     for _ in 0..2 {
         assert_eq!(text(get(&container, "/read?/late/token").await.unwrap()).await, "secret");
     }
