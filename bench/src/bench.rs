@@ -45,3 +45,49 @@ impl Bench {
         ))
     }
 }
+
+/// The time of all processors since the machine began, in clock ticks (proc_stat(5)).
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Ticks {
+    all: u64,
+    /// In which the host of a virtual machine ran something else, though this one had work.
+    stolen: u64,
+}
+
+impl Ticks {
+    /// Both are 0 where the kernel does not say.
+    pub(crate) fn now() -> Ticks {
+        Ticks::of(&std::fs::read_to_string("/proc/stat").unwrap_or_default())
+    }
+
+    fn of(stat: &str) -> Ticks {
+        // What comes after the eighth column is part of the first two.
+        let columns = stat.split_whitespace().skip(1).take(8);
+        let ticks: Vec<u64> = columns.map_while(|ticks| ticks.parse().ok()).collect();
+        Ticks { all: ticks.iter().sum(), stolen: ticks.get(7).copied().unwrap_or(0) }
+    }
+
+    /// A line on what the host took meanwhile, if anything: with 1 % and more a p99 may be the host's.
+    pub(crate) fn stolen_since(&self) -> String {
+        let now = Ticks::now();
+        match now.stolen.saturating_sub(self.stolen) {
+            0 => String::new(),
+            stolen => {
+                let percent = 100.0 * stolen as f64 / now.all.saturating_sub(self.all) as f64;
+                format!("\nthe machine's host took {} % of the processors' time (steal)\n", number(percent))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steal_is_the_eighth_column() {
+        let stat = "cpu  100 20 30 400 5 0 5 40 70 0\ncpu0 1 2 3 4 5 6 7 8 9 0\n";
+        assert_eq!(Ticks::of(stat), Ticks { all: 600, stolen: 40 });
+        assert_eq!(Ticks::of(""), Ticks::default());
+    }
+}

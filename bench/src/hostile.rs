@@ -19,7 +19,9 @@ use crate::process;
 use crate::workload;
 
 const HOSTILE: &[u8] = include_bytes!("../../tests/guests/unruly/unruly.wasm");
-const ATTACKS: [Attack; 20] = [
+const ATTACKS: [Attack; 21] = [
+    // What this one seems to cost is the machine's own unrest.
+    Attack { at_a_time: 0, ..Attack::new("a neighbour that does nothing", "/") },
     Attack::new("endless loops", "/spin"),
     Attack { at_a_time: 400, ..Attack::new("a crowd of endless loops", "/spin") },
     Attack::new("loops that give way after each long turn", "/stutter?1500,1"),

@@ -40,7 +40,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::{Parser, Subcommand};
 
-use crate::bench::Bench;
+use crate::bench::{Bench, Ticks};
 use crate::figure::{Figure, table};
 
 /// As the binary under test has it, so that the plain host is no weaker for its allocator.
@@ -130,6 +130,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
     }
     let bench = Bench::new(cli.dir)?;
     say(&bench.machine().await?)?;
+    let before = Ticks::now();
     let figures = match what {
         Measurement::Start => start::run(&bench).await?,
         Measurement::Api(kubernetes) => api::run(&bench, &kubernetes).await?,
@@ -149,13 +150,13 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
             unreachable!("handled above")
         }
     };
-    say(&table(&figures))
+    say(&(table(&figures) + &before.stolen_since()))
 }
 
 /// Runs everything, also when a part fails, and prints one table of what could be measured.
 async fn all(bench: &Bench) -> anyhow::Result<()> {
     let mut figures: Vec<Figure> = Vec::new();
-    let mut failed = Vec::new();
+    let (mut failed, before) = (Vec::new(), Ticks::now());
     for part in ["start", "api", "crowd", "scheduler", "pods", "density", "serve", "in-process"] {
         eprintln!("measuring {part} …");
         let outcome = match part {
@@ -176,7 +177,7 @@ async fn all(bench: &Bench) -> anyhow::Result<()> {
             }
         }
     }
-    say(&table(&figures))?;
+    say(&(table(&figures) + &before.stolen_since()))?;
     anyhow::ensure!(failed.is_empty(), "could not measure {}", failed.join(", "));
     Ok(())
 }
