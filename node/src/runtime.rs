@@ -20,6 +20,7 @@ mod digest;
 mod engine;
 mod excuses;
 mod failure;
+mod fields;
 mod files;
 mod filling;
 mod guest;

@@ -21,6 +21,8 @@ use super::{adapt, offer, parts};
 /// Written pages of a slot that are set back and kept instead of given to the kernel when its instance ends: all that a small guest
 /// or a JavaScript engine writes for a request, and what makes a fresh instance for each half as expensive.
 const KEPT_MEMORY_BYTES: usize = 256 * 1024;
+/// The same where the kernel cannot tell which pages were written (before Linux 6.7): all of these are set back every time.
+const BLINDLY_KEPT_BYTES: usize = 64 * 1024;
 /// The same for tables.
 const KEPT_TABLE_BYTES: usize = 4096;
 /// Tables of a live component on average: its own, and that of its shims.
@@ -179,6 +181,7 @@ pub(super) fn weight(component: &Component) -> u32 {
 
 /// An engine with room for so many live instances.
 fn engine(abi: Abi, live_instances: u32) -> wasmtime::Result<Engine> {
+    let sees_writes = PoolingAllocationConfig::is_pagemap_scan_available();
     let mut pool = PoolingAllocationConfig::new();
     pool.total_component_instances(live_instances)
         .total_core_instances(live_instances.saturating_mul(CORE_INSTANCES_MAX))
@@ -194,7 +197,7 @@ fn engine(abi: Abi, live_instances: u32) -> wasmtime::Result<Engine> {
         .max_core_instance_size(INSTANCE_BYTES)
         .max_memory_size(MEMORY_BYTES)
         .table_elements(TABLE_ELEMENTS)
-        .linear_memory_keep_resident(KEPT_MEMORY_BYTES)
+        .linear_memory_keep_resident(if sees_writes { KEPT_MEMORY_BYTES } else { BLINDLY_KEPT_BYTES })
         .table_keep_resident(KEPT_TABLE_BYTES)
         .pagemap_scan(Enabled::Auto);
     let mut config = Config::new();

@@ -21,6 +21,7 @@ use super::background::Background;
 use super::console::Input;
 use super::descriptors::Quota;
 use super::engine::Abi;
+use super::fields::FIELDS_BYTES;
 use super::files::{OpenFiles, OpenMounts};
 use super::filling::Filling;
 use super::held::HeldByHost;
@@ -150,7 +151,8 @@ impl Guest {
         let mut memory = MemoryLimit::new(grants.memory_limit_bytes, grants.meter.clone());
         memory.has_streams = Abi::of(engine) == Abi::Async;
         let outgoing = Outgoing::new(grants.clone());
-        let (wasi, http) = (wasi.build(), WasiHttpCtx::new());
+        let (wasi, mut http) = (wasi.build(), WasiHttpCtx::new());
+        http.set_field_size_limit(FIELDS_BYTES);
         let (open, senders) = (HashMap::new(), HashMap::new());
         let files = OpenFiles::default();
         let counted_at = Instant::now();

@@ -11,14 +11,15 @@ use wasmtime_wasi_http::p2::body::HostOutgoingBody;
 use wasmtime_wasi_http::p2::types::{HostOutgoingRequest, HostOutgoingResponse};
 use wasmtime_wasi_http::p3;
 
+use super::fields::FIELDS_BYTES;
 use super::outgoing::{BODY_CHUNK_BYTES, BODY_CHUNKS};
 
 /// What an entry of a map of headers takes beside its name and value.
 const ENTRY_BYTES: usize = 100;
 /// What is held for an instance at most, whatever it may have of its own.
 const HELD_BYTES_MAX: usize = 256 << 20;
-/// What may wait in a body that a guest writes.
-const BODY_BYTES: usize = BODY_CHUNKS * BODY_CHUNK_BYTES;
+/// What may wait in a body that a guest writes: its chunks, one for which wasmtime keeps a place besides, and its trailers.
+const BODY_BYTES: usize = (BODY_CHUNKS + 1) * BODY_CHUNK_BYTES + FIELDS_BYTES;
 /// Bodies up to this are an instance's own affair: they count as full, and most are nearly empty.
 const OWN_BODY_BYTES: usize = 8 * BODY_BYTES;
 
@@ -89,7 +90,10 @@ fn first_line_size(entry: &dyn Any) -> usize {
 
 /// What they take in memory, about.
 pub(super) fn size(headers: &HeaderMap) -> usize {
-    headers.iter().map(|(name, value)| name.as_str().len() + value.len() + ENTRY_BYTES).sum()
+    let texts: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    // The room for names that it has had stays.
+    let entries = headers.len() + headers.capacity().saturating_sub(headers.keys_len());
+    texts + entries * ENTRY_BYTES
 }
 
 #[cfg(test)]
@@ -98,8 +102,11 @@ mod tests {
 
     #[test]
     fn headers_count_with_what_they_hold() {
-        let headers = HeaderMap::from_iter([(http::header::HOST, "abc".parse().unwrap())]);
-        assert_eq!(size(&headers), 4 + 3 + ENTRY_BYTES);
+        let mut headers = HeaderMap::from_iter([(http::header::HOST, "abc".parse().unwrap())]);
+        let room = headers.capacity() * ENTRY_BYTES;
+        assert_eq!(size(&headers), 4 + 3 + room);
+        headers.remove(http::header::HOST);
+        assert_eq!(size(&headers), room);
         let mut table = ResourceTable::new();
         table.push(FieldMap::default()).unwrap();
         table.push("something else").unwrap();

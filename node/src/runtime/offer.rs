@@ -10,7 +10,7 @@ use wasmtime_wasi_config::WasiConfig;
 
 use super::engine::Abi;
 use super::guest::{Guest, HasGuest, add_environment};
-use super::{excuses, files, sockets};
+use super::{excuses, fields, files, sockets};
 
 /// The linker behind [`OFFERS`], with WASI 0.3 if the engine can run that.
 pub(super) fn linker(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
@@ -34,6 +34,7 @@ fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     add_environment(linker, WASI_VERSION)?;
     preopens::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
     ip_name_lookup::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
+    fields::add_preview_2(linker)?;
     files::add_preview_2(linker)?;
     sockets::add_preview_2(linker)
 }
@@ -45,6 +46,7 @@ fn add_preview_3(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     p3::filesystem::preopens::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
     p3::sockets::ip_name_lookup::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
     excuses::add_to_linker(linker)?;
+    fields::add_preview_3(linker)?;
     files::add_preview_3(linker)?;
     sockets::add_preview_3(linker)
 }

@@ -87,7 +87,7 @@ async fn growth_that_fails_takes_nothing_off_the_account() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_host_holds_is_counted_though_the_guest_has_no_loop() {
+async fn what_the_host_holds_is_counted_though_the_guest_is_never_interrupted() {
     // A new request, whose method is 1 MiB long; 300 times without a loop.
     let hand_over =
         "(drop (call $name (call $request (call $fields)) (i32.const 9) (i32.const 0) (i32.const 0x100000)))";
@@ -123,7 +123,12 @@ async fn what_the_host_holds_is_counted_though_the_guest_has_no_loop() {
         (export "wasi:cli/run@0.2.12" (instance $command)))"#,
         hand_over.repeat(300)
     );
-    let (code, reason, message) = end_within_16_mib(&text).await;
+    let mut node = Node::new();
+    // The thread that moves the epoch is late for ever.
+    let host = Arc::get_mut(&mut node.runtime.host).expect("no container has it yet");
+    let mut lookout = host.background.lookout();
+    host.ticker = Ticker::start(move || lookout.tick()).unwrap();
+    let (code, reason, message) = end(&within_16_mib(&node, &text).await).await;
     assert_eq!((code, reason), (137, Reason::OomKilled), "{message}");
 }
 
@@ -166,11 +171,46 @@ async fn what_instances_write_to_the_memory_that_they_begin_with_counts_for_all_
 
 /// How a command in the text format ends with that limit.
 pub(super) async fn end_within_16_mib(text: &str) -> (i32, Reason, String) {
-    let (node, bytes) = (Node::new(), wat::parse_str(text).unwrap());
+    end(&within_16_mib(&Node::new(), text).await).await
+}
+
+async fn within_16_mib(node: &Node, text: &str) -> Container {
+    let bytes = wat::parse_str(text).unwrap();
     let artifact = node.runtime.prepare(digest::Digest::of(&bytes).as_str(), bytes.into()).await.unwrap();
-    let change =
-        |spec: &mut ContainerSpec| (spec.artifact, spec.memory_limit_bytes) = (artifact, Some(16 << 20));
-    end(&node.start("tool", change).await).await
+    node.start("tool", |spec| (spec.artifact, spec.memory_limit_bytes) = (artifact, Some(16 << 20))).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn headers_that_a_guest_takes_out_again_do_not_stay_with_the_host() {
+    // 1,000 sets, each of which had 3,200 values of one name: 220 MB, if their room stayed.
+    let node = Node::new();
+    let (name, answer) = ("(local.get $set) (i32.const 0) (i32.const 1)", "(i32.const 16)");
+    let delete = format!("(call $delete {name} {answer})");
+    let replace = format!("(call $set {name} (i32.const 1024) (i32.const 1) {answer})");
+    for version in ["0.2.12", "0.3.0"] {
+        for taking in [&delete, &replace] {
+            let more = if version == "0.3.0" {
+                r#"(case "size-exceeded") (case "other" (option string))"#
+            } else {
+                ""
+            };
+            let text = include_str!("fields.wat").replace("VERSION", version).replace("MORE", more);
+            let before = resident_bytes();
+            let container = within_16_mib(&node, &text.replace("TAKING", taking)).await;
+            let is_done = async {
+                while container.meter().counts().working_set_bytes < 4 << 20 {
+                    tokio::task::yield_now().await;
+                }
+            };
+            tokio::select! {
+                () = is_done => {}
+                ended = end(&container) => panic!("{version} {taking}: {ended:?}"),
+            }
+            let grown = resident_bytes().saturating_sub(before);
+            assert!(grown < 100 << 20, "{version} {taking}: {grown} bytes");
+            container.stop(Duration::ZERO).await;
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -215,7 +255,7 @@ async fn bodies_that_wait_in_requests_count_against_the_limit_of_memory() {
             (export "wasi:cli/run@0.2.12" (instance $command)))"#
         )
     };
-    for (count, expected) in [(60, (0, Reason::Completed)), (80, (137, Reason::OomKilled))] {
+    for (count, expected) in [(40, (0, Reason::Completed)), (50, (137, Reason::OomKilled))] {
         let (code, reason, message) = end_within_16_mib(&keeping(count)).await;
         assert_eq!((code, reason), expected, "{count}: {message}");
     }

@@ -197,3 +197,19 @@ async fn as_many_requests_as_allowed_share_an_instance_and_no_more() {
         assert_eq!(text(response).await, "first");
     }
 }
+
+/// Takes a minute: twice the idle time and the time to finish.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_kept_instance_that_computes_on_after_its_last_response_is_ended() {
+    let node = Node::new();
+    // It begins to compute before it has been idle for so long, and so never comes to leave.
+    let reuse = Reuse { requests: 100, at_a_time: 1, idle: Duration::from_secs(1) };
+    let change = |spec: &mut ContainerSpec| {
+        (spec.instances, spec.cpu_limit_millis) = (Instances::Reused(reuse), Some(50));
+    };
+    let container = node.start("service3", change).await;
+    assert_eq!(text(get(&container, "/linger").await.unwrap()).await, "calm\n");
+    let all = node.runtime.host.instances.all.free.acquire_many(node.runtime.live_instances());
+    drop(tokio::time::timeout(DEADLINE, all).await.expect("its instance is free again").unwrap());
+    assert_eq!(text(get(&container, "/count").await.unwrap()).await, "0\n");
+}
