@@ -13,10 +13,12 @@ mod container;
 mod exec;
 mod files;
 mod image;
+mod logged;
 mod pause;
 mod pull;
 mod sandbox;
 mod security;
+mod terminal;
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -98,6 +100,8 @@ pub struct Docker {
 
 struct Inner {
     client: bollard::Docker,
+    /// Where the daemon listens.
+    socket: PathBuf,
     /// Where files are kept that are mounted into containers; also what tells this node's containers from others'.
     folder: PathBuf,
     /// Where the daemon keeps images.
@@ -199,6 +203,7 @@ impl Docker {
             folder,
             data: data.unwrap_or_default().into(),
             client,
+            socket: socket.to_owned(),
             version: version.version.unwrap_or_default(),
             architecture: version.arch.unwrap_or_default(),
             local,

@@ -64,6 +64,25 @@ fn a_long_line_of_a_terminal_is_logged_as_it_was_written() {
 }
 
 #[test]
+fn a_long_line_just_before_the_end_is_logged_whole() {
+    let Some(docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    let script = "dd if=/dev/zero bs=1000 count=4000 2> /dev/null | tr '\\0' a > /tmp/line; \
+        echo ends >> /tmp/line; echo begins; until [ -e /tmp/go ]; do sleep 1; done; exec cat /tmp/line";
+    run_script(&cluster, "result", script, "", "  restartPolicy: Never");
+    cluster.await_ready("result");
+    await_log(&cluster, "result", "begins\n");
+    // The container may end before this command does.
+    drop(cluster.kubectl(&["exec", "result", "--", "sh", "-c", ": > /tmp/go"]));
+    cluster.await_field("pod/result", "{.status.phase}", "Succeeded");
+    let whole = format!("begins\n{}ends\n", "a".repeat(4_000_000));
+    eventually("the log is whole", || {
+        let log = cluster.kubectl(&["logs", "result"]).stdout;
+        if log == whole { Ok(()) } else { Err(format!("{} of {} bytes", log.len(), whole.len())) }
+    });
+}
+
+#[test]
 fn the_program_of_a_probe_that_times_out_is_killed() {
     let Some(docker) = Dockerd::start() else { return };
     let cluster = cluster(&docker);

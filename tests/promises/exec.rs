@@ -5,7 +5,7 @@ use std::process::Command;
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 use isopod_tests::{Cluster, Outcome, converse, eventually, run};
 
-use super::docker::cluster;
+use super::docker::{cluster, run_script};
 
 /// Runs kubectl on a terminal of its own. What is `typed` shows something, and only then `end` is typed: the daemon loses at
 /// times what a terminal shows just before the end of its program, also for `docker exec`.
@@ -68,6 +68,21 @@ fn kubectl_runs_commands_in_docker_containers() {
     let older = run(&mut older, &sent);
     assert_eq!(older.stdout, format!("{}\n", sent.len()));
     assert!(older.err().ends_with("why\ncommand terminated with exit code 7\n"));
+}
+
+#[test]
+fn a_terminal_shows_what_looks_like_a_frame_of_the_daemon() {
+    let Some(docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    let (print, shown) = (r#"printf "\001abcdefg""#, "\u{1}abcdefg");
+    let script = format!("while {print}; do sleep 1; done & read line");
+    run_script(&cluster, "odd", &script, "    tty: true\n    stdin: true", "  restartPolicy: Never");
+    cluster.await_ready("odd");
+    let exec = format!("exec -it odd -- sh -c '{print}; read line'");
+    for line in [exec.as_str(), "attach -it odd"] {
+        let terminal = on_terminal(&cluster, line, ("", shown), "\n");
+        assert!(terminal.stdout.contains(shown), "{terminal:?}");
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use bollard::container::LogOutput;
+use bollard::container::{AttachContainerResults, LogOutput};
 use bollard::errors::Error as ApiError;
 use bollard::exec::{StartExecOptions, StartExecResults};
 use bollard::models::ExecConfig;
@@ -12,9 +12,10 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
-use super::{Docker, Exec, told};
+use super::{Docker, Exec, terminal, told};
 use crate::logs;
 use crate::streams::{Asked, Control, Input, Outcome, Program, Size};
 
@@ -22,7 +23,7 @@ use crate::streams::{Asked, Control, Input, Outcome, Program, Size};
 /// is ctrl-p, which shells know by heart; this one hardly a program does.
 const DETACH_KEYS: &str = "ctrl-^,ctrl-_,ctrl-^,ctrl-_";
 /// How much output the daemon hands over at once.
-const PIECE_BYTES: usize = 32 << 10;
+pub(super) const PIECE_BYTES: usize = 32 << 10;
 /// The daemon knows of a program's start a moment after it has answered, and of its exit code a moment after its output
 /// has ended. It is asked again so many times, after waits that add up to some seconds.
 const PATIENCE: u32 = 24;
@@ -54,34 +55,50 @@ impl Exec {
             ..Default::default()
         };
         let id = client.create_exec(&self.container, config).await.map_err(|error| told(&error))?.id;
-        let options = StartExecOptions { detach: false, tty: asked.tty, output_capacity: Some(PIECE_BYTES) };
+        if asked.tty {
+            let path = format!("/exec/{id}/start");
+            let started = terminal::connect(&self.docker.inner.socket, &path, r#"{"Tty":true}"#).await;
+            return Ok(self.program(started.map_err(|error| told(&error))?, Name::Exec(id)));
+        }
+        let options = StartExecOptions { detach: false, tty: false, output_capacity: Some(PIECE_BYTES) };
         let started = client.start_exec(&id, Some(options)).await.map_err(|error| told(&error))?;
         let StartExecResults::Attached { output, input } = started else {
             return Err("the Docker daemon did not attach to the command".to_owned());
         };
-        let control = self.controls(Name::Exec(id));
-        Ok(Program { output: pieces(output), input: Box::new(ToDaemon(input)), control })
+        Ok(self.program(AttachContainerResults { output, input }, Name::Exec(id)))
     }
 
     /// Connects a client to the container's own program.
     pub(crate) async fn attach(&self, asked: &Asked) -> Result<Program, String> {
+        let attached = self.attached(asked).await.map_err(|error| told(&error))?;
+        Ok(self.program(attached, Name::Container(self.container.clone())))
+    }
+
+    async fn attached(&self, asked: &Asked) -> Result<AttachContainerResults, ApiError> {
+        let (client, id) = (&self.docker.inner.client, &self.container);
+        let (stdin, stdout, stderr) = (asked.stdin, asked.stdout, asked.stderr || asked.tty);
+        // The container has a terminal or none, whatever the client asks for.
+        let config = client.inspect_container(id, None).await?.config;
+        if config.is_some_and(|config| config.tty == Some(true)) {
+            let keys = utf8_percent_encode(DETACH_KEYS, NON_ALPHANUMERIC).to_string();
+            let query = format!("stream=true&stdin={stdin}&stdout={stdout}&stderr={stderr}");
+            let path = format!("/containers/{id}/attach?{query}&detachKeys={keys}");
+            return terminal::connect(&self.docker.inner.socket, &path, "").await;
+        }
         let options = AttachContainerOptions {
             stream: true,
-            stdin: asked.stdin,
-            stdout: asked.stdout,
-            stderr: asked.stderr || asked.tty,
+            stdin,
+            stdout,
+            stderr,
             detach_keys: Some(DETACH_KEYS.to_owned()),
             ..Default::default()
         };
-        let attached = self.docker.inner.client.attach_container(&self.container, Some(options)).await;
-        let attached = attached.map_err(|error| told(&error))?;
-        let control = self.controls(Name::Container(self.container.clone()));
-        let input = Box::new(ToDaemon(attached.input));
-        Ok(Program { output: pieces(attached.output), input, control })
+        client.attach_container(id, Some(options)).await
     }
 
-    fn controls(&self, name: Name) -> Box<dyn Control> {
-        Box::new(Controls { docker: self.docker.clone(), name })
+    fn program(&self, attached: AttachContainerResults, name: Name) -> Program {
+        let control = Box::new(Controls { docker: self.docker.clone(), name });
+        Program { output: pieces(attached.output), input: Box::new(ToDaemon(attached.input)), control }
     }
 }
 

@@ -15,6 +15,7 @@ use jiff::Timestamp;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::logged::Logged;
 use super::sandbox::{self, container_name};
 use super::{Cgroup, Docker, DockerError, Exec, Found, Wanted, body, files, is_missing};
 use crate::logs::{LogSink, Stream, Writer};
@@ -63,7 +64,7 @@ struct Follower {
     state: watch::Sender<State>,
     logs: LogSink,
     /// Up to where the log is written already.
-    logged: Option<Timestamp>,
+    logged: Logged,
     message: PathBuf,
 }
 
@@ -136,6 +137,7 @@ impl Docker {
         let (state, receiver) = watch::channel(State::Running { started_at });
         let pid = found.state.and_then(|state| state.pid).and_then(|pid| u32::try_from(pid).ok());
         let signal = found.config.and_then(|config| config.stop_signal).filter(|signal| !signal.is_empty());
+        let logged = Logged::up_to(logged);
         let follower = Follower { id: id.clone(), docker: self.clone(), state, logs, logged, message };
         Ok(Container {
             id: shown(&id),
@@ -226,16 +228,19 @@ impl Container {
 
 impl Follower {
     async fn run(mut self) {
-        let docker = self.docker.clone();
+        let (docker, id) = (self.docker.clone(), self.id.clone());
         let last = {
-            let (docker, id) = (&docker, self.id.clone());
-            let mut ended = std::pin::pin!(end(docker, &id));
+            let mut ended = std::pin::pin!(end(&docker, &id));
             loop {
-                // Cancel-safe: what was written moves `logged`, and the rest is read again.
+                // Neither is given up: a copy that is cut off may stand in the middle of a line.
+                let mut copy = std::pin::pin!(self.copy_logs());
                 tokio::select! {
                     biased;
-                    last = &mut ended => break last,
-                    () = self.copy_logs() => {}
+                    last = &mut ended => {
+                        last_words(&id, copy).await;
+                        break last;
+                    }
+                    () = &mut copy => {}
                 }
                 tokio::select! {
                     last = &mut ended => break last,
@@ -243,9 +248,8 @@ impl Follower {
                 }
             }
         };
-        if tokio::time::timeout(LAST_WORDS, self.copy_logs()).await.is_err() {
-            tracing::warn!(container = self.id, "the last lines of the log did not arrive");
-        }
+        // The daemon may have ended its answer before the end of the log.
+        last_words(&id, self.copy_logs()).await;
         self.logs.close();
         let message = files::message(&self.message);
         let started_at = match *self.state.borrow() {
@@ -256,7 +260,7 @@ impl Follower {
 
     /// Copies the log as far as it goes; for a container that runs, until the daemon ends the answer.
     async fn copy_logs(&mut self) {
-        let since = self.logged.map_or(0, |time| i32::try_from(time.as_second()).unwrap_or(0));
+        let since = self.logged.time.map_or(0, |time| i32::try_from(time.as_second()).unwrap_or(0));
         let options = LogsOptions {
             follow: true,
             stdout: true,
@@ -269,7 +273,8 @@ impl Follower {
         let docker = self.docker.clone();
         let mut output = docker.inner.client.logs(&self.id, Some(options));
         let mut writers = (self.logs.writer(Stream::Stdout), self.logs.writer(Stream::Stderr));
-        let (before, mut line) = (self.logged, Vec::new());
+        let mut already = self.logged;
+        let (before, mut line) = (&mut already, Vec::new());
         let is_whole = loop {
             let piece = match output.next().await {
                 Some(Ok(piece)) => piece,
@@ -300,12 +305,19 @@ impl Follower {
     }
 
     /// Copies a line that begins with its time, unless it was there `before`.
-    async fn copy_line(&mut self, writer: &mut Writer, line: &[u8], before: Option<Timestamp>) {
+    async fn copy_line(&mut self, writer: &mut Writer, line: &[u8], before: &mut Logged) {
         let at = line.iter().position(|byte| *byte == b' ').unwrap_or(line.len());
         let said = std::str::from_utf8(&line[..at]).ok().and_then(|text| text.parse::<Timestamp>().ok());
-        let Some(said) = said.filter(|said| before.is_none_or(|before| *said > before)) else { return };
+        let Some(said) = said.filter(|said| !before.skips(*said)) else { return };
         write(&self.logs, writer, said, line.get(at + 1..).unwrap_or_default()).await;
-        self.logged = Some(said);
+        self.logged.add(said);
+    }
+}
+
+/// Waits for a copy of the log of a container that has ended, but not for ever.
+async fn last_words(id: &str, copy: impl Future<Output = ()>) {
+    if tokio::time::timeout(LAST_WORDS, copy).await.is_err() {
+        tracing::warn!(container = id, "the last lines of the log did not arrive");
     }
 }
 
