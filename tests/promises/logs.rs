@@ -1,5 +1,5 @@
-//! `kubectl logs` with each of its options, of a Docker container that has run twice and whose node was killed, and of one
-//! that waits for its next run.
+//! `kubectl logs` with each of its options, of a Docker container that has run twice and whose node was killed, of one
+//! that waits for its next run, and of one that said nothing.
 
 use std::process::Stdio;
 
@@ -71,4 +71,21 @@ fn the_previous_log_of_a_container_that_waits_is_that_of_its_last_crash() {
             .map(|which| cluster.kubectl(&["logs", name, "--timestamps", which]).ok());
         if !last.is_empty() && last == previous { Ok(()) } else { Err(format!("{last}\n{previous}")) }
     });
+}
+
+#[test]
+fn the_log_of_a_container_that_said_nothing_is_empty_after_a_restart_of_the_node() {
+    let mut cluster = Cluster::start();
+    cluster.push_guest("tool");
+    cluster.apply(
+        "{apiVersion: v1, kind: Pod, metadata: {name: quiet},
+          spec: {restartPolicy: Never, containers: [{name: c, image: 'registry.local/tool:v1', args: [exit, '0']}]}}",
+    );
+    cluster.await_field("pod/quiet", "{.status.phase}", "Succeeded");
+    cluster.kill_and_restart();
+    let log = eventually("the node answers for the pod", || {
+        let asked = cluster.kubectl(&["logs", "quiet"]);
+        if asked.success { Ok(asked.stdout) } else { Err(asked.stderr) }
+    });
+    assert_eq!(log, "");
 }

@@ -105,17 +105,17 @@ pub(crate) async fn get(api: &Api, on: &Addressed<'_>, call: &Call) -> Result<Re
     has_output(&pod, container, call.query.is_set("previous"))?;
     let node = node(&snapshot, node_name)?;
     // Until the next run is begun, the one that `lastState` tells of is the newest that the node has.
-    let state = container_status(&pod, container).and_then(|status| status.state.as_ref());
+    let status = container_status(&pod, container);
+    let state = status.and_then(|status| status.state.as_ref());
     let reason = state.and_then(|state| state.waiting.as_ref()?.reason.as_deref());
     let waits = matches!(reason, Some("CrashLoopBackOff" | "ErrImagePull" | "ImagePullBackOff"));
     let parameters: Vec<&str> =
         PARAMETERS.into_iter().filter(|name| !(waits && *name == "previous")).collect();
-    let path = format!(
-        "/containerLogs/{}/{}/{container}{}",
-        on.namespace,
-        on.name,
-        passed_on(&call.query, &parameters)
-    );
+    let asked = passed_on(&call.query, &parameters);
+    let separator = if asked.is_empty() { '?' } else { '&' };
+    // A run that said nothing has no file, so a node that was restarted learns of it only from here.
+    let run = status.map_or(0, |status| status.restart_count.max(0));
+    let path = format!("/containerLogs/{}/{}/{container}{asked}{separator}run={run}", on.namespace, on.name);
     let answer =
         api.nodes.get(&node, &path, HeaderMap::new()).await.map_err(|error| Status::internal(&error))?;
     pass(answer).await

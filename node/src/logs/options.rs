@@ -1,5 +1,6 @@
 //! What a reader may ask for: the query parameters of `pods/log`.
 
+use std::str::FromStr;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -15,6 +16,8 @@ pub struct ReadOptions {
     pub follow: bool,
     /// The run before the current one.
     pub previous: bool,
+    /// The number of the last run that the pod's status counts, 0 for the first. The member adds it.
+    pub run: Option<u32>,
     /// Each line begins with its time.
     pub timestamps: bool,
     /// Only the last so many lines.
@@ -72,6 +75,7 @@ impl ReadOptions {
         match name {
             "follow" => self.follow = boolean("follow", value)?,
             "previous" => self.previous = boolean("previous", value)?,
+            "run" => self.run = Some(number("run", value)?),
             "timestamps" => self.timestamps = boolean("timestamps", value)?,
             "tailLines" => self.tail_lines = Some(number("tailLines", value)?),
             "limitBytes" => self.limit_bytes = Some(number("limitBytes", value)?),
@@ -101,7 +105,7 @@ fn boolean(parameter: &'static str, value: &str) -> Result<bool, OptionsError> {
     query::boolean(value).ok_or_else(|| invalid(parameter, value, "not a boolean"))
 }
 
-fn number(parameter: &'static str, value: &str) -> Result<u64, OptionsError> {
+fn number<T: FromStr>(parameter: &'static str, value: &str) -> Result<T, OptionsError> {
     value.parse().map_err(|_| invalid(parameter, value, "not a whole number"))
 }
 
@@ -125,6 +129,7 @@ mod tests {
         let want = ReadOptions {
             follow: true,
             previous: false,
+            run: None,
             timestamps: true,
             tail_lines: Some(3),
             since: Some("2026-01-01T00:00:00Z".parse().unwrap()),

@@ -86,7 +86,8 @@ pub(super) fn open(
     let no_previous = || ReadError::NoPrevious { container: container.to_owned(), pod: pod.name.clone() };
     let current = match &live {
         Some(log) => log.restart,
-        None => newest(&logs.folder(pod, container)).ok_or_else(not_started)?,
+        // A run that said nothing left no file, and one that had just begun may be missing from the status.
+        None => newest(&logs.folder(pod, container)).max(options.run).ok_or_else(not_started)?,
     };
     let number = match options.previous {
         true => current.checked_sub(1).ok_or_else(no_previous)?,

@@ -264,6 +264,24 @@ async fn the_previous_run_is_kept_and_older_ones_go() {
 }
 
 #[tokio::test]
+async fn a_run_that_said_nothing_is_empty_after_a_restart_of_the_node() {
+    let mut fixture = Fixture::new(FILE_BYTES);
+    let asked = |query: &str| ReadOptions::from_query(query, jiff::Timestamp::now()).unwrap();
+    fixture.logs.open(&fixture.pod, "c", 0).close();
+    fixture.restart().await;
+    assert_eq!(fixture.read(asked("run=0&follow=true")).await, "");
+    assert!(!fixture.logs.inner.root.exists(), "silence costs no file");
+
+    fixture.logs.open(&fixture.pod, "c", 1).writer(Stream::Stdout).write(b"run 1\n");
+    fixture.logs.open(&fixture.pod, "c", 2).close();
+    fixture.restart().await;
+    assert_eq!(fixture.read(asked("run=2")).await, "");
+    assert_eq!(fixture.read(asked("run=2&previous=true")).await, "run 1\n");
+    assert_eq!(fixture.read(asked("run=0")).await, "run 1\n", "the status may lag");
+    fixture.flush().await;
+}
+
+#[tokio::test]
 async fn what_cannot_be_read_is_named() {
     let mut fixture = Fixture::new(FILE_BYTES);
     let read = |options: ReadOptions| fixture.logs.read("ns", "p", "c", options).err().unwrap().to_string();

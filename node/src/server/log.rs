@@ -1,4 +1,4 @@
-//! `GET /containerLogs/<namespace>/<pod>/<container>`, with the parameters of `pods/log`.
+//! `GET /containerLogs/<namespace>/<pod>/<container>`, with the parameters of `pods/log`, and `run`.
 
 use futures::TryStreamExt;
 use http::{Response, StatusCode};

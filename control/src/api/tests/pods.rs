@@ -109,7 +109,7 @@ async fn logs_come_from_the_pods_node() {
     let patched = member.send(Method::PATCH, &path, &patch, running.to_string().as_bytes()).await;
     assert_eq!(patched.code, 200, "{}", patched.text());
     let log = member.get(&format!("{PODS}/p/log?follow=true&container=a&tailLines=2")).await;
-    assert_eq!(log.text(), "n1 /containerLogs/default/p/a?follow=true&tailLines=2\n");
+    assert_eq!(log.text(), "n1 /containerLogs/default/p/a?follow=true&tailLines=2&run=0\n");
     assert_eq!(log.header("content-type"), "text/plain; charset=utf-8");
     assert_eq!(member.get(&format!("{PODS}/p/log?previous=true")).await.code, 400);
     let taken = member.take_all_lasting();
