@@ -21,8 +21,8 @@ pub(crate) struct Asked {
 impl Asked {
     /// Reads the parameters; unknown ones are ignored, as in all of the API.
     pub(crate) fn from_query(query: &str) -> Result<Self, String> {
-        // As upstream: output is wanted unless it is said not to be.
-        let mut asked = Self { command: Vec::new(), stdin: false, stdout: true, stderr: true, tty: false };
+        // As upstream: what is not named is not wanted. Go clients leave it out, and open no stream for it.
+        let mut asked = Self { command: Vec::new(), stdin: false, stdout: false, stderr: false, tty: false };
         for (name, value) in query::pairs(query) {
             let flag = match name {
                 "command" => {

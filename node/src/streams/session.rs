@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::sink::{Sink, SinkExt as _};
 use futures::stream::{BoxStream, Stream, StreamExt as _};
 use tokio::sync::{Notify, watch};
@@ -16,6 +17,8 @@ use crate::{logs, spdy};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);
 /// How long a client may take to answer a goodbye.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a client that cannot be heard is sent something, to learn whether it is still there.
+const HEARTBEAT: Duration = Duration::from_secs(2);
 
 /// What a client says.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,6 +38,8 @@ pub(super) enum Said {
 pub(super) enum Told {
     /// Something that the program said.
     Output(logs::Stream, Bytes),
+    /// Nothing, but sending it fails once the client has gone. It asks for no answer, which would wait behind the input.
+    Heartbeat,
     /// How the program ended: the last there is to tell.
     Outcome(Outcome),
 }
@@ -86,12 +91,12 @@ async fn carry(
 ) -> Result<Outcome, Error> {
     let Program { output, input, control } = program;
     let (sizes, wanted) = watch::channel(None);
-    let active = Notify::new();
+    let (active, stalled) = (Notify::new(), Notify::new());
     let idle = async { while tokio::time::timeout(IDLE_TIMEOUT, active.notified()).await.is_ok() {} };
     let lost = tokio::select! {
         // Cancel-safe: the session ends with whichever ends first.
-        told = tell(asked, output, outgoing, &active) => told?,
-        heard = hear(asked, input, incoming, &sizes, &active) => return Err(heard),
+        told = tell(asked, output, outgoing, &active, &stalled) => told?,
+        heard = hear(asked, input, incoming, &sizes, &active, &stalled) => return Err(heard),
         () = resize(&*control, wanted) => None,
         () = idle => return Err(Error::Idle),
     };
@@ -107,21 +112,30 @@ async fn tell(
     mut output: BoxStream<'static, Result<(logs::Stream, Bytes), String>>,
     outgoing: &mut (impl Sink<Told, Error = Error> + Unpin),
     active: &Notify,
+    stalled: &Notify,
 ) -> Result<Option<String>, Error> {
     // As upstream: an empty piece says that the program can be spoken to.
     let first = if asked.stdout { logs::Stream::Stdout } else { logs::Stream::Stderr };
     outgoing.send(Told::Output(first, Bytes::new())).await?;
-    while let Some(piece) = output.next().await {
+    loop {
+        let piece = tokio::select! {
+            // Cancel-safe: neither takes anything before it is ready.
+            piece = output.next() => piece,
+            () = stalled.notified() => {
+                outgoing.send(Told::Heartbeat).await?;
+                continue;
+            }
+        };
         let (stream, bytes) = match piece {
-            Ok(piece) => piece,
-            Err(why) => return Ok(Some(why)),
+            Some(Ok(piece)) => piece,
+            Some(Err(why)) => return Ok(Some(why)),
+            None => return Ok(None),
         };
         active.notify_one();
         if asked.hears(stream) && !bytes.is_empty() {
             outgoing.send(Told::Output(stream, bytes)).await?;
         }
     }
-    Ok(None)
 }
 
 /// Passes on what the client says, until it leaves.
@@ -131,18 +145,26 @@ async fn hear(
     incoming: &mut (impl Stream<Item = Result<Said, Error>> + Unpin),
     sizes: &watch::Sender<Option<Size>>,
     active: &Notify,
+    stalled: &Notify,
 ) -> Error {
     while let Some(said) = incoming.next().await {
         active.notify_one();
         match said {
-            Ok(Said::Input(bytes)) if asked.stdin => input.write(bytes).await,
-            Ok(Said::InputEnded) if asked.stdin => input.end().await,
+            Ok(Said::Input(bytes)) if asked.stdin => wait_for_program(input.write(bytes), stalled).await,
+            Ok(Said::InputEnded) if asked.stdin => wait_for_program(input.end(), stalled).await,
             Ok(Said::Size(size)) => drop(sizes.send_replace(Some(size))),
             Ok(_) => {}
             Err(error) => return error,
         }
     }
     Error::Left
+}
+
+/// Waits until the program has taken some input. The end of the connection is not seen meanwhile, so heartbeats are due.
+async fn wait_for_program(mut taken: BoxFuture<'_, ()>, stalled: &Notify) {
+    while tokio::time::timeout(HEARTBEAT, &mut taken).await.is_err() {
+        stalled.notify_one();
+    }
 }
 
 /// Passes on the latest size of the client's terminal. Never returns.

@@ -100,7 +100,11 @@ where
 fn frames(numbers: Numbers, told: Told) -> Vec<Bytes> {
     match told {
         Told::Output(logs::Stream::Stdout, bytes) => vec![spdy::data(numbers.stdout, &bytes, false)],
+        // A client that wants no output has no stream for the first, empty piece.
+        Told::Output(logs::Stream::Stderr, _) if numbers.stderr == 0 => Vec::new(),
         Told::Output(logs::Stream::Stderr, bytes) => vec![spdy::data(numbers.stderr, &bytes, false)],
+        // A client ignores an odd ping that is not its own (SPDY/3.1, 2.6.5).
+        Told::Heartbeat => vec![spdy::pong(u32::MAX)],
         Told::Outcome(outcome) => {
             let outputs = [numbers.stdout, numbers.stderr].into_iter().filter(|number| *number > 0);
             let mut frames: Vec<Bytes> = outputs.map(|number| spdy::data(number, b"", true)).collect();

@@ -93,7 +93,7 @@ async fn all(socket: &mut WebSocketStream<DuplexStream>) -> [String; 4] {
 #[tokio::test]
 async fn a_program_hears_and_says_until_its_input_ends() {
     let (program, mut sizes) = echo(0);
-    let mut socket = begin(Protocol::V5, "stdin=true&command=x", Ok(program)).await;
+    let mut socket = begin(Protocol::V5, "stdin=true&stdout=true&stderr=true&command=x", Ok(program)).await;
     let send = async |socket: &mut WebSocketStream<_>, messages: &[&'static [u8]]| {
         for message in messages {
             socket.send(Message::binary(*message)).await.unwrap();
@@ -110,14 +110,14 @@ async fn a_program_hears_and_says_until_its_input_ends() {
 
 #[tokio::test]
 async fn the_outcome_has_the_exit_code_or_the_reason() {
-    let mut socket = begin(Protocol::V5, "stdin=1&stderr=0&command=x", Ok(echo(3).0)).await;
+    let mut socket = begin(Protocol::V5, "stdin=1&stdout=1&command=x", Ok(echo(3).0)).await;
     socket.send(Message::binary(b"\xff\0".to_vec())).await.unwrap();
     let [_, out, error, outcome] = all(&mut socket).await;
     assert_eq!((out.as_str(), error.as_str()), ("", ""), "errors are not asked for");
     let outcome: serde_json::Value = serde_json::from_str(&outcome).unwrap();
     assert_eq!(outcome["reason"], "NonZeroExitCode");
     assert_eq!(outcome["details"]["causes"][0], serde_json::json!({"reason": "ExitCode", "message": "3"}));
-    let mut socket = begin(Protocol::V4, "command=x", Err("no such container".into())).await;
+    let mut socket = begin(Protocol::V4, "stdout=1&command=x", Err("no such container".into())).await;
     let [.., outcome] = all(&mut socket).await;
     let outcome: serde_json::Value = serde_json::from_str(&outcome).unwrap();
     assert_eq!(outcome["status"], "Failure");
@@ -167,7 +167,7 @@ async fn a_spdy_client_has_a_stream_for_each_of_the_programs() {
     use crate::spdy::{self as frames, Deflater};
     let (mut client, node) = tokio::io::duplex(1 << 16);
     let served = tokio::spawn(async move {
-        let asked = asked("stdin=1&command=x");
+        let asked = asked("stdin=1&stdout=1&stderr=1&command=x");
         spdy::serve(node, &asked, async { Ok(echo(4).0) }).await
     });
     let (mut deflater, mut sent) = (Deflater::new(), Vec::new());
@@ -204,6 +204,51 @@ async fn a_spdy_client_cannot_pile_up_input_before_its_streams_are_open() {
     assert!(matches!(served, Err(session::Error::Malformed(Malformed::Early))), "{served:?}");
 }
 
+/// A program that neither says nor reads anything, while the other end of its input is kept.
+fn deaf() -> (Program, DuplexStream) {
+    let (input, unread) = tokio::io::duplex(1);
+    let output = futures::stream::pending().boxed();
+    (Program { output, input: Box::new(Pipe(input)), control: echo(0).0.control }, unread)
+}
+
+#[tokio::test]
+async fn a_client_that_leaves_while_its_input_waits_ends_its_session() {
+    let ((program, _unread), (client, node)) = (deaf(), tokio::io::duplex(1 << 16));
+    let asked = asked("stdin=1&stdout=1");
+    let served = web_socket::serve(node, Protocol::V5, &asked, async { Ok(program) });
+    let left = async move {
+        let mut socket = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
+        socket.send(Message::binary(&b"\0unread"[..])).await.unwrap();
+        while !socket.next().await.unwrap().unwrap().is_pong() {}
+    };
+    let both = tokio::time::timeout(Duration::from_secs(60), futures::future::join(served, left));
+    let (served, ()) = both.await.expect("the session ends");
+    assert!(matches!(served, Err(session::Error::WebSocket(_))), "{served:?}");
+}
+
+#[tokio::test]
+async fn a_spdy_client_that_only_speaks_is_served_until_it_leaves_though_its_input_waits() {
+    use crate::spdy::{self as frames, Deflater};
+    let ((program, _unread), (mut client, node)) = (deaf(), tokio::io::duplex(1 << 16));
+    let asked = asked("stdin=1");
+    let served = spdy::serve(node, &asked, async { Ok(program) });
+    let left = async move {
+        let mut deflater = Deflater::new();
+        let mut sent = frames::tests::open(&mut deflater, 1, &[("streamtype", "error")]);
+        sent.extend(frames::tests::open(&mut deflater, 3, &[("streamtype", "stdin")]));
+        sent.extend(frames::data(3, b"unread", false));
+        client.write_all(&sent).await.unwrap();
+        let mut heard = Vec::new();
+        while !heard.ends_with(&frames::pong(u32::MAX)) {
+            heard.push(client.read_u8().await.unwrap());
+        }
+        assert!(!heard.windows(8).any(|head| head == [0; 8]), "no stream has the number 0");
+    };
+    let both = tokio::time::timeout(Duration::from_secs(60), futures::future::join(served, left));
+    let (served, ()) = both.await.expect("the session ends");
+    assert!(matches!(served, Err(session::Error::Left)), "{served:?}");
+}
+
 #[test]
 fn the_protocol_is_the_first_of_the_clients_that_is_spoken() {
     assert_eq!(Protocol::agreed(&["v9", "v5.channel.k8s.io", "v4.channel.k8s.io"]), Ok(Protocol::V5));
@@ -215,7 +260,7 @@ fn the_protocol_is_the_first_of_the_clients_that_is_spoken() {
 
 #[test]
 fn what_is_asked_for_is_read_as_upstream_reads_it() {
-    let all = asked("command=sh&command=-c&command=a%26b+c&stdin=1&tty=t");
+    let all = asked("command=sh&command=-c&command=a%26b+c&stdin=1&stdout=1&stderr=1&tty=t");
     assert_eq!(all.command, ["sh", "-c", "a&b c"]);
     assert_eq!(
         (all.stdin, all.stdout, all.stderr, all.tty),
@@ -224,6 +269,7 @@ fn what_is_asked_for_is_read_as_upstream_reads_it() {
     );
     for (query, why) in [
         ("stdin=maybe", "invalid value \"maybe\" of parameter stdin: not a boolean"),
+        ("command=sh", "you must specify at least 1 of stdin, stdout, stderr"),
         ("stdout=false&stderr=false", "you must specify at least 1 of stdin, stdout, stderr"),
     ] {
         assert_eq!(Asked::from_query(query).unwrap_err(), why);

@@ -5,7 +5,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use isopod_spec::status::Status;
 use serde_json::json;
 use tokio_tungstenite::tungstenite::protocol::Message;
@@ -110,6 +110,8 @@ impl Protocol {
         Some(match told {
             Told::Output(Stream::Stdout, bytes) => self.on(STDOUT, bytes),
             Told::Output(Stream::Stderr, bytes) => self.on(STDERR, bytes),
+            // RFC 6455, 5.5.3.
+            Told::Heartbeat => Message::Pong(Bytes::new()),
             Told::Outcome(outcome) if with_status => self.on(OUTCOME, status(outcome).as_bytes()),
             Told::Outcome(Outcome::Done) => return None,
             Told::Outcome(Outcome::Exited(code)) => self.on(OUTCOME, exited(*code).as_bytes()),
