@@ -112,6 +112,8 @@ struct Target {
     /// As messages name it.
     pod: String,
     address: IpAddr,
+    /// Cancelled before the address can be another pod's.
+    lease: CancellationToken,
     doors: Doors,
 }
 
@@ -136,16 +138,18 @@ impl Forwarding {
         self.requests.ended().await;
     }
 
-    /// Takes over the connection of a request for `/portForward/<namespace>/<pod>/<address>`.
+    /// Takes over the connection of a request for `/portForward/<namespace>/<pod>/<uid>/<address>`.
     pub(crate) fn answer(
         &self,
-        namespace: &str,
-        pod: &str,
+        (namespace, pod, uid): (&str, &str, &str),
         address: &str,
         request: &mut Request<Incoming>,
     ) -> Response<Body> {
         let Some(address) = self.pods.find(address) else {
             return text(StatusCode::NOT_FOUND, format!("{address} is no address of a pod of this node"));
+        };
+        let Some(lease) = self.pods.local.lease_of(address, uid) else {
+            return text(StatusCode::NOT_FOUND, format!("pod {namespace}/{pod} is not at {address}"));
         };
         let protocol = match agreed(request.headers(), request.uri().query().unwrap_or_default()) {
             Ok(protocol) => protocol,
@@ -157,7 +161,7 @@ impl Forwarding {
             Protocol::Channels(_) => to_web_socket(request.headers(), CHANNELS),
         };
         let doors = self.pods.clone();
-        let target = Arc::new(Target { pod: format!("{namespace}/{pod}"), address, doors });
+        let target = Arc::new(Target { pod: format!("{namespace}/{pod}"), address, lease, doors });
         self.sessions.take(request, response, |connection| serve(protocol, target, connection))
     }
 }
@@ -209,22 +213,24 @@ async fn serve<T>(protocol: Protocol, target: Arc<Target>, connection: T)
 where
     T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
 {
-    let pod = target.pod.clone();
-    let served = match protocol {
-        Protocol::Spdy => {
-            let (incoming, outgoing) = wire::plain(connection);
-            session::run(target, incoming, outgoing).await
-        }
-        Protocol::SpdyInWebSocket => {
-            let (incoming, outgoing) = wire::web_socket(connection).await;
-            session::run(target, incoming, outgoing).await
-        }
-        Protocol::Channels(ports) => {
-            let (incoming, outgoing) = wire::web_socket(connection).await;
-            channels::run(target, &ports, incoming, outgoing).await
+    let (pod, lease) = (target.pod.clone(), target.lease.clone());
+    let served = async move {
+        match protocol {
+            Protocol::Spdy => {
+                let (incoming, outgoing) = wire::plain(connection);
+                session::run(target, incoming, outgoing).await
+            }
+            Protocol::SpdyInWebSocket => {
+                let (incoming, outgoing) = wire::web_socket(connection).await;
+                session::run(target, incoming, outgoing).await
+            }
+            Protocol::Channels(ports) => {
+                let (incoming, outgoing) = wire::web_socket(connection).await;
+                channels::run(target, &ports, incoming, outgoing).await
+            }
         }
     };
-    match served {
+    match lease.run_until_cancelled(served).await.unwrap_or(Err(SessionError::Gone)) {
         Ok(()) => tracing::debug!(pod, "forwarding ended"),
         Err(error) => tracing::debug!(pod, error = &error as &dyn std::error::Error, "forwarding broke off"),
     }
@@ -242,6 +248,9 @@ enum SessionError {
     /// Nothing came for too long.
     #[error("the client said nothing for four hours")]
     Idle,
+    /// The node has given up the pod's address.
+    #[error("the pod is gone")]
+    Gone,
 }
 
 /// Carries bytes between one connection into the pod and the client, until the pod ends it. `up` gives what the client
@@ -255,6 +264,10 @@ async fn carry(
 ) -> Result<(), String> {
     let failed = |error: io::Error| format!("error forwarding port {port} to pod {}: {error}", target.pod);
     let stream = target.doors.connect_within(SocketAddr::new(target.address, port)).await.map_err(failed)?;
+    // Asked after connecting: the address may have changed hands meanwhile.
+    if target.lease.is_cancelled() {
+        return Err(failed(io::Error::other(SessionError::Gone)));
+    }
     let (mut read, mut write) = stream.into_split();
     let upward = async {
         while let Some(bytes) = up.recv().await {

@@ -229,8 +229,8 @@ async fn answer(
         ["containerLogs", namespace, pod, container] => {
             log::answer(&told.logs, namespace, pod, container, request.uri().query().unwrap_or_default())
         }
-        ["portForward", namespace, pod, address] => {
-            sessions.forwarding.answer(namespace, pod, address, request)
+        ["portForward", namespace, pod, uid, address] => {
+            sessions.forwarding.answer((namespace, pod, uid), address, request)
         }
         ["exec", namespace, pod, container] => {
             sessions.streams.answer(Verb::Exec, (namespace, pod, container), request)

@@ -179,7 +179,7 @@ async fn may_create(
     }
 }
 
-/// The pod's node, and what it is asked for: connections to the pod's address.
+/// The pod's node, and what it is asked for: connections to the pod's address, for as long as it has that.
 fn to_ports<'a>(pod: &'a Pod, on: &Addressed<'_>, query: &Query) -> Result<(&'a str, String), Status> {
     let node = node_name(pod);
     let status = pod.status.as_ref();
@@ -192,7 +192,8 @@ fn to_ports<'a>(pod: &'a Pod, on: &Addressed<'_>, query: &Query) -> Result<(&'a 
         );
         return Err(Status::bad_request(message));
     }
-    Ok((node, format!("/portForward/{}/{}/{address}{}", on.namespace, on.name, passed_on(query, &["ports"]))))
+    let (uid, ports) = (pod.metadata.uid.as_deref().unwrap_or_default(), passed_on(query, &["ports"]));
+    Ok((node, format!("/portForward/{}/{}/{uid}/{address}{ports}", on.namespace, on.name)))
 }
 
 /// The pod's node, and what it is asked for: the streams of a container.

@@ -103,7 +103,8 @@ impl Agent {
     fn assign_address(&mut self, uid: &Uid, now: Timestamp) -> bool {
         let Some(entry) = self.pods.get_mut(uid) else { return false };
         entry.state.address = self.addresses.assign();
-        if entry.state.address.is_some() {
+        if let Some(address) = entry.state.address {
+            self.starter.local.lease(address, uid.clone());
             return true;
         }
         let capacity = self.addresses.capacity();

@@ -103,6 +103,9 @@ impl Agent {
         if entry.state.address.is_some_and(|address| !self.addresses.reserve(address)) {
             entry.state.address = None;
         }
+        if let Some(address) = entry.state.address {
+            self.starter.local.lease(address, uid.clone());
+        }
         if entry.written.start_time.is_some() && self.starter.volumes.has_lost_files(&entry.state.pod) {
             entry.state.initialize_again();
         }

@@ -29,7 +29,9 @@ async fn pod() -> (Arc<Target>, u16) {
     });
     let doors = Doors { range: "127.0.0.0/8".parse().unwrap(), local: LocalPods::default() };
     doors.local.share_host(address);
-    (Arc::new(Target { pod: "ns/p".into(), address, doors }), port)
+    doors.local.lease(address, "mine".into());
+    let lease = doors.local.lease_of(address, "mine").unwrap();
+    (Arc::new(Target { pod: "ns/p".into(), address, lease, doors }), port)
 }
 
 /// A port where nobody listens.
@@ -166,6 +168,24 @@ async fn channels_carry_one_connection_for_each_port() {
     assert_eq!(said[1], port.to_le_bytes());
     assert_eq!(said[2], closed.to_le_bytes());
     assert!(String::from_utf8_lossy(&said[3][2..]).starts_with("error forwarding port"), "{said:?}");
+}
+
+#[tokio::test]
+async fn a_session_ends_with_its_pod_and_never_reaches_the_next_at_that_address() {
+    let (target, port) = pod().await;
+    let (_client, node) = tokio::io::duplex(1 << 16);
+    let mut served = Box::pin(serve(Protocol::Spdy, target.clone(), node));
+    assert!(futures::FutureExt::now_or_never(&mut served).is_none());
+    let (local, address) = (&target.doors.local, target.address);
+    local.release(address);
+    local.lease(address, "theirs".into());
+    local.share_host(address);
+    tokio::time::timeout(Duration::from_secs(20), served).await.expect("the session ends");
+    assert!(local.lease_of(address, "mine").is_none(), "no new one begins");
+    // A connection that was on its way.
+    let ((_, up), (down, _frames)) = (mpsc::channel(1), mpsc::channel(1));
+    let refused = carry(&target, port, up, &down, Bytes::copy_from_slice).await.unwrap_err();
+    assert!(refused.ends_with("the pod is gone"), "{refused}");
 }
 
 #[tokio::test]

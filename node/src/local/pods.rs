@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 use arc_swap::{ArcSwapOption, Guard};
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
 pub use self::datagrams::{DatagramPort, Taking};
 pub use self::port::{Listening, Port};
@@ -38,6 +39,8 @@ struct Shared {
     houses: watch::Sender<u64>,
     /// Up to which of these moves the proxy has opened in those networks what is to be open there.
     furnished: watch::Sender<u64>,
+    /// The uid of the pod that has each address, and what tells that it has it no more.
+    leases: RwLock<HashMap<IpAddr, (Arc<str>, CancellationToken)>>,
     /// Pods on the machine's own network.
     on_host: RwLock<HashSet<IpAddr>>,
     /// What the pods receive and send.
@@ -190,8 +193,24 @@ impl LocalPods {
         self.shared.traffic.read().unwrap_or_else(PoisonError::into_inner).get(&addr).cloned()
     }
 
+    /// The address is this pod's, until it is [released](Self::release).
+    pub(crate) fn lease(&self, addr: IpAddr, uid: Arc<str>) {
+        let mut leases = self.shared.leases.write().unwrap_or_else(PoisonError::into_inner);
+        leases.insert(addr, (uid, CancellationToken::new()));
+    }
+
+    /// What is cancelled when this pod loses this address; `None` if it does not have it.
+    pub(crate) fn lease_of(&self, addr: IpAddr, uid: &str) -> Option<CancellationToken> {
+        let leases = self.shared.leases.read().unwrap_or_else(PoisonError::into_inner);
+        leases.get(&addr).filter(|(holder, _)| **holder == *uid).map(|(_, lease)| lease.clone())
+    }
+
     /// The address may be another pod's from now on.
     pub fn release(&self, addr: IpAddr) {
+        let lease = self.shared.leases.write().unwrap_or_else(PoisonError::into_inner).remove(&addr);
+        if let Some((_, lease)) = lease {
+            lease.cancel();
+        }
         self.shared.traffic.write().unwrap_or_else(PoisonError::into_inner).remove(&addr);
         self.shared.on_host.write().unwrap_or_else(PoisonError::into_inner).remove(&addr);
     }
