@@ -18,15 +18,15 @@ use self::observe::Machine;
 use self::plan::{Candidate, Seen, Share, Shortage, plan};
 use self::thresholds::Signal;
 pub use self::thresholds::{ParseError, Thresholds};
-use crate::agent::Ask;
 use crate::agent::events::{Events, Kind};
 use crate::agent::start::Starter;
+use crate::agent::{Ask, Known};
 use crate::docker::Docker;
 use crate::health;
 use crate::images::{Images, Used};
 use crate::logs::Logs;
 use crate::runtime::Runtime;
-use crate::usage::{PodUse, Usage};
+use crate::usage::{ContainerUse, Source, Usage};
 use crate::volumes::Volumes;
 
 /// From one look to the next. The pods end with this process if the machine has no memory left: it has to be quicker than
@@ -166,8 +166,11 @@ impl Monitor {
             return;
         }
         let Ok(round) = self.usage.latest().await else { return };
-        let runs = |uid: &str| round.pods.iter().any(|pod| pod.pod.uid == uid);
-        if self.ending.as_ref().is_some_and(|(uid, since)| runs(uid) && since.elapsed() < ENDING) {
+        let Ok(mut pods) = self.usage.pods().await else { return };
+        // One that waits to start again still has its volumes, and who fills a disk often crashes of it.
+        pods.retain(|pod| pod.requested.is_some() || !pod.running.is_empty());
+        let is_here = |uid: &str| pods.iter().any(|pod| pod.pod.uid == uid);
+        if self.ending.as_ref().is_some_and(|(uid, since)| is_here(uid) && since.elapsed() < ENDING) {
             return;
         }
         let written = match (&self.files.docker, shortage.signal) {
@@ -177,7 +180,13 @@ impl Monitor {
         let (files, signal) = (self.files.clone(), shortage.signal);
         // Files of pods are looked through.
         let candidates = tokio::task::spawn_blocking(move || {
-            round.pods.iter().map(|pod| candidate(signal, pod, &files, &written)).collect::<Vec<_>>()
+            let measured: HashMap<_, _> =
+                round.pods.iter().map(|pod| (pod.pod.uid.as_str(), pod.containers.as_slice())).collect();
+            let candidates = pods.iter().map(|pod| {
+                let containers = measured.get(pod.pod.uid.as_str()).copied().unwrap_or_default();
+                candidate(signal, pod, containers, &files, &written)
+            });
+            candidates.collect::<Vec<_>>()
         });
         let candidates = candidates.await.unwrap_or_default();
         let Some(victim) = plan::victim(signal, &candidates) else {
@@ -192,8 +201,14 @@ impl Monitor {
 }
 
 /// The pod with what it uses of what is short. `written` has what containers wrote into their own file systems, by id.
-fn candidate(signal: Signal, pod: &PodUse, files: &Files, written: &HashMap<String, u64>) -> Candidate {
-    let share = |container: &crate::usage::ContainerUse| {
+fn candidate(
+    signal: Signal,
+    known: &Known,
+    containers: &[ContainerUse],
+    files: &Files,
+    written: &HashMap<String, u64>,
+) -> Candidate {
+    let share = |container: &ContainerUse| {
         let declared = &container.watched.declared;
         let (used, requested) = match signal {
             Signal::Memory => (container.now.counts.working_set_bytes, declared.memory_request_bytes),
@@ -205,12 +220,18 @@ fn candidate(signal: Signal, pod: &PodUse, files: &Files, written: &HashMap<Stri
         };
         Share { container: declared.name.to_string(), used, requested }
     };
-    let shared = match signal {
-        Signal::Storage => files.taken(pod).bytes,
-        Signal::Inodes => files.taken(pod).files,
-        Signal::Memory | Signal::Processes => 0,
+    let Known { pod, priority, requested, running, .. } = known;
+    let (memory, storage) = requested.as_ref().map_or((0, 0), |own| (own.memory_bytes, own.storage_bytes));
+    // The kernel counts files in memory for the Docker container that wrote them.
+    let has_docker = running.iter().any(|container| matches!(container.source, Source::Docker(_)));
+    let (shared, requested) = match signal {
+        Signal::Memory if has_docker => (0, memory),
+        Signal::Memory => (files.volumes.bytes_in_memory(&pod.uid), memory),
+        Signal::Storage => (files.taken(pod).bytes, storage),
+        Signal::Inodes => (files.taken(pod).files, 0),
+        Signal::Processes => (0, 0),
     };
-    let priority = pod.containers.first().map_or(0, |container| container.watched.declared.priority);
-    let containers = pod.containers.iter().map(share).collect();
-    Candidate { uid: pod.pod.uid.clone(), priority, containers, shared }
+    let requested = u64::try_from(requested).unwrap_or(u64::MAX);
+    let containers = containers.iter().map(share).collect();
+    Candidate { uid: pod.uid.clone(), priority: *priority, containers, requested, shared }
 }

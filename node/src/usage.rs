@@ -114,13 +114,11 @@ pub(crate) struct Declared {
     /// What it asked for.
     pub(crate) memory_request_bytes: u64,
     pub(crate) storage_request_bytes: u64,
-    /// Of its pod.
-    pub(crate) priority: i32,
 }
 
 impl Declared {
-    /// Of a container that the runtime calls `id`, in a pod of this priority.
-    pub(crate) fn of(container: &Container, id: &str, priority: i32) -> Self {
+    /// Of a container that the runtime calls `id`.
+    pub(crate) fn of(container: &Container, id: &str) -> Self {
         let resources = container.resources.as_ref();
         let limits = resources.and_then(|resources| resources.limits.as_ref());
         let requests = resources.and_then(|resources| resources.requests.as_ref());
@@ -137,7 +135,6 @@ impl Declared {
             memory_limit: limit("memory"),
             memory_request_bytes: request_bytes("memory"),
             storage_request_bytes: request_bytes("ephemeral-storage"),
-            priority,
         }
     }
 }

@@ -31,13 +31,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use isopod_spec::scheduling::resources::memory_limit;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeMount};
 use prometheus_client::registry::Registry;
 use thiserror::Error;
 
 use self::beneath::Missing;
 pub use self::beneath::{Held, Takes};
-use self::claims::Writing;
 pub use self::claims::{Claims, FOLDER};
 use self::made::{Made, Table};
 pub use self::message::MessageFile;
@@ -187,7 +187,7 @@ impl Volumes {
             }
             // One that cannot be found any more is there all the same, and only not looked at.
             if let Some(claim) = claims::wanted(pod, volume)
-                && let Ok((folder, _)) = self.claims.folder(&claim, None).await
+                && let Ok(folder) = self.claims.folder(&claim, None).await
             {
                 self.mounted.is_of_claim(uid, &volume.name, &claim, folder);
             }
@@ -201,6 +201,11 @@ impl Volumes {
         volumes.any(|volume| {
             volume.empty_dir.as_ref().is_some_and(|source| empty::is_lost(&folder.join(&volume.name), source))
         })
+    }
+
+    /// What the pod's volumes in memory hold. Blocks on the disk.
+    pub(crate) fn bytes_in_memory(&self, uid: &str) -> u64 {
+        empty::bytes_in_memory(&self.folder(uid))
     }
 
     /// Deletes the volumes of a pod that is gone. Blocks on the disk.
@@ -240,14 +245,17 @@ impl Volumes {
         let folder = self.folder(uid).join(&volume.name);
         let part = sub_path(mount, variables)?;
         let (folder, writable) = if let Some(source) = &volume.empty_dir {
-            empty::make(&folder, source, group).map_err(|error| error.to_string())?;
+            let memory = inputs.pod.spec.as_ref().and_then(memory_limit);
+            empty::make(&folder, source, group, memory).map_err(|error| error.to_string())?;
             (folder, true)
         } else if let Some(host_path) = &volume.host_path {
             (host_path::ready(host_path, takes)?, true)
         } else if let Some(claim) = claims::wanted(inputs.pod, volume) {
-            let (folder, writing) = self.claims.folder(&claim, group).await?;
+            // What the pod has had stays its own, as a mount would: also while the API is away.
+            let had = || self.mounted.folder_of_claim(uid, &volume.name).filter(|folder| folder.is_dir());
+            let folder = self.claims.folder(&claim, group).await.or_else(|error| had().ok_or(error))?;
             self.mounted.is_of_claim(uid, &volume.name, &claim, folder.clone());
-            (folder, matches!(writing, Writing::Allowed))
+            (folder, !claim.read_only)
         } else if volume.image.is_some() {
             (image::folder(&folder)?, false)
         } else {
@@ -302,12 +310,17 @@ impl Volumes {
 
     /// A volume that is made when a guest first looks for its folders.
     fn filled_late(&self, folder: PathBuf, made: Arc<Made>, mount: &VolumeMount) -> Mount {
-        let (sources, host) = (self.sources.clone(), self.host.clone());
+        let (sources, host, table) = (self.sources.clone(), self.host.clone(), self.table.clone());
         let filling = Filling::new(move || {
-            let (made, sources, host) = (made.clone(), sources.clone(), host.clone());
+            let (made, sources, host, table) = (made.clone(), sources.clone(), host.clone(), table.clone());
             Box::pin(async move {
-                let failed = |reason| VolumeError::SetUp { volume: made.name().to_owned(), reason };
-                made.make(&sources, &host).await.map_err(|reason| failed(reason).to_string())
+                let Err(reason) = made.make(&sources, &host).await else { return Ok(()) };
+                if !made.has_files() {
+                    return Err(VolumeError::SetUp { volume: made.name().to_owned(), reason }.to_string());
+                }
+                // As any other, it keeps its last files, and the refresher tries again.
+                table.make_due(made);
+                Ok(())
             })
         });
         let way = self.read_only.way_inside(&folder);

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use isopod_tests::ask::guest;
 use isopod_tests::control_plane::{ControlPlane, Server};
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 use isopod_tests::node::{Node, await_ready, token};
@@ -215,7 +216,7 @@ fn a_node_that_is_stopped_ends_its_pods_in_order_and_says_so() {
     let (_one, mut two) = (fixture.join("n1", 0), fixture.join("n2", 1));
     fixture.deploy("4");
     let server = fixture.server();
-    let unruly = isopod_tests::ask::guest("unruly").display().to_string();
+    let unruly = guest("unruly").display().to_string();
     server.isopod(&["push", &unruly, "registry.local/unruly:v1"]).ok();
     // Each takes a while to stop; the system needs the second.
     let pod = |name: &str, class: &str| {
@@ -318,4 +319,50 @@ fn a_machine_that_was_rebooted_is_told_of() {
     cluster.kill_and_restart();
     let event = cluster.await_event("isopod", "Rebooted: Node isopod has been rebooted, boot id: ");
     assert!(!event.contains("earlier"), "{event}");
+}
+
+/// It ends at once, and says a number each time.
+const AGAIN_AND_AGAIN: &str = "
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: settings}
+data: {A: b}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: again}
+spec:
+  containers:
+  - name: c
+    image: registry.local/tool:v1
+    args: [count, '0']
+    envFrom: [{configMapRef: {name: settings}}]
+    volumeMounts: [{name: data, mountPath: /data}]
+  volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
+";
+
+#[test]
+fn a_container_starts_again_with_its_claim_token_and_variables_while_the_api_is_away() {
+    let mut fixture = Fixture::start(&[]);
+    let _node = fixture.join("n1", 0);
+    let server = fixture.server();
+    server.isopod(&["push", &guest("tool").display().to_string(), "registry.local/tool:v1"]).ok();
+    server.kubectl_with(&["apply", "-f", "-"], AGAIN_AND_AGAIN).ok();
+    let uid = server.kubectl(&["get", "pod/again", "-o", "jsonpath={.metadata.uid}"]).ok();
+    let logs = fixture.data_dir("n1").join(format!("logs/default_again_{uid}/c"));
+    let await_run = |run: u32| {
+        eventually(&format!("run {run} says its number"), || {
+            let said = std::fs::read_to_string(logs.join(format!("{run}.log"))).unwrap_or_default();
+            if said.contains(" stdout ") { Ok(()) } else { Err(said) }
+        });
+    };
+    // The next one waits for its back-off.
+    await_run(1);
+    fixture.plane.servers[0].kill();
+    await_run(2);
 }

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::io::Write as _;
+use std::path::PathBuf;
 use std::process::Command;
 
 use isopod_tests::command::is_root;
@@ -12,6 +13,7 @@ use isopod_tests::node::{Node, token};
 use isopod_tests::{Cluster, Options, Ranges, eventually, run};
 
 use crate::numbers::{of_node, value};
+use crate::volumes::await_given_back;
 
 fn pod(name: &str, more: &str, container: &str) -> String {
     format!(
@@ -37,6 +39,23 @@ fn await_condition(cluster: &Cluster, kind: &str, wanted: &str) {
         found if found == wanted => Ok(()),
         found => Err(found),
     });
+}
+
+/// Where the volume `e` of a pod is.
+fn volume(cluster: &Cluster, pod: &str) -> PathBuf {
+    let uid = cluster.field(&format!("pod/{pod}"), "{.metadata.uid}");
+    cluster.data_dir().join("nodes/isopod/volumes").join(uid).join("e")
+}
+
+/// A pod with the volume `e` of which nothing runs: its init container fails again and again.
+fn crashing(cluster: &Cluster, name: &str) {
+    cluster.push_guest("tool");
+    let more = "volumes: [{name: e, emptyDir: {}}]
+  initContainers:
+  - {name: i, image: 'registry.local/tool:v1', args: [exit, '1'], volumeMounts: [{name: e, mountPath: /e}]}";
+    cluster.apply(&pod(name, more, ""));
+    let reason = "{.status.initContainerStatuses[0].state.waiting.reason}";
+    cluster.await_field(&format!("pod/{name}"), reason, "CrashLoopBackOff");
 }
 
 fn taints(cluster: &Cluster) -> String {
@@ -85,6 +104,27 @@ fn a_node_short_of_memory_ends_pods_that_use_more_than_they_asked_for() {
 }
 
 #[test]
+fn a_node_short_of_memory_counts_volumes_in_memory() {
+    if !is_root() {
+        eprintln!("not tested here: mounting needs root");
+        return;
+    }
+    let args = vec!["--eviction-hard=memory.available<1Pi".to_owned()];
+    let cluster = Cluster::with(Options { args, ..Options::default() });
+    cluster.push_guest("unruly");
+    // It waits for its second volume, and so uses nothing but what is put into its first.
+    let volumes = "volumes: [{name: e, emptyDir: {medium: Memory}}, {name: f, configMap: {name: absent}}]";
+    let container = "resources: {requests: {memory: 1Ki}}, \
+                     volumeMounts: [{name: e, mountPath: /e}, {name: f, mountPath: /f}]";
+    cluster.apply(&pod("hoards", volumes, container));
+    cluster.await_event("hoards", "MountVolume.SetUp failed for volume \"f\"");
+    let folder = volume(&cluster, "hoards");
+    fs::write(folder.join("file"), [1; 4096]).expect("there is space for it");
+    cluster.await_field("pod/hoards", "{.status.phase} {.status.reason}", "Failed Evicted");
+    await_given_back(&folder);
+}
+
+#[test]
 fn a_node_short_of_disk_space_ends_the_pod_that_took_it() {
     if !is_root() {
         eprintln!("not tested here: mounting needs root");
@@ -110,13 +150,16 @@ fn a_node_short_of_disk_space_ends_the_pod_that_took_it() {
         ));
         cluster.await_ready(name);
     }
-    let uid = cluster.field("pod/large", "{.metadata.uid}");
-    let folder = cluster.data_dir().join("nodes/isopod/volumes").join(uid).join("e");
-    fs::write(folder.join("file"), vec![1; 180 << 20]).expect("there is space for it");
-    cluster.await_field("pod/large", "{.status.phase} {.status.reason}", "Failed Evicted");
-    let message = cluster.field("pod/large", "{.status.message}");
+    crashing(&cluster, "crashes");
     let wanted = "The node was low on resource: ephemeral-storage. Threshold quantity: 300Mi, available: ";
-    assert!(message.starts_with(wanted), "{message}");
+    for name in ["crashes", "large"] {
+        let (folder, pod) = (volume(&cluster, name), format!("pod/{name}"));
+        fs::write(folder.join("file"), vec![1; 180 << 20]).expect("there is space for it");
+        cluster.await_field(&pod, "{.status.phase} {.status.reason}", "Failed Evicted");
+        let message = cluster.field(&pod, "{.status.message}");
+        assert!(message.starts_with(wanted), "{message}");
+        await_given_back(&folder);
+    }
     cluster.await_event("isopod", "NodeHasDiskPressure");
     // With the pod goes what it wrote, and a while later the condition.
     await_condition(&cluster, "DiskPressure", well);

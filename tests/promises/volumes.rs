@@ -1,5 +1,6 @@
 //! Volumes as containers find them: what is in them, what may be written, and that changes arrive.
 
+use std::path::Path;
 use std::process::Command;
 
 use isopod_tests::command::{is_root, run};
@@ -321,13 +322,49 @@ fn an_empty_dir_in_memory_holds_its_size_and_no_more() {
     assert_eq!(cluster.await_answer("quick", "/read?/fixed/a"), "written\n");
     let uid = cluster.field("pod/quick", "{.metadata.uid}");
     let folder = cluster.data_dir().join("nodes/isopod/volumes").join(uid).join("m");
+    std::fs::create_dir(folder.join("cache")).expect("a folder takes none of it");
     std::fs::write(folder.join("large"), vec![1; 1 << 20]).expect_err("it is full");
+    // The look that finds this one sees the full one too.
+    serve_files(&cluster, "grows", "[{name: e, mountPath: /e}]", "[{name: e, emptyDir: {sizeLimit: 1Ki}}]");
+    assert_eq!(cluster.await_answer("grows", "/write?/e/a"), "done\n");
+    cluster.await_field("pod/grows", "{.status.reason}", "Evicted");
+    assert_eq!(cluster.field("pod/quick", "{.status.phase}"), "Running");
     let (status, body) = cluster.curl("quick", "default", "/write?/memory/b");
     assert_eq!((status, body.trim()), (503, "StorageFull"));
     cluster.kubectl(&["delete", "pod", "quick", "--timeout=60s"]).ok();
-    eventually("the memory is given back", || {
+    await_given_back(&folder);
+}
+
+#[track_caller]
+pub(crate) fn await_given_back(folder: &Path) {
+    eventually("the volume is given back", || {
         if folder.exists() { Err(folder.display().to_string()) } else { Ok(()) }
     });
+}
+
+#[test]
+fn an_empty_dir_in_memory_holds_no_more_than_the_limit_of_its_pod() {
+    if !is_root() {
+        eprintln!("not tested here: mounting needs root");
+        return;
+    }
+    let cluster = Cluster::start();
+    start(
+        &cluster,
+        "bound",
+        "[{name: free, mountPath: /free}, {name: wide, mountPath: /wide}]",
+        "[{name: free, emptyDir: {medium: Memory}},
+          {name: wide, emptyDir: {medium: Memory, sizeLimit: 1Gi}}]",
+    );
+    let uid = cluster.field("pod/bound", "{.metadata.uid}");
+    for name in ["free", "wide"] {
+        let file = cluster.data_dir().join("nodes/isopod/volumes").join(&uid).join(name).join("large");
+        std::fs::write(&file, vec![1; 65 << 20]).expect_err("it is full");
+        assert_eq!(std::fs::metadata(file).expect("it is there").len(), 64 << 20, "{name}");
+    }
+    cluster.kubectl(&["delete", "pod", "bound", "--timeout=60s"]).ok();
+    let folder = cluster.data_dir().join("nodes/isopod/volumes").join(uid);
+    await_given_back(&folder);
 }
 
 #[test]
@@ -362,5 +399,5 @@ fn init_containers_run_again_when_a_volume_in_memory_has_lost_their_files() {
         cluster.await_answer("filled", "/read?/m/made");
     }
     cluster.kubectl(&["delete", "pod", "filled", "--timeout=60s"]).ok();
-    eventually("the memory is given back", || if folder.exists() { Err(String::new()) } else { Ok(()) });
+    await_given_back(&folder);
 }

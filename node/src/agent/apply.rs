@@ -11,7 +11,7 @@ use super::events::Kind;
 use super::plan::{Action, StopCause, crash_wait, plan};
 use super::pod::{Cause, ContainerState, Failure, Phase, PodState, Slot};
 use super::start::{Request, pod_ref};
-use super::supervise::{Drain, Stop};
+use super::supervise::{Drain, Order, Stop};
 use super::{Agent, Outcome, RESYNC};
 use crate::status;
 
@@ -46,6 +46,7 @@ impl Agent {
                     }
                 }
                 Action::Start(slot) => self.start(uid, slot, now),
+                Action::Prepare(slot) => self.prepare(uid, slot),
                 Action::Stop { slot, deadline, cause } => self.stop(uid, slot, deadline, cause, now),
                 // What follows from it is the next plan.
                 Action::Fail(failure) => {
@@ -72,6 +73,7 @@ impl Agent {
         if !entry.has_final_phase() || entry.state.is_busy() || std::mem::replace(&mut entry.cleaned, true) {
             return;
         }
+        self.starter.sources.forget(uid);
         let (starter, pod, uid) = (self.starter.clone(), entry.state.pod.clone(), uid.clone());
         self.tidy(async move {
             if let Some(docker) = &starter.docker
@@ -133,7 +135,7 @@ impl Agent {
         // What runs already is the run that the API counts, not the next.
         let again = state.last.is_some() && resumes.is_none();
         let restart = state.restarts + u32::from(again);
-        let (stop, stopped) = watch::channel(None);
+        let (stop, stopped) = watch::channel(Order::Run);
         let request = Request {
             pod,
             declared,
@@ -155,6 +157,16 @@ impl Agent {
         });
     }
 
+    fn prepare(&mut self, uid: &Uid, slot: Slot) {
+        let Some(entry) = self.pods.get_mut(uid) else { return };
+        let state = entry.state.container_mut(slot);
+        state.prepared = true;
+        // The same plan may have stopped it for a failed probe.
+        if let (Phase::Running(_), Some(stop)) = (&state.phase, &entry.stops[slot.0]) {
+            stop.send_replace(Order::Prepare);
+        }
+    }
+
     fn stop(&mut self, uid: &Uid, slot: Slot, deadline: Timestamp, cause: StopCause, now: Timestamp) {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         let pod = entry.state.pod.clone();
@@ -171,7 +183,7 @@ impl Agent {
             // What it has brought up by then is stopped by the next plan.
             Phase::Starting { .. } => {
                 if let Some(stop) = &entry.stops[slot.0] {
-                    stop.send_replace(Some(Stop { deadline: Instant::now(), drain: Drain::Refuse }));
+                    stop.send_replace(Order::Stop(Stop { deadline: Instant::now(), drain: Drain::Refuse }));
                 }
                 return;
             }
@@ -192,7 +204,7 @@ impl Agent {
         let left = std::time::Duration::try_from(deadline.duration_since(now)).unwrap_or_default();
         let drain = if cause == StopCause::PodEnds && !removed { Drain::Serve } else { Drain::Refuse };
         if let Some(stop) = &entry.stops[slot.0] {
-            stop.send_replace(Some(Stop { deadline: Instant::now() + left, drain }));
+            stop.send_replace(Order::Stop(Stop { deadline: Instant::now() + left, drain }));
         }
     }
 
@@ -204,6 +216,7 @@ impl Agent {
             self.starter.local.release(address);
         }
         self.starter.work.forget(&entry.state.pod);
+        self.starter.sources.forget(uid);
         let (starter, pod) = (self.starter.clone(), pod_ref(&entry.state.pod));
         let turns = self.cleanings.clone();
         self.tidy(async move {

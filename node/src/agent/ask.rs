@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_spec::scheduling::resources::Resources;
 use isopod_spec::stats::PodReference;
 use jiff::Timestamp;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Agent;
+use super::admission::Standing;
 use super::entry::Uid;
 use super::pod::Phase;
 use crate::traffic::Carried;
@@ -27,6 +29,9 @@ pub(crate) struct Known {
     pub(crate) carried: Carried,
     /// Containers that have ended.
     pub(crate) exited: usize,
+    pub(crate) priority: i32,
+    /// What it asked for, from when the node took it until it begins to end.
+    pub(crate) requested: Option<Resources>,
 }
 
 /// What the loop is asked.
@@ -100,6 +105,11 @@ impl Agent {
                 .iter()
                 .filter(|own| matches!(own.phase, Phase::Terminated(_)))
                 .count(),
+            priority: entry.priority,
+            requested: match &entry.standing {
+                Standing::Takes(requested) => Some(requested.clone()),
+                Standing::Waits | Standing::Out => None,
+            },
         });
         // Whoever asked may have gone.
         let _ = answer.send(pods.collect());

@@ -14,7 +14,7 @@ use super::api::PodName;
 use super::backoff::Backoff;
 use super::pod::{Phase, PodState, Role, Slot, each_container, spec};
 use super::pods::AtRest;
-use super::supervise::Stop;
+use super::supervise::Order;
 use crate::usage::Watched;
 
 /// A pod's uid.
@@ -35,6 +35,8 @@ pub(super) struct Entry {
     pub(super) state: PodState,
     /// Ports of the machine that it wants for itself.
     pub(super) host_ports: BTreeSet<HostPort>,
+    /// As in its spec, which may be packed.
+    pub(super) priority: i32,
     /// Whether it has room on the node.
     pub(super) standing: Standing,
     /// The status that the API holds, as far as is known.
@@ -44,7 +46,7 @@ pub(super) struct Entry {
     pub(super) writing: Writing,
     pub(super) removing: Removing,
     /// By slot: how to stop what runs there, or is being brought up.
-    pub(super) stops: Vec<Option<watch::Sender<Option<Stop>>>>,
+    pub(super) stops: Vec<Option<watch::Sender<Order>>>,
     /// By slot: what the container that runs there uses.
     pub(super) watched: Vec<Option<Arc<Watched>>>,
     /// By slot: the restart whose back-off was told.
@@ -98,6 +100,7 @@ impl Entry {
         let slots = state.containers.len();
         let entry = Self {
             host_ports: host_ports::of(spec(&state.pod)),
+            priority: spec(&state.pod).priority.unwrap_or(0),
             standing: Standing::Out,
             state,
             written,

@@ -20,7 +20,7 @@ use super::pod::{
     WaitingReason, spec,
 };
 use super::start::{self, Refused, Started};
-use super::supervise::{Found, Report, Supervised};
+use super::supervise::{Found, Order, Report, Supervised};
 use super::{Agent, Outcome, RESYNC, hooks};
 use crate::probe::{self, Finding, Prober, Purpose, Target};
 use crate::usage::{Declared, Watched};
@@ -50,7 +50,7 @@ fn begin_run(
     let since = resumes.filter(|before| before.id == id).map(|before| before.started_at);
     state.started = !probes.startup || (since.is_some() && state.started);
     state.ready = !probes.readiness || (since.is_some() && state.ready);
-    state.unhealthy = None;
+    (state.unhealthy, state.prepared) = (None, false);
     if let (Some(since), Some(prober)) = (since, prober) {
         prober.resume(state.started, now.duration_since(since).try_into().unwrap_or_default());
     }
@@ -249,8 +249,7 @@ impl Agent {
         let results = |purpose| work.probes.of(&pod, &declared.name, purpose);
         let mut prober = Prober::new(&declared, target.clone(), results);
         let before_stop = hooks::has_before_stop(&declared).then(|| Box::new(declared.clone().into_owned()));
-        let priority = spec(&entry.state.pod).priority.unwrap_or(0);
-        let told = Declared::of(&declared, container.id(), priority);
+        let told = Declared::of(&declared, container.id());
         let last_words = LastWords::new(&self.starter.volumes, &entry.state.pod, &declared);
         let about = Some((declared.name.as_str(), entry.state.container(slot).role));
         let about = Box::new(Events::about(&entry.state.pod, about));
@@ -263,7 +262,7 @@ impl Agent {
         if is_first_start(&entry.state) {
             self.starter.work.pod_started(&entry.state, uid, started_at);
         }
-        let (stop, stopped) = watch::channel(None);
+        let (stop, stopped) = watch::channel(Order::Run);
         entry.stops[slot.0] = Some(stop);
         entry.watched[slot.0] = Some(Arc::new(Watched::new(told, container.source(), started_at)));
         let name = &entry.state.container(slot).name;

@@ -1,6 +1,7 @@
 //! The node ends: its pods first, as the kubelet does it when its machine is shut down. Those that the system needs go
 //! last, so that the others still have them.
 
+use std::mem::replace;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -8,8 +9,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::Agent;
 use super::entry::Entry;
-use super::pod::{Cause, Failure, spec};
-use super::supervise::{Drain, Stop};
+use super::plan::{SIDECAR_GRACE_MIN, is_still_needed};
+use super::pod::{Cause, Failure, Phase, spec};
+use super::supervise::{Drain, Order, Stop};
 use crate::health;
 
 /// What is over only when its time was up is still told of.
@@ -36,6 +38,13 @@ pub enum Leave {
 
 /// What pods no longer need is removed by then, or by the next run of the node.
 const TIDY: Duration = Duration::from_secs(10);
+
+/// Whether sidecars still wait for the other containers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Turns {
+    Kept,
+    Over,
+}
 
 /// One part of the pods, and their time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,23 +132,34 @@ impl Agent {
     pub(super) async fn stop_containers(&mut self) {
         let Leave::StopContainers { period } = self.leave else { return };
         let deadline = Instant::now() + period;
-        while self.ask_to_stop(deadline) {
+        // Then sidecars wait for their turn no longer: one of Docker that was never asked would outlive the node.
+        let last_call = deadline - SIDECAR_GRACE_MIN.min(period);
+        loop {
+            let now = Instant::now();
+            let (turns, until) =
+                if now < last_call { (Turns::Kept, last_call) } else { (Turns::Over, deadline) };
+            if !self.ask_to_stop(deadline, turns) || deadline <= now {
+                return;
+            }
             // Cancel-safe: a task stays in its set.
             tokio::select! {
                 Some(outcome) = self.tasks.join_next() => self.finished(outcome),
-                () = tokio::time::sleep_until(deadline) => return,
+                () = tokio::time::sleep_until(until) => {}
             }
         }
     }
 
     /// False when nothing is left to be stopped.
-    fn ask_to_stop(&self, deadline: Instant) -> bool {
-        for stop in self.pods.outlines().flat_map(|entry| entry.stops.iter().flatten()) {
-            stop.send_if_modified(|asked| {
-                let first = asked.is_none();
-                asked.get_or_insert(Stop { deadline, drain: Drain::Refuse });
-                first
-            });
+    fn ask_to_stop(&self, deadline: Instant, turns: Turns) -> bool {
+        let end = Order::Stop(Stop { deadline, drain: Drain::Refuse });
+        for entry in self.pods.outlines() {
+            for ((slot, container), stop) in entry.state.slots().zip(&entry.stops) {
+                let Some(stop) = stop else { continue };
+                let runs = matches!(container.phase, Phase::Running(_));
+                let waits = turns == Turns::Kept && runs && is_still_needed(&entry.state, slot);
+                let order = if waits { Order::Prepare } else { end };
+                stop.send_if_modified(|given| given.stop().is_none() && replace(given, order) != order);
+            }
         }
         self.pods.outlines().any(|entry| entry.state.containers.iter().any(|container| container.occupies()))
     }

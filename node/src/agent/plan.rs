@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
+use super::hooks;
 use super::pod::{Cause, ContainerState, Failure, Phase, PodState, Role, Slot, Termination, spec};
 
 /// What a sidecar has to end in, however late its turn comes: as with the kubelet.
-const SIDECAR_GRACE_MIN: Duration = Duration::from_secs(2);
+pub(super) const SIDECAR_GRACE_MIN: Duration = Duration::from_secs(2);
 
 /// Something to do. Each is safe to be asked for again until the state shows that it was done.
 #[derive(Clone, Debug, PartialEq)]
@@ -17,6 +18,8 @@ pub enum Action {
     AssignAddress,
     /// Bring up a container.
     Start(Slot),
+    /// Run the `preStop` of a sidecar whose turn to stop has not come.
+    Prepare(Slot),
     /// Stop a container that runs, or give up bringing it up.
     Stop {
         /// Which.
@@ -94,6 +97,7 @@ fn end(pod: &PodState, now: Timestamp, plan: &mut Plan) {
         if container.is_to_be_found() {
             find(slot, container, now, plan);
         }
+        prepare(pod, slot, plan);
         let deadline = with_least_grace(pod, container, deadline(pod, now), now);
         let stop = match &container.phase {
             Phase::Starting { .. } => true,
@@ -116,8 +120,17 @@ fn end(pod: &PodState, now: Timestamp, plan: &mut Plan) {
     }
 }
 
+/// All hooks begin at once, as with the kubelet: a proxy begins to drain by its own. Only the stops take turns.
+fn prepare(pod: &PodState, slot: Slot, plan: &mut Plan) {
+    let container = pod.container(slot);
+    let waits = matches!(container.phase, Phase::Running(_)) && is_still_needed(pod, slot);
+    if waits && !container.prepared && !pod.removed && hooks::has_before_stop(&pod.declared(slot)) {
+        plan.actions.push(Action::Prepare(slot));
+    }
+}
+
 /// Whether it is a sidecar whose turn to stop has not come: they go after the others, the last one first.
-fn is_still_needed(pod: &PodState, slot: Slot) -> bool {
+pub(super) fn is_still_needed(pod: &PodState, slot: Slot) -> bool {
     let goes_first = |at: Slot, role| match role {
         Role::Init | Role::Main => true,
         Role::Sidecar => at > slot,
@@ -266,6 +279,7 @@ fn outlives_mains(container: &ContainerState) -> bool {
 
 fn stop_outliving(pod: &PodState, now: Timestamp, plan: &mut Plan) {
     for (slot, container) in pod.slots() {
+        prepare(pod, slot, plan);
         let is_due = match container.phase {
             Phase::Starting { .. } => true,
             Phase::Running(_) => !is_still_needed(pod, slot),

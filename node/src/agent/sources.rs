@@ -1,7 +1,9 @@
 //! The ConfigMaps and Secrets that containers refer to, fetched when a container starts: what it sees is never older
-//! than its own start. And the tokens by which pods show who they are.
+//! than its own start, unless the API is away and its pod has had them before. And the tokens
+//! by which pods show who they are.
 
-use std::sync::Arc;
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
@@ -25,6 +27,18 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 type Fetched<T> = Result<Option<Arc<T>>, Arc<kube::Error>>;
 
+/// What variables were made of, by namespace and object: once, however many pods refer to it.
+type Kept = HashMap<(String, Reference), Last>;
+
+/// An object as last fetched.
+#[derive(Default)]
+struct Last {
+    /// It alone; none if it did not exist.
+    found: Objects,
+    /// The uids of the pods that have had it.
+    pods: HashSet<String>,
+}
+
 /// Fetches by namespace and name.
 #[derive(Clone)]
 pub struct Sources {
@@ -32,6 +46,7 @@ pub struct Sources {
     config_maps: Coalesce<(String, String), Fetched<ConfigMap>>,
     secrets: Coalesce<(String, String), Fetched<Secret>>,
     classes: Coalesce<String, Fetched<RuntimeClass>>,
+    kept: Arc<Mutex<Kept>>,
 }
 
 impl Sources {
@@ -42,6 +57,7 @@ impl Sources {
             config_maps: Coalesce::default(),
             secrets: Coalesce::default(),
             classes: Coalesce::default(),
+            kept: Arc::default(),
         }
     }
 
@@ -65,6 +81,46 @@ impl Sources {
             }
         }
         Ok(objects)
+    }
+
+    /// The same for variables of the pod. While the API is away, it gets the last of what it has had before.
+    pub async fn for_variables(&self, pod: &Pod, wanted: &[Reference]) -> Result<Objects, Arc<kube::Error>> {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let mut objects = Objects::default();
+        for reference in wanted {
+            let key = (namespace.to_owned(), reference.clone());
+            let found = match self.fetch(namespace, std::slice::from_ref(reference)).await {
+                Ok(found) => {
+                    let mut kept = self.kept();
+                    let last = kept.entry(key).or_default();
+                    last.pods.insert(uid.to_owned());
+                    last.found = found.clone();
+                    found
+                }
+                Err(error) if is_refusal(&error) => return Err(error),
+                Err(error) => {
+                    let kept = self.kept();
+                    kept.get(&key).filter(|last| last.pods.contains(uid)).ok_or(error)?.found.clone()
+                }
+            };
+            objects.config_maps.extend(found.config_maps);
+            objects.secrets.extend(found.secrets);
+        }
+        Ok(objects)
+    }
+
+    /// No container of the pod starts any more: what was kept for it alone goes.
+    pub fn forget(&self, uid: &str) {
+        self.kept().retain(|_, last| {
+            last.pods.remove(uid);
+            !last.pods.is_empty()
+        });
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Kept> {
+        // Never held while anything can panic.
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// What the pod's `imagePullSecrets` hold. Like upstream, one that is missing or broken is passed over: the
@@ -154,9 +210,59 @@ impl Sources {
     }
 }
 
+/// Whether the API is there, and says no.
+fn is_refusal(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.code < 500)
+}
+
 async fn fetch<K>(api: Api<K>, name: String) -> Fetched<K>
 where
     K: Clone + std::fmt::Debug + serde::de::DeserializeOwned,
 {
     api.get_opt(&name).await.map(|found| found.map(Arc::new)).map_err(Arc::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Asks an API that answers all with this code, and with a ConfigMap of this version if it is 200.
+    async fn version_for(uid: &str, sources: &mut Sources, code: u16, version: &str) -> Option<String> {
+        let answer = match code {
+            200 => json!({"metadata": {"name": "m", "resourceVersion": version}}),
+            _ => json!({"status": "Failure", "message": "no", "reason": "No", "code": code}),
+        };
+        let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+            let body = http_body_util::Full::new(bytes::Bytes::from(answer.to_string()));
+            std::future::ready(http::Response::builder().status(code).body(body))
+        });
+        sources.client = kube::Client::new(service, "default");
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": "ns", "uid": uid}})).unwrap();
+        let objects = sources.for_variables(&pod, &[Reference::ConfigMap("m".into())]).await.ok()?;
+        objects.config_maps["m"].metadata.resource_version.clone()
+    }
+
+    #[tokio::test]
+    async fn only_a_pod_that_has_had_an_object_gets_the_last_one_while_the_api_is_away() {
+        rustls::crypto::ring::default_provider().install_default().ok();
+        let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
+        let mut sources = Sources::new(kube::Client::try_from(config).unwrap());
+        for (uid, code, version, want) in [
+            ("a", 200, "1", Some("1")),
+            ("a", 500, "", Some("1")),
+            ("a", 403, "", None),
+            ("b", 500, "", None),
+            ("b", 200, "2", Some("2")),
+            ("a", 500, "", Some("2")),
+        ] {
+            let got = version_for(uid, &mut sources, code, version).await;
+            assert_eq!(got.as_deref(), want, "{uid} {code}");
+        }
+        sources.forget("a");
+        assert_eq!(sources.kept().len(), 1);
+        sources.forget("b");
+        assert!(sources.kept().is_empty());
+    }
 }

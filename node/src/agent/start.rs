@@ -25,7 +25,7 @@ use super::once::Mark;
 use super::pod::{Beside, Role, Slot, WaitingReason, spec};
 use super::services::{Scope, Services};
 use super::sources::Sources;
-use super::supervise::Stop;
+use super::supervise::Order;
 use super::workload::Workload;
 use crate::docker::{Docker, Exec};
 use crate::images::{Image, ImageError, Images, Ready};
@@ -99,7 +99,7 @@ pub struct Request {
     /// The container whose processes it is to see.
     pub beside: Option<Beside>,
     /// Told when the container is not wanted any more.
-    pub(super) stopped: watch::Receiver<Option<Stop>>,
+    pub(super) stopped: watch::Receiver<Order>,
 }
 
 impl Request {
@@ -113,7 +113,7 @@ impl Request {
         tokio::select! {
             biased;
             done = work => Some(done),
-            _ = stopped.wait_for(Option::is_some) => None,
+            _ = stopped.wait_for(|order| order.stop().is_some()) => None,
         }
     }
 }
@@ -309,7 +309,7 @@ impl Starter {
         let namespace = request.pod.metadata.namespace.clone().unwrap_or_default();
         let not_configured =
             |message: String| Refused { reason: WaitingReason::CreateContainerConfigError, message };
-        let objects = self.sources.fetch(&namespace, &env::references(&request.declared)).await;
+        let objects = self.sources.for_variables(&request.pod, &env::references(&request.declared)).await;
         let objects = objects.map_err(|error| not_configured(error.to_string()))?;
         let own_only = spec(&request.pod).enable_service_links == Some(false);
         let scope = if own_only { Scope::ApiServer } else { Scope::Namespace };

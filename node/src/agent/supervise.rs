@@ -28,6 +28,30 @@ const TRAPS_TOLD: Duration = Duration::from_secs(10);
 /// Trap messages are cut here: an event holds a kilobyte of message.
 const TRAP_BYTES: usize = 900;
 
+/// What is wanted of a container. It only ever moves on to a later one of these.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Order {
+    /// To run.
+    Run,
+    /// To run its `preStop`, and to go on until its turn to stop has come.
+    Prepare,
+    /// To end, after its `preStop`.
+    Stop(Stop),
+}
+
+impl Order {
+    /// The end, if that is asked for.
+    pub(super) fn stop(self) -> Option<Stop> {
+        match self {
+            Self::Stop(stop) => Some(stop),
+            Self::Run | Self::Prepare => None,
+        }
+    }
+}
+
+/// A container's `preStop`, while it is still to come or under way.
+type Hook = Option<BoxFuture<'static, ()>>;
+
 /// The end that was asked for.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Stop {
@@ -101,11 +125,12 @@ impl Supervised {
     #[expect(clippy::manual_async_fn, reason = "it is smaller")]
     pub(super) fn run(
         mut self,
-        mut stop: watch::Receiver<Option<Stop>>,
+        mut stop: watch::Receiver<Order>,
     ) -> impl Future<Output = Termination> + Send {
         async move {
             let mut state = self.container.state();
             let mut traps = Told::new(self.container.traps());
+            let mut hook = self.hook(&stop);
             loop {
                 // Each branch only waits for a change of something kept elsewhere, so dropping it loses nothing.
                 tokio::select! {
@@ -116,7 +141,8 @@ impl Supervised {
                         }
                         return self.ended(ended);
                     }
-                    asked = asked(&mut stop) => return Box::pin(self.stop(asked, stop)).await,
+                    asked = asked(&mut stop) => return Box::pin(self.stop(asked, stop, hook)).await,
+                    () = finish(&mut hook), if hook.is_some() => {}
                     () = traps.due() => if let Some(end) = self.tell_traps(&mut traps) {
                         Box::pin(self.report(Found::OutOfMemory(end))).await;
                     },
@@ -126,6 +152,21 @@ impl Supervised {
                 }
             }
         }
+    }
+
+    /// Its `preStop`, which begins with the first word of its end.
+    fn hook(&mut self, stop: &watch::Receiver<Order>) -> Hook {
+        let declared = self.before_stop.take()?;
+        let (mut stop, target) = (stop.clone(), self.target.clone());
+        let (events, about) = (self.events.clone(), self.about.clone());
+        Some(Box::pin(async move {
+            // Without anybody left to ask, the end has come too.
+            stop.wait_for(|order| *order != Order::Run).await.ok();
+            if let Err(error) = Box::pin(hooks::before_stop(&declared, &target)).await {
+                let message = format!("PreStopHook failed: {error}");
+                events.tell(*about, Kind::Warning, "FailedPreStopHook", message);
+            }
+        }))
     }
 
     fn serves(&self) -> bool {
@@ -184,10 +225,10 @@ impl Supervised {
     }
 
     /// Stops it within its grace, or a shorter one that is asked for meanwhile.
-    async fn stop(mut self, asked: Stop, mut stop: watch::Receiver<Option<Stop>>) -> Termination {
+    async fn stop(mut self, asked: Stop, mut stop: watch::Receiver<Order>, hook: Hook) -> Termination {
         let mut readiness = self.readiness();
         let mut current = tokio::select! {
-            current = self.drain(asked, &mut stop) => current,
+            current = self.drain(asked, &mut stop, hook) => current,
             () = &mut readiness => asked,
         };
         self.registrations.clear();
@@ -207,25 +248,13 @@ impl Supervised {
         self.ended(Some(state))
     }
 
-    /// Runs its hook, and lets the routes lose it. Returns the end that is asked for by then.
-    async fn drain(&mut self, mut current: Stop, stop: &mut watch::Receiver<Option<Stop>>) -> Stop {
-        let hook = async {
-            match &self.before_stop {
-                Some(declared) => hooks::before_stop(declared, &self.target).await,
-                None => Ok(()),
-            }
-        };
-        let done = tokio::select! {
-            done = tokio::time::timeout(left(current.deadline), hook) => done.unwrap_or(Ok(())),
-            shorter = sooner(stop, current) => {
-                current = shorter;
-                Ok(())
-            }
-        };
-        if let Err(error) = done {
-            let message = format!("PreStopHook failed: {error}");
-            self.events.tell((*self.about).clone(), Kind::Warning, "FailedPreStopHook", message);
+    /// Runs what is left of its hook, and lets the routes lose it. Returns the end that is asked for by then.
+    async fn drain(&mut self, mut current: Stop, stop: &mut watch::Receiver<Order>, mut hook: Hook) -> Stop {
+        tokio::select! {
+            _ = tokio::time::timeout(left(current.deadline), finish(&mut hook)) => {}
+            shorter = sooner(stop, current) => current = shorter,
         }
+        drop(hook);
         if current.drain == Drain::Serve && self.serves() {
             let pause = DRAIN.min(left(current.deadline) / 4);
             tokio::select! {
@@ -266,9 +295,17 @@ async fn exited(state: &mut watch::Receiver<State>) -> Option<State> {
     exited.ok().map(|state| state.clone())
 }
 
+/// Waits until the hook has run, if it has not yet. Cancel-safe: it stays where it is.
+async fn finish(hook: &mut Hook) {
+    if let Some(running) = hook {
+        running.await;
+    }
+    *hook = None;
+}
+
 /// Waits until the end is asked for. Without anybody left to ask, it is asked for at once.
-async fn asked(stop: &mut watch::Receiver<Option<Stop>>) -> Stop {
-    let asked = stop.wait_for(Option::is_some).await.ok().and_then(|stop| *stop);
+async fn asked(stop: &mut watch::Receiver<Order>) -> Stop {
+    let asked = stop.wait_for(|order| order.stop().is_some()).await.ok().and_then(|order| order.stop());
     asked.unwrap_or_else(|| Stop { deadline: Instant::now(), drain: Drain::Refuse })
 }
 
@@ -285,9 +322,9 @@ fn left(deadline: Instant) -> Duration {
 }
 
 /// Waits until an earlier end is asked for than the one under way.
-async fn sooner(stop: &mut watch::Receiver<Option<Stop>>, current: Stop) -> Stop {
-    let earlier = |asked: &Option<Stop>| asked.is_some_and(|asked| asked.deadline < current.deadline);
-    match stop.wait_for(earlier).await.map(|asked| *asked) {
+async fn sooner(stop: &mut watch::Receiver<Order>, current: Stop) -> Stop {
+    let earlier = |order: &Order| order.stop().is_some_and(|asked| asked.deadline < current.deadline);
+    match stop.wait_for(earlier).await.map(|order| order.stop()) {
         Ok(Some(asked)) => asked,
         // Nobody is left to ask.
         _ => std::future::pending().await,

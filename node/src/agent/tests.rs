@@ -66,6 +66,10 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
+        Self::with_leave(Leave::AtOnce).await
+    }
+
+    async fn with_leave(leave: Leave) -> Self {
         let (api, address) = Api::start().await;
         api.push("hello", HELLO);
         api.push("tool", TOOL);
@@ -75,8 +79,8 @@ impl Fixture {
         let folder = tempfile::tempdir().unwrap();
         let (local, logs) = (LocalPods::default(), Logs::new(folder.path().join("logs")));
         let stop = CancellationToken::new();
-        let ((ask, asked), path) = (questions(), folder.path().to_owned());
-        let agent = tokio::spawn(run(address, path, local.clone(), logs.clone(), asked, stop.clone()));
+        let ((ask, asked), path, end) = (questions(), folder.path().to_owned(), (leave, stop.clone()));
+        let agent = tokio::spawn(run(address, path, local.clone(), logs.clone(), asked, end));
         Self { api, address, folder, local, logs, ask, stop, agent }
     }
 
@@ -86,11 +90,11 @@ impl Fixture {
         self.local = LocalPods::default();
         self.logs = Logs::new(self.folder.path().join("logs"));
         self.stop = CancellationToken::new();
-        let (folder, stop) = (self.folder.path().to_owned(), self.stop.clone());
+        let (folder, end) = (self.folder.path().to_owned(), (Leave::AtOnce, self.stop.clone()));
         let (ask, asked) = questions();
         self.ask = ask;
         self.agent =
-            tokio::spawn(run(self.address, folder, self.local.clone(), self.logs.clone(), asked, stop));
+            tokio::spawn(run(self.address, folder, self.local.clone(), self.logs.clone(), asked, end));
     }
 
     async fn ask(&self, pod: &Value, port: u16) -> Option<String> {
@@ -131,7 +135,7 @@ async fn run(
     local: LocalPods,
     logs: Logs,
     asked: Asked,
-    stop: CancellationToken,
+    (leave, stop): (Leave, CancellationToken),
 ) {
     rustls::crypto::ring::default_provider().install_default().ok();
     let client = kube::Client::try_from(kube::Config::new(format!("http://{api}").parse().unwrap())).unwrap();
@@ -160,7 +164,7 @@ async fn run(
         host,
     );
     let addresses = Addresses::new(&"127.42.251.0/28".parse().unwrap()).unwrap();
-    let agent = Agent::new("node".into(), client, Arc::new(starter), addresses, asked);
+    let agent = Agent::new("node".into(), client, Arc::new(starter), addresses, asked).with_leave(leave);
     tokio::join!(
         agent.run(CancellationToken::new(), stop.clone()),
         watch.run(stop.clone()),

@@ -3,11 +3,13 @@
 use std::fs;
 use std::path::PathBuf;
 
+use isopod_spec::stats::PodReference;
+
 use super::Files;
 use super::plan::{Level, Observed};
 use crate::logs::PodRef;
 use crate::machine::{self, Storage};
-use crate::usage::{self, PodUse};
+use crate::usage;
 use crate::volumes::Taken;
 
 /// The machine, as far as it stays the same.
@@ -60,8 +62,7 @@ fn processes(pid_max: &str, threads_max: &str, load: &str) -> Level {
 impl Files {
     /// What a pod has on the disk besides what its containers wrote into their own file systems: its volumes that end
     /// with it, its logs, and the files that its Docker containers are given to write.
-    pub(super) fn taken(&self, pod: &PodUse) -> Taken {
-        let PodUse { pod, .. } = pod;
+    pub(super) fn taken(&self, pod: &PodReference) -> Taken {
         let log = PodRef { namespace: pod.namespace.clone(), name: pod.name.clone(), uid: pod.uid.clone() };
         let of_docker = self.docker.as_ref().map(|docker| docker.pod_folder(&pod.uid));
         let folders =

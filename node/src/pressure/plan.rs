@@ -123,12 +123,15 @@ pub(crate) fn plan(
     }
 }
 
-/// A pod that runs, as far as it matters here.
+/// A pod that has not ended, as far as it matters here.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Candidate {
     pub(crate) uid: String,
     pub(crate) priority: i32,
+    /// Those that run.
     pub(crate) containers: Vec<Share>,
+    /// What it asked for as a whole, also for containers that do not run. Zero if only they can tell.
+    pub(crate) requested: u64,
     /// What it uses that belongs to none of its containers: its volumes.
     pub(crate) shared: u64,
 }
@@ -147,7 +150,7 @@ impl Candidate {
     }
 
     fn requested(&self) -> u64 {
-        self.containers.iter().map(|share| share.requested).sum()
+        self.requested.max(self.containers.iter().map(|share| share.requested).sum())
     }
 }
 
@@ -273,7 +276,7 @@ mod tests {
     /// A pod of one container by name, priority, and how much it uses and asked for.
     fn pod((uid, priority, used, requested): (&str, i32, u64, u64)) -> Candidate {
         let containers = vec![Share { container: "c".into(), used, requested }];
-        Candidate { uid: uid.into(), priority, containers, shared: 0 }
+        Candidate { uid: uid.into(), priority, containers, ..Candidate::default() }
     }
 
     #[test]
@@ -298,6 +301,15 @@ mod tests {
             (Signal::Memory, vec![], None),
         ] {
             assert_eq!(of(signal, &pods).as_deref(), want, "{signal:?} {pods:?}");
+        }
+    }
+
+    #[test]
+    fn a_pod_of_which_nothing_runs_has_what_it_asked_for() {
+        for (requested, want) in [(0, "down"), (900, "up")] {
+            let down = Candidate { uid: "down".into(), requested, shared: 900, ..Candidate::default() };
+            let pods = [pod(("up", 0, 5, 0)), down];
+            assert_eq!(victim(Signal::Storage, &pods).unwrap().uid, want);
         }
     }
 

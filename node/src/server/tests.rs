@@ -134,7 +134,7 @@ fn known() -> Known {
     let container = serde_json::json!(
         {"name": "c", "image": "i:1", "resources": {"limits": {"cpu": "500m", "memory": "1Mi"}}}
     );
-    let declared = Declared::of(&serde_json::from_value(container).unwrap(), "wasmtime://1", 0);
+    let declared = Declared::of(&serde_json::from_value(container).unwrap(), "wasmtime://1");
     let source = Source::Wasm(Arc::default(), tokio::sync::watch::channel(Default::default()).1);
     let watched = Watched::new(declared, source, "2026-01-01T00:00:01Z".parse().unwrap());
     Known {
@@ -142,6 +142,8 @@ fn known() -> Known {
         seen_at: "2026-01-01T00:00:00Z".parse().unwrap(),
         running: vec![Arc::new(watched)],
         exited: 0,
+        priority: 0,
+        requested: None,
         carried: Default::default(),
     }
 }

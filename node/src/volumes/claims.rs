@@ -31,7 +31,7 @@ pub(super) struct Wanted {
     pub(super) namespace: String,
     pub(super) name: String,
     /// The pod must not write.
-    read_only: bool,
+    pub(super) read_only: bool,
     /// The uid of the pod that must own it.
     owner: Option<String>,
 }
@@ -49,14 +49,6 @@ pub(super) fn wanted(pod: &Pod, volume: &Volume) -> Option<Wanted> {
     Some(Wanted { namespace, name, read_only: false, owner: meta.uid.clone() })
 }
 
-/// What a container gets of a volume.
-pub(super) enum Writing {
-    /// It may write.
-    Allowed,
-    /// It may only read.
-    Refused,
-}
-
 impl Claims {
     /// The claims of pods on the node `node`, which makes volumes below `root`.
     pub fn new(client: kube::Client, node: &str, root: &Path) -> Self {
@@ -70,11 +62,7 @@ impl Claims {
     }
 
     /// The folder behind the claim, ready to be mounted by a pod whose `fsGroup` is `group`.
-    pub(super) async fn folder(
-        &self,
-        wanted: &Wanted,
-        group: Option<u32>,
-    ) -> Result<(PathBuf, Writing), String> {
+    pub(super) async fn folder(&self, wanted: &Wanted, group: Option<u32>) -> Result<PathBuf, String> {
         let Wanted { namespace, name, read_only, owner } = wanted;
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
         let claim = claims.get_opt(name).await.map_err(|error| error.to_string())?;
@@ -102,7 +90,7 @@ impl Claims {
         if !read_only && volume.spec.as_ref().is_some_and(|spec| spec.host_path.is_none()) {
             super::ownership::give(&folder, group).map_err(|error| error.to_string())?;
         }
-        Ok((folder, if *read_only { Writing::Refused } else { Writing::Allowed }))
+        Ok(folder)
     }
 
     /// The volume's folder on this machine.

@@ -12,15 +12,27 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use super::ownership;
 use crate::folders;
+use crate::machine::Storage;
 
 /// Any user of a container may write there.
 pub(super) const OPEN: u32 = 0o777;
+/// About what the kernel takes for a file in memory, also for an empty one. The size of a volume does not count that.
+const BYTES_OF_A_FILE: u64 = 1024;
+/// So many files fit into the smallest volume in memory.
+const FILES_MIN: u64 = 1024;
 
-/// Makes the folder, unless it is there. `group` may write in it whatever else is said.
-pub(super) fn make(folder: &Path, source: &EmptyDirVolumeSource, group: Option<u32>) -> io::Result<()> {
+/// Makes the folder, unless it is there. `group` may write in it whatever else is said. In memory it holds no more
+/// than the pod's `memory_limit`.
+pub(super) fn make(
+    folder: &Path,
+    source: &EmptyDirVolumeSource,
+    group: Option<u32>,
+    memory_limit: Option<u64>,
+) -> io::Result<()> {
+    let size = limit(source).into_iter().chain(memory_limit).min();
     let is_new = !folder.exists();
     fs::create_dir_all(folder)?;
-    let is_mounted = is_in_memory(source) && !is_mount(folder)? && mount_memory(folder, limit(source))?;
+    let is_mounted = is_in_memory(source) && !is_mount(folder)? && mount_memory(folder, size)?;
     if is_mounted {
         fs::write(mark(folder), "")?;
     }
@@ -48,7 +60,8 @@ pub(super) fn is_lost(folder: &Path, source: &EmptyDirVolumeSource) -> bool {
 /// False where this process may not mount anything: then the volume lies on the disk.
 fn mount_memory(folder: &Path, limit: Option<u64>) -> io::Result<bool> {
     let size = limit.map_or_else(CString::default, |bytes| {
-        CString::new(format!("size={bytes}")).expect("a number has no zero byte")
+        let files = (bytes / BYTES_OF_A_FILE).max(FILES_MIN);
+        CString::new(format!("size={bytes},nr_inodes={files}")).expect("a number has no zero byte")
     });
     match mount("tmpfs", folder, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, size.as_c_str()) {
         Ok(()) => Ok(true),
@@ -64,6 +77,14 @@ fn mount_memory(folder: &Path, limit: Option<u64>) -> io::Result<bool> {
 pub(super) fn is_mount(folder: &Path) -> io::Result<bool> {
     let above = folder.parent().unwrap_or(folder);
     Ok(fs::metadata(folder)?.dev() != fs::metadata(above)?.dev())
+}
+
+/// What the volumes in memory hold of a pod whose folders are in `pod`.
+pub(super) fn bytes_in_memory(pod: &Path) -> u64 {
+    let folders = fs::read_dir(pod).into_iter().flatten().flatten().map(|volume| volume.path());
+    let marked = folders.filter(|folder| folder.is_dir() && mark(folder).exists());
+    let mounts = marked.filter(|folder| is_mount(folder).unwrap_or(false));
+    mounts.filter_map(|folder| Storage::read(&folder)).map(|storage| storage.used_bytes()).sum()
 }
 
 /// Deletes all volumes of a pod, whose folders are in `pod`.
@@ -98,10 +119,10 @@ mod tests {
         let folders = TempDir::new().unwrap();
         let folder = folders.path().join("pod/v");
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
-        make(&folder, &EmptyDirVolumeSource::default(), None).unwrap();
+        make(&folder, &EmptyDirVolumeSource::default(), None, None).unwrap();
         assert_eq!(mode(&folder), 0o777);
         fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)).unwrap();
-        make(&folder, &EmptyDirVolumeSource::default(), None).unwrap();
+        make(&folder, &EmptyDirVolumeSource::default(), None, None).unwrap();
         assert_eq!(mode(&folder), 0o700, "a container's own choice");
         remove_all(&folders.path().join("pod")).unwrap();
         remove_all(&folders.path().join("pod")).unwrap();

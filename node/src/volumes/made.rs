@@ -158,6 +158,11 @@ impl Made {
         written.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| error.to_string())
     }
 
+    /// Whether the folder shows files, however old.
+    pub(super) fn has_files(&self) -> bool {
+        swap::current(&self.folder).exists()
+    }
+
     fn objects(&self) -> impl Iterator<Item = Object> + use<> {
         let pod = self.pod();
         let references = declared(&pod, &self.name).map(content::references).unwrap_or_default();
@@ -219,6 +224,11 @@ impl Table {
         let made = self.enter(uid, made);
         made.ready();
         made.is_wanted.store(true, Ordering::Relaxed);
+        self.make_due(made);
+    }
+
+    /// The volume may show something old.
+    pub(super) fn make_due(&self, made: Arc<Made>) {
         lock(&self.known).due.insert(made.folder.clone(), made);
         self.bell.notify_one();
     }

@@ -149,6 +149,11 @@ impl Mounted {
         self.change(uid, volume, |entry| entry.claim = Some(Claim { name, folder }));
     }
 
+    /// Where the volume of a claim was found before.
+    pub(super) fn folder_of_claim(&self, uid: &str, volume: &str) -> Option<PathBuf> {
+        Some(self.lock().get(uid)?.get(volume)?.claim.as_ref()?.folder.clone())
+    }
+
     pub(super) fn remove(&self, uid: &str) {
         self.lock().remove(uid);
     }

@@ -10,7 +10,7 @@ use rustix::fs::FileType;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::empty::limit;
+use super::empty::{is_mount, limit};
 use crate::agent::pod::spec;
 use crate::folders::{self, Visited};
 
@@ -107,6 +107,10 @@ fn limited(pod: &Pod, folders: &Path) -> Arc<[Folder]> {
 
 impl Folder {
     fn outgrown(&self) -> Option<String> {
+        // One in memory cannot hold more than its size, and may be full.
+        if is_mount(&self.path).unwrap_or(false) {
+            return None;
+        }
         let Self { volume, limit, .. } = self;
         let is_over = Taken::until(&self.path, |taken| taken.bytes > self.bytes).bytes > self.bytes;
         is_over.then(|| format!("Usage of EmptyDir volume \"{volume}\" exceeds the limit \"{limit}\". "))

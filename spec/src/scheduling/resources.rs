@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::quantity::Amount;
@@ -126,6 +126,17 @@ impl Request {
         request.stated.add(&overhead);
         request
     }
+}
+
+/// The most memory that the containers of a pod may have at a time; `None` if one of them has no limit.
+pub fn memory_limit(spec: &PodSpec) -> Option<u64> {
+    fn limits(container: &Container) -> Resources {
+        Resources::of(container.resources.as_ref().and_then(|own| own.limits.as_ref()))
+    }
+    let mut all = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let is_limited = all.all(|container| limits(container).memory_bytes > 0);
+    let bytes = total(&spec.containers, spec.init_containers.as_deref(), limits).memory_bytes;
+    u64::try_from(bytes).ok().filter(|bytes| is_limited && *bytes > 0)
 }
 
 fn total(containers: &[Container], init: Option<&[Container]>, of: fn(&Container) -> Resources) -> Resources {

@@ -218,6 +218,20 @@ fn deletion_stops_a_sidecar_last() {
 }
 
 #[test]
+fn a_sidecar_that_waits_for_its_turn_is_told_once_to_run_its_hook() {
+    let sidecar =
+        json!({"name": "s", "restartPolicy": "Always", "lifecycle": {"preStop": {"sleep": {"seconds": 1}}}});
+    let mut pod = pod(json!({"initContainers": [sidecar], "containers": [{"name": "c"}]}));
+    pod.containers[0].phase = running();
+    pod.containers[1].phase = running();
+    delete(&mut pod, at(0), 20);
+    let stop = || Action::Stop { slot: Slot(1), deadline: at(20), cause: StopCause::PodEnds };
+    assert_eq!(actions(&pod), [Action::Prepare(Slot(0)), stop()]);
+    pod.containers[0].prepared = true;
+    assert_eq!(actions(&pod), [stop()]);
+}
+
+#[test]
 fn sidecars_stop_last_one_first_within_the_one_grace_of_their_pod() {
     let sidecar = |name| json!({"name": name, "restartPolicy": "Always"});
     let evicted = Failure { cause: Cause::Evicted, message: String::new(), grace: None };

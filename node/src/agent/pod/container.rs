@@ -30,6 +30,8 @@ pub struct ContainerState {
     pub unhealthy: Option<String>,
     /// How long it has to stop then, where the probe says so itself.
     pub unhealthy_grace: Option<Duration>,
+    /// It was told to run its `preStop` before its turn to stop.
+    pub prepared: bool,
     /// What runs or is being started is of an image that the pod no longer names.
     pub outdated: bool,
     /// As what it ran when the agent last ended, if its runtime outlives the agent: to be found again.
@@ -198,6 +200,7 @@ impl ContainerState {
             ready: false,
             unhealthy: None,
             unhealthy_grace: None,
+            prepared: false,
             outdated: false,
             resumes: None,
             recalled: known.is_some(),

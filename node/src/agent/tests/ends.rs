@@ -52,6 +52,51 @@ async fn readiness_is_probed_while_a_container_stops() {
     fixture.api.pod("p", Value::is_null).await;
 }
 
+/// Makes a pod whose main container takes an hour to stop, and whose sidecar writes a file in its `preStop`.
+async fn slow_with_sidecar(fixture: &Fixture) -> Value {
+    let sidecar = json!({
+        "name": "s",
+        "restartPolicy": "Always",
+        "volumeMounts": [{"name": "v", "mountPath": "/v"}],
+        "lifecycle": {"preStop": {"httpGet": {"path": "/write?/v/told", "port": 80}}},
+    });
+    let main =
+        json!({"ports": [{"containerPort": 81}], "lifecycle": {"preStop": {"sleep": {"seconds": 3600}}}});
+    let spec = json!({
+        "initContainers": [container("registry.local/unruly:v1", sidecar)],
+        "containers": [container("registry.local/hello:v1", main)],
+        "volumes": [{"name": "v", "emptyDir": {}}],
+    });
+    fixture.api.create_pod("p", spec);
+    fixture.api.pod("p", is_ready).await
+}
+
+async fn sidecar_answers_after_its_hook(fixture: &Fixture, pod: &Value) {
+    let read = || async { fixture.get(pod, 80, "/read?/v/told").await.expect("the sidecar answers") };
+    let told = async { while read().await != "written\n" {} };
+    tokio::time::timeout(DEADLINE, told).await.expect("its hook runs");
+    assert_eq!(read().await, "written\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hook_of_a_sidecar_runs_while_the_main_container_stops() {
+    let fixture = Fixture::new().await;
+    let pod = slow_with_sidecar(&fixture).await;
+    fixture.api.delete_pod("p", 3600);
+    sidecar_answers_after_its_hook(&fixture, &pod).await;
+    fixture.api.delete_pod("p", 1);
+    fixture.api.pod("p", Value::is_null).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecar_waits_for_its_turn_when_the_node_stops_its_containers() {
+    let fixture = Fixture::with_leave(Leave::StopContainers { period: Duration::from_secs(3600) }).await;
+    let pod = slow_with_sidecar(&fixture).await;
+    fixture.stop.cancel();
+    sidecar_answers_after_its_hook(&fixture, &pod).await;
+    fixture.agent.abort();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn what_must_not_run_twice_has_failed_if_the_agent_ended_before_it_told_of_the_start() {
     let mut fixture = Fixture::new().await;
