@@ -80,6 +80,8 @@ pub struct Housing {
 pub(crate) struct Registered {
     pub(crate) pod: Arc<PodIdentity>,
     pub(crate) handler: Arc<dyn HttpHandler>,
+    /// Cancelled when its [`Registration`] is dropped.
+    pub(crate) ended: CancellationToken,
 }
 
 /// A pod's place in [`LocalPods`]: dropping it takes the address out of the table. Requests already handed to
@@ -95,7 +97,7 @@ impl LocalPods {
     /// Has `handler` answer at the pod's address and `port` from now on, in the place of any earlier one.
     pub fn register(&self, pod: Arc<PodIdentity>, port: u16, handler: Arc<dyn HttpHandler>) -> Registration {
         let slot = self.slot(SocketAddr::new(pod.addr, port));
-        let registered = Arc::new(Registered { pod, handler });
+        let registered = Arc::new(Registered { pod, handler, ended: CancellationToken::new() });
         slot.registered.store(Some(Arc::clone(&registered)));
         self.shared.mark(slot.addr);
         self.shared.refurnish(slot.addr.ip());
@@ -392,6 +394,7 @@ impl fmt::Debug for Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.slot.registered.compare_and_swap(&self.registered, None);
+        self.registered.ended.cancel();
         self.shared.mark(self.slot.addr);
         self.shared.refurnish(self.slot.addr.ip());
     }

@@ -53,7 +53,8 @@ impl Out {
     ) -> Result<Connected, OutboundError> {
         // Who waits for a Service by connecting to it must not be let in before a pod is ready.
         if !passes_bytes(&route) && !route.backends().endpoints.is_empty() {
-            return Ok(self.served(Target::Service(to), peer));
+            // It ends with the calling pod, which drops it.
+            return Ok(self.served(Target::Service(to), peer, CancellationToken::new()));
         }
         match splice::connect(&self.path, &route, peer).await {
             Some((far, in_flight)) => Ok(passed_on(far, in_flight)),
@@ -68,8 +69,10 @@ impl Out {
         endpoint: Arc<Endpoint>,
         peer: SocketAddr,
     ) -> Result<Connected, OutboundError> {
-        if endpoint.answers_in_process() {
-            return Ok(self.served(Target::Pod(endpoint), peer));
+        // It ends with the container that answers now: the address may be another pod's later.
+        let ended = endpoint.slot.registered().as_ref().map(|local| local.ended.clone());
+        if let Some(ended) = ended {
+            return Ok(self.served(Target::Pod(endpoint), peer, ended));
         }
         if endpoint.is_silent() {
             return Err(refused(endpoint.addr, "the pod does not listen there".to_owned()));
@@ -83,11 +86,10 @@ impl Out {
         }
     }
 
-    fn served(self, target: Target, peer: SocketAddr) -> Connected {
+    fn served(self, target: Target, peer: SocketAddr, stop: CancellationToken) -> Connected {
         Box::new(move |near| {
             Box::pin(async move {
-                // It ends with the pod, which drops it.
-                serve(self.path, &self.server, near, peer, target, CancellationToken::new()).await;
+                serve(self.path, &self.server, near, peer, target, stop).await;
             })
         })
     }

@@ -126,8 +126,8 @@ pub(super) struct Guest {
     pub(super) table: ResourceTable,
     /// Its sockets, by their handles.
     pub(super) open: HashMap<u32, Open>,
-    /// The ports from which its streams send datagrams, by their handles.
-    pub(super) senders: HashMap<u32, u16>,
+    /// The handle of the socket of each of its streams of datagrams, by the stream's handle.
+    pub(super) streams: HashMap<u32, u32>,
     pub(super) files: OpenFiles,
     wasi: WasiCtx,
     http: WasiHttpCtx,
@@ -153,10 +153,10 @@ impl Guest {
         let outgoing = Outgoing::new(grants.clone());
         let (wasi, mut http) = (wasi.build(), WasiHttpCtx::new());
         http.set_field_size_limit(FIELDS_BYTES);
-        let (open, senders) = (HashMap::new(), HashMap::new());
+        let (open, streams) = (HashMap::new(), HashMap::new());
         let files = OpenFiles::default();
         let counted_at = Instant::now();
-        let guest = Self { grants, memory, table, open, senders, files, wasi, http, outgoing, counted_at };
+        let guest = Self { grants, memory, table, open, streams, files, wasi, http, outgoing, counted_at };
         let mut store = Store::new(engine, guest);
         store.limiter_async(|guest| &mut guest.memory);
         if let Some(table) = store.concurrent_resource_table() {

@@ -80,6 +80,11 @@ pub(super) struct Open {
     permit: Option<Arc<Permit>>,
     /// Where it is connected to, as the guest asked for it.
     remote: Option<SocketAddr>,
+    /// The port from which its streams of WASI 0.2 send datagrams.
+    port: u16,
+    /// Where `remote` led last, if those streams are connected to a Service or a host outside. The socket itself is not
+    /// connected then: wasmtime cannot connect it anew while it has streams.
+    behind: Option<SocketAddr>,
     listening: Arc<OnceLock<Listening>>,
     _taking: Option<Taking>,
     /// Held by who receives a datagram: each costs this process 64 KiB while it waits.

@@ -1,5 +1,7 @@
 //! Requests of pods.
 
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
 use super::*;
 use crate::local::{OutboundError, empty_body};
 
@@ -166,4 +168,26 @@ async fn a_socket_is_refused_by_a_service_without_endpoints() {
     cluster.routes_to(0).await;
     let Err(OutboundError::Connect { source, .. }) = connect().await else { panic!("nobody is there") };
     assert_eq!(source.to_string(), "no pod of service shop/web takes the connection");
+}
+
+#[tokio::test]
+async fn a_connection_to_a_pod_ends_with_that_pod() {
+    let cluster = Cluster::start().await;
+    let web = cluster.register(1, 8080, named("web"));
+    let carry = cluster.handle.outbound().connect(&cluster.identity(9), web.addr()).await.unwrap();
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut socket = tokio::net::TcpStream::connect(relay.local_addr().unwrap()).await.unwrap();
+    let carried = tokio::spawn(carry(relay.accept().await.unwrap().0.into()));
+    socket.write_all(b"GET / HTTP/1.1\r\nhost: web\r\n\r\n").await.unwrap();
+    let mut status = [0; 12];
+    socket.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+    drop(web);
+    let _next = cluster.register(1, 8080, named("another"));
+    let mut rest = String::new();
+    let closed = tokio::time::timeout(PATIENCE, socket.read_to_string(&mut rest)).await;
+    closed.expect("the connection is closed").unwrap();
+    assert!(rest.contains("web"), "{rest}");
+    carried.await.unwrap();
+    cluster.stop().await;
 }

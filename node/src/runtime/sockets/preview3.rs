@@ -133,6 +133,26 @@ impl Guest {
         Ok(())
     }
 
+    /// The address to send a datagram with. A connected socket needs none: it is connected anew if its remote address
+    /// leads to another than before.
+    fn aim3(
+        &mut self,
+        socket: &Resource<UdpSocket>,
+        to: Option<SocketAddr>,
+    ) -> SocketResult<Option<SocketAddr>> {
+        if let Some(remote) = self.open.get(&socket.rep()).and_then(|open| open.remote)
+            && to.is_none_or(|to| to == remote)
+            && let Ok(before) = HostUdpSocket::get_remote_address(&mut view(self), again(socket))
+        {
+            let leads = self.leads3(socket, remote)?;
+            if leads != SocketAddr::from(before) {
+                at_once(HostUdpSocket::connect(&mut view(self), again(socket), leads.into()))?;
+            }
+            return Ok(None);
+        }
+        to.map(|to| self.leads3(socket, to)).transpose()
+    }
+
     /// Where a socket has to send what is for `to`. It is bound then, as it would be by itself.
     fn leads3(&mut self, socket: &Resource<UdpSocket>, to: SocketAddr) -> SocketResult<SocketAddr> {
         if HostUdpSocket::get_local_address(&mut view(self), again(socket)).is_err() {
@@ -165,8 +185,7 @@ async fn send(
     data: Vec<u8>,
     to: Option<SocketAddr>,
 ) -> SocketResult<()> {
-    let leads = |to| store.with(|mut guest| guest.get().leads3(&socket, to));
-    let to = to.map(leads).transpose()?.map(IpSocketAddress::from);
+    let to = store.with(|mut guest| guest.get().aim3(&socket, to))?.map(IpSocketAddress::from);
     let sockets = store.with_getter::<WasiSockets>(Guest::sockets);
     <WasiSockets as HostUdpSocketWithStore<Guest>>::send(&sockets, socket, data, to).await
 }

@@ -15,9 +15,24 @@ use wasmtime_wasi::sockets::WasiSocketsCtxView;
 
 use super::tcp::told;
 use super::{Kind, Open, again, view};
-use crate::runtime::guest::Guest;
+use crate::runtime::guest::{Grants, Guest};
 
 type Streams = (Resource<IncomingDatagramStream>, Resource<OutgoingDatagramStream>);
+
+impl Open {
+    /// Where a datagram has to be sent now that is for `to`, or for whom the socket is connected to.
+    fn leads(&mut self, grants: &Grants, to: Option<SocketAddr>) -> SocketResult<Option<SocketAddr>> {
+        let Some(to) = to.or(self.remote) else { return Ok(None) };
+        if self.remote.is_some_and(|remote| grants.pod.meant(remote) != grants.pod.meant(to)) {
+            return Err(ErrorCode::InvalidArgument.into());
+        }
+        let real = grants.leads(self.port, to)?;
+        if let Some(behind) = &mut self.behind {
+            *behind = real;
+        }
+        Ok(Some(real))
+    }
+}
 
 impl Guest {
     async fn create_udp(&mut self, family: IpAddressFamily) -> SocketResult<Resource<UdpSocket>> {
@@ -50,12 +65,14 @@ impl Guest {
     ) -> SocketResult<Streams> {
         let port = SocketAddr::from(view(self).local_address(again(&socket))?).port();
         let leads = remote.map(|remote| self.grants.leads(port, remote)).transpose()?;
-        let streams = view(self).stream(again(&socket), leads.map(IpSocketAddress::from)).await?;
+        let meant = remote.map(|remote| self.grants.pod.meant(remote));
+        let (direct, behind) = if leads == remote || leads == meant { (leads, None) } else { (None, leads) };
+        let streams = view(self).stream(again(&socket), direct.map(IpSocketAddress::from)).await?;
         if let Some(open) = self.open.get_mut(&socket.rep()) {
-            open.remote = remote;
+            (open.remote, open.port, open.behind) = (remote, port, behind);
         }
         // Handles are few and used again, and so are the keys of this.
-        self.senders.insert(streams.1.rep(), port);
+        self.streams.extend([(streams.0.rep(), socket.rep()), (streams.1.rep(), socket.rep())]);
         Ok(streams)
     }
 
@@ -64,12 +81,12 @@ impl Guest {
         stream: Resource<OutgoingDatagramStream>,
         mut datagrams: Vec<OutgoingDatagram>,
     ) -> SocketResult<u64> {
-        let port = self.senders.get(&stream.rep()).copied().unwrap_or_default();
+        let open = self.streams.get(&stream.rep()).and_then(|socket| self.open.get_mut(socket));
+        let open = open.ok_or(ErrorCode::InvalidState)?;
         for index in 0..datagrams.len() {
-            let Some(to) = datagrams[index].remote_address else { continue };
-            match self.grants.leads(port, to.into()) {
-                Ok(addr) => datagrams[index].remote_address = Some(addr.into()),
-                Err(code) if index == 0 => return Err(code.into()),
+            match open.leads(&self.grants, datagrams[index].remote_address.map(SocketAddr::from)) {
+                Ok(addr) => datagrams[index].remote_address = addr.map(IpSocketAddress::from),
+                Err(error) if index == 0 => return Err(error),
                 // Those before it are sent; the guest hears of this one when it tries again.
                 Err(_) => {
                     datagrams.truncate(index);
@@ -85,10 +102,17 @@ impl Guest {
         stream: Resource<IncomingDatagramStream>,
         most: u64,
     ) -> SocketResult<Vec<IncomingDatagram>> {
+        let open = self.streams.get(&stream.rep()).and_then(|socket| self.open.get(socket));
+        let (remote, behind) = open.map_or((None, None), |open| (open.remote, open.behind));
         let mut datagrams = view(self).receive(stream, most)?;
+        if let Some(behind) = behind {
+            // As the kernel does for a socket that is connected.
+            datagrams.retain(|datagram| SocketAddr::from(datagram.remote_address) == behind);
+        }
         let peers = self.grants.sockets().rules.peers();
         for datagram in &mut datagrams {
-            datagram.remote_address = peers.shown(datagram.remote_address.into()).into();
+            let shown = remote.unwrap_or_else(|| peers.shown(datagram.remote_address.into()));
+            datagram.remote_address = shown.into();
         }
         Ok(datagrams)
     }
@@ -127,9 +151,11 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     })?;
     udp.func_wrap("[method]udp-socket.remote-address", |mut store, (socket,): (Resource<UdpSocket>,)| {
         let guest = store.data_mut();
-        let asked = guest.open.get(&socket.rep()).and_then(|open| open.remote);
-        let remote = view(guest).remote_address(socket);
-        told(guest, remote.map(|real| asked.map_or(real, IpSocketAddress::from)))
+        let remote = match guest.open.get(&socket.rep()).and_then(|open| open.remote) {
+            Some(asked) => Ok(IpSocketAddress::from(asked)),
+            None => view(guest).remote_address(socket),
+        };
+        told(guest, remote)
     })?;
     type Received = (Resource<IncomingDatagramStream>, u64);
     udp.func_wrap("[method]incoming-datagram-stream.receive", |mut store, (stream, most): Received| {

@@ -91,6 +91,34 @@ async fn datagrams_reach_who_takes_them_and_answers_seem_to_come_from_who_was_as
     }
 }
 
+/// Who sends the next datagram.
+async fn sender(socket: &tokio::net::UdpSocket) -> SocketAddr {
+    let received = tokio::time::timeout(DEADLINE, socket.recv_from(&mut [0; 8])).await;
+    received.expect("a datagram comes").unwrap().1
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connected_socket_follows_its_service_and_hears_nobody_else() {
+    for (guest, denied) in [("tool", "access-denied (error 1)"), ("command3", "ErrorCode::AccessDenied")] {
+        let (node, service) = (Node::new(), SocketAddr::from((SERVICE, 53)));
+        let leads = || node.network.connections.lock().unwrap();
+        let first = tokio::net::UdpSocket::bind("127.42.0.8:0").await.unwrap();
+        let second = tokio::net::UdpSocket::bind("127.42.0.9:0").await.unwrap();
+        leads().insert(service, first.local_addr().unwrap());
+        let pods = async {
+            let client = sender(&first).await;
+            second.send_to(b"unasked", client).await.unwrap();
+            leads().insert(service, second.local_addr().unwrap());
+            first.send_to(b"one", client).await.unwrap();
+            assert_eq!(sender(&second).await, client);
+            leads().clear();
+            second.send_to(b"two", client).await.unwrap();
+        };
+        let (told, ()) = tokio::join!(say_by(&node, guest, &["talk", "back.ns:53"]), pods);
+        assert!(told.contains(&format!("[\"one\", \"two\"], then not sent: {denied}\n")), "{told}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn datagrams_that_are_not_granted_are_denied_and_the_log_says_why() {
     for (guest, denied) in [("tool", "access-denied (error 1)"), ("command3", "ErrorCode::AccessDenied")] {

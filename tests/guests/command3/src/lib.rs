@@ -16,6 +16,7 @@ impl wasip3::exports::cli::run::Guest for Command {
             ["ask", target, text] => Some(network::ask(target, text).await),
             ["echo", addr] => Some(network::echo(addr).await),
             ["tell", target, text] => Some(network::tell(target, text).await),
+            ["talk", target] => Some(network::talk(target).await),
             ["answer", addr] => Some(network::answer(addr).await),
             ["sockets"] => Some(Ok(network::sockets())),
             ["streams", target] => Some(network::streams(target).await),

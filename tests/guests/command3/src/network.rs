@@ -98,6 +98,22 @@ pub async fn tell(target: &str, text: &str) -> Said {
     if is_from(remote, from) { Ok(answer) } else { Err(format!("{answer:?} from {from:?}")) }
 }
 
+/// Asks by a connected socket until it cannot send, and returns the answers.
+pub async fn talk(target: &str) -> Said {
+    let remote = remote(target).await?;
+    let socket = UdpSocket::create(IpAddressFamily::Ipv4).map_err(|code| format!("no socket: {code:?}"))?;
+    socket.connect(IpSocketAddress::Ipv4(remote)).map_err(|code| format!("not connected: {code:?}"))?;
+    let mut answers = Vec::new();
+    loop {
+        if let Err(code) = socket.send(b"?".to_vec(), None).await {
+            return Ok(format!("{answers:?}, then not sent: {code:?}"));
+        }
+        let (answer, from) = socket.receive().await.map_err(|code| format!("no answer: {code:?}"))?;
+        assert!(is_from(remote, from));
+        answers.push(String::from_utf8_lossy(&answer).into_owned());
+    }
+}
+
 /// Answers datagrams with themselves, twice.
 pub async fn answer(addr: &str) -> Said {
     let socket =

@@ -70,6 +70,7 @@ impl wasip2::exports::cli::run::Guest for Tool {
             ["tell", target, text] => {
                 println!("{}", network::tell(target, text).unwrap_or_else(|error| error))
             }
+            ["talk", target] => println!("{}", network::talk(target).unwrap_or_else(|error| error)),
             ["answer", addr] => println!("{}", network::answer(addr)),
             // Makes as many sockets as it can get.
             ["sockets"] => println!("{}", network::sockets()),

@@ -89,7 +89,7 @@ pub fn echo(addr: &str) -> String {
 pub fn tell(target: &str, text: &str) -> Result<String, String> {
     let remote = remote(target)?;
     let (socket, input, output) =
-        datagrams(SocketAddrV4::new(0.into(), 0)).map_err(|code| format!("no socket: {code}"))?;
+        datagrams(SocketAddrV4::new(0.into(), 0), None).map_err(|code| format!("no socket: {code}"))?;
     send(&output, text.as_bytes(), Some(IpSocketAddress::Ipv4(remote)))
         .map_err(|code| format!("not sent: {code}"))?;
     input.subscribe().block();
@@ -103,9 +103,32 @@ pub fn tell(target: &str, text: &str) -> Result<String, String> {
     }
 }
 
+/// Asks `name:port` by a connected socket until it cannot send, and returns the answers.
+pub fn talk(target: &str) -> Result<String, String> {
+    let remote = IpSocketAddress::Ipv4(remote(target)?);
+    let (socket, input, output) =
+        datagrams(SocketAddrV4::new(0.into(), 0), Some(remote)).map_err(|code| format!("no socket: {code}"))?;
+    let mut answers = Vec::new();
+    loop {
+        if let Err(code) = send(&output, b"?", None) {
+            return Ok(format!("{answers:?}, then not sent: {code}"));
+        }
+        let answer = loop {
+            input.subscribe().block();
+            if let Some(answer) = input.receive(1).expect("an answer").pop() {
+                break answer;
+            }
+        };
+        for shown in [answer.remote_address, socket.remote_address().expect("a peer")] {
+            assert_eq!(format!("{shown:?}"), format!("{remote:?}"));
+        }
+        answers.push(String::from_utf8_lossy(&answer.data).into_owned());
+    }
+}
+
 /// Answers datagrams with themselves, twice.
 pub fn answer(addr: &str) -> String {
-    let (_socket, input, output) = match datagrams(addr.parse().expect("an address")) {
+    let (_socket, input, output) = match datagrams(addr.parse().expect("an address"), None) {
         Ok(all) => all,
         Err(code) => return format!("not bound: {code}"),
     };
@@ -123,11 +146,12 @@ pub fn answer(addr: &str) -> String {
 
 fn datagrams(
     addr: SocketAddrV4,
+    remote: Option<IpSocketAddress>,
 ) -> Result<(UdpSocket, IncomingDatagramStream, OutgoingDatagramStream), ErrorCode> {
     let socket = create_udp_socket(IpAddressFamily::Ipv4)?;
     socket.start_bind(&instance_network(), IpSocketAddress::Ipv4(local(addr)))?;
     socket.finish_bind()?;
-    let (input, output) = socket.stream(None)?;
+    let (input, output) = socket.stream(remote)?;
     Ok((socket, input, output))
 }
 
