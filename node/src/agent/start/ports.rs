@@ -1,7 +1,7 @@
 //! Where a container answers: at the pod's address, and at ports of the machine that the pod wants.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container as Declared, ContainerPort};
@@ -111,12 +111,17 @@ impl Starter {
         if spec(&request.pod).host_network == Some(true) {
             return;
         }
-        for port in request.declared.ports.iter().flatten().filter(|port| is_unopened(port)) {
+        for port in request.declared.ports.iter().flatten() {
             let Some(number) = port.host_port.filter(|port| *port != 0) else { continue };
-            let protocol = port.protocol.as_deref().unwrap_or("TCP");
-            let message = format!(
-                "hostPort {number} is kept for the pod, but not opened: the container takes nothing of protocol {protocol} there"
-            );
+            let why = if is_unopened(port) {
+                let protocol = port.protocol.as_deref().unwrap_or("TCP");
+                format!("the container takes nothing of protocol {protocol} there")
+            } else if let Err(asked) = host_address(port, self.host.address) {
+                format!("hostIP {asked} is no address of this machine, or is kept for pods and Services")
+            } else {
+                continue;
+            };
+            let message = format!("hostPort {number} is kept for the pod, but not opened: {why}");
             self.tell(request, Kind::Warning, "HostPortNotOpened", message);
         }
     }
@@ -164,10 +169,25 @@ fn host_ports(
     let wanted = declared.ports.iter().flatten().filter(move |port| is_wanted(port));
     wanted.filter_map(move |port| {
         let number = u16::try_from(port.host_port?).ok().filter(|number| *number != 0)?;
-        let asked = port.host_ip.as_deref().and_then(|address| address.parse::<IpAddr>().ok());
-        let address = asked.filter(|address| !address.is_unspecified()).unwrap_or(host);
+        let address = host_address(port, host).ok()?;
         Some((SocketAddr::new(address, number), u16::try_from(port.container_port).ok()?))
     })
+}
+
+/// Where a port of the machine is opened. The error is a `hostIP` that is not the machine's: there the pod would get what
+/// is meant for others.
+fn host_address(port: &ContainerPort, host: IpAddr) -> Result<IpAddr, IpAddr> {
+    let asked = port.host_ip.as_deref().and_then(|address| address.parse::<IpAddr>().ok());
+    let asked = asked.map(|address| address.to_canonical());
+    let Some(asked) = asked.filter(|asked| !asked.is_unspecified() && *asked != host) else {
+        return Ok(host);
+    };
+    let is_own = match asked {
+        // The ranges of Services and of all nodes' pods are somewhere in the rest of 127.0.0.0/8.
+        IpAddr::V4(asked) if asked.is_loopback() => matches!(asked.octets(), [127, 0, 0, _]),
+        _ => UdpSocket::bind((asked, 0)).is_ok(),
+    };
+    if is_own { Ok(asked) } else { Err(asked) }
 }
 
 #[cfg(test)]
@@ -189,5 +209,22 @@ mod tests {
         let found: Vec<_> = found(is_tcp).map(|(at, port)| format!("{at} {port}")).collect();
         assert_eq!(found, ["127.0.0.1:8080 80", "127.0.0.1:8082 82", "127.0.0.5:8083 83"]);
         assert_eq!(tcp_ports(&declared), [80, 81, 82, 83]);
+    }
+
+    #[test]
+    fn no_port_is_opened_at_an_address_of_others() {
+        for (asked, is_opened) in [
+            ("127.7.0.1", true),
+            ("127.0.0.1", true),
+            ("127.42.0.5", false),
+            ("::ffff:127.42.0.5", false),
+            ("127.43.0.1", false),
+            ("203.0.113.7", false),
+        ] {
+            let ports = json!([{"containerPort": 80, "hostPort": 8080, "hostIP": asked}]);
+            let declared: Declared = serde_json::from_value(json!({"name": "c", "ports": ports})).unwrap();
+            let mut found = host_ports(&declared, is_tcp, "127.7.0.1".parse().unwrap());
+            assert_eq!(found.next().is_some(), is_opened, "{asked}");
+        }
     }
 }

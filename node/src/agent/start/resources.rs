@@ -3,12 +3,15 @@
 use isopod_spec::quantity::Amount;
 use k8s_openapi::api::core::v1::Container as Declared;
 
+/// In bytes. As upstream, 0 is no limit.
 pub(super) fn memory_limit(declared: &Declared) -> Result<Option<u64>, String> {
-    Ok(amount(declared, "memory", Bound::Limit)?.and_then(|amount| u64::try_from(amount.value()).ok()))
+    let limit = amount(declared, "memory", Bound::Limit)?;
+    Ok(limit.and_then(|amount| u64::try_from(amount.value()).ok()).filter(|bytes| *bytes != 0))
 }
 
+/// In thousandths of a core. As upstream, 0 is no limit.
 pub(super) fn cpu_limit(declared: &Declared) -> Result<Option<u32>, String> {
-    cpu(declared, Bound::Limit)
+    Ok(cpu(declared, Bound::Limit)?.filter(|millis| *millis != 0))
 }
 
 /// What the container is meant to have in any case. As upstream, a limit without a request asks for as much.
@@ -36,4 +39,20 @@ pub(super) fn amount(declared: &Declared, resource: &str, bound: Bound) -> Resul
     };
     let Some(quantity) = amounts.and_then(|amounts| amounts.get(resource)) else { return Ok(None) };
     Amount::try_from(quantity).map(Some).map_err(|error| format!("invalid {resource} {word}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_limit_of_zero_is_none() {
+        for (cpu, memory, millis, bytes) in [("0", "0", None, None), ("1m", "1Ki", Some(1), Some(1024))] {
+            let declared = json!({"name": "c", "resources": {"limits": {"cpu": cpu, "memory": memory}}});
+            let declared: Declared = serde_json::from_value(declared).unwrap();
+            assert_eq!((cpu_limit(&declared), memory_limit(&declared)), (Ok(millis), Ok(bytes)));
+        }
+    }
 }

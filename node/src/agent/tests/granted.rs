@@ -37,3 +37,17 @@ async fn the_cpu_request_of_a_component_is_its_share() {
         assert_eq!(meter.cpu_weight(), weight, "{name}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_ip_gives_no_port_at_the_address_of_another_pod() {
+    let fixture = Fixture::new().await;
+    let hello = |more| json!({"containers": [container("registry.local/hello:v1", more)]});
+    fixture.api.create_pod("victim", hello(json!({})));
+    let victim = fixture.api.pod("victim", is_ready).await;
+    let port = json!({"containerPort": 80, "hostPort": 8080, "hostIP": victim["status"]["podIP"]});
+    fixture.api.create_pod("thief", hello(json!({"ports": [port]})));
+    fixture.api.pod("thief", is_ready).await;
+    assert_eq!(fixture.ask(&victim, 8080).await, None);
+    let told = fixture.api.event("HostPortNotOpened").await;
+    assert!(told.ends_with("is kept for pods and Services"), "{told}");
+}
