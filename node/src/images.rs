@@ -4,6 +4,8 @@
 //! resolved to is remembered beside them, so that `IfNotPresent` and `Never` also hold after a restart. The host
 //! `registry.local` is the cluster's own registry, asked over the connection to the API server; any other is asked
 //! over the OCI distribution protocol.
+//!
+//! What was pulled with a secret is there only for pods that name that secret. For any other the registry is asked.
 
 mod archive;
 mod blobs;
@@ -29,17 +31,27 @@ use bytes::Bytes;
 pub use isopod_spec::artifact::CLUSTER_REGISTRY;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+use tokio::sync::Semaphore;
 
 pub use credentials::{Credentials, CredentialsError};
 
+use self::archive::Loaded;
 use self::blobs::Blobs;
 pub(crate) use self::blobs::digest_of;
 use self::cluster::ClusterRegistry;
+pub(crate) use self::credentials::Login;
 pub use self::remote::Patience;
 use self::slots::Slots;
 use self::tree::Trees;
 pub(crate) use self::unused::Used;
+use crate::causes::chain;
 use crate::coalesce::Coalesce;
+
+/// Modules that pulls hold in memory at a time, each of up to [`Config::max_bytes`].
+const IN_MEMORY: usize = 2;
+/// Images that lie on the disk for the Docker daemon at a time. They take no turns of the cluster's registry, so that a
+/// slow daemon holds up no WebAssembly.
+const ARCHIVES: usize = 2;
 
 /// The host name of the registry that `image` is in; empty if that is no reference.
 pub fn registry_of(image: &str) -> String {
@@ -66,6 +78,10 @@ struct Inner {
     known: Mutex<HashMap<String, Arc<Image>>>,
     pulls: Coalesce<(String, Credentials), Result<Arc<Image>, Arc<ImageError>>>,
     slots: Slots,
+    in_memory: Arc<Semaphore>,
+    /// Images on their way to the Docker daemon.
+    loads: Coalesce<String, Loaded>,
+    archives: Semaphore,
     /// Images that are volumes.
     trees: Trees,
     unpacking: Coalesce<(String, Credentials), Result<PathBuf, Arc<ImageError>>>,
@@ -89,7 +105,7 @@ impl Config {
 }
 
 /// An artifact that is on this node.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Image {
     /// As written in `image:`.
     pub reference: String,
@@ -105,6 +121,25 @@ pub struct Image {
     pub cmd: Vec<String>,
     /// The image's environment.
     pub env: Vec<(String, String)>,
+    /// The pull secrets for which the registry gave it, as `namespace/name`, the latest first. Without any it is for all.
+    #[serde(default)]
+    pub secrets: Vec<String>,
+}
+
+/// Of the secrets that are remembered for an image. For one that drops out, the registry is asked again.
+const SECRETS_MAX: usize = 1000;
+
+impl Image {
+    /// Whether a pod that names these secrets may have it without a word from the registry.
+    fn is_for(&self, secrets: &[String]) -> bool {
+        self.secrets.is_empty() || self.secrets.iter().any(|secret| secrets.contains(secret))
+    }
+
+    /// The same, after the registry has given it for another secret, or for none.
+    fn also_for(&self, secret: Option<String>) -> Self {
+        let all = secret.map(|new| std::iter::once(new).chain(self.secrets.clone()).take(SECRETS_MAX));
+        Self { secrets: all.into_iter().flatten().collect(), ..self.clone() }
+    }
 }
 
 /// When to ask the registry.
@@ -236,21 +271,6 @@ pub enum ImageError {
     },
 }
 
-/// An error with its causes in one line: these messages end in a status, where nobody can follow `source`.
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
-        let cause_text = cause.to_string();
-        // Many libraries repeat their cause in their own message.
-        if !text.contains(&cause_text) {
-            text = format!("{text}: {cause_text}");
-        }
-        next = cause.source();
-    }
-    text
-}
-
 impl Images {
     /// Opens the folder and what was kept there. `client` reaches the API server, and through it the cluster's
     /// registry. Blocks on the disk.
@@ -268,6 +288,9 @@ impl Images {
             known: Mutex::new(known),
             pulls: Coalesce::default(),
             slots: Slots::default(),
+            in_memory: Arc::new(Semaphore::new(IN_MEMORY)),
+            loads: Coalesce::default(),
+            archives: Semaphore::new(ARCHIVES),
             trees,
             unpacking: Coalesce::default(),
         };
@@ -277,6 +300,11 @@ impl Images {
     /// What this node has under `reference`, without asking anyone.
     pub fn present(&self, reference: &str) -> Option<Arc<Image>> {
         lock(&self.inner.known).get(reference).cloned()
+    }
+
+    /// The same, if a pod with these credentials may have it.
+    pub fn present_for(&self, reference: &str, credentials: &Credentials) -> Option<Arc<Image>> {
+        self.present(reference).filter(|image| image.is_for(credentials.secrets()))
     }
 
     /// All that this node has, in no particular order.
@@ -293,7 +321,8 @@ impl Images {
     ) -> Result<Ready, Arc<ImageError>> {
         let parsed = reference::parse(reference).map_err(Arc::new)?;
         // Also for a digest, whose bytes cannot change: `Always` is how the registry is asked whether this pod may have them.
-        if let Some(image) = self.present(reference).filter(|_| policy != PullPolicy::Always) {
+        let here = self.present_for(reference, &credentials);
+        if let Some(image) = here.filter(|_| policy != PullPolicy::Always) {
             return Ok(Ready { image, pulled_in: None });
         }
         if policy == PullPolicy::Never {

@@ -3,6 +3,7 @@
 //! An ordinary API client: it knows the control plane only by HTTP.
 
 pub mod agent;
+mod causes;
 pub mod client;
 mod coalesce;
 mod datagrams;

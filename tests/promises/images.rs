@@ -48,7 +48,9 @@ fn an_image_comes_from_its_registry_with_the_pods_password() {
     let login = ["--docker-username=user", "--docker-password=secret"];
     let secret = ["create", "secret", "docker-registry", "login", &format!("--docker-server={host}")];
     cluster.kubectl(&[&secret[..], &login].concat()).ok();
-    run_image(&cluster, "friend", &image, ", imagePullSecrets: [{name: login}]");
+    let expired = ["create", "secret", "docker-registry", "expired", secret[4]];
+    cluster.kubectl(&[&expired[..], &[login[0], "--docker-password=former"]].concat()).ok();
+    run_image(&cluster, "friend", &image, ", imagePullSecrets: [{name: expired}, {name: login}]");
     cluster.await_ready("friend");
     cluster.await_event("friend", &format!("Pulled: Successfully pulled image \"{image}\" in "));
     let asked = registry.asked().len();
@@ -59,6 +61,16 @@ fn an_image_comes_from_its_registry_with_the_pods_password() {
     let foreign = registry.image("foreign");
     run_image(&cluster, "foreign", &foreign, ", imagePullSecrets: [{name: login}]");
     cluster.await_event("foreign", &format!("WrongPlatform: Image \"{foreign}\" is for linux/s390x"));
+}
+
+#[test]
+fn an_image_that_only_the_daemon_can_reach_comes() {
+    let Some(docker) = Dockerd::start() else { return };
+    let (cluster, registry) = (cluster(&docker), ImageRegistry::start());
+    registry.add("v1", "amd64", &docker.busybox());
+    // Under this name the node wants TLS. The daemon looks it up, and does without for an address of this machine.
+    run_image(&cluster, "plain", &registry.image("v1").replace("127.0.0.1", "LOCALHOST"), "");
+    cluster.await_ready("plain");
 }
 
 #[test]

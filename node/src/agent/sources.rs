@@ -126,7 +126,7 @@ impl Sources {
     /// What the pod's `imagePullSecrets` hold. Like upstream, one that is missing or broken is passed over: the
     /// image may do without.
     pub async fn credentials(&self, pod: &Pod) -> Credentials {
-        let mut credentials = Credentials::default();
+        let mut credentials = Credentials::named_by(pod);
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         for reference in spec(pod).image_pull_secrets.iter().flatten() {
             let secret = match self.secret(namespace, &reference.name).await {
@@ -137,8 +137,13 @@ impl Sources {
                     continue;
                 }
             };
-            let json = secret.data.as_ref().and_then(|data| data.get(".dockerconfigjson"));
-            if let Some(Err(error)) = json.map(|json| credentials.add_docker_config(&json.0)) {
+            let Some(data) = &secret.data else { continue };
+            let added = match (data.get(".dockerconfigjson"), data.get(".dockercfg")) {
+                (Some(json), _) => credentials.add_docker_config(&reference.name, &json.0),
+                (None, Some(json)) => credentials.add_dockercfg(&reference.name, &json.0),
+                (None, None) => continue,
+            };
+            if let Err(error) = added {
                 tracing::warn!(namespace, name = reference.name, %error, "pull secret not usable");
             }
         }

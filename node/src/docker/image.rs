@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::pull::{SILENCE, Watch};
 use super::{Docker, DockerError, PING_PATIENCE, is_missing, told};
+use crate::images::Login;
 
 /// Names of one image that a Node lists, as upstream.
 const NAMES: usize = 5;
@@ -37,7 +38,7 @@ pub struct Image {
 }
 
 /// Why an image could not be pulled.
-#[derive(Debug, Error)]
+#[derive(Clone, Debug, Error)]
 pub enum PullError {
     /// There is none of that name, or not for this architecture.
     #[error("{0}")]
@@ -81,17 +82,33 @@ impl Docker {
         Some(all.into_iter().filter_map(|one| listed(one.repo_tags, one.repo_digests, one.size)).collect())
     }
 
-    /// Has the daemon pull an image. `login` is the user and password for its registry; `tell` hears how far a long
-    /// pull is.
-    pub async fn pull(
+    /// Has the daemon pull an image, with one of `logins` after the other while it is refused. `tell` hears how far a
+    /// long pull is.
+    pub(crate) async fn pull(
         &self,
         name: &str,
-        login: Option<(&str, &str)>,
+        logins: &[Login],
         tell: impl Fn(String),
     ) -> Result<Image, PullError> {
-        let credentials = login.map(|(user, password)| DockerCredentials {
-            username: Some(user.to_owned()),
-            password: Some(password.to_owned()),
+        let mut logins = logins.iter();
+        loop {
+            match self.pull_as(name, logins.next(), &tell).await {
+                // The daemon tells a denial in words only, and each registry has its own.
+                Err(PullError::Refused(_)) if !logins.as_slice().is_empty() => {}
+                other => return other,
+            }
+        }
+    }
+
+    async fn pull_as(
+        &self,
+        name: &str,
+        login: Option<&Login>,
+        tell: impl Fn(String),
+    ) -> Result<Image, PullError> {
+        let credentials = login.map(|login| DockerCredentials {
+            username: Some(login.user.clone()),
+            password: Some(login.password.clone()),
             ..Default::default()
         });
         let (repository, tag) = split(name);

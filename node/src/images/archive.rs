@@ -1,47 +1,95 @@
 //! Images of the cluster's registry for the Docker daemon, which cannot ask it itself.
 
+use std::fs::File;
 use std::future::ready;
-use std::io::{Seek, SeekFrom};
+use std::io::{self, Seek};
+use std::sync::Arc;
 
-use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::StreamExt;
 use oci_client::manifest::{OciImageManifest, OciManifest};
 use tokio_util::io::ReaderStream;
 
 use super::pull::{Pull, Registry};
 use super::{ImageError, Images, reference};
-use crate::docker::{archive, loaded_name};
+use crate::docker::{self, Docker, PullError, archive, loaded_name};
+
+/// What the daemon made of an image, or why it was not given one.
+pub(crate) type Loaded = Result<Result<docker::Image, PullError>, Arc<ImageError>>;
+
+/// Who takes images.
+pub(crate) trait Daemon: Send + Sync + 'static {
+    /// The machine's, in Go's words.
+    fn runs_on(&self) -> &str;
+    /// The image of this name, if it is known to be there.
+    fn has(&self, name: &str) -> impl Future<Output = Option<docker::Image>> + Send;
+    /// Takes an image as `docker save` writes it.
+    fn take(&self, name: &str, tar: File) -> impl Future<Output = Result<docker::Image, PullError>> + Send;
+}
+
+impl Daemon for Docker {
+    fn runs_on(&self) -> &str {
+        self.architecture()
+    }
+
+    async fn has(&self, name: &str) -> Option<docker::Image> {
+        self.image(name).await.ok().flatten()
+    }
+
+    async fn take(&self, name: &str, tar: File) -> Result<docker::Image, PullError> {
+        let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(tar), 256 * 1024);
+        // A daemon that gets less than the whole refuses it.
+        let pieces = pieces.take_while(|piece| ready(piece.is_ok())).filter_map(|piece| ready(piece.ok()));
+        self.load(name, pieces).await
+    }
+}
 
 impl Images {
-    /// The image as `docker save` writes it, for a machine of this architecture. It lies on the disk until it is
-    /// read.
-    pub async fn archive(
+    /// Gives the daemon an image, unless it has that very one. Those who ask together share the work.
+    pub(crate) async fn load(&self, name: &str, daemon: impl Daemon) -> Loaded {
+        let (images, own) = (self.clone(), name.to_owned());
+        let load =
+            async move { images.in_time(&own, Box::pin(images.give(&own, &daemon))).await.map_err(Arc::new) };
+        self.inner.loads.get(name.to_owned(), load).await
+    }
+
+    async fn give(
         &self,
         name: &str,
-        architecture: &str,
-    ) -> Result<impl Stream<Item = Bytes> + Send + 'static + use<>, ImageError> {
-        let parsed = reference::parse(name)?;
+        daemon: &impl Daemon,
+    ) -> Result<Result<docker::Image, PullError>, ImageError> {
+        let (parsed, loaded) = (reference::parse(name)?, loaded_name(name));
         let pull =
             Pull { images: self, name, parsed: &parsed, registry: Registry::Cluster(&self.inner.cluster) };
-        let (manifest, _) = pull.manifest_for(architecture).await?;
-        let disk = |source| ImageError::Disk { image: name.to_owned(), source };
-        let config = pull.blob(&manifest.config.digest).await?;
-        let layers: Vec<String> = (0..manifest.layers.len()).map(|index| format!("{index}.tar")).collect();
-        let mut tar = tar::Builder::new(self.inner.blobs.nameless().map_err(disk)?);
-        archive::write_head(&mut tar, &loaded_name(name), &config, &layers).map_err(disk)?;
-        for (layer, file) in manifest.layers.iter().zip(&layers) {
-            let content = pull.blob(&layer.digest).await?;
-            archive::add(&mut tar, file, 0o644, content.len() as u64, content.as_slice()).map_err(disk)?;
+        let (manifest, _) = pull.manifest_for(daemon.runs_on()).await?;
+        // An image's id is the digest of its config, which names all that its layers hold.
+        if let Some(known) = daemon.has(&loaded).await.filter(|known| known.id == manifest.config.digest) {
+            return Ok(Ok(known));
         }
-        let mut file = tar.into_inner().map_err(disk)?;
-        file.seek(SeekFrom::Start(0)).map_err(disk)?;
-        let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file), 256 * 1024);
-        // A daemon that gets less than the whole refuses it.
-        Ok(pieces.take_while(|piece| ready(piece.is_ok())).filter_map(|piece| ready(piece.ok())))
+        let _turn = self.inner.archives.acquire().await.expect("the semaphore is never closed");
+        let tar = pull.archive(&manifest, &loaded).await?;
+        Ok(daemon.take(&loaded, tar).await)
     }
 }
 
 impl Pull<'_> {
+    /// The image as `docker save` writes it, in a file that is gone with its last handle.
+    async fn archive(&self, manifest: &OciImageManifest, loaded: &str) -> Result<File, ImageError> {
+        self.check_layers(manifest.layers.len())?;
+        let disk = |source| ImageError::Disk { image: self.name.to_owned(), source };
+        let config = self.config_bytes(&manifest.config.digest).await?;
+        let names: Vec<String> = (0..manifest.layers.len()).map(|index| format!("{index}.tar")).collect();
+        let mut tar = tar::Builder::new(self.images.inner.blobs.nameless().map_err(disk)?);
+        archive::write_head(&mut tar, loaded, &config, &names).map_err(disk)?;
+        for (layer, name) in manifest.layers.iter().zip(names) {
+            let file = self.file_of(layer).await?;
+            let added = tokio::task::spawn_blocking(move || add_layer(tar, &name, file)).await;
+            tar = added.map_err(io::Error::other).flatten().map_err(disk)?;
+        }
+        let mut file = tar.into_inner().map_err(disk)?;
+        file.rewind().map_err(disk)?;
+        Ok(file)
+    }
+
     /// The manifest of the image for Linux on this architecture, and its digest.
     pub(super) async fn manifest_for(
         &self,
@@ -58,9 +106,10 @@ impl Pull<'_> {
                 platform.os.to_string() == "linux" && platform.architecture.to_string() == architecture
             })
         });
-        let none = || ImageError::Layout {
+        let none = || ImageError::Registry {
             image: self.name.to_owned(),
-            reason: format!("no matching manifest for linux/{architecture} in the manifest list entries"),
+            source: format!("no matching manifest for linux/{architecture} in the manifest list entries")
+                .into(),
         };
         let digest = fits.ok_or_else(none)?.digest.clone();
         match self.named_manifest(&self.parsed.clone_with_digest(digest)).await? {
@@ -68,4 +117,10 @@ impl Pull<'_> {
             (OciManifest::ImageIndex(_), _) => Err(none()),
         }
     }
+}
+
+fn add_layer(mut tar: tar::Builder<File>, name: &str, mut layer: File) -> io::Result<tar::Builder<File>> {
+    layer.rewind()?;
+    archive::add(&mut tar, name, 0o644, layer.metadata()?.len(), layer)?;
+    Ok(tar)
 }

@@ -23,6 +23,8 @@ pub(super) enum Content {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Tar {
     pub digest: String,
+    /// In bytes, as the manifest says.
+    pub size: u64,
     pub compression: Compression,
 }
 
@@ -95,7 +97,7 @@ pub(super) fn tar(layer: &OciDescriptor) -> Result<Tar, Problem> {
         IMAGE_LAYER_GZIP_MEDIA_TYPE | IMAGE_DOCKER_LAYER_GZIP_MEDIA_TYPE => Compression::Gzip,
         other => return Err(Problem::Unclear(format!("its layer has the unknown type {other}"))),
     };
-    Ok(Tar { digest: layer.digest.clone(), compression })
+    Ok(Tar { digest: layer.digest.clone(), size: u64::try_from(layer.size).unwrap_or(0), compression })
 }
 
 /// The image in an index that is for WebAssembly.
@@ -192,7 +194,7 @@ mod tests {
     fn an_image_of_a_wasm_platform_gives_its_file_system() {
         let image = manifest("application/vnd.oci.image.config.v1+json", &[IMAGE_LAYER_GZIP_MEDIA_TYPE]);
         assert_eq!(wasm_layer(&image).unwrap(), None);
-        let layers = vec![Tar { digest: "sha256:0".into(), compression: Compression::Gzip }];
+        let layers = vec![Tar { digest: "sha256:0".into(), size: 1, compression: Compression::Gzip }];
         let want = Content::File {
             layers,
             entrypoint: vec!["/app.wasm".into()],

@@ -1,6 +1,7 @@
 //! One pull: manifest, the part of it that is WebAssembly, and the record of what the reference means.
 
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, BufReader, Read, Seek};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use super::cluster::ClusterRegistry;
 use super::layer::{LAYERS_MAX, each_entry};
 use super::layout::{self, Compression, Content, ImageConfig, Problem, Tar};
 use super::remote::RemoteRegistry;
+use super::slots::Turn;
 use super::{CLUSTER_REGISTRY, Credentials, Image, ImageError, Images, lock};
 
 /// What a manifest may be.
@@ -94,10 +96,14 @@ impl Images {
         self.in_time(name, self.pull_from(&pull)).await
     }
 
-    /// Waits for a turn at the registry. Each has its own: a slow one holds up nobody else.
-    pub(super) async fn turn(&self, parsed: &Reference) -> OwnedSemaphorePermit {
-        let slots = self.inner.slots.of(parsed.registry());
-        slots.acquire_owned().await.expect("the semaphore is never closed")
+    /// Waits for a turn at the registry.
+    pub(super) async fn turn(&self, parsed: &Reference) -> Turn<'_> {
+        self.inner.slots.turn(parsed.registry()).await
+    }
+
+    /// Waits for room to hold a module in memory. Who has it must not wait for a registry.
+    async fn room(&self) -> OwnedSemaphorePermit {
+        self.inner.in_memory.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
     pub(super) fn begin<'a>(
@@ -129,13 +135,14 @@ impl Images {
     }
 
     async fn pull_from(&self, pull: &Pull<'_>) -> Result<Arc<Image>, ImageError> {
-        let Pull { name, parsed, .. } = *pull;
+        let name = pull.name;
         let (manifest, digest) = pull.manifest().await?;
-        let id = format!("{}/{}@{digest}", parsed.registry(), parsed.repository());
-        if let Some(known) = self.present(name).filter(|known| known.id == id) {
-            return Ok(known);
-        }
-        let image = pull.content(&manifest, id).await?;
+        let id = pull.id_of(&digest);
+        let image = match self.present(name).filter(|known| known.id == id) {
+            Some(known) if known.is_for(pull.secret().as_slice()) => return Ok(known),
+            Some(known) => known.also_for(pull.secret()),
+            None => pull.content(&manifest, id).await?,
+        };
         let disk = |source| ImageError::Disk { image: name.to_owned(), source };
         self.inner.blobs.remember(&image).await.map_err(disk)?;
         let image = Arc::new(image);
@@ -145,6 +152,19 @@ impl Images {
 }
 
 impl Pull<'_> {
+    /// A digest together with the repository.
+    pub(super) fn id_of(&self, digest: &str) -> String {
+        format!("{}/{}@{digest}", self.parsed.registry(), self.parsed.repository())
+    }
+
+    /// The pull secret with which the registry was last asked.
+    pub(super) fn secret(&self) -> Option<String> {
+        match &self.registry {
+            Registry::Cluster(_) => None,
+            Registry::Remote(registry) => registry.login().map(|login| login.secret.clone()),
+        }
+    }
+
     /// The manifest of the image for WebAssembly, and the digest of what the reference names.
     async fn manifest(&self) -> Result<(OciImageManifest, String), ImageError> {
         let (manifest, digest) = self.named_manifest(self.parsed).await?;
@@ -184,30 +204,30 @@ impl Pull<'_> {
                 layout::image_content(manifest, config).map_err(|problem| self.problem(problem))?
             }
         };
-        let reference = self.name.to_owned();
+        let (reference, secrets) = (self.name.to_owned(), Vec::from_iter(self.secret()));
         match content {
             Content::Layer { digest } => {
                 let size = self.keep_blob(manifest, &digest).await?;
-                Ok(Image { reference, id, digest, size, entrypoint: vec![], cmd: vec![], env: vec![] })
+                let (entrypoint, cmd, env) = (vec![], vec![], vec![]);
+                Ok(Image { reference, id, digest, size, entrypoint, cmd, env, secrets })
             }
             Content::File { layers, entrypoint, cmd, env } => {
-                let bytes = self.file(layers, entrypoint.clone(), cmd.clone()).await?;
+                let (bytes, _room) = self.file(layers, entrypoint.clone(), cmd.clone()).await?;
                 let (digest, size) = (digest_of(&bytes), bytes.len() as u64);
                 self.keep(&digest, stream::iter([Ok(bytes)]), size).await?;
-                Ok(Image { reference, id, digest, size, entrypoint, cmd, env })
+                Ok(Image { reference, id, digest, size, entrypoint, cmd, env, secrets })
             }
         }
     }
 
-    /// A blob in memory, checked.
-    pub(super) async fn blob(&self, digest: &str) -> Result<Vec<u8>, ImageError> {
+    /// A config in memory, checked.
+    pub(super) async fn config_bytes(&self, digest: &str) -> Result<Vec<u8>, ImageError> {
         let stream = self.registry.blob(self.parsed, digest).await.map_err(|error| self.refused(error))?;
-        self.collect(stream, digest, self.images.inner.max_bytes).await
+        self.collect(stream, digest, MANIFEST_BYTES as u64).await
     }
 
     async fn config(&self, digest: &str) -> Result<ImageConfig, ImageError> {
-        let stream = self.registry.blob(self.parsed, digest).await.map_err(|error| self.refused(error))?;
-        let bytes = self.collect(stream, digest, MANIFEST_BYTES as u64).await?;
+        let bytes = self.config_bytes(digest).await?;
         // Anything may serve as a config; one that is not JSON of an image simply says nothing.
         Ok(serde_json::from_slice(&bytes).unwrap_or_default())
     }
@@ -216,11 +236,24 @@ impl Pull<'_> {
     async fn keep_blob(&self, manifest: &OciImageManifest, digest: &str) -> Result<u64, ImageError> {
         let layer = manifest.layers.iter().find(|layer| layer.digest == digest);
         let size = layer.map_or(Ok(0), |layer| self.size_of(layer))?;
-        if let Ok(Some(bytes)) = self.images.inner.blobs.read(digest).await {
-            return Ok(bytes.len() as u64);
+        if let Some(size) = self.kept_size(digest).await {
+            return Ok(size);
         }
         let stream = self.registry.blob(self.parsed, digest).await.map_err(|error| self.refused(error))?;
         self.keep(digest, stream, size).await.map_err(|error| self.too_long(error, digest, size))
+    }
+
+    /// The size of a blob that came from this repository, and is still whole.
+    async fn kept_size(&self, digest: &str) -> Option<u64> {
+        let blobs = &self.images.inner.blobs;
+        // Any registry can name a digest: what came from another repository has to be shown again.
+        let repository = self.id_of("");
+        let is_own = |image: &Arc<Image>| image.digest == digest && image.id.starts_with(&repository);
+        if !self.images.all().iter().any(is_own) {
+            return None;
+        }
+        let _room = self.images.room().await;
+        blobs.read(digest).await.ok().flatten().map(|bytes| bytes.len() as u64)
     }
 
     /// What the manifest says of it, if this node takes as much.
@@ -242,8 +275,11 @@ impl Pull<'_> {
     }
 
     /// A layer in a file that is gone with its last handle.
-    pub(super) async fn file_of(&self, layer: &OciDescriptor) -> Result<std::fs::File, ImageError> {
-        let (digest, size) = (&layer.digest, self.size_of(layer)?);
+    pub(super) async fn file_of(&self, layer: &OciDescriptor) -> Result<File, ImageError> {
+        self.fetch(&layer.digest, self.size_of(layer)?).await
+    }
+
+    async fn fetch(&self, digest: &str, size: u64) -> Result<File, ImageError> {
         let stream = self.registry.blob(self.parsed, digest).await.map_err(|error| self.refused(error))?;
         let fetched = self.images.inner.blobs.fetch(digest, stream, size).await;
         fetched.map_err(|error| self.too_long(self.not_kept(error, digest), digest, size))
@@ -292,26 +328,38 @@ impl Pull<'_> {
         Ok(bytes)
     }
 
-    /// The module out of an image's file system.
+    /// Refuses an image of so many layers.
+    pub(super) fn check_layers(&self, count: usize) -> Result<(), ImageError> {
+        if count > LAYERS_MAX {
+            return Err(self.problem(Problem::Unclear(format!("it has more than {LAYERS_MAX} layers"))));
+        }
+        Ok(())
+    }
+
+    /// The module out of an image's file system, and the room that it takes.
     async fn file(
         &self,
         layers: Vec<Tar>,
         entrypoint: Vec<String>,
         cmd: Vec<String>,
-    ) -> Result<Bytes, ImageError> {
+    ) -> Result<(Bytes, OwnedSemaphorePermit), ImageError> {
+        self.check_layers(layers.len())?;
         let limit = self.images.inner.max_bytes;
-        let (mut archives, mut left) = (Vec::new(), limit);
-        for layer in layers {
-            let stream =
-                self.registry.blob(self.parsed, &layer.digest).await.map_err(|error| self.refused(error))?;
-            let archive = self.collect(stream, &layer.digest, left).await?;
-            left -= archive.len() as u64;
-            archives.push((archive, layer.compression));
+        if layers.iter().map(|layer| layer.size).fold(0, u64::saturating_add) > limit {
+            let what = "the sum of its layers".to_owned();
+            return Err(ImageError::TooLarge { image: self.name.to_owned(), what, limit });
         }
-        let found = tokio::task::spawn_blocking(move || unpack(&archives, &entrypoint, &cmd, limit)).await;
+        let mut archives = Vec::new();
+        for layer in layers {
+            archives.push((self.fetch(&layer.digest, layer.size).await?, layer.compression));
+        }
+        let room = self.images.room().await;
+        // The room goes with the work, which does not end when the pull is given up.
+        let find = move || unpack(&archives, &entrypoint, &cmd, limit).map(|found| (found.into(), room));
+        let found = tokio::task::spawn_blocking(find).await;
         let found = found
             .unwrap_or_else(|error| Err(Problem::Unclear(format!("its layers cannot be read: {error}"))));
-        found.map(Bytes::from).map_err(|problem| self.problem(problem))
+        found.map_err(|problem| self.problem(problem))
     }
 
     fn refused(&self, error: RegistryError) -> ImageError {
@@ -346,15 +394,12 @@ const NAMES_BYTES_MAX: usize = 32 << 20;
 
 /// Finds the module in the layers: of two files of one name that of the later layer counts.
 fn unpack(
-    archives: &[(Vec<u8>, Compression)],
+    archives: &[(File, Compression)],
     entrypoint: &[String],
     cmd: &[String],
     limit: u64,
 ) -> Result<Vec<u8>, Problem> {
     let unreadable = |error: io::Error| Problem::Unclear(format!("its layers cannot be read: {error}"));
-    if archives.len() > LAYERS_MAX {
-        return Err(Problem::Unclear(format!("it has more than {LAYERS_MAX} layers")));
-    }
     let (mut names, mut names_bytes) = (Vec::new(), 0);
     for (archive, compression) in archives {
         each_file(archive, *compression, limit, |name, _| {
@@ -388,12 +433,14 @@ fn unpack(
 
 /// Goes through the files of a layer. What unpacks to more than `limit` bytes is cut there, which ends in an error.
 fn each_file(
-    archive: &[u8],
+    mut archive: &File,
     compression: Compression,
     limit: u64,
     mut visit: impl FnMut(&str, &mut dyn Read) -> io::Result<()>,
 ) -> io::Result<()> {
-    each_entry(archive, compression, limit, |entry| match entry.header().entry_type().is_file() {
+    archive.rewind()?;
+    let packed = BufReader::new(archive);
+    each_entry(packed, compression, limit, |entry| match entry.header().entry_type().is_file() {
         true => {
             let name = entry.path()?.to_string_lossy().into_owned();
             visit(&name, entry)

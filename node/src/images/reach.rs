@@ -4,12 +4,15 @@
 //! have the node ask for what only the node can reach: services of its network, of the machine, or of the cloud that
 //! gives machines their passwords.
 
+use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::redirect::{Attempt, Policy};
+
+use super::ImageError;
 
 /// Redirects in a row that are followed.
 const REDIRECTS: usize = 5;
@@ -113,9 +116,24 @@ impl Resolve for Reach {
         Box::pin(async move {
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
             let found: Vec<SocketAddr> = found.collect();
-            reach.resolved(name.as_str(), &found)?;
+            reach.resolved(name.as_str(), &found).map_err(TooClose)?;
             Ok(Box::new(found.into_iter()) as Addrs)
         })
+    }
+}
+
+/// A name that leads where the registry must not send this node. The client tells it as a failure to connect.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct TooClose(String);
+
+impl ImageError {
+    /// Whether a request to a registry elsewhere got no answer at all: no connection, no TLS, or silence. Not so if this
+    /// node refused to go where it was sent.
+    pub fn is_unreached(&self) -> bool {
+        let Self::Unavailable { source, .. } = self else { return false };
+        let mut causes = std::iter::successors(source.source(), |&cause| Error::source(cause));
+        source.is::<reqwest::Error>() && !causes.any(|cause| cause.is::<TooClose>())
     }
 }
 
@@ -160,5 +178,19 @@ mod tests {
         reach.resolved("registry.example", &at("10.0.0.2")).unwrap();
         reach.resolved("blobs.example", &at("10.0.0.1")).unwrap();
         assert!(reach.resolved("blobs.example", &at("169.254.169.254")).is_err());
+    }
+
+    #[tokio::test]
+    async fn what_is_refused_or_answered_is_not_unreached() {
+        rustls::crypto::ring::default_provider().install_default().ok();
+        for (registry, is_unreached) in [("localhost", true), ("registry.example", false)] {
+            let client = reqwest::Client::builder().no_proxy().dns_resolver(Reach::new(registry));
+            // Nobody listens at port 1.
+            let failed = client.build().unwrap().get("http://localhost:1/").send().await.unwrap_err();
+            let error = ImageError::Unavailable { image: String::new(), source: Box::new(failed) };
+            assert_eq!(error.is_unreached(), is_unreached, "{error}");
+        }
+        let source = "the registry answered 503".into();
+        assert!(!ImageError::Unavailable { image: String::new(), source }.is_unreached());
     }
 }

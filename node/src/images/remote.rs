@@ -4,6 +4,7 @@
 //! services a [`Reach`]. What was answered is believed only by its digest, which is looked at elsewhere.
 
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use base64::Engine;
@@ -18,7 +19,7 @@ use serde::Deserialize;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::Credentials;
+use super::credentials::{Credentials, Login};
 use super::pull::{MANIFEST_BYTES, MANIFEST_TYPES, RegistryError};
 use super::reach::Reach;
 
@@ -51,7 +52,9 @@ pub(super) struct RemoteRegistry {
     /// With the version of the protocol, `https://ghcr.io/v2/`.
     base: Url,
     reach: Reach,
-    login: Option<(String, String)>,
+    /// Those that match the image, and how many of them the registry has turned down.
+    logins: Vec<Login>,
+    turned_down: AtomicUsize,
     /// What the registry wants to see, once it has said so.
     authorization: Mutex<Option<HeaderValue>>,
     patience: Patience,
@@ -76,12 +79,12 @@ impl RemoteRegistry {
             .redirect(reach.policy())
             .dns_resolver(reach.clone())
             .build();
-        let login = credentials.for_host(image.registry());
         Ok(Self {
             http: http.map_err(failed)?,
             base,
             reach,
-            login: login.map(|(user, password)| (user.to_owned(), password.to_owned())),
+            logins: credentials.matching(image),
+            turned_down: AtomicUsize::new(0),
             authorization: Mutex::default(),
             patience,
         })
@@ -104,7 +107,30 @@ impl RemoteRegistry {
         Ok(self.paced(self.get(image, &format!("blobs/{digest}"), "*/*").await?))
     }
 
+    /// The login whose turn it is; `None` only if there is none at all.
+    pub(super) fn login(&self) -> Option<&Login> {
+        self.logins.get(self.turned_down.load(Ordering::Relaxed))
+    }
+
+    /// Tries one login after the other. Some registries say "not found" of what a login may not see.
     async fn get(&self, image: &Reference, path: &str, accept: &str) -> Result<Response, RegistryError> {
+        let mut refusal = RegistryError::Denied;
+        loop {
+            match self.ask(image, path, accept).await {
+                Err(RegistryError::Denied) => {}
+                Err(RegistryError::NotFound) => refusal = RegistryError::NotFound,
+                other => return other,
+            }
+            let next = self.turned_down.load(Ordering::Relaxed) + 1;
+            if next >= self.logins.len() {
+                return Err(refusal);
+            }
+            self.turned_down.store(next, Ordering::Relaxed);
+            *self.authorization.lock().await = None;
+        }
+    }
+
+    async fn ask(&self, image: &Reference, path: &str, accept: &str) -> Result<Response, RegistryError> {
         let url = self.base.join(&format!("{}/{path}", image.repository()));
         let url = url.map_err(|error| RegistryError::Other(Box::new(error)))?;
         let mut answer = self.send(&url, accept).await?;
@@ -141,7 +167,7 @@ impl RemoteRegistry {
     /// What to show to a registry that wants to see something: the password itself, or a token that its service gives.
     async fn authorize(&self, image: &Reference, wanted: &str) -> Result<HeaderValue, RegistryError> {
         let Some(challenge) = Challenge::parse(wanted) else {
-            let (user, password) = self.login.as_ref().ok_or(RegistryError::Denied)?;
+            let Login { user, password, .. } = self.login().ok_or(RegistryError::Denied)?;
             return header("Basic", &STANDARD.encode(format!("{user}:{password}")));
         };
         let unusable =
@@ -156,7 +182,7 @@ impl RemoteRegistry {
             .extend_pairs(challenge.service.map(|service| ("service", service)))
             .append_pair("scope", &format!("repository:{}:pull", image.repository()));
         let mut request = self.http.get(url);
-        if let Some((user, password)) = &self.login {
+        if let Some(Login { user, password, .. }) = self.login() {
             request = request.basic_auth(user, Some(password));
         }
         let answer = request.send().await.map_err(failed)?;

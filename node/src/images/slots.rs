@@ -1,41 +1,118 @@
-//! Turns to pull, by registry: one that is slow holds up nobody who wants something of another.
+//! Turns to pull. Each pull takes room on the disk, so the node has only so many; and a few slow registries hold up
+//! nobody who wants something of another.
+//!
+//! A registry has one first turn and some further ones, and the node counts the two kinds apart: however many pulls
+//! wait for a registry, it takes only one of the first turns. The cluster's registry shares nothing with others.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-use super::lock;
+use super::{CLUSTER_REGISTRY, lock};
 
 /// Pulls from one registry at a time; more would only share the same link.
 const PULLS: usize = 4;
+/// Registries elsewhere that are sure of one pull at a time: more than a cluster commonly uses.
+const REGISTRIES: usize = 16;
+/// Further pulls of them all: enough for two to have all their turns.
+const FURTHER: usize = 2 * (PULLS - 1);
 
-/// The turns of all registries that are in use.
-#[derive(Default)]
-pub(super) struct Slots(Mutex<HashMap<String, Arc<Semaphore>>>);
+/// The turns of all registries.
+pub(super) struct Slots {
+    first: Lane,
+    further: Lane,
+    cluster: Lane,
+}
+
+/// Lets one pull go on until it is dropped.
+pub(super) struct Turn<'a> {
+    _of_registry: OwnedSemaphorePermit,
+    _of_node: SemaphorePermit<'a>,
+}
+
+/// Turns of one kind: so many for each registry, and so many in all.
+struct Lane {
+    each: usize,
+    registries: Mutex<HashMap<String, Arc<Semaphore>>>,
+    all: Semaphore,
+}
+
+impl Default for Slots {
+    fn default() -> Self {
+        Self {
+            first: Lane::new(1, REGISTRIES),
+            further: Lane::new(PULLS - 1, FURTHER),
+            cluster: Lane::new(PULLS, PULLS),
+        }
+    }
+}
 
 impl Slots {
+    /// Waits for a turn at a registry.
+    pub(super) async fn turn(&self, registry: &str) -> Turn<'_> {
+        if registry == CLUSTER_REGISTRY {
+            return self.cluster.turn(registry).await;
+        }
+        // Both are cancel-safe: the one that loses gives back what it has got.
+        tokio::select! {
+            biased;
+            turn = self.first.turn(registry) => turn,
+            turn = self.further.turn(registry) => turn,
+        }
+    }
+}
+
+impl Lane {
+    fn new(each: usize, all: usize) -> Self {
+        Self { each, registries: Mutex::default(), all: Semaphore::new(all) }
+    }
+
+    async fn turn(&self, registry: &str) -> Turn<'_> {
+        let own = self.of(registry).acquire_owned().await.expect("the semaphore is never closed");
+        let shared = self.all.acquire().await.expect("the semaphore is never closed");
+        Turn { _of_registry: own, _of_node: shared }
+    }
+
     /// Those of one registry. They count while somebody holds them.
-    pub(super) fn of(&self, registry: &str) -> Arc<Semaphore> {
-        let mut all = lock(&self.0);
+    fn of(&self, registry: &str) -> Arc<Semaphore> {
+        let mut all = lock(&self.registries);
         all.retain(|_, slots| Arc::strong_count(slots) > 1);
-        all.entry(registry.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(PULLS))).clone()
+        all.entry(registry.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(self.each))).clone()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
 
+    /// All turns that a registry gets without waiting.
+    fn take<'a>(slots: &'a Slots, registry: &str) -> Vec<Turn<'a>> {
+        std::iter::from_fn(|| slots.turn(registry).now_or_never()).collect()
+    }
+
     #[test]
-    fn registries_take_no_turns_of_each_other() {
+    fn a_few_slow_registries_hold_up_no_other() {
         let slots = Slots::default();
-        let (one, other) = (slots.of("one"), slots.of("other"));
-        let _taken = one.try_acquire_many(4).unwrap();
-        assert!(slots.of("one").try_acquire().is_err());
-        assert!(other.try_acquire().is_ok());
-        drop(other);
-        slots.of("one");
-        assert_eq!(lock(&slots.0).len(), 1, "what nobody uses is forgotten");
+        let slow: Vec<_> = (1..REGISTRIES).map(|n| take(&slots, &format!("slow{n}"))).collect();
+        assert_eq!(slow[0].len(), PULLS);
+        assert_eq!(take(&slots, "other").len(), 1);
+        drop(slow);
+        assert_eq!(take(&slots, "other").len(), PULLS);
+        assert_eq!(lock(&slots.first.registries).len(), 1, "what nobody uses is forgotten");
+    }
+
+    #[test]
+    fn many_registries_get_only_so_many_turns_and_none_of_the_clusters() {
+        let slots = Slots::default();
+        let mut taken: Vec<_> = (0..50).flat_map(|n| take(&slots, &format!("slow{n}"))).collect();
+        assert_eq!(taken.len(), REGISTRIES + FURTHER);
+        assert_eq!(take(&slots, CLUSTER_REGISTRY).len(), PULLS);
+        let mut waiting = Box::pin(slots.turn("other"));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        taken.pop();
+        assert!(waiting.now_or_never().is_some());
     }
 }

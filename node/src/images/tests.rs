@@ -1,6 +1,8 @@
 //! Pulls from a tiny registry on this machine, honest and otherwise.
 
 mod lies;
+mod room;
+mod secrets;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -164,6 +166,20 @@ async fn the_clusters_registry_is_reached_through_the_api_server() {
 }
 
 #[tokio::test]
+async fn an_index_for_other_machines_is_a_failed_pull() {
+    let mut content = Content::default();
+    let entry = json!({"mediaType": "application/vnd.oci.image.manifest.v1+json", "digest": digest_of(b""),
+                       "size": 0, "platform": {"os": "linux", "architecture": "s390x"}});
+    let kind = "application/vnd.oci.image.index.v1+json";
+    content.manifest("v1", &json!({"schemaVersion": 2, "mediaType": kind, "manifests": [entry]}));
+    let fixture = Fixture::new(content).await;
+    let pulled = fixture.images.tree("registry.local/app:v1", PullPolicy::Always, Credentials::default());
+    let error = pulled.await.unwrap_err();
+    assert!(matches!(*error, ImageError::Registry { .. }), "{error}");
+    assert!(error.to_string().contains("no matching manifest for linux/"), "{error}");
+}
+
+#[tokio::test]
 async fn always_asks_again_but_fetches_only_what_is_new() {
     let mut content = Content::default();
     content.artifact("latest", (WASM_CONFIG, b"{}"), ("application/wasm", WASM));
@@ -208,7 +224,7 @@ async fn what_is_too_large_is_not_taken() {
     let fixture = Fixture::new(content).await;
     let error = fixture.ensure("registry.local/app:v1", PullPolicy::IfNotPresent).await.unwrap_err();
     assert!(error.ends_with("is larger than the limit of 1000 bytes"), "{error}");
-    let for_docker = fixture.images.archive("registry.local/app:v1", "amd64").await;
+    let for_docker = fixture.images.load("registry.local/app:v1", room::Taker::default()).await;
     assert_eq!(for_docker.err().map(|error| error.to_string()), Some(error));
 }
 

@@ -1,7 +1,7 @@
 //! Images as folders, for volumes: the files that a container of the image would find, or those that an artifact holds.
 //!
-//! `trees/<digest of the manifest>` never changes once it is there; `tree-names/<hash of a reference>` is a link to the
-//! one that the reference was last resolved to.
+//! `trees/<hash of repository and manifest>` never changes once it is there; `tree-names/<hash of a reference>` is a link
+//! to the one that the reference was last resolved to. Each pull secret has links of its own.
 
 use std::fs::{self, File};
 use std::io;
@@ -45,19 +45,22 @@ impl Trees {
         Ok(Self { trees: fs::canonicalize(&own.trees)?, names: own.names })
     }
 
-    /// What a reference was last resolved to, if it is still here.
-    fn named(&self, reference: &str) -> Option<PathBuf> {
-        fs::canonicalize(self.name(reference)).ok()
+    /// What a reference was last resolved to for one of these secrets, or for none, if it is still here.
+    fn named(&self, reference: &str, secrets: &[String]) -> Option<PathBuf> {
+        let mut secrets = secrets.iter().map(|secret| Some(secret.as_str())).chain([None]);
+        secrets.find_map(|secret| fs::canonicalize(self.name(reference, secret)).ok())
     }
 
-    fn name(&self, reference: &str) -> PathBuf {
-        self.names.join(file_name(&digest_of(reference.as_bytes())))
+    fn name(&self, reference: &str, secret: Option<&str>) -> PathBuf {
+        // No reference has a space.
+        let key = secret.map_or_else(|| reference.to_owned(), |secret| format!("{reference} {secret}"));
+        self.names.join(file_name(&digest_of(key.as_bytes())))
     }
 
-    /// Remembers it; `partial` is a free path in the same file system.
-    fn remember(&self, reference: &str, tree: &Path, partial: &Path) -> io::Result<()> {
+    /// Remembers what came of a pull; `partial` is a free path in the same file system.
+    fn remember(&self, pull: &Pull<'_>, tree: &Path, partial: &Path) -> io::Result<()> {
         symlink(tree, partial)?;
-        fs::rename(partial, self.name(reference))
+        fs::rename(partial, self.name(pull.name, pull.secret().as_deref()))
     }
 
     /// Forgets what references were resolved to, where that is gone.
@@ -86,7 +89,8 @@ impl Images {
         credentials: Credentials,
     ) -> Result<PathBuf, Arc<ImageError>> {
         let parsed = reference::parse(reference).map_err(Arc::new)?;
-        if let Some(tree) = self.inner.trees.named(reference).filter(|_| policy != PullPolicy::Always) {
+        let here = self.inner.trees.named(reference, credentials.secrets());
+        if let Some(tree) = here.filter(|_| policy != PullPolicy::Always) {
             return Ok(tree);
         }
         if policy == PullPolicy::Never {
@@ -112,7 +116,7 @@ impl Images {
     async fn unpack(&self, pull: &Pull<'_>) -> Result<PathBuf, ImageError> {
         let disk = |source| ImageError::Disk { image: pull.name.to_owned(), source };
         let (manifest, digest) = pull.manifest_for(machine::architecture()).await?;
-        let tree = self.inner.trees.trees.join(file_name(&digest));
+        let tree = self.inner.trees.trees.join(file_name(&digest_of(pull.id_of(&digest).as_bytes())));
         if !tree.exists() {
             let partial = self.inner.blobs.partial();
             fs::create_dir(&partial).map_err(disk)?;
@@ -130,7 +134,7 @@ impl Images {
                 other => other.map_err(disk)?,
             }
         }
-        self.inner.trees.remember(pull.name, &tree, &self.inner.blobs.partial()).map_err(disk)?;
+        self.inner.trees.remember(pull, &tree, &self.inner.blobs.partial()).map_err(disk)?;
         Ok(tree)
     }
 }

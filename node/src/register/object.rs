@@ -225,6 +225,7 @@ mod tests {
             entrypoint: vec![],
             cmd: vec![],
             env: vec![],
+            secrets: vec![],
         };
         let status: NodeStatus = serde_json::from_value(status(&facts(), &[Arc::new(image)])).unwrap();
         let allocatable = status.allocatable.unwrap();

@@ -30,7 +30,8 @@ impl Starter {
         check_name(name).map_err(|error| refused_image(&error))?;
         let policy = PullPolicy::of(request.declared.image_pull_policy.as_deref(), name);
         let insists = self.insisted_runtime(request).await?;
-        let here = self.images.present(name).is_some() && insists != Some(DOCKER);
+        let named = images::Credentials::named_by(&request.pod);
+        let here = self.images.present_for(name, &named).is_some() && insists != Some(DOCKER);
         if let Some(docker) = self.docker.as_ref().filter(|_| insists != Some(WASM) && !here) {
             let known = if policy == PullPolicy::Always { None } else { present(docker, name).await? };
             if let Some(image) = known {
@@ -47,8 +48,7 @@ impl Starter {
                 self.work.pulling(request.uid(), request.slot);
             }
         }
-        let credentials =
-            if asks { self.sources.credentials(&request.pod).await } else { Default::default() };
+        let credentials = if asks { self.sources.credentials(&request.pod).await } else { named };
         let began = std::time::Instant::now();
         let source = self.fetch(request, policy, insists, &credentials).await;
         if pulls {
@@ -66,17 +66,29 @@ impl Starter {
         credentials: &images::Credentials,
     ) -> Result<Source, Refused> {
         let name = request.declared.image.as_deref().unwrap_or_default();
+        let mut unreached = None;
         if insists != Some(DOCKER) || policy == PullPolicy::Never {
+            let may_be_docker = self.docker.is_some() && insists != Some(WASM);
             match self.images.ensure(name, policy, credentials.clone()).await {
                 Ok(ready) => return Ok(Source::Wasm(ready)),
                 Err(error) => match &*error {
-                    ImageError::NotWasm { .. } if self.docker.is_some() && insists != Some(WASM) => {}
+                    ImageError::NotWasm { .. } if may_be_docker => {}
+                    // The daemon may know other ways: mirrors, certificates, registries without TLS.
+                    _ if may_be_docker && error.is_unreached() && self.images.present(name).is_none() => {
+                        unreached = Some(refused_image(&error));
+                    }
                     _ => return Err(refused_image(&error)),
                 },
             }
         }
         let docker = self.docker.as_ref().ok_or_else(no_docker)?;
-        let image = self.pull(request, docker, name, credentials).await?;
+        let pulled = self.pull(request, docker, name, credentials).await;
+        let image = pulled.map_err(|refused| match unreached {
+            Some(Refused { reason, message }) => {
+                Refused { reason, message: format!("{message}; Docker tried, too: {}", refused.message) }
+            }
+            None => refused,
+        })?;
         Ok(Source::Docker(Box::new(image)))
     }
 
@@ -112,14 +124,12 @@ impl Starter {
         let started = std::time::Instant::now();
         let registry = registry_of(name);
         let pulled = if registry == CLUSTER_REGISTRY {
-            let archive = self.images.archive(name, docker.architecture()).await;
-            let archive = archive.map_err(|error| refused_image(&error))?;
-            docker.load(&docker::loaded_name(name), archive).await
+            self.images.load(name, docker.clone()).await.map_err(|error| refused_image(&error))?
         } else {
             let tell = |news| {
                 self.tell(request, Kind::Normal, "Pulling", format!("Pulling image \"{name}\": {news}"))
             };
-            docker.pull(name, credentials.for_host(&registry), tell).await
+            docker.pull(name, &credentials.for_image(name), tell).await
         };
         let image = pulled.map_err(|error| match error {
             PullError::Refused(why) => Refused { reason: WaitingReason::ErrImagePull, message: why },

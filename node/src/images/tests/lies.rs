@@ -14,12 +14,12 @@ type Answer = Response<BoxBody<Bytes, io::Error>>;
 /// Answers every request by its path and what it shows as authorization.
 type Rule = Arc<dyn Fn(&str, &str) -> Answer + Send + Sync>;
 
-fn plain(status: u16, name: &'static str, value: &str, body: impl Into<Bytes>) -> Answer {
+pub(super) fn plain(status: u16, name: &'static str, value: &str, body: impl Into<Bytes>) -> Answer {
     let body = Full::new(body.into()).map_err(|never| match never {}).boxed();
     Response::builder().status(status).header(name, value).body(body).unwrap()
 }
 
-fn ok(body: impl Into<Bytes>) -> Answer {
+pub(super) fn ok(body: impl Into<Bytes>) -> Answer {
     plain(200, "x", "", body)
 }
 
@@ -32,7 +32,7 @@ fn endless(size: usize, pause: Duration) -> Answer {
     Response::new(BodyExt::boxed(StreamBody::new(pieces)))
 }
 
-async fn registry(rule: Rule) -> SocketAddr {
+pub(super) async fn registry(rule: Rule) -> SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -65,7 +65,7 @@ async fn pull_from(address: SocketAddr, logins: &[(&str, &str)]) -> Result<Arc<I
     let mut credentials = Credentials::default();
     for (username, password) in logins {
         let login = json!({"auths": {address.to_string(): {"username": username, "password": password}}});
-        credentials.add_docker_config(login.to_string().as_bytes()).unwrap();
+        credentials.add_docker_config("login", login.to_string().as_bytes()).unwrap();
     }
     let folder = tempfile::tempdir().unwrap();
     let client = kube::Client::try_from(kube::Config::new("http://127.0.0.1:1".parse().unwrap())).unwrap();
@@ -81,7 +81,7 @@ async fn pull_from(address: SocketAddr, logins: &[(&str, &str)]) -> Result<Arc<I
 }
 
 /// A manifest of one layer that has so many bytes by its own word.
-fn manifest(digest: &str, size: u64) -> String {
+pub(super) fn manifest(digest: &str, size: u64) -> String {
     let part =
         |kind: &str, digest: &str, size: u64| json!({"mediaType": kind, "digest": digest, "size": size});
     json!({"schemaVersion": 2, "config": part(WASM_CONFIG, &digest_of(b"{}"), 2),
