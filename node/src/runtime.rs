@@ -246,6 +246,7 @@ impl Runtime {
             mounts,
             memory_limit_bytes: spec.memory_limit_bytes,
             logs: spec.logs,
+            remarks: remarks::Remarks::new(logs.clone()),
             input,
             config: spec.config.into_iter().collect(),
             ports: spec.ports.into(),

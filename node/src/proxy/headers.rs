@@ -1,12 +1,21 @@
 //! What an intermediary does to headers (RFC 9110 §7.6).
 
 use std::net::IpAddr;
+use std::time::Duration;
 
+use futures::stream::{self, StreamExt};
 use http::header::{
     CONNECTION, CONTENT_LENGTH, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE,
     PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{Method, Request, Uri, Version};
+use http_body::Body as _;
+use http_body_util::{BodyExt, BodyStream, StreamBody};
+
+use crate::local::{Body, empty_body};
+
+/// How long a GET waits for its body to begin or to end. Some guests leave an empty one open until they are answered.
+const FIRST_FRAME: Duration = Duration::from_millis(250);
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
@@ -129,6 +138,39 @@ pub(crate) fn to_origin_form<B>(request: &mut Request<B>) {
         *request.uri_mut() = path.parse().unwrap_or_else(|_| Uri::from_static("/"));
     }
     *request.version_mut() = Version::HTTP_11;
+}
+
+/// Has a guest's GET keep a body whose length it does not tell, which hyper would drop. Guests cannot ask for chunks. Many open
+/// a body and write nothing, and some servers refuse a GET in chunks: so the first frame decides.
+pub(crate) async fn keep_body_of_get(request: &mut Request<Body>) {
+    let is_told = [CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|name| request.headers().contains_key(name));
+    if request.method() != Method::GET || is_told || request.body().size_hint().exact().is_some() {
+        return;
+    }
+    let Ok(first) = tokio::time::timeout(FIRST_FRAME, request.body_mut().frame()).await else { return };
+    let rest = std::mem::replace(request.body_mut(), empty_body());
+    // One that is given up before its first byte counts as none.
+    if let Some(Ok(first)) = first {
+        let frames = stream::iter([Ok(first)]).chain(BodyStream::new(rest));
+        *request.body_mut() = StreamBody::new(frames).boxed_unsync();
+        request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
+}
+
+/// Says for a guest that it takes trailers: over HTTP/1.1 another node sends none otherwise. A guest's request is known by its
+/// whole URI; clients of HTTP/1.1 send a path, and speak for themselves.
+pub(crate) fn ask_for_trailers<B>(request: &mut Request<B>) {
+    if request.version() == Version::HTTP_11 && request.uri().scheme().is_some() {
+        request.headers_mut().insert(TE, HeaderValue::from_static("trailers"));
+    }
+}
+
+/// Removes a `host` that only repeats the URI. Over HTTP/2 nginx refuses a request that has both.
+pub(crate) fn drop_repeated_host<B>(request: &mut Request<B>) {
+    let both = request.uri().authority().zip(request.headers().get(HOST));
+    if both.is_some_and(|(authority, host)| host == authority.as_str()) {
+        request.headers_mut().remove(HOST);
+    }
 }
 
 /// HTTP/2 may send each on a line of its own (RFC 9113 §8.2.3).

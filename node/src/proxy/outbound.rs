@@ -52,7 +52,9 @@ impl Outbound for Out {
     ) -> BoxFuture<'static, Result<Response<Body>, OutboundError>> {
         let destination = self.destination(from, &request);
         let path = Arc::clone(&self.path);
-        let outside = Arc::clone(&self.outside);
+        // Shared by all threads: a call in process does not touch it.
+        let is_outside = matches!(destination, Ok(Destination::Outside { .. }));
+        let outside = is_outside.then(|| Arc::clone(&self.outside));
         let (caller, traffic) = (Caller { addr: from.addr }, Arc::clone(&from.traffic));
         Box::pin(async move {
             let destination = destination?;
@@ -61,6 +63,7 @@ impl Outbound for Out {
                 Destination::Service(route) => path.forward(route, caller, request).await,
                 Destination::Pod(endpoint) => path.call_pod(&endpoint, caller, request).await,
                 Destination::Outside { host, port } => {
+                    let outside = outside.expect("taken for this destination");
                     let answer = outside.send(&host, port, request).await?;
                     return Ok(answer.map(|body| traffic.count(body, Traffic::received)));
                 }

@@ -21,11 +21,12 @@ use hyper_util::client::legacy::connect::dns;
 use isopod_spec::core::pod::egress::Egress;
 use moka::ops::compute::{CompResult, Op};
 use moka::sync::Cache;
+use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 use tower::Service;
 
-use super::headers::strip_connection;
+use super::headers::{drop_repeated_host, keep_body_of_get, strip_connection};
 use super::name_server::addresses;
 use super::report::{Report, Reporter, Subject};
 use super::spawn::Spawn;
@@ -63,7 +64,14 @@ pub(crate) struct Outside {
     resolver: OnceCell<TokioResolver>,
     spawn: Spawn,
     /// Made for the first request that is allowed: it reads the host's root certificates.
-    client: OnceLock<Client<HttpsConnector<HttpConnector<Resolver>>, Body>>,
+    clients: OnceLock<Clients>,
+}
+
+struct Clients {
+    /// Offers HTTP/2 with TLS.
+    any: Client<HttpsConnector<HttpConnector<Resolver>>, Body>,
+    /// For requests with a `host`, which in HTTP/2 may not differ from the URI (RFC 9113 §8.3.1).
+    http_1: Client<HttpsConnector<HttpConnector<Resolver>>, Body>,
 }
 
 impl Outside {
@@ -77,7 +85,7 @@ impl Outside {
             told,
             resolver: OnceCell::new(),
             spawn,
-            client: OnceLock::new(),
+            clients: OnceLock::new(),
         }
     }
 
@@ -204,7 +212,10 @@ impl Outside {
         let shown = format!("{host}:{port}");
         readdress(&mut request, host, port)?;
         strip_connection(request.headers_mut());
-        match self.client()?.request(request).await {
+        keep_body_of_get(&mut request).await;
+        let clients = self.clients.get_or_init(|| Clients::new(trust_of_host(), &self.spawn));
+        let client = if request.headers().contains_key(HOST) { &clients.http_1 } else { &clients.any };
+        match client.request(request).await {
             Ok(response) => Ok(response.map(|body| body.map_err(Into::into).boxed_unsync())),
             Err(error) if error.is_connect() => {
                 Err(OutboundError::Connect { host: shown, source: error.into() })
@@ -222,30 +233,34 @@ impl Outside {
             Err(_) => Err(OutboundError::Timeout { host: shown }),
         }
     }
+}
 
-    fn client(&self) -> Result<&Client<HttpsConnector<HttpConnector<Resolver>>, Body>, OutboundError> {
-        if let Some(client) = self.client.get() {
-            return Ok(client);
-        }
+impl Clients {
+    fn new(tls: ClientConfig, spawn: &Spawn) -> Clients {
         let mut http = HttpConnector::new_with_resolver(Resolver);
         http.enforce_http(false);
         http.set_nodelay(true);
         http.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        let roots = rustls::ClientConfig::builder()
-            .with_native_roots()
-            .map_err(|_| OutboundError::BadRequest("this host has no root certificates to trust"))?;
-        let https = HttpsConnectorBuilder::new()
-            .with_tls_config(roots.with_no_client_auth())
-            .https_or_http()
-            .enable_http1()
-            .enable_http2()
-            .wrap_connector(http);
-        let client = Client::builder(self.spawn.clone()).build(https);
-        Ok(self.client.get_or_init(|| client))
+        let https = || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http();
+        let builder = Client::builder(spawn.clone());
+        Clients {
+            any: builder.build(https().enable_all_versions().wrap_connector(http.clone())),
+            http_1: builder.build(https().enable_http1().wrap_connector(http)),
+        }
     }
 }
 
-/// Has a request go to this host. The host it was made for stays in its `host` header.
+/// Trusts the root certificates of this host. Where it has none, plain HTTP still works.
+fn trust_of_host() -> ClientConfig {
+    let roots = ClientConfig::builder().with_native_roots().unwrap_or_else(|error| {
+        tracing::warn!(%error, "this host has no root certificates: pods' requests by https will fail");
+        ClientConfig::builder().with_root_certificates(RootCertStore::empty())
+    });
+    roots.with_no_client_auth()
+}
+
+/// Has a request go to this host. The host it was made for stays in its `host` header, unless HTTP/2 may carry it and the URI
+/// says the same.
 fn readdress(request: &mut Request<Body>, host: &str, port: u16) -> Result<(), OutboundError> {
     let invalid = OutboundError::BadRequest("its URI is not one of a host");
     let mut parts = std::mem::take(request.uri_mut()).into_parts();
@@ -257,12 +272,17 @@ fn readdress(request: &mut Request<Body>, host: &str, port: u16) -> Result<(), O
     }
     let invalid = |_| OutboundError::BadRequest("its URI is not one of a host");
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-    let authority: Authority = format!("{host}:{port}").parse().map_err(invalid)?;
+    // A port that was left out is that of the scheme, and stays out.
+    let authority = if made_for.port().is_some() { format!("{host}:{port}") } else { host };
+    let authority: Authority = authority.parse().map_err(invalid)?;
     parts.authority = Some(authority);
     parts.scheme.get_or_insert(Scheme::HTTP);
     parts.path_and_query.get_or_insert(PathAndQuery::from_static("/"));
     *request.uri_mut() =
         Uri::from_parts(parts).map_err(|_| OutboundError::BadRequest("its URI is not one of a host"))?;
+    if request.uri().scheme() == Some(&Scheme::HTTPS) {
+        drop_repeated_host(request);
+    }
     Ok(())
 }
 
@@ -290,5 +310,71 @@ impl Service<dns::Name> for Resolver {
             }
             Ok(allowed.into_iter())
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use hyper::body::Incoming;
+    use hyper::service::service_fn;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use hyper_util::server::conn::auto;
+    use rustls_pki_types::PrivateKeyDer;
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+    use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+
+    use super::*;
+    use crate::local::empty_body;
+
+    /// Answers with the version and the `host` of each request.
+    async fn serve(listener: TcpListener, tls: TlsAcceptor) {
+        let mut serving = tokio::task::JoinSet::new();
+        loop {
+            let stream = tls.accept(listener.accept().await.unwrap().0).await.unwrap();
+            let service = service_fn(|request: Request<Incoming>| async move {
+                let text = format!("{:?} {:?}", request.version(), request.headers().get(HOST));
+                Ok::<_, Infallible>(Response::new(text))
+            });
+            serving.spawn(async move {
+                let server = auto::Builder::new(TokioExecutor::new());
+                server.serve_connection(TokioIo::new(stream), service).await.ok();
+            });
+        }
+    }
+
+    #[tokio::test]
+    async fn https_never_has_a_host_header_in_http_2() {
+        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+        let server = rustls::ServerConfig::builder().with_no_client_auth();
+        let mut server = server.with_single_cert(vec![made.cert.der().clone()], key).unwrap();
+        server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let _server = AbortOnDropHandle::new(tokio::spawn(serve(listener, Arc::new(server).into())));
+
+        let mut roots = RootCertStore::empty();
+        roots.add(made.cert.der().clone()).unwrap();
+        let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let outside = Outside::new(Egress::default(), Spawn(TaskTracker::new()));
+        outside.clients.get_or_init(|| Clients::new(tls, &outside.spawn));
+        let alias = format!("partner:{}", addr.port());
+        let by_alias = format!("HTTP/1.1 Some({alias:?})");
+        for (host, expected) in [(addr.to_string(), "HTTP/2.0 None".to_owned()), (alias, by_alias)] {
+            let request = Request::get(format!("https://{host}/")).header(HOST, host).body(empty_body());
+            let response = outside.send("127.0.0.1", addr.port(), request.unwrap()).await.unwrap();
+            assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), expected);
+        }
+    }
+
+    #[test]
+    fn the_port_of_the_scheme_is_not_added() {
+        let mut request = Request::get("https://api.example.com/a").body(empty_body()).unwrap();
+        readdress(&mut request, "api.example.com", 443).unwrap();
+        assert_eq!(request.uri(), "https://api.example.com/a");
+        assert!(request.headers().is_empty());
     }
 }

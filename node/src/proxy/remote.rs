@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use super::endpoint::{Endpoint, InFlight};
-use super::headers::to_origin_form;
+use super::headers::{ask_for_trailers, drop_repeated_host, keep_body_of_get, to_origin_form};
 use super::spawn::Spawn;
 use crate::local::{Body, BoxError, LocalPods, empty_body};
 use crate::traffic::Stream;
@@ -165,7 +165,11 @@ impl Connector {
     ) -> Result<Response<Received>, Failed> {
         let endpoint = in_flight.endpoint();
         if wire == Wire::Http1 {
+            ask_for_trailers(&mut request);
             to_origin_form(&mut request);
+            keep_body_of_get(&mut request).await;
+        } else {
+            drop_repeated_host(&mut request);
         }
         while let Some(mut sender) = endpoint.pool.take(source, wire) {
             let again = repeatable(&request);

@@ -1,6 +1,7 @@
 //! The proxy as a whole, on real sockets, with pods that are closures and a cluster that is a channel.
 
 mod balancing;
+mod bodies;
 mod datagrams;
 mod ingress;
 mod limits;

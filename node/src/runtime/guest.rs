@@ -29,6 +29,7 @@ use super::memory::MemoryLimit;
 use super::meter::Meter;
 use super::outgoing::Outgoing;
 use super::output::Output;
+use super::remarks::Remarks;
 use super::sockets::{Open, Sockets};
 use crate::local::{DatagramPort, Outbound, PodIdentity, Port};
 use crate::logs::{LogSink, Stream};
@@ -82,6 +83,8 @@ pub(super) struct Grants {
     pub(super) open_mounts: OpenMounts,
     pub(super) memory_limit_bytes: Option<u64>,
     pub(super) logs: LogSink,
+    /// Tells why requests got no response, those it sent and those it was sent.
+    pub(super) remarks: Remarks,
     /// Of a command, where there is one.
     pub(super) input: Option<Arc<Input>>,
     pub(super) config: WasiConfigVariables,

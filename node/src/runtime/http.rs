@@ -257,7 +257,7 @@ impl HttpContainer {
         admitted: Admitted,
     ) -> Result<Response<Body>, CallError> {
         let response = match receiver.await {
-            Ok(response) => response.map_err(|code| no_response(&code))?,
+            Ok(response) => response.map_err(|code| no_response(&self.grants, &code))?,
             Err(_) => {
                 return match asking.end().await {
                     End::Untouched(request) => Box::pin(self.serve_reused(pool, *request, admitted)).await,
@@ -318,7 +318,7 @@ async fn respond(
     });
     let response = match response.await? {
         Ok(Ok(response)) => response,
-        Ok(Err(code)) => return Err(no_response(&code)),
+        Ok(Err(code)) => return Err(no_response(&guest.container.grants, &code)),
         Err(_) => return Err(CallError::NoResponse),
     };
     let (parts, body) = response.into_parts();
@@ -331,8 +331,9 @@ async fn respond(
     Ok(Response::from_parts(parts, body))
 }
 
-fn no_response(code: &ErrorCode) -> CallError {
-    tracing::debug!(?code, "the guest answered with an error");
+fn no_response(grants: &Grants, code: &ErrorCode) -> CallError {
+    let code = format!("{code:?}");
+    grants.remarks.say(&format_args!("a request was answered with an error: {code:.300}"));
     CallError::NoResponse
 }
 

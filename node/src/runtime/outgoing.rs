@@ -19,6 +19,7 @@ use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 use super::descriptors::Slot;
 use super::guest::Grants;
 use super::held;
+use crate::causes::chain;
 use crate::local::{Body, BoxError, OutboundError, empty_body};
 
 /// What a guest may have written of a body without the receiver having taken it: this times the next.
@@ -75,12 +76,18 @@ impl WasiHttpHooks for Outgoing {
             (Some(connect), Some(first)) => connect.saturating_add(first),
             (_, first) => first.unwrap_or(RESPONSE_TIMEOUT),
         };
+        let grants = Arc::clone(&self.grants);
         Box::new(async move {
+            // The guest gets a code, which says little.
+            let failed = |why: &str, code: Error| {
+                grants.remarks.say(&format_args!("an outgoing request failed: {why:.1000}"));
+                code
+            };
             let response = tokio::time::timeout(timeout, sent)
                 .await
-                .map_err(|_| Error::ConnectionReadTimeout)?
+                .map_err(|_| failed("no response came in time", Error::ConnectionReadTimeout))?
                 .map_err(|_| Error::ConnectionTerminated)?
-                .map_err(|error| error_code(&error))?;
+                .map_err(|error| failed(&chain(&error), error_code(&error)))?;
             drop(for_head);
             let patience = Patience { time: options.between_bytes_timeout, end: None };
             let response =

@@ -57,7 +57,7 @@ async fn serve(stream: TcpStream, name: &'static str) {
 }
 
 /// Service `web` that speaks `protocol`, with endpoints elsewhere.
-fn publish(cluster: &Cluster, addr: SocketAddr, protocol: Option<&str>, endpoints: &[SocketAddr]) {
+pub(super) fn publish(cluster: &Cluster, addr: SocketAddr, protocol: Option<&str>, endpoints: &[SocketAddr]) {
     let port = json!({"port": addr.port(), "appProtocol": protocol});
     cluster.apply(service_of_spec("web", json!({"clusterIP": addr.ip(), "ports": [port]})));
     for (index, endpoint) in endpoints.iter().enumerate() {

@@ -350,6 +350,22 @@ async fn outgoing_requests_go_through_the_network() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_says_why_a_request_got_no_response() {
+    let node = Node::new();
+    let (front, back) = (node.start("unruly", |_| ()).await, Node::new());
+    let failing = back.start("service3", |_| ()).await;
+    node.network.hosts.lock().unwrap().insert("back.ns".into(), failing.handler().unwrap());
+    let told = text(get(&front, "/fetch?back.ns/fail").await.unwrap()).await;
+    assert!(told.starts_with("no response"), "{told}");
+    tokio::join!(front.stop(DEADLINE), failing.stop(DEADLINE));
+    let (asked, answered) = (node.log().await, back.log().await);
+    let with_cause = format!("no response from back.ns: {}", CallError::NoResponse);
+    assert_eq!(asked, format!("isopod: an outgoing request failed: {with_cause}\n"));
+    assert!(answered.starts_with("isopod: a request was answered with an error: "), "{answered}");
+    assert!(answered.contains("as asked"), "{answered}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_beyond_the_instances_wait_for_one() {
     let node = Node::with(|config| config.live_instances = 2);
     let container = Arc::new(node.start("hello", |_| ()).await);
