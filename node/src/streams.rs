@@ -221,13 +221,13 @@ fn agreed(wanted: &Wanted<'_>) -> Result<Spoken, String> {
 }
 
 async fn serve(verb: Verb, console: &Console, asked: Asked, protocol: Spoken, connection: TokioIo<Upgraded>) {
-    let program = async {
+    let program = Box::pin(async {
         match (console, verb) {
             (Console::Docker(container), Verb::Exec) => container.begin(&asked).await,
             (Console::Docker(container), Verb::Attach) => container.attach(&asked).await,
             (Console::Wasm(container), _) => Ok(container.attach(&asked)),
         }
-    };
+    });
     let served = match protocol {
         Spoken::WebSocket(protocol) => web_socket::serve(connection, protocol, &asked, program).await,
         Spoken::Spdy => spdy::serve(connection, &asked, program).await,

@@ -64,6 +64,15 @@ fn a_long_line_of_a_terminal_is_logged_as_it_was_written() {
 }
 
 #[test]
+fn a_line_of_a_terminal_that_never_ends_is_not_held_back() {
+    let Some(docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    let script = "dd if=/dev/zero bs=1000 count=200 2> /dev/null | tr '\\0' a; exec sleep 7777";
+    run_script(&cluster, "endless", script, "    tty: true", "");
+    await_log(&cluster, "endless", "aaaa");
+}
+
+#[test]
 fn a_long_line_just_before_the_end_is_logged_whole() {
     let Some(docker) = Dockerd::start() else { return };
     let cluster = cluster(&docker);

@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::logged::Logged;
 use super::sandbox::{self, container_name};
-use super::{Cgroup, Docker, DockerError, Exec, Found, Wanted, body, files, is_missing};
+use super::{Cgroup, Docker, DockerError, Exec, Found, Wanted, body, files, is_missing, terminal};
 use crate::logs::{LogSink, Stream, Writer};
 use crate::runtime::{Mount, Reason, State};
 use crate::volumes::named::Named;
@@ -26,8 +26,6 @@ use crate::volumes::named::Named;
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 /// What a container said last may take this long to arrive once it has ended.
 const LAST_WORDS: Duration = Duration::from_secs(5);
-/// The daemon keeps a line that is longer in parts.
-const LINE_BYTES: usize = 16 * 1024;
 
 /// A container that was started. Dropping it leaves it running: it is found again.
 pub struct Container {
@@ -66,6 +64,7 @@ struct Follower {
     /// Up to where the log is written already.
     logged: Logged,
     message: PathBuf,
+    has_terminal: bool,
 }
 
 impl Docker {
@@ -136,9 +135,11 @@ impl Docker {
         let started_at = started_at.unwrap_or_else(Timestamp::now);
         let (state, receiver) = watch::channel(State::Running { started_at });
         let pid = found.state.and_then(|state| state.pid).and_then(|pid| u32::try_from(pid).ok());
+        let has_terminal = found.config.as_ref().is_some_and(|config| config.tty == Some(true));
         let signal = found.config.and_then(|config| config.stop_signal).filter(|signal| !signal.is_empty());
         let logged = Logged::up_to(logged);
-        let follower = Follower { id: id.clone(), docker: self.clone(), state, logs, logged, message };
+        let follower =
+            Follower { id: id.clone(), docker: self.clone(), state, logs, logged, message, has_terminal };
         Ok(Container {
             id: shown(&id),
             docker: self.clone(),
@@ -270,35 +271,21 @@ impl Follower {
             tail: "all".to_owned(),
             ..Default::default()
         };
-        let docker = self.docker.clone();
-        let mut output = docker.inner.client.logs(&self.id, Some(options));
+        let (docker, id) = (self.docker.clone(), self.id.clone());
+        let mut output = match self.has_terminal {
+            true => terminal::log(docker.inner.socket.clone(), &id, since),
+            false => docker.inner.client.logs(&id, Some(options)).boxed(),
+        };
         let mut writers = (self.logs.writer(Stream::Stdout), self.logs.writer(Stream::Stderr));
         let mut already = self.logged;
-        let (before, mut line) = (&mut already, Vec::new());
-        let is_whole = loop {
-            let piece = match output.next().await {
-                Some(Ok(piece)) => piece,
-                broken => break broken.is_none(),
-            };
+        let before = &mut already;
+        while let Some(Ok(piece)) = output.next().await {
             match piece {
                 // Each piece is a line, or a part of a long one.
                 LogOutput::StdErr { message } => self.copy_line(&mut writers.1, &message, before).await,
                 LogOutput::StdOut { message } => self.copy_line(&mut writers.0, &message, before).await,
-                // A terminal's output is not cut into lines.
-                LogOutput::Console { message } | LogOutput::StdIn { message } => {
-                    for part in message.split_inclusive(|byte| *byte == b'\n') {
-                        line.extend(stamped_once(part));
-                        if part.ends_with(b"\n") || line.len() > LINE_BYTES {
-                            self.copy_line(&mut writers.0, &line, before).await;
-                            line.clear();
-                        }
-                    }
-                }
+                LogOutput::Console { .. } | LogOutput::StdIn { .. } => {}
             }
-        };
-        // The last of a terminal needs no newline. Where the daemon went away it comes once more.
-        if is_whole && !line.is_empty() {
-            self.copy_line(&mut writers.0, &line, before).await;
         }
         writers.0.end();
         writers.1.end();
@@ -319,21 +306,6 @@ async fn last_words(id: &str, copy: impl Future<Output = ()>) {
     if tokio::time::timeout(LAST_WORDS, copy).await.is_err() {
         tracing::warn!(container = id, "the last lines of the log did not arrive");
     }
-}
-
-/// A line of a terminal without the times inside it: the daemon puts the same one before each part. A part may be longer
-/// than [`LINE_BYTES`], as the daemon replaces what is no UTF-8, such as a character that it cut in two.
-fn stamped_once(line: &[u8]) -> Vec<u8> {
-    let Some(space) = line.iter().position(|byte| *byte == b' ') else { return line.to_vec() };
-    let (stamp, mut rest) = line.split_at(space + 1);
-    let mut once = stamp.to_vec();
-    while let Some(more) = rest.windows(stamp.len()).skip(LINE_BYTES).position(|bytes| bytes == stamp) {
-        let (part, next) = rest.split_at(LINE_BYTES + more);
-        once.extend_from_slice(part);
-        rest = &next[stamp.len()..];
-    }
-    once.extend_from_slice(rest);
-    once
 }
 
 async fn write(logs: &LogSink, writer: &mut Writer, said: Timestamp, mut line: &[u8]) {
@@ -422,17 +394,6 @@ fn name_parts(home: &Path, mounts: &mut [Mount]) -> Result<Vec<Named>, DockerErr
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_long_line_of_a_terminal_keeps_only_its_first_time() {
-        let stamp = "2026-01-01T00:00:00.500000000Z ";
-        let full = "a".repeat(LINE_BYTES);
-        let cut = format!("{}\u{fffd}", &full[1..]);
-        for parts in [vec!["a b\n"], vec![stamp], vec![&full, "\n"], vec![&cut, &full, "end"]] {
-            let sent = format!("{stamp}{}", parts.join(stamp));
-            assert_eq!(stamped_once(sent.as_bytes()), format!("{stamp}{}", parts.concat()).into_bytes());
-        }
-    }
 
     #[test]
     fn an_end_is_told_in_kubernetes_words() {
