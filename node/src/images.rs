@@ -76,6 +76,8 @@ struct Inner {
     patience: Patience,
     /// By reference, as written in `image:`.
     known: Mutex<HashMap<String, Arc<Image>>>,
+    /// Held by a pull from its last look at `known` until it has written there and to the disk.
+    remembering: tokio::sync::Mutex<()>,
     pulls: Coalesce<(String, Credentials), Result<Arc<Image>, Arc<ImageError>>>,
     slots: Slots,
     in_memory: Arc<Semaphore>,
@@ -286,6 +288,7 @@ impl Images {
             max_bytes: config.max_bytes,
             patience: config.patience,
             known: Mutex::new(known),
+            remembering: tokio::sync::Mutex::default(),
             pulls: Coalesce::default(),
             slots: Slots::default(),
             in_memory: Arc::new(Semaphore::new(IN_MEMORY)),

@@ -13,6 +13,9 @@ use super::pull::{Pull, Registry};
 use super::{ImageError, Images, reference};
 use crate::docker::{self, Docker, PullError, archive, loaded_name};
 
+/// An image may be as large as this many of the largest layers: 4 GiB by default, as for one that is a volume.
+const FULL_LAYERS: u64 = 16;
+
 /// What the daemon made of an image, or why it was not given one.
 pub(crate) type Loaded = Result<Result<docker::Image, PullError>, Arc<ImageError>>;
 
@@ -74,7 +77,8 @@ impl Images {
 impl Pull<'_> {
     /// The image as `docker save` writes it, in a file that is gone with its last handle.
     async fn archive(&self, manifest: &OciImageManifest, loaded: &str) -> Result<File, ImageError> {
-        self.check_layers(manifest.layers.len())?;
+        let sizes = manifest.layers.iter().map(|layer| self.size_of(layer)).collect::<Result<Vec<_>, _>>()?;
+        self.check_layers(&sizes, self.images.inner.max_bytes.saturating_mul(FULL_LAYERS))?;
         let disk = |source| ImageError::Disk { image: self.name.to_owned(), source };
         let config = self.config_bytes(&manifest.config.digest).await?;
         let names: Vec<String> = (0..manifest.layers.len()).map(|index| format!("{index}.tar")).collect();

@@ -72,7 +72,11 @@ impl Credentials {
     pub fn named_by(pod: &Pod) -> Self {
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
         let named = spec(pod).image_pull_secrets.iter().flatten();
-        let secrets = named.map(|secret| format!("{namespace}/{}", secret.name)).collect();
+        let secrets: Vec<_> = named.map(|secret| format!("{namespace}/{}", secret.name)).collect();
+        if secrets.is_empty() {
+            // Equal for all such pods, so that they share a pull.
+            return Self::default();
+        }
         Self { secrets, namespace, logins: Vec::new() }
     }
 
@@ -129,10 +133,10 @@ impl Login {
     fn is_for(&self, image: &Reference) -> bool {
         let (patterns, wanted_port) = labels_and_port(&self.host);
         let (labels, port) = labels_and_port(image.registry());
-        port == wanted_port
+        let host_fits = port == wanted_port
             && labels.len() == patterns.len()
-            && patterns.iter().zip(labels).all(|(pattern, label)| fits(pattern, label))
-            && image.repository().starts_with(&self.path)
+            && patterns.iter().zip(labels).all(|(pattern, label)| fits(pattern, label));
+        (host_fits || self.host == usual_name(image.registry())) && image.repository().starts_with(&self.path)
     }
 }
 
@@ -156,9 +160,14 @@ fn place_of(server: &str) -> (&str, &str) {
         ("v1" | "v2", rest) => rest,
         _ => path,
     };
+    (usual_name(host), path)
+}
+
+/// Docker Hub has three.
+fn usual_name(host: &str) -> &str {
     match host {
-        "index.docker.io" | "registry-1.docker.io" => ("docker.io", path),
-        host => (host, path),
+        "index.docker.io" | "registry-1.docker.io" => "docker.io",
+        host => host,
     }
 }
 
@@ -204,6 +213,19 @@ mod tests {
             ("r.io.evil.com/a", ""),
         ] {
             assert_eq!(logins(&credentials, image).concat().replace(" p", ""), want, "{image}");
+        }
+    }
+
+    #[test]
+    fn all_names_of_docker_hub_are_one_registry() {
+        let names = ["docker.io", "index.docker.io", "registry-1.docker.io"];
+        for server in names {
+            let mut credentials = Credentials::default();
+            let json = serde_json::json!({server: {"username": "u", "password": "p"}});
+            credentials.add_dockercfg("s", json.to_string().as_bytes()).unwrap();
+            for host in names {
+                assert_eq!(logins(&credentials, &format!("{host}/me/app")), ["u p"], "{server} for {host}");
+            }
         }
     }
 

@@ -143,6 +143,13 @@ impl Images {
             Some(known) => known.also_for(pull.secret()),
             None => pull.content(&manifest, id).await?,
         };
+        // A pull with another secret may have ended meanwhile.
+        let _alone = self.inner.remembering.lock().await;
+        let image = match self.present(name).filter(|known| known.id == image.id) {
+            Some(known) if known.is_for(pull.secret().as_slice()) => return Ok(known),
+            Some(known) => known.also_for(pull.secret()),
+            None => image,
+        };
         let disk = |source| ImageError::Disk { image: name.to_owned(), source };
         self.inner.blobs.remember(&image).await.map_err(disk)?;
         let image = Arc::new(image);
@@ -257,7 +264,7 @@ impl Pull<'_> {
     }
 
     /// What the manifest says of it, if this node takes as much.
-    fn size_of(&self, layer: &OciDescriptor) -> Result<u64, ImageError> {
+    pub(super) fn size_of(&self, layer: &OciDescriptor) -> Result<u64, ImageError> {
         let (size, limit) = (u64::try_from(layer.size).unwrap_or(0), self.images.inner.max_bytes);
         if size <= limit {
             return Ok(size);
@@ -328,10 +335,14 @@ impl Pull<'_> {
         Ok(bytes)
     }
 
-    /// Refuses an image of so many layers.
-    pub(super) fn check_layers(&self, count: usize) -> Result<(), ImageError> {
-        if count > LAYERS_MAX {
+    /// Refuses an image whose layers, of these sizes, are too many or have more than `limit` bytes together.
+    pub(super) fn check_layers(&self, sizes: &[u64], limit: u64) -> Result<(), ImageError> {
+        if sizes.len() > LAYERS_MAX {
             return Err(self.problem(Problem::Unclear(format!("it has more than {LAYERS_MAX} layers"))));
+        }
+        if sizes.iter().copied().fold(0, u64::saturating_add) > limit {
+            let what = "the sum of its layers".to_owned();
+            return Err(ImageError::TooLarge { image: self.name.to_owned(), what, limit });
         }
         Ok(())
     }
@@ -343,12 +354,9 @@ impl Pull<'_> {
         entrypoint: Vec<String>,
         cmd: Vec<String>,
     ) -> Result<(Bytes, OwnedSemaphorePermit), ImageError> {
-        self.check_layers(layers.len())?;
         let limit = self.images.inner.max_bytes;
-        if layers.iter().map(|layer| layer.size).fold(0, u64::saturating_add) > limit {
-            let what = "the sum of its layers".to_owned();
-            return Err(ImageError::TooLarge { image: self.name.to_owned(), what, limit });
-        }
+        let sizes: Vec<u64> = layers.iter().map(|layer| layer.size).collect();
+        self.check_layers(&sizes, limit)?;
         let mut archives = Vec::new();
         for layer in layers {
             archives.push((self.fetch(&layer.digest, layer.size).await?, layer.compression));

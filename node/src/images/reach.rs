@@ -127,13 +127,19 @@ impl Resolve for Reach {
 #[error("{0}")]
 struct TooClose(String);
 
+/// A registry on this machine that took no request without TLS.
+#[derive(Debug, thiserror::Error)]
+#[error("it wants TLS, and the node asks a registry on its own machine without")]
+pub(super) struct WantsTls;
+
 impl ImageError {
     /// Whether a request to a registry elsewhere got no answer at all: no connection, no TLS, or silence. Not so if this
     /// node refused to go where it was sent.
     pub fn is_unreached(&self) -> bool {
         let Self::Unavailable { source, .. } = self else { return false };
         let mut causes = std::iter::successors(source.source(), |&cause| Error::source(cause));
-        source.is::<reqwest::Error>() && !causes.any(|cause| cause.is::<TooClose>())
+        source.is::<WantsTls>()
+            || (source.is::<reqwest::Error>() && !causes.any(|cause| cause.is::<TooClose>()))
     }
 }
 

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::credentials::{Credentials, Login};
 use super::pull::{MANIFEST_BYTES, MANIFEST_TYPES, RegistryError};
-use super::reach::Reach;
+use super::reach::{Reach, WantsTls};
 
 /// What a token service may answer, and a registry that explains an error.
 const TEXT_BYTES: usize = 64 * 1024;
@@ -146,6 +146,11 @@ impl RemoteRegistry {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(RegistryError::Denied),
             status => {
                 let said = collected(self.paced(answer), TEXT_BYTES).await.ok().flatten().unwrap_or_default();
+                // So Go's servers and nginx answer a request without TLS.
+                let is_plain = status == StatusCode::BAD_REQUEST && self.base.scheme() == "http";
+                if is_plain && String::from_utf8_lossy(&said).contains("HTTPS") {
+                    return Err(RegistryError::Unavailable(Box::new(WantsTls)));
+                }
                 let said = explanation(&said).map(|why| format!(": {why}")).unwrap_or_default();
                 let what = format!("the registry answered {status}{said}");
                 if status.is_server_error() {

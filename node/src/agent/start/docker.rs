@@ -32,14 +32,22 @@ impl Starter {
         let insists = self.insisted_runtime(request).await?;
         let named = images::Credentials::named_by(&request.pod);
         let here = self.images.present_for(name, &named).is_some() && insists != Some(DOCKER);
+        let mut uninspected = None;
         if let Some(docker) = self.docker.as_ref().filter(|_| insists != Some(WASM) && !here) {
-            let known = if policy == PullPolicy::Always { None } else { present(docker, name).await? };
-            if let Some(image) = known {
-                let told = format!("Container image \"{name}\" already present on machine");
-                self.tell(request, Kind::Normal, "Pulled", told);
-                return Ok(Source::Docker(Box::new(image)));
+            let known = if policy == PullPolicy::Always { Ok(None) } else { present(docker, name).await };
+            match known {
+                Ok(Some(image)) => {
+                    let told = format!("Container image \"{name}\" already present on machine");
+                    self.tell(request, Kind::Normal, "Pulled", told);
+                    return Ok(Source::Docker(Box::new(image)));
+                }
+                Ok(None) => {}
+                Err(refused) if insists == Some(DOCKER) => return Err(refused),
+                Err(refused) => uninspected = Some(refused),
             }
         }
+        // WebAssembly needs no daemon. Any other image waits for it.
+        let insists = if uninspected.is_some() { Some(WASM) } else { insists };
         let asks = !here || policy == PullPolicy::Always;
         let pulls = asks && policy != PullPolicy::Never;
         if pulls {
@@ -54,7 +62,7 @@ impl Starter {
         if pulls {
             self.work.image_pulled(began.elapsed(), source.is_ok());
         }
-        source
+        source.map_err(|refused| uninspected.unwrap_or(refused))
     }
 
     /// From the node's own store or into it; what is not WebAssembly, into the daemon's.

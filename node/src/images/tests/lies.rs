@@ -196,3 +196,14 @@ async fn tokens_and_passwords_are_shown_to_who_may_see_them() {
     let never: Rule = Arc::new(|_, _| plain(401, "www-authenticate", "Basic realm=\"r\"", ""));
     assert!(pull_with(never, &login).await.unwrap_err().contains("access denied"));
 }
+
+#[tokio::test]
+async fn a_registry_on_this_machine_that_wants_tls_is_left_to_the_daemon() {
+    let fixture = Fixture::new(Content::default()).await;
+    for (said, is_unreached) in [("Client sent an HTTP request to an HTTPS server.\n", true), ("no", false)] {
+        let address = registry(Arc::new(move |_, _| plain(400, "x", "", said))).await;
+        let name = format!("{address}/app:v1");
+        let pulled = fixture.images.ensure(&name, PullPolicy::Always, Credentials::default()).await;
+        assert_eq!(pulled.unwrap_err().is_unreached(), is_unreached, "{said}");
+    }
+}

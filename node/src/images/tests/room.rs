@@ -103,3 +103,15 @@ async fn too_much_in_layers_is_refused_before_one_is_fetched() {
         assert!(error.contains(why), "{error}");
     }
 }
+
+#[tokio::test]
+async fn too_much_for_docker_is_refused_before_a_layer_is_fetched() {
+    let mut content = Content::default();
+    let config = json!({"mediaType": CONFIG, "digest": content.add(b"{}"), "size": 2});
+    let layers = vec![json!({"mediaType": LAYER, "digest": digest_of(b"never stored"), "size": 1000}); 17];
+    content.manifest("v1", &json!({"schemaVersion": 2, "config": config, "layers": layers}));
+    let fixture = Fixture::new(content).await;
+    let error = fixture.images.load("registry.local/app:v1", Taker::default()).await.err().unwrap();
+    let error = error.to_string();
+    assert!(error.ends_with("the sum of its layers is larger than the limit of 16000 bytes"), "{error}");
+}

@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::lies::{manifest, ok, plain, registry};
@@ -83,4 +84,29 @@ async fn another_registry_gets_nothing_by_naming_a_digest() {
     }))
     .await;
     assert!(!gets(&folder, &format!("{thief}/app:v1"), PullPolicy::Always, named("b", &[])).await);
+}
+
+#[tokio::test]
+async fn pods_without_secrets_share_a_pull_across_namespaces() {
+    let mut content = Content::default();
+    content.artifact("v1", (WASM_CONFIG, b"{}"), ("application/wasm", WASM));
+    let fixture = Fixture::new(content).await;
+    let pods = (0..20).map(|number| named(&format!("n{number}"), &[]));
+    let pulls = pods.map(|pod| fixture.images.ensure("registry.local/app:v1", PullPolicy::Always, pod));
+    assert!(join_all(pulls).await.iter().all(Result::is_ok));
+    assert!(fixture.requests() < 10, "{}", fixture.requests());
+}
+
+#[tokio::test]
+async fn pulls_at_the_same_time_keep_each_others_secret() {
+    let (image, folder) = (private_image().await, tempfile::tempdir().unwrap());
+    let start = || open(&folder, "127.0.0.1:1".parse().unwrap());
+    let images = start();
+    let pulls = ["a", "b"]
+        .map(|namespace| images.ensure(&image, PullPolicy::IfNotPresent, read(namespace, &["good"], &image)));
+    assert!(join_all(pulls).await.iter().all(Result::is_ok));
+    for node in [images.clone(), start()] {
+        let has = |namespace| node.present_for(&image, &named(namespace, &["good"])).is_some();
+        assert_eq!(["a", "b", "c"].map(has), [true, true, false]);
+    }
 }
