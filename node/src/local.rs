@@ -136,9 +136,16 @@ pub trait Outbound: Send + Sync {
     }
 
     /// Where a datagram for `to` has to be sent from the pod's own port `port`: the address of whoever takes it, or one
-    /// that is carried on. A port keeps to one pod of a Service while that one is there. Ask for each datagram.
-    fn datagram(&self, from: &PodIdentity, port: u16, to: SocketAddr) -> Result<SocketAddr, OutboundError> {
-        let _ = (from, port);
+    /// that is carried on. `last`, the answer of last time, stays while that pod is one of the Service's; without it a port
+    /// keeps its pod until that goes or another comes. Ask for each datagram.
+    fn datagram(
+        &self,
+        from: &PodIdentity,
+        port: u16,
+        to: SocketAddr,
+        last: Option<SocketAddr>,
+    ) -> Result<SocketAddr, OutboundError> {
+        let _ = (from, port, last);
         Err(OutboundError::Denied { host: to.to_string() })
     }
 }

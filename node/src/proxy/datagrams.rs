@@ -41,7 +41,8 @@ enum Taker {
 }
 
 impl DataPath {
-    fn taker(&self, client: SocketAddr, at: SocketAddr) -> Taker {
+    /// `last` is the pod that the client had: the hash alone would move some clients to a pod that is new.
+    fn taker(&self, client: SocketAddr, at: SocketAddr, last: Option<SocketAddr>) -> Taker {
         let routes = self.routes();
         let takes = |addr: SocketAddr, place| place == Place::Elsewhere || self.local.takes_datagrams(addr);
         if let Some((takers, port)) = routes.takers(at) {
@@ -54,7 +55,9 @@ impl DataPath {
                 Affinity::ClientIp(idle) => self.sessions.number(&port.service, client.ip(), idle),
             };
             let client = (client.ip(), session);
-            let chosen = balance::by_client(takers.len(), client, |index| takers[index].0, state);
+            let by_hash = || balance::by_client(takers.len(), client, |index| takers[index].0, state);
+            let kept = takers.iter().position(|&(addr, place)| Some(addr) == last && takes(addr, place));
+            let chosen = kept.or_else(by_hash);
             return chosen.map_or(Taker::Nobody, |index| Taker::Pod(takers[index].0));
         }
         match routes.taker(at).or(self.is_pod_address(at.ip()).then_some(Place::Here)) {
@@ -72,9 +75,10 @@ impl Out {
         from: &PodIdentity,
         port: u16,
         to: SocketAddr,
+        last: Option<SocketAddr>,
     ) -> Result<SocketAddr, OutboundError> {
         let to = from.meant(to);
-        match self.path.taker(SocketAddr::new(from.addr, port), to) {
+        match self.path.taker(SocketAddr::new(from.addr, port), to, last) {
             Taker::Pod(addr) => Ok(addr),
             Taker::Nobody => {
                 let source = "nobody takes datagrams there".into();
@@ -164,7 +168,7 @@ pub(super) fn to_service(
     let path = Arc::clone(path);
     move |client| {
         let client = SocketAddr::new(pod.unwrap_or(client.ip()), client.port());
-        let (taker, source) = (path.taker(client, at), path.source_for(client.ip()));
+        let (taker, source) = (path.taker(client, at, None), path.source_for(client.ip()));
         Box::pin(async move {
             match taker {
                 Taker::Pod(to) => connected(source, to).await,

@@ -3,13 +3,14 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use http::header::{
     CONNECTION, CONTENT_LENGTH, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE,
     PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{Method, Request, Uri, Version};
-use http_body::Body as _;
+use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 
 use crate::local::{Body, empty_body};
@@ -141,19 +142,31 @@ pub(crate) fn to_origin_form<B>(request: &mut Request<B>) {
 }
 
 /// Has a guest's GET keep a body whose length it does not tell, which hyper would drop. Guests cannot ask for chunks. Many open
-/// a body and write nothing, and some servers refuse a GET in chunks: so the first frame decides.
+/// a body and write nothing, and some servers refuse a GET in chunks: so the first frame that holds anything decides.
 pub(crate) async fn keep_body_of_get(request: &mut Request<Body>) {
     let is_told = [CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|name| request.headers().contains_key(name));
     if request.method() != Method::GET || is_told || request.body().size_hint().exact().is_some() {
         return;
     }
-    let Ok(first) = tokio::time::timeout(FIRST_FRAME, request.body_mut().frame()).await else { return };
+    let first = tokio::time::timeout(FIRST_FRAME, first_filled(request.body_mut())).await;
+    let Ok(first) = first else { return };
     let rest = std::mem::replace(request.body_mut(), empty_body());
     // One that is given up before its first byte counts as none.
-    if let Some(Ok(first)) = first {
+    if let Some(first) = first {
         let frames = stream::iter([Ok(first)]).chain(BodyStream::new(rest));
         *request.body_mut() = StreamBody::new(frames).boxed_unsync();
         request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
+}
+
+/// The first frame that is not empty: wstd, for one, writes an empty body as a frame of no bytes.
+async fn first_filled(body: &mut Body) -> Option<Frame<Bytes>> {
+    loop {
+        let frame = body.frame().await?.ok()?;
+        let has_data = frame.data_ref().is_some_and(|data| !data.is_empty());
+        if has_data || frame.trailers_ref().is_some_and(|trailers| !trailers.is_empty()) {
+            return Some(frame);
+        }
     }
 }
 

@@ -86,14 +86,14 @@ impl Datagrams {
     async fn open(&self, datagram: Datagram) -> io::Result<AbortOnDropHandle<()>> {
         let to = datagram.to;
         // Who may not send there is not to have a socket either.
-        self.out.datagram(&self.pod, datagram.from.port(), to).map_err(io::Error::other)?;
+        self.out.datagram(&self.pod, datagram.from.port(), to, None).map_err(io::Error::other)?;
         let near = self.network.datagrams(to).await?;
         if let SocketAddr::V4(at) = to {
             self.steering.lead_datagrams(at, &near)?;
         }
         let (out, pod) = (self.out.clone(), Arc::clone(&self.pod));
         let open = move |client: SocketAddr| -> crate::datagrams::Opening {
-            let real = out.datagram(&pod, client.port(), to).map_err(io::Error::other);
+            let real = out.datagram(&pod, client.port(), to, None).map_err(io::Error::other);
             let source = pod.addr;
             Box::pin(async move { connected(Some(source), real?).await })
         };

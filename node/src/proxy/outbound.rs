@@ -80,8 +80,14 @@ impl Outbound for Out {
         self.carry(from, to)
     }
 
-    fn datagram(&self, from: &PodIdentity, port: u16, to: SocketAddr) -> Result<SocketAddr, OutboundError> {
-        self.datagram_to(from, port, to)
+    fn datagram(
+        &self,
+        from: &PodIdentity,
+        port: u16,
+        to: SocketAddr,
+        last: Option<SocketAddr>,
+    ) -> Result<SocketAddr, OutboundError> {
+        self.datagram_to(from, port, to, last)
     }
 
     fn resolve(&self, from: &PodIdentity, name: &str) -> BoxFuture<'static, Option<Vec<IpAddr>>> {

@@ -102,8 +102,9 @@ impl Grants {
         self.sockets.get_or_init(|| Box::new(Sockets::new(self)))
     }
 
-    /// Where a datagram has to be sent that is for `to`, from a socket bound to this port.
-    fn leads(&self, port: u16, to: SocketAddr) -> Result<SocketAddr, ErrorCode> {
+    /// Where a datagram has to be sent that is for `to`, from a socket bound to this port. `last` is where that led
+    /// before, if the socket is connected.
+    fn leads(&self, port: u16, to: SocketAddr, last: Option<SocketAddr>) -> Result<SocketAddr, ErrorCode> {
         let rules = &self.sockets().rules;
         // A client on this machine has an address that would otherwise mean the pod's own. For what is no address,
         // wasmtime has an error of its own.
@@ -114,7 +115,7 @@ impl Grants {
         if rules.peers().wrote(meant) {
             return Ok(meant);
         }
-        match self.outbound.datagram(&rules.pod, port, meant) {
+        match self.outbound.datagram(&rules.pod, port, meant, last) {
             Ok(real) => {
                 rules.peers().sends(real, to);
                 Ok(real)

@@ -179,9 +179,17 @@ impl Outbound for Network {
         })
     }
 
-    fn datagram(&self, from: &PodIdentity, port: u16, to: SocketAddr) -> Result<SocketAddr, OutboundError> {
+    fn datagram(
+        &self,
+        from: &PodIdentity,
+        port: u16,
+        to: SocketAddr,
+        last: Option<SocketAddr>,
+    ) -> Result<SocketAddr, OutboundError> {
         assert!(from.addr == pod().addr && port > 0);
-        let leads = self.connections.lock().unwrap().get(&to).copied();
+        let all = self.connections.lock().unwrap();
+        // A pod is there while any address leads to it.
+        let leads = last.filter(|last| all.values().any(|pod| pod == last)).or(all.get(&to).copied());
         leads.ok_or(OutboundError::Denied { host: to.to_string() })
     }
 

@@ -71,10 +71,11 @@ async fn ask(cluster: &Cluster, host: &str, body: Body) -> (Bytes, Option<Header
 async fn a_get_goes_in_chunks_only_if_it_has_a_body() {
     let (cluster, port, _server) = cluster("http").await;
     for host in ["web".to_owned(), format!("partner:{port}")] {
-        let query = streamed(vec![Frame::data("que".into()), Frame::data("ry".into())]);
+        let query = streamed(["", "que", "ry"].map(|text| Frame::data(Bytes::from(text))).into());
         assert_eq!(ask(&cluster, &host, query).await.0, "query chunked=true host=true");
         let left_open = StreamBody::new(pending::<Result<Frame<Bytes>, BoxError>>()).boxed_unsync();
-        for none in [streamed(Vec::new()), left_open] {
+        let blank = streamed(vec![Frame::data(Bytes::new()), Frame::trailers(HeaderMap::new())]);
+        for none in [streamed(Vec::new()), blank, left_open] {
             assert_eq!(ask(&cluster, &host, none).await.0, " chunked=false host=true");
         }
     }

@@ -80,16 +80,35 @@ async fn a_pod_is_told_who_takes_its_datagrams() {
     let at = cluster.service_addr(1);
     serve(&cluster, at, &[addr]);
     let (outbound, pod) = (cluster.handle.outbound(), cluster.identity(2));
-    eventually("the Service leads to it", || outbound.datagram(&pod, 9, at).is_ok()).await;
-    assert_eq!(outbound.datagram(&pod, 9, at).unwrap(), addr);
-    assert_eq!(outbound.datagram(&pod, 9, addr).unwrap(), addr);
+    eventually("the Service leads to it", || outbound.datagram(&pod, 9, at, None).is_ok()).await;
+    assert_eq!(outbound.datagram(&pod, 9, at, None).unwrap(), addr);
+    assert_eq!(outbound.datagram(&pod, 9, addr, None).unwrap(), addr);
     // Another port of it, where another program may have its ear.
     let closed = SocketAddr::new(addr.ip(), 9);
-    assert!(matches!(outbound.datagram(&pod, 9, closed), Err(OutboundError::Connect { .. })));
+    assert!(matches!(outbound.datagram(&pod, 9, closed, None), Err(OutboundError::Connect { .. })));
     let outside = "127.0.0.5:53".parse().unwrap();
-    assert!(matches!(outbound.datagram(&pod, 9, outside), Err(OutboundError::Denied { .. })));
+    assert!(matches!(outbound.datagram(&pod, 9, outside, None), Err(OutboundError::Denied { .. })));
     drop(taking);
-    assert!(matches!(outbound.datagram(&pod, 9, at), Err(OutboundError::Connect { .. })));
+    assert!(matches!(outbound.datagram(&pod, 9, at, None), Err(OutboundError::Connect { .. })));
+}
+
+#[tokio::test]
+async fn a_socket_keeps_the_pod_that_it_had_when_the_hash_names_another() {
+    let cluster = Cluster::start().await;
+    let (one, first_takes, _one) = taker(&cluster, 1).await;
+    let (other, _second_takes, _other) = taker(&cluster, 2).await;
+    let at = cluster.service_addr(1);
+    serve(&cluster, at, &[one, other]);
+    let (outbound, pod) = (cluster.handle.outbound(), cluster.identity(3));
+    let leads = |port, last| outbound.datagram(&pod, port, at, last).ok();
+    let port_for = |wanted| (1..200).find(|port| leads(*port, None) == Some(wanted));
+    eventually("the Service leads to both", || port_for(one).and(port_for(other)).is_some()).await;
+    let port = port_for(other).unwrap();
+    assert_eq!(leads(port, Some(one)), Some(one));
+    let (stranger, _third_takes, _stranger) = taker(&cluster, 4).await;
+    assert_eq!(leads(port, Some(stranger)), Some(other));
+    drop(first_takes);
+    assert_eq!(leads(port, Some(one)), Some(other));
 }
 
 #[tokio::test]
@@ -109,9 +128,9 @@ async fn a_host_outside_is_reached_where_a_rule_allows_it() {
     });
     let (outbound, pod) = (cluster.handle.outbound(), cluster.identity(2));
     let socket = UdpSocket::bind((pod.addr, 0)).await.unwrap();
-    let door = outbound.datagram(&pod, 9, to).unwrap();
+    let door = outbound.datagram(&pod, 9, to, None).unwrap();
     assert_eq!(ask(&socket, door).await, "here");
-    assert_eq!(outbound.datagram(&pod, 9, to).unwrap(), door);
+    assert_eq!(outbound.datagram(&pod, 9, to, None).unwrap(), door);
     // The door is for the pod alone.
     let other = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     other.send_to(b"?", door).await.unwrap();

@@ -125,7 +125,7 @@ impl Guest {
     }
 
     async fn connect_udp3(&mut self, socket: Resource<UdpSocket>, remote: SocketAddr) -> SocketResult<()> {
-        let leads = self.leads3(&socket, remote)?;
+        let leads = self.leads3(&socket, remote, None)?;
         HostUdpSocket::connect(&mut view(self), again(&socket), leads.into()).await?;
         if let Some(open) = self.open.get_mut(&socket.rep()) {
             open.remote = Some(remote);
@@ -144,23 +144,29 @@ impl Guest {
             && to.is_none_or(|to| to == remote)
             && let Ok(before) = HostUdpSocket::get_remote_address(&mut view(self), again(socket))
         {
-            let leads = self.leads3(socket, remote)?;
-            if leads != SocketAddr::from(before) {
+            let before = SocketAddr::from(before);
+            let leads = self.leads3(socket, remote, Some(before))?;
+            if leads != before {
                 at_once(HostUdpSocket::connect(&mut view(self), again(socket), leads.into()))?;
             }
             return Ok(None);
         }
-        to.map(|to| self.leads3(socket, to)).transpose()
+        to.map(|to| self.leads3(socket, to, None)).transpose()
     }
 
     /// Where a socket has to send what is for `to`. It is bound then, as it would be by itself.
-    fn leads3(&mut self, socket: &Resource<UdpSocket>, to: SocketAddr) -> SocketResult<SocketAddr> {
+    fn leads3(
+        &mut self,
+        socket: &Resource<UdpSocket>,
+        to: SocketAddr,
+        last: Option<SocketAddr>,
+    ) -> SocketResult<SocketAddr> {
         if HostUdpSocket::get_local_address(&mut view(self), again(socket)).is_err() {
             let own = SocketAddr::new(self.grants.pod.addr, 0);
             at_once(HostUdpSocket::bind(&mut view(self), again(socket), own.into()))?;
         }
         let own = SocketAddr::from(HostUdpSocket::get_local_address(&mut view(self), again(socket))?);
-        Ok(self.grants.leads(own.port(), to)?)
+        Ok(self.grants.leads(own.port(), to, last)?)
     }
 }
 

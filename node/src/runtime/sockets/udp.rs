@@ -26,7 +26,7 @@ impl Open {
         if self.remote.is_some_and(|remote| grants.pod.meant(remote) != grants.pod.meant(to)) {
             return Err(ErrorCode::InvalidArgument.into());
         }
-        let real = grants.leads(self.port, to)?;
+        let real = grants.leads(self.port, to, self.behind)?;
         if let Some(behind) = &mut self.behind {
             *behind = real;
         }
@@ -64,7 +64,7 @@ impl Guest {
         remote: Option<SocketAddr>,
     ) -> SocketResult<Streams> {
         let port = SocketAddr::from(view(self).local_address(again(&socket))?).port();
-        let leads = remote.map(|remote| self.grants.leads(port, remote)).transpose()?;
+        let leads = remote.map(|remote| self.grants.leads(port, remote, None)).transpose()?;
         let meant = remote.map(|remote| self.grants.pod.meant(remote));
         let (direct, behind) = if leads == remote || leads == meant { (leads, None) } else { (None, leads) };
         let streams = view(self).stream(again(&socket), direct.map(IpSocketAddress::from)).await?;

@@ -99,6 +99,21 @@ async fn sender(socket: &tokio::net::UdpSocket) -> SocketAddr {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connected_socket_follows_its_service_and_hears_nobody_else() {
+    talk_while_a_second_pod_comes(First::Goes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connected_socket_keeps_its_pod_while_that_is_there() {
+    talk_while_a_second_pod_comes(First::Stays).await;
+}
+
+/// What becomes of the pod that a socket began with.
+enum First {
+    Goes,
+    Stays,
+}
+
+async fn talk_while_a_second_pod_comes(fate: First) {
     for (guest, denied) in [("tool", "access-denied (error 1)"), ("command3", "ErrorCode::AccessDenied")] {
         let (node, service) = (Node::new(), SocketAddr::from((SERVICE, 53)));
         let leads = || node.network.connections.lock().unwrap();
@@ -109,10 +124,17 @@ async fn a_connected_socket_follows_its_service_and_hears_nobody_else() {
             let client = sender(&first).await;
             second.send_to(b"unasked", client).await.unwrap();
             leads().insert(service, second.local_addr().unwrap());
+            let next = match fate {
+                First::Goes => &second,
+                First::Stays => {
+                    leads().insert(first.local_addr().unwrap(), first.local_addr().unwrap());
+                    &first
+                }
+            };
             first.send_to(b"one", client).await.unwrap();
-            assert_eq!(sender(&second).await, client);
+            assert_eq!(sender(next).await, client);
             leads().clear();
-            second.send_to(b"two", client).await.unwrap();
+            next.send_to(b"two", client).await.unwrap();
         };
         let (told, ()) = tokio::join!(say_by(&node, guest, &["talk", "back.ns:53"]), pods);
         assert!(told.contains(&format!("[\"one\", \"two\"], then not sent: {denied}\n")), "{told}");
