@@ -366,3 +366,34 @@ fn a_container_starts_again_with_its_claim_token_and_variables_while_the_api_is_
     fixture.plane.servers[0].kill();
     await_run(2);
 }
+
+#[test]
+fn a_node_that_joined_again_misses_the_folder_of_a_claim_until_it_is_back() {
+    let fixture = Fixture::start(&[]);
+    let (node, server, data) = (fixture.join("n1", 0), fixture.server(), fixture.data_dir("n1"));
+    server.isopod(&["push", &guest("tool").display().to_string(), "registry.local/tool:v1"]).ok();
+    let apply = || server.kubectl_with(&["apply", "-f", "-"], AGAIN_AND_AGAIN).ok();
+    let delete = || server.kubectl(&["delete", "pod/again", "--force"]).ok();
+    let await_told = |what: &str, path: &str, wanted: &str| {
+        eventually(&format!("{what} tells of {wanted}"), || {
+            let told = server.kubectl(&["get", what, "-o", &format!("jsonpath={path}")]).ok();
+            if told.contains(wanted) { Ok(()) } else { Err(told) }
+        });
+    };
+    apply();
+    await_told("pod/again", "{.status.phase}", "Running");
+    let volume = server.kubectl(&["get", "pvc/data", "-o", "jsonpath={.spec.volumeName}"]).ok();
+    let (folder, aside) = (data.join("claims").join(volume), data.join("aside"));
+    drop(node);
+    delete();
+    server.kubectl(&["delete", "node/n1"]).ok();
+    std::fs::remove_file(data.join("node.json")).expect("the node has joined");
+    std::fs::rename(&folder, &aside).expect("the folder was made");
+    let _node = fixture.join("n1", 0);
+    apply();
+    await_told("events", "{.items[*].message}", "is missing since this node joined again");
+    std::fs::rename(&aside, &folder).expect("the folder can be put back");
+    delete();
+    apply();
+    await_told("pod/again", "{.status.phase}", "Running");
+}

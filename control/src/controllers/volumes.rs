@@ -33,6 +33,8 @@ pub(crate) const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// Annotation of a volume: who made it.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// Annotation of a volume: the uid of the Node that it was made for. One that has joined again since makes no folder for it.
+const MADE_FOR: &str = "isopod.dev/node-uid";
 /// The label by which nodes are told apart.
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The binding mode of a class of which volumes are chosen together with the node of the first pod.

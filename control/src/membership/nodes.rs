@@ -79,7 +79,7 @@ impl Membership {
         check_address(request.address, &self.service_cidr).map_err(Status::bad_request)?;
         if self.newest().await?.get(&registry::kind_of::<Node>().key("", name)).is_none() {
             return Err(Status::bad_request(format!(
-                "there is no node {name} any more: remove its data folder, and join again with a new token"
+                "there is no node {name} any more: remove node.json from its data folder (keep the rest: claims/ has the data of its volumes), and join again with a new token"
             )));
         }
         let issued = self.authority.issue_node(name, request.address, self.node_certificate_life);

@@ -8,13 +8,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use kube::Api;
 
 use super::{Takes, empty, host_path};
 
 /// Annotation of the Node: where it makes volumes.
 pub const FOLDER: &str = "isopod.dev/volumes-folder";
+/// Annotation of a volume: the uid of the Node that it was made for.
+const MADE_FOR: &str = "isopod.dev/node-uid";
 /// The label by which volumes name the node that has them.
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
@@ -85,12 +87,32 @@ impl Claims {
         if holder != claim.metadata.uid.as_ref() {
             return Err(format!("PersistentVolume \"{bound}\" is bound to another claim than \"{name}\""));
         }
+        self.check_not_lost(&volume).await?;
         let folder = self.place(&volume)?;
         // As upstream, neither what is only read nor a folder of the machine becomes the group's.
         if !read_only && volume.spec.as_ref().is_some_and(|spec| spec.host_path.is_none()) {
             super::ownership::give(&folder, group).map_err(|error| error.to_string())?;
         }
         Ok(folder)
+    }
+
+    /// Refuses a volume whose folder is missing on a node that has joined again since: an empty one would hide the loss.
+    async fn check_not_lost(&self, volume: &PersistentVolume) -> Result<(), String> {
+        let name = volume.metadata.name.as_deref().unwrap_or_default();
+        let made_for = volume.metadata.annotations.as_ref().and_then(|all| all.get(MADE_FOR));
+        let local = volume.spec.as_ref().and_then(|spec| spec.local.as_ref());
+        let path = self.root.join(name);
+        let is_missing = local.is_some_and(|local| Path::new(&local.path) == path) && !path.exists();
+        let Some(made_for) = made_for.filter(|uid| is_missing && !uid.is_empty()) else { return Ok(()) };
+        let nodes: Api<Node> = Api::all(self.client.clone());
+        let node = nodes.get(&self.node).await.map_err(|error| error.to_string())?;
+        if node.metadata.uid.as_ref() == Some(made_for) {
+            return Ok(());
+        }
+        Err(format!(
+            "the data of PersistentVolume \"{name}\" is missing since this node joined again: put it back, or start empty with `mkdir -m 777 {}`",
+            path.display()
+        ))
     }
 
     /// The volume's folder on this machine.

@@ -10,8 +10,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::{Action, Observed, reference, tell};
 use crate::controllers::facts;
 use crate::controllers::volumes::{
-    BY_HAND, DELAYED, FOLDER, HOSTNAME, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotate, class_of,
-    spec_of,
+    BY_HAND, DELAYED, FOLDER, HOSTNAME, MADE_FOR, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotate,
+    class_of, spec_of,
 };
 use crate::events::Level;
 
@@ -129,7 +129,7 @@ fn volume(
     let term = NodeSelectorTerm { match_expressions: Some(vec![requirement]), match_fields: None };
     let wanted = spec_of(claim);
     let mut metadata = ObjectMeta { name: Some(name.clone()), ..ObjectMeta::default() };
-    annotate(&mut metadata, &[(PROVISIONED_BY, PROVISIONER)]);
+    annotate(&mut metadata, &[(PROVISIONED_BY, PROVISIONER), (MADE_FOR, facts::uid(&node.metadata))]);
     PersistentVolume {
         metadata,
         spec: Some(PersistentVolumeSpec {
