@@ -12,6 +12,7 @@ mod api;
 mod apply;
 mod ask;
 pub mod backoff;
+mod clear;
 mod clock;
 mod entry;
 pub mod env;
@@ -20,6 +21,7 @@ mod happened;
 mod hooks;
 mod last_words;
 pub mod leave;
+mod leftovers;
 mod once;
 pub mod plan;
 pub mod pod;
@@ -119,6 +121,10 @@ enum Outcome {
     NodeRead(Vec<Uid>, Option<Box<Node>>),
     /// What a pod no longer needs was removed.
     Tidied,
+    /// The same, but for what the Docker daemon did not remove.
+    Cleared(Option<clear::Removal>),
+    /// The daemon has removed that too.
+    CaughtUp,
     /// Pods put more into their volumes than they may.
     Outgrown(Vec<Outgrown>),
 }

@@ -290,25 +290,26 @@ impl Docker {
         self.inner.folder.join(uid)
     }
 
-    /// Removes all of pods other than these.
-    pub async fn remove_unknown(&self, known: &HashSet<String>) -> Result<(), DockerError> {
-        let pods: Vec<String> = lock(&self.inner.pods).keys().cloned().collect();
-        for uid in pods.iter().filter(|uid| !known.contains(*uid)) {
-            self.remove_pod(uid).await?;
-        }
-        Ok(())
+    /// The uids of pods other than these that have, or may have, something in the daemon.
+    pub fn unknown_pods(&self, known: &HashSet<String>) -> Vec<String> {
+        lock(&self.inner.pods).keys().filter(|uid| !known.contains(*uid)).cloned().collect()
     }
 
-    /// Bytes that each of this node's containers wrote into its own file system, by the runtime's name for it.
-    pub(crate) async fn written(&self) -> Result<HashMap<String, u64>, DockerError> {
+    /// Bytes that each of this node's containers wrote into its own file system, also those that have ended: by the
+    /// pod's uid, and then by the runtime's name for the container.
+    pub(crate) async fn written(&self) -> Result<HashMap<String, HashMap<String, u64>>, DockerError> {
         let own = vec![format!("{HOME}={}", self.inner.folder.display())];
         let filters = Some(HashMap::from([("label".to_owned(), own)]));
-        let options = ListContainersOptions { size: true, filters, ..Default::default() };
+        let options = ListContainersOptions { all: true, size: true, filters, ..Default::default() };
         let all = self.inner.client.list_containers(Some(options)).await?;
-        let written = all
-            .into_iter()
-            .filter_map(|one| Some((container::shown(&one.id?), u64::try_from(one.size_rw?).ok()?)));
-        Ok(written.collect())
+        let sizes = all.into_iter().filter_map(|one| {
+            Some((one.labels?.remove(POD_UID)?, one.id?, u64::try_from(one.size_rw?).ok()?))
+        });
+        let mut written: HashMap<_, HashMap<_, _>> = HashMap::new();
+        for (uid, id, bytes) in sizes {
+            written.entry(uid).or_default().insert(container::shown(&id), bytes);
+        }
+        Ok(written)
     }
 
     /// This node's containers with these labels: pod, id, and whether they were never started.

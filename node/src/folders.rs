@@ -26,6 +26,14 @@ fn next(folder: &mut Dir) -> Result<Option<DirEntry>, Errno> {
     folder.find(|entry| !entry.as_ref().is_ok_and(is_own)).transpose()
 }
 
+/// The names in a folder of the node's own; none if it is not there. Blocks on the disk.
+pub(crate) fn names(folder: &Path) -> io::Result<Vec<String>> {
+    match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+    }
+}
+
 /// Removes a file, a link or a folder with all that is in it, if it is there. Blocks on the disk.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     let top = match open(CWD, path) {

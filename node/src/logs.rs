@@ -182,20 +182,11 @@ impl Logs {
         absent_is_fine(std::fs::remove_dir_all(self.pod_folder(pod)))
     }
 
-    /// Deletes the files of pods that are no longer known, left by an earlier run of this node. Blocks on the disk.
-    pub fn remove_unknown(&self) -> io::Result<()> {
+    /// The folders of pods that are not known. Blocks on the disk.
+    pub fn unknown_folders(&self) -> io::Result<Vec<PathBuf>> {
         let known: HashSet<String> = lock(&self.inner.live).values().map(|live| live.pod.folder()).collect();
-        let folders = match std::fs::read_dir(&self.inner.root) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            other => other?,
-        };
-        for folder in folders {
-            let folder = folder?;
-            if !folder.file_name().to_str().is_some_and(|name| known.contains(name)) {
-                absent_is_fine(std::fs::remove_dir_all(folder.path()))?;
-            }
-        }
-        Ok(())
+        let names = crate::folders::names(&self.inner.root)?.into_iter();
+        Ok(names.filter(|name| !known.contains(name)).map(|name| self.inner.root.join(name)).collect())
     }
 
     /// Starts to read the log of a container of a pod that this node runs or keeps.

@@ -12,6 +12,7 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use isopod_spec::stats::PodReference;
 use tokio_util::sync::CancellationToken;
 
 use self::observe::Machine;
@@ -26,13 +27,13 @@ use crate::health;
 use crate::images::{Images, Used};
 use crate::logs::Logs;
 use crate::runtime::Runtime;
-use crate::usage::{ContainerUse, Source, Usage};
+use crate::usage::{ContainerUse, Usage};
 use crate::volumes::Volumes;
 
 /// From one look to the next. The pods end with this process if the machine has no memory left: it has to be quicker than
 /// a kubelet, which looks every ten seconds.
 const PERIOD: Duration = Duration::from_secs(3);
-/// A pod that was told to go is waited for this long before another one is.
+/// A pod that was told to go is waited for this long at most before another one is.
 const ENDING: Duration = Duration::from_secs(30);
 
 /// When a node is short of something, and for how long it says so.
@@ -57,8 +58,8 @@ pub(crate) struct Monitor {
     seen: Seen,
     /// What was told of last, as long as it is short.
     told: Option<Signal>,
-    /// The pod that goes, and since when.
-    ending: Option<(String, Instant)>,
+    /// Says when the pod that goes has given back what it took; and since when it goes.
+    ending: Option<(CancellationToken, Instant)>,
 }
 
 /// Where pods leave files.
@@ -80,6 +81,16 @@ impl Files {
             docker: starter.docker.clone(),
             images: starter.images.clone(),
             runtime: starter.runtime.clone(),
+        }
+    }
+
+    /// What the pod's files take of what is short. Blocks on the disk.
+    fn held(&self, signal: Signal, pod: &PodReference) -> u64 {
+        match signal {
+            Signal::Memory => self.volumes.bytes_in_memory(&pod.uid),
+            Signal::Storage => self.taken(pod).bytes,
+            Signal::Inodes => self.taken(pod).files,
+            Signal::Processes => 0,
         }
     }
 
@@ -110,6 +121,8 @@ impl Monitor {
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
         let looks = async {
             loop {
+                // Before the look, which has to show what was given back.
+                self.ending.take_if(|(freed, since)| freed.is_cancelled() || since.elapsed() >= ENDING);
                 if let Some(shortage) = self.look().await {
                     self.relieve(&shortage).await;
                 }
@@ -165,15 +178,14 @@ impl Monitor {
         if matches!(shortage.signal, Signal::Storage | Signal::Inodes) && self.clean().await {
             return;
         }
+        if self.ending.is_some() {
+            return;
+        }
         let Ok(round) = self.usage.latest().await else { return };
         let Ok(mut pods) = self.usage.pods().await else { return };
         // One that waits to start again still has its volumes, and who fills a disk often crashes of it.
         pods.retain(|pod| pod.requested.is_some() || !pod.running.is_empty());
-        let is_here = |uid: &str| pods.iter().any(|pod| pod.pod.uid == uid);
-        if self.ending.as_ref().is_some_and(|(uid, since)| is_here(uid) && since.elapsed() < ENDING) {
-            return;
-        }
-        let written = match (&self.files.docker, shortage.signal) {
+        let mut written = match (&self.files.docker, shortage.signal) {
             (Some(docker), Signal::Storage) => docker.written().await.unwrap_or_default(),
             _ => HashMap::new(),
         };
@@ -184,7 +196,8 @@ impl Monitor {
                 round.pods.iter().map(|pod| (pod.pod.uid.as_str(), pod.containers.as_slice())).collect();
             let candidates = pods.iter().map(|pod| {
                 let containers = measured.get(pod.pod.uid.as_str()).copied().unwrap_or_default();
-                candidate(signal, pod, containers, &files, &written)
+                let written = written.remove(&pod.pod.uid).unwrap_or_default();
+                candidate(signal, pod, containers, files.held(signal, &pod.pod), &written)
             });
             candidates.collect::<Vec<_>>()
         });
@@ -194,18 +207,19 @@ impl Monitor {
             return;
         };
         tracing::warn!(resource = signal.resource(), pod = victim.uid, "a pod goes, for the node is short");
-        self.ending = Some((victim.uid.clone(), Instant::now()));
         let message = plan::message(shortage, victim);
-        self.ask.evict(victim.uid.clone(), shortage.signal.name(), message).await;
+        let freed = self.ask.evict(victim.uid.clone(), shortage.signal.name(), message).await;
+        self.ending = Some((freed, Instant::now()));
     }
 }
 
-/// The pod with what it uses of what is short. `written` has what containers wrote into their own file systems, by id.
+/// The pod with what it uses of what is short. `held` is what its files take of that; `written` has what its containers
+/// wrote into their own file systems, by id.
 fn candidate(
     signal: Signal,
     known: &Known,
     containers: &[ContainerUse],
-    files: &Files,
+    held: u64,
     written: &HashMap<String, u64>,
 ) -> Candidate {
     let share = |container: &ContainerUse| {
@@ -220,18 +234,62 @@ fn candidate(
         };
         Share { container: declared.name.to_string(), used, requested }
     };
-    let Known { pod, priority, requested, running, .. } = known;
+    let shares: Vec<_> = containers.iter().map(share).collect();
+    let Known { pod, priority, requested, .. } = known;
     let (memory, storage) = requested.as_ref().map_or((0, 0), |own| (own.memory_bytes, own.storage_bytes));
-    // The kernel counts files in memory for the Docker container that wrote them.
-    let has_docker = running.iter().any(|container| matches!(container.source, Source::Docker(_)));
     let (shared, requested) = match signal {
-        Signal::Memory if has_docker => (0, memory),
-        Signal::Memory => (files.volumes.bytes_in_memory(&pod.uid), memory),
-        Signal::Storage => (files.taken(pod).bytes, storage),
-        Signal::Inodes => (files.taken(pod).files, 0),
+        // The kernel counts files in memory for the Docker container that wrote them, as long as that runs.
+        Signal::Memory => {
+            let counted: u64 = containers.iter().map(ContainerUse::shared_bytes).sum();
+            (held.saturating_sub(counted), memory)
+        }
+        // What containers wrote stays when they have ended.
+        Signal::Storage => {
+            let counted: u64 = shares.iter().map(|share| share.used).sum();
+            (held + written.values().sum::<u64>().saturating_sub(counted), storage)
+        }
+        Signal::Inodes => (held, 0),
         Signal::Processes => (0, 0),
     };
     let requested = u64::try_from(requested).unwrap_or(u64::MAX);
-    let containers = containers.iter().map(share).collect();
-    Candidate { uid: pod.uid.clone(), priority: *priority, containers, requested, shared }
+    Candidate { uid: pod.uid.clone(), priority: *priority, containers: shares, requested, shared }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use jiff::Timestamp;
+
+    use super::*;
+    use crate::docker::Cgroup;
+    use crate::usage::{Declared, Source, Use, Watched};
+
+    #[test]
+    fn what_no_running_container_wrote_counts_for_the_pod_and_nothing_twice() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("memory.stat"), "anon 20\nshmem 30\n").unwrap();
+        let source = Source::Docker(Some(Arc::new(Cgroup::V2(folder.path().into()))));
+        let declared = Declared::of(&Default::default(), "runs");
+        let watched = Arc::new(Watched::new(declared, source, Timestamp::UNIX_EPOCH));
+        let mut now = Use::default();
+        now.counts.working_set_bytes = 50;
+        let known = Known {
+            pod: PodReference { name: "p".into(), namespace: "ns".into(), uid: "u".into() },
+            seen_at: Timestamp::UNIX_EPOCH,
+            running: vec![watched.clone()],
+            carried: Default::default(),
+            exited: 1,
+            priority: 0,
+            requested: None,
+        };
+        let containers = [ContainerUse { watched, now }];
+        let written = HashMap::from([("runs".to_owned(), 5), ("ended".to_owned(), 700)]);
+        for (signal, held, want) in
+            [(Signal::Memory, 1000, (50, 970)), (Signal::Memory, 0, (50, 0)), (Signal::Storage, 9, (5, 709))]
+        {
+            let found = candidate(signal, &known, &containers, held, &written);
+            assert_eq!((found.containers[0].used, found.shared), want, "{signal:?} {held}");
+        }
+    }
 }

@@ -202,7 +202,7 @@ impl PodUse {
 }
 
 impl ContainerUse {
-    /// Its processes. A guest of WebAssembly is none. Asks the kernel, as the next two do.
+    /// Its processes. A guest of WebAssembly is none. Asks the kernel, as the next three do.
     pub(crate) fn processes(&self) -> u64 {
         self.cgroup().map_or(0, Cgroup::processes)
     }
@@ -210,6 +210,11 @@ impl ContainerUse {
     /// What of its memory lies in swap space, if that is counted.
     pub(crate) fn swap_bytes(&self) -> Option<u64> {
         self.cgroup()?.swap_bytes()
+    }
+
+    /// What of its working set is shared memory, files in memory among it.
+    pub(crate) fn shared_bytes(&self) -> u64 {
+        self.cgroup().map_or(0, Cgroup::shared_bytes).min(self.now.counts.working_set_bytes)
     }
 
     /// The disks that it used, as far as that is counted.

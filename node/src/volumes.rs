@@ -216,20 +216,10 @@ impl Volumes {
         empty::remove_all(&self.folder(uid))
     }
 
-    /// Deletes the volumes of all pods but these, left by an earlier run of this node. Blocks on the disk.
-    pub fn remove_unknown(&self, known: &HashSet<String>) -> io::Result<()> {
-        let folders = match std::fs::read_dir(&*self.root) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            other => other?,
-        };
-        for folder in folders {
-            let folder = folder?;
-            let name = folder.file_name();
-            if !name.to_str().is_some_and(|name| name == named::FOLDER || known.contains(name)) {
-                empty::remove_all(&folder.path())?;
-            }
-        }
-        Ok(())
+    /// The uids of pods other than these that have a folder. Blocks on the disk.
+    pub fn unknown_pods(&self, known: &HashSet<String>) -> io::Result<Vec<String>> {
+        let names = crate::folders::names(&self.root)?.into_iter();
+        Ok(names.filter(|name| name != named::FOLDER && !known.contains(name)).collect())
     }
 
     async fn mount(

@@ -50,7 +50,7 @@ fn await_ended(cluster: &Cluster, name: &str) -> serde_json::Value {
     })
 }
 
-fn containers(docker: &Dockerd) -> Vec<String> {
+pub(super) fn containers(docker: &Dockerd) -> Vec<String> {
     let listed = docker.docker(&["ps", "--all", "--quiet"]).ok();
     listed.split_whitespace().map(str::to_owned).collect()
 }

@@ -1,9 +1,9 @@
 //! Probes, hooks and forwarded ports of containers that run in Docker, and what becomes of them when their daemon dies.
 
-use isopod_tests::Cluster;
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
+use isopod_tests::{Cluster, eventually};
 
-use crate::docker::{SERVE, cluster, run_script};
+use crate::docker::{SERVE, cluster, containers, run_script};
 use crate::forwarding::Forward;
 
 const RESTARTS: &str = "{.status.containerStatuses[0].restartCount}";
@@ -119,6 +119,37 @@ fn containers_come_back_after_the_daemon_was_killed() {
     }
     let running = docker.docker(&["ps", "--format", "{{.Names}}"]).ok();
     assert_eq!(running.lines().count(), 4, "a sandbox and a container for each:\n{running}");
+}
+
+#[test]
+fn a_new_component_starts_while_the_daemon_is_away() {
+    let Some(mut docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    cluster.push_guest("unruly");
+    docker.restart(|| {
+        cluster.kubectl(&["run", "new", "--image=registry.local/unruly:v1", "--port=8080"]).ok();
+        cluster.await_ready("new");
+    });
+}
+
+#[test]
+fn a_pod_that_was_deleted_while_the_daemon_was_away_leaves_nothing() {
+    let Some(mut docker) = Dockerd::start() else { return };
+    let cluster = cluster(&docker);
+    run_script(&cluster, "done", "echo said", "", "  restartPolicy: Never");
+    cluster.await_field("pod/done", "{.status.phase}", "Succeeded");
+    let (node, uid) = (cluster.data_dir().join("nodes/isopod"), cluster.field("pod/done", "{.metadata.uid}"));
+    let (logs, files) = (node.join(format!("logs/default_done_{uid}")), node.join("docker").join(uid));
+    assert!(logs.exists() && files.exists());
+    docker.restart(|| {
+        cluster.kubectl(&["delete", "pod", "done", "--timeout=60s"]).ok();
+        // They go after the daemon was asked.
+        eventually("its logs are gone", || if logs.exists() { Err(String::new()) } else { Ok(()) });
+    });
+    eventually("nothing is left of it", || {
+        let left = containers(&docker);
+        if left.is_empty() && !files.exists() { Ok(()) } else { Err(format!("{left:?}")) }
+    });
 }
 
 /// The daemon's id of the one container that runs under this name; a sandbox is called `POD`.

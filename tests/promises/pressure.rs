@@ -9,9 +9,11 @@ use std::process::Command;
 use isopod_tests::command::is_root;
 use isopod_tests::control_plane::{Begin, Server};
 use isopod_tests::disk::SmallDisk;
+use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 use isopod_tests::node::{Node, token};
 use isopod_tests::{Cluster, Options, Ranges, eventually, run};
 
+use crate::docker::{containers, run_script};
 use crate::numbers::{of_node, value};
 use crate::volumes::await_given_back;
 
@@ -170,6 +172,38 @@ fn a_node_short_of_disk_space_ends_the_pod_that_took_it() {
     cluster.apply(&pod("next", "", ""));
     cluster.await_ready("next");
     assert_eq!(cluster.field("pod/small", "{.status.phase}"), "Running");
+}
+
+#[test]
+fn what_a_docker_container_wrote_counts_after_its_end_and_goes_with_its_evicted_pod() {
+    let Some(docker) = Dockerd::start() else { return };
+    let disk = SmallDisk::mount("400m");
+    let cluster = Cluster::with(Options {
+        data_dir: Some(disk.folder().join("data")),
+        args: vec![
+            "--eviction-hard=nodefs.available<300Mi".to_owned(),
+            format!("--docker={}", docker.socket().display()),
+        ],
+        ..Options::default()
+    });
+    let write = |mebibytes: u32| format!("dd if=/dev/zero of=/tmp/x bs=1024k count={mebibytes} 2> /dev/null");
+    let init =
+        format!("  initContainers: [{{name: i, image: {BUSYBOX}, command: [sh, -c, '{}']}}]", write(20));
+    run_script(&cluster, "large", "echo said; sleep 1000", "", &init);
+    run_script(&cluster, "small", &format!("{}; echo said; sleep 1000", write(5)), "", "");
+    let log = |pod: &str| cluster.kubectl(&["logs", pod, "-c", "c"]).stdout;
+    for pod in ["large", "small"] {
+        eventually("it has written", || if log(pod) == "said\n" { Ok(()) } else { Err(log(pod)) });
+    }
+    // No pod can give this back, so both go.
+    fs::write(disk.folder().join("ballast"), vec![1; 180 << 20]).expect("there is space for it");
+    cluster.await_field("pod/small", "{.status.phase} {.status.reason}", "Failed Evicted");
+    assert_eq!(cluster.field("pod/large", "{.status.reason}"), "Evicted", "it went first");
+    eventually("their containers are gone", || match containers(&docker) {
+        left if left.is_empty() => Ok(()),
+        left => Err(format!("{left:?}")),
+    });
+    assert_eq!([log("large"), log("small")], ["said\n"; 2]);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::entry::{Entry, Removing, Uid, Write, Writing};
 use super::events::Kind;
 use super::plan::{Action, StopCause, crash_wait, plan};
 use super::pod::{Cause, ContainerState, Failure, Phase, PodState, Slot};
-use super::start::{Request, pod_ref};
+use super::start::Request;
 use super::supervise::{Drain, Order, Stop};
 use super::{Agent, Outcome, RESYNC};
 use crate::status;
@@ -65,27 +65,6 @@ impl Agent {
         if let Some(again) = self.pods.outline(uid).and_then(|entry| entry.rest(now)) {
             self.wake(uid, again);
         }
-    }
-
-    /// Removes the volumes and the network of a pod that has ended: its object may stay for long, with its logs.
-    fn clean(&mut self, uid: &Uid) {
-        let Some(entry) = self.pods.get_mut(uid) else { return };
-        if !entry.has_final_phase() || entry.state.is_busy() || std::mem::replace(&mut entry.cleaned, true) {
-            return;
-        }
-        self.starter.sources.forget(uid);
-        let (starter, pod, uid) = (self.starter.clone(), entry.state.pod.clone(), uid.clone());
-        self.tidy(async move {
-            if let Some(docker) = &starter.docker
-                && let Err(error) = docker.end_sandbox(&pod).await
-            {
-                tracing::warn!(%error, "the network of a pod that has ended is left");
-            }
-            let cleaned = tokio::task::spawn_blocking(move || starter.volumes.remove_pod(&uid)).await;
-            if let Err(error) = cleaned.map_err(std::io::Error::other).flatten() {
-                tracing::warn!(%error, "volumes of a pod that has ended are left");
-            }
-        });
     }
 
     /// Ends a pod as failed. False if it is ending anyway.
@@ -206,34 +185,6 @@ impl Agent {
         if let Some(stop) = &entry.stops[slot.0] {
             stop.send_replace(Order::Stop(Stop { deadline: Instant::now() + left, drain }));
         }
-    }
-
-    fn forget(&mut self, uid: &Uid) {
-        let Some(entry) = self.pods.remove(uid) else { return };
-        self.timers.shift(uid, entry.wake_at, None);
-        if let Some(address) = entry.state.address {
-            self.addresses.release(address);
-            self.starter.local.release(address);
-        }
-        self.starter.work.forget(&entry.state.pod);
-        self.starter.sources.forget(uid);
-        let (starter, pod) = (self.starter.clone(), pod_ref(&entry.state.pod));
-        let turns = self.cleanings.clone();
-        self.tidy(async move {
-            let _turn = turns.acquire().await.expect("the semaphore is never closed");
-            if let Some(docker) = &starter.docker
-                && let Err(error) = docker.remove_pod(&pod.uid).await
-            {
-                tracing::warn!(pod = pod.name, namespace = pod.namespace, %error, "containers of the pod are left");
-            }
-            let of = pod.clone();
-            let cleaned =
-                move || starter.logs.remove_pod(&of).and_then(|()| starter.volumes.remove_pod(&of.uid));
-            let cleaned = tokio::task::spawn_blocking(cleaned).await.map_err(std::io::Error::other).flatten();
-            if let Err(error) = cleaned {
-                tracing::warn!(pod = pod.name, namespace = pod.namespace, %error, "files of the pod are left");
-            }
-        });
     }
 
     /// Tells of each wait for another try once, when it begins.

@@ -7,6 +7,7 @@ use isopod_spec::scheduling::resources::Resources;
 use isopod_spec::stats::PodReference;
 use jiff::Timestamp;
 use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Agent;
 use super::admission::Standing;
@@ -46,6 +47,8 @@ pub(crate) enum Question {
         signal: &'static str,
         /// Why.
         message: String,
+        /// To be dropped once the pod has given back what it took.
+        freed: DropGuard,
     },
 }
 
@@ -73,10 +76,18 @@ impl Ask {
         answered.await.ok()
     }
 
-    /// Ends a pod.
-    pub(crate) async fn evict(&self, uid: String, signal: &'static str, message: String) {
+    /// Ends a pod. The token is cancelled once the pod has given back what it took.
+    pub(crate) async fn evict(
+        &self,
+        uid: String,
+        signal: &'static str,
+        message: String,
+    ) -> CancellationToken {
+        let token = CancellationToken::new();
+        let freed = token.clone().drop_guard();
         // If the loop has ended, so will the pod.
-        let _ = self.0.send(Question::Evict { uid, signal, message }).await;
+        let _ = self.0.send(Question::Evict { uid, signal, message, freed }).await;
+        token
     }
 }
 
@@ -84,8 +95,12 @@ impl Agent {
     pub(super) fn answer(&mut self, question: Question) {
         let answer = match question {
             Question::Pods(answer) => answer,
-            Question::Evict { uid, signal, message } => {
-                return self.evict(&Uid::from(uid), signal, message, Some(EVICTION_GRACE));
+            Question::Evict { uid, signal, message, freed } => {
+                let uid = Uid::from(uid);
+                if let Some(entry) = self.pods.outline(&uid).filter(|entry| !entry.cleaned) {
+                    entry.freed = Some(freed);
+                }
+                return self.evict(&uid, signal, message, Some(EVICTION_GRACE));
             }
         };
         let local = &self.starter.local;

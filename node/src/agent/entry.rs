@@ -8,6 +8,7 @@ use isopod_spec::core::pod::host_ports::{self, HostPort};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use tokio::sync::watch;
+use tokio_util::sync::DropGuard;
 
 use super::admission::Standing;
 use super::api::PodName;
@@ -55,6 +56,8 @@ pub(super) struct Entry {
     pub(super) renewals: u32,
     /// The pod has ended, and its volumes are gone.
     pub(super) cleaned: bool,
+    /// Dropped once they are: a node that is short waits for that.
+    pub(super) freed: Option<DropGuard>,
     /// Waits to be planned.
     pub(super) marked: bool,
     pub(super) wake_at: Option<Timestamp>,
@@ -112,6 +115,7 @@ impl Entry {
             told: vec![None; slots],
             renewals: 0,
             cleaned: false,
+            freed: None,
             marked: false,
             wake_at: None,
             settled_at: now,

@@ -14,6 +14,7 @@ use super::api::WriteError;
 use super::entry::{Entry, Removing, Uid, Write, Writing};
 use super::events::{Events, Kind};
 use super::last_words::LastWords;
+use super::leftovers::Leftovers;
 use super::once::Mark;
 use super::pod::{
     Blocked, Cause, ContainerState, Failure, Phase, PodState, Role, Running, Slot, Termination,
@@ -159,19 +160,9 @@ impl Agent {
     fn clean_up_after_earlier_runs(&mut self) {
         let starter = self.starter.clone();
         let known: HashSet<String> = self.pods.uids().map(|uid| uid.to_string()).collect();
-        self.tidy(async move {
-            if let Some(docker) = &starter.docker
-                && let Err(error) = docker.remove_unknown(&known).await
-            {
-                tracing::warn!(%error, "containers of pods that are gone are left");
-            }
-            let cleaned =
-                move || starter.logs.remove_unknown().and_then(|()| starter.volumes.remove_unknown(&known));
-            let cleaned = tokio::task::spawn_blocking(cleaned).await.map_err(std::io::Error::other).flatten();
-            if let Err(error) = cleaned {
-                tracing::warn!(%error, "files of pods that are gone cannot be removed");
-            }
-        });
+        // Not in the task: by then pods are started that are not among these.
+        let leftovers = Leftovers::list(&known, starter.docker.as_ref(), &starter.logs, &starter.volumes);
+        self.tidy(async move { leftovers.remove(starter.docker.as_ref(), starter.volumes.clone()).await });
     }
 
     fn gone(&mut self, uid: &Uid) {
@@ -188,6 +179,8 @@ impl Agent {
                 self.tidying -= 1;
                 return;
             }
+            Ok(Outcome::Cleared(left)) => return self.cleared(left),
+            Ok(Outcome::CaughtUp) => return,
             Ok(Outcome::NodeRead(pods, node)) => return self.admit(&pods, node.as_deref()),
             Ok(Outcome::Outgrown(pods)) => {
                 self.mind_volumes();

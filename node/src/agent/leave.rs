@@ -4,6 +4,7 @@
 use std::mem::replace;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -79,7 +80,9 @@ impl Leaving {
 
     fn next(&mut self) -> Option<Round> {
         self.current = self.rounds.pop();
-        self.until = Instant::now() + self.current.map_or(Duration::ZERO, |round| round.period + TELL);
+        // A sidecar has its least grace also when the other containers took the whole period.
+        let time = |round: Round| round.period + SIDECAR_GRACE_MIN + TELL;
+        self.until = Instant::now() + self.current.map_or(Duration::ZERO, time);
         self.current
     }
 }
@@ -107,7 +110,13 @@ impl Agent {
             let Some(round) = leaving.next() else { return true };
             let next = self.pods.iter_mut().filter(|(_, entry)| round.waits_for(entry));
             let next: Vec<_> = next.map(|(uid, _)| uid.clone()).collect();
+            let ends = Timestamp::now().saturating_add(round.period).ok();
             for uid in next {
+                // One that is ending already does not fail for it, but has no longer than the others.
+                if let Some(entry) = self.pods.outline(&uid) {
+                    entry.state.node_ends = ends;
+                }
+                self.mark(&uid);
                 let message = "Pod was terminated in response to imminent node shutdown.".to_owned();
                 self.fail(&uid, Failure { cause: Cause::Terminated, message, grace: Some(round.period) });
             }

@@ -163,12 +163,13 @@ fn find(slot: Slot, container: &ContainerState, now: Timestamp, plan: &mut Plan)
 }
 
 fn deadline(pod: &PodState, now: Timestamp) -> Timestamp {
-    match pod.deletion_deadline {
+    let own = match pod.deletion_deadline {
         // The object was removed by force: whatever replaces it may already run elsewhere.
         _ if pod.removed => now,
         Some(deadline) => deadline.max(now),
         None => pod.end_of_grace(now),
-    }
+    };
+    pod.node_ends.map_or(own, |ends| own.min(ends.max(now)))
 }
 
 fn after(now: Timestamp, span: Duration) -> Timestamp {

@@ -32,6 +32,8 @@ pub struct PodState {
     pub deletion_deadline: Option<Timestamp>,
     /// When the one grace that all its containers share is over, once it has begun. A deletion has its own.
     pub grace_ends: Option<Timestamp>,
+    /// When the node, which is ending, has no more time for it: no grace lasts longer, whatever began it.
+    pub node_ends: Option<Timestamp>,
     /// Why the pod as a whole failed (deadline, eviction): its containers are stopped and never started again.
     pub failure: Option<Failure>,
     /// The API holds a final phase: whatever happened, nothing is started any more.
@@ -128,6 +130,7 @@ impl PodState {
             containers,
             deletion_deadline: deletion_deadline(&pod, now),
             grace_ends: None,
+            node_ends: None,
             failure: None,
             finished,
             removed: false,

@@ -166,7 +166,7 @@ async fn run(
     let addresses = Addresses::new(&"127.42.251.0/28".parse().unwrap()).unwrap();
     let agent = Agent::new("node".into(), client, Arc::new(starter), addresses, asked).with_leave(leave);
     tokio::join!(
-        agent.run(CancellationToken::new(), stop.clone()),
+        agent.run(stop.clone(), CancellationToken::new()),
         watch.run(stop.clone()),
         refresher.run(stop.clone()),
         flusher.run(stop.clone()),

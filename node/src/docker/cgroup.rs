@@ -74,6 +74,14 @@ impl Cgroup {
         }
     }
 
+    /// What of its memory is shared, as the files are that it wrote into volumes in memory.
+    pub(crate) fn shared_bytes(&self) -> u64 {
+        match self {
+            Self::V1 { memory, .. } => value(&read(memory.join("memory.stat")), "total_shmem"),
+            Self::V2(folder) => value(&read(folder.join("memory.stat")), "shmem"),
+        }
+    }
+
     /// What was used so far, and is held now. Zero once the container has ended.
     pub(crate) fn counts(&self) -> Counts {
         match self {

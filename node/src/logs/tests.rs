@@ -302,7 +302,7 @@ async fn files_of_pods_that_are_gone_are_removed() {
     fixture.flush().await;
     let again = Logs::new(fixture.logs.inner.root.clone());
     again.add_pod(fixture.pod.clone());
-    again.remove_unknown().unwrap();
+    assert!(again.unknown_folders().unwrap().is_empty());
     assert!(again.path(&fixture.pod, "c", 0).exists());
     again.remove_pod(&fixture.pod).unwrap();
     assert!(!again.path(&fixture.pod, "c", 0).exists());

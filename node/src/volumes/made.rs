@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tokio::sync::{Notify, watch};
@@ -32,8 +33,9 @@ pub(super) struct Made {
     is_ready: AtomicBool,
     /// Whether anybody has wanted to see it.
     is_wanted: AtomicBool,
-    /// When a token in it should be replaced.
-    renew_at: Mutex<Option<Instant>>,
+    /// When a token in it should be replaced, by both clocks. Its end is told by the wall clock, which may be set back;
+    /// the other stands still while the machine sleeps.
+    renew_at: Mutex<Option<(Instant, Timestamp)>>,
     /// Whether the volume is gone. Held while its files are fetched, written or removed, so that what is written
     /// last was also fetched last, and nothing is written after the removal.
     gone: Arc<tokio::sync::Mutex<bool>>,
@@ -144,7 +146,10 @@ impl Made {
             image: &[],
         };
         // From before the token is made: its life begins then at the latest.
-        let renew_at = content::renew_after(volume).map(|after| Instant::now() + after);
+        let renew_at = content::renew_after(volume).map(|after| {
+            let wall = Timestamp::now().saturating_add(after).unwrap_or(Timestamp::MAX);
+            (Instant::now() + after, wall)
+        });
         let files = content::files(volume, &inputs, sources).await?;
         *lock(&self.renew_at) = renew_at;
         let (folder, group) = (self.folder.clone(), ownership::group(&pod));
@@ -289,14 +294,14 @@ impl Table {
         }
     }
 
-    /// Volumes whose tokens are to be replaced by now are due.
-    pub(super) fn renew(&self, now: Instant) {
+    /// Volumes whose tokens are to be replaced by now, on either clock, are due.
+    pub(super) fn renew(&self, now: Instant, wall: Timestamp) {
         let mut known = lock(&self.known);
         let volumes = known.pods.values().flatten();
         let old = volumes.filter(|(_, made)| {
             let mut renew_at = lock(&made.renew_at);
             // Taken, so that it is not due again while it is made.
-            renew_at.take_if(|at| *at <= now).is_some()
+            renew_at.take_if(|at| at.0 <= now || at.1 <= wall).is_some()
         });
         let old: Vec<_> = old.map(|(folder, made)| (folder.clone(), made.clone())).collect();
         if !old.is_empty() {

@@ -64,7 +64,7 @@ impl Refresher {
             let due = tokio::select! {
                 due = self.volumes.table.due() => due,
                 now = tokens.tick() => {
-                    self.volumes.table.renew(now);
+                    self.volumes.table.renew(now, jiff::Timestamp::now());
                     continue;
                 }
                 () = tokio::time::sleep_until(retry_at), if !failed.is_empty() => std::mem::take(&mut failed),

@@ -148,8 +148,7 @@ async fn containers_see_what_they_mount() {
     let info = &mounts[2].host_path;
     assert_eq!(fs::read_to_string(info.join("labels")).unwrap(), "a=\"b\"");
     assert_eq!(fs::read_to_string(info.join("in/ip")).unwrap(), "127.42.0.7");
-    fixture.volumes.remove_unknown(&["u".to_owned()].into()).unwrap();
-    assert!(info.exists());
+    assert!(!fixture.volumes.unknown_pods(&["u".to_owned()].into()).unwrap().contains(&"u".to_owned()));
     let volumes = fixture.volumes.clone();
     tokio::task::spawn_blocking(move || volumes.remove_pod("u")).await.unwrap().unwrap();
     assert!(!info.exists());
@@ -469,11 +468,15 @@ async fn a_container_finds_a_new_token_before_the_old_one_ends() {
     let read = || fs::read_to_string(mount.host_path.join("token")).unwrap();
     assert_eq!(read(), "token 0");
     let (table, now) = (&fixture.volumes.table, tokio::time::Instant::now());
-    table.renew(now + std::time::Duration::from_secs(470));
+    let (wall, seconds) = (jiff::Timestamp::now(), std::time::Duration::from_secs);
+    table.renew(now + seconds(470), wall);
     assert_eq!(due(table).await, Vec::<String>::new());
-    table.renew(now + std::time::Duration::from_secs(481));
+    table.renew(now + seconds(481), wall);
     for made in table.due().await {
         made.make(&fixture.volumes.sources, &fixture.volumes.host).await.unwrap();
     }
     assert_eq!(read(), "token 1");
+    // The machine has slept, or its clock was set.
+    table.renew(now, wall + seconds(3600));
+    assert_eq!(due(table).await, ["v"]);
 }

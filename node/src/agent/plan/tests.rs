@@ -260,6 +260,22 @@ fn sidecars_stop_last_one_first_within_the_one_grace_of_their_pod() {
 }
 
 #[test]
+fn the_end_of_the_node_shortens_a_grace_under_way_and_lengthens_none() {
+    let (mut deleted, mut evicted) = (single("Always"), single("Always"));
+    delete(&mut deleted, at(0), 30);
+    evicted.failure = Some(Failure { cause: Cause::Evicted, message: String::new(), grace: None });
+    evicted.begin_grace(at(0));
+    for mut pod in [deleted, evicted] {
+        let running = Running { id: "id".into(), started_at: at(0) };
+        pod.containers[0].phase = Phase::Stopping { running, since: at(0), deadline: at(30) };
+        pod.node_ends = Some(at(40));
+        assert_eq!(actions(&pod), []);
+        pod.node_ends = Some(at(20));
+        assert_eq!(actions(&pod), [Action::Stop { slot: C, deadline: at(20), cause: StopCause::PodEnds }]);
+    }
+}
+
+#[test]
 fn an_object_removed_by_force_leaves_no_grace() {
     let mut pod = single("Always");
     pod.containers[0].phase = running();

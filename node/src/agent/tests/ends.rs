@@ -98,6 +98,26 @@ async fn a_sidecar_waits_for_its_turn_when_the_node_stops_its_containers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pod_that_is_being_deleted_has_no_longer_than_the_node() {
+    let (period, critical) = (Duration::from_secs(3601), Duration::from_secs(3600));
+    let fixture = Fixture::with_leave(Leave::EndPods { period, critical }).await;
+    let hook = json!({"lifecycle": {"preStop": {"sleep": {"seconds": 3600}}}});
+    let containers = [container("registry.local/hello:v1", hook)];
+    // The critical one keeps the agent there, however long the other takes to be told of.
+    for (name, priority) in [("p", 0), ("critical", 2_000_001_000)] {
+        let spec =
+            json!({"containers": containers, "priority": priority, "terminationGracePeriodSeconds": 3600});
+        fixture.api.create_pod(name, spec);
+        fixture.api.pod(name, is_ready).await;
+    }
+    fixture.api.delete_pod("p", 3600);
+    fixture.api.event("Killing").await;
+    fixture.stop.cancel();
+    fixture.api.pod("p", Value::is_null).await;
+    fixture.agent.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_must_not_run_twice_has_failed_if_the_agent_ended_before_it_told_of_the_start() {
     let mut fixture = Fixture::new().await;
     let mut spec = tool(&["args"]);
@@ -156,4 +176,22 @@ async fn a_pod_is_removed_though_the_answer_to_its_last_status_was_lost() {
     fixture.api.fail_writes(usize::MAX, true);
     fixture.api.delete_pod("p", 30);
     fixture.api.pod("p", Value::is_null).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_evicted_pod_gives_its_volumes_back_though_the_api_stores_nothing() {
+    let fixture = Fixture::new().await;
+    let mounts = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    let containers = [container("registry.local/hello:v1", mounts)];
+    let spec = json!({"containers": containers, "volumes": [{"name": "v", "emptyDir": {}}]});
+    fixture.api.create_pod("p", spec);
+    fixture.api.pod("p", is_ready).await;
+    let volume = fixture.folder.path().join("volumes/uid-p/v");
+    assert!(volume.exists());
+    fixture.api.fail_writes(usize::MAX, false);
+    let freed = fixture.ask.evict("uid-p".to_owned(), "nodefs.available", String::new()).await;
+    tokio::time::timeout(DEADLINE, freed.cancelled()).await.expect("it is said to be freed");
+    assert!(!volume.exists());
+    fixture.api.fail_writes(0, false);
+    fixture.api.pod("p", |pod| pod["status"]["reason"] == "Evicted").await;
 }
