@@ -19,8 +19,9 @@ use crate::plain_host::PlainHost;
 use crate::process;
 use crate::workload;
 
-const ROUNDS: usize = 9;
-const REQUESTS: u32 = 5_000;
+/// Many and short, so that all meet the machine at the same speeds.
+const ROUNDS: usize = 45;
+const REQUESTS: u32 = 1_000;
 /// As many as an ordinary pod has.
 const ENV: usize = 20;
 /// As the annotation `isopod.dev/instance-requests: "1000"` has it.

@@ -26,6 +26,11 @@ impl Latencies {
         self.0.last().copied().unwrap_or_default()
     }
 
+    /// The shortest, in milliseconds.
+    pub(crate) fn min_ms(&self) -> f64 {
+        self.percentile_ms(0)
+    }
+
     /// The time that half of them took at most, in milliseconds.
     pub(crate) fn p50_ms(&self) -> f64 {
         self.percentile_ms(50)
@@ -52,7 +57,7 @@ mod tests {
     #[test]
     fn percentiles_are_values_that_were_measured() {
         let latencies = Latencies::new((1..=101).rev().map(Duration::from_millis).collect());
-        assert_eq!((latencies.p50_ms(), latencies.p99_ms()), (51.0, 100.0));
+        assert_eq!((latencies.min_ms(), latencies.p50_ms(), latencies.p99_ms()), (1.0, 51.0, 100.0));
         assert_eq!(Latencies::new(vec![Duration::from_millis(7)]).p99_ms(), 7.0);
         assert!(Latencies::new(vec![]).p50_ms().is_nan());
     }

@@ -23,9 +23,9 @@ const REPLICAS: u32 = 3;
 /// Connections of the load.
 const CONNECTIONS: usize = 32;
 /// Turns of each server; the median is taken.
-const TURNS: usize = 3;
-/// One turn.
-const TURN: Duration = Duration::from_secs(3);
+const TURNS: usize = 45;
+/// One turn: short, as a shared machine changes its speed from second to second, and all are to meet the same.
+const TURN: Duration = Duration::from_millis(200);
 /// What comes before the first.
 const WARM_UP: Duration = Duration::from_millis(500);
 /// What must be reached of the plain host: through a Service, by a pod itself, and by one with reused instances.
