@@ -14,12 +14,14 @@ mod pace;
 mod turns;
 
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use async_task::{Builder, Task};
+use futures::FutureExt as _;
 use tokio::runtime::{self, Handle, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -123,7 +125,11 @@ impl Background {
         self.spawn(Away::new(work, Pace::new(payer.meter.clone(), None)), payer)
     }
 
-    fn spawn<T: Send + 'static>(&self, guest: Away<T>, payer: Payer) -> Task<Stay<T>, Payer> {
+    fn spawn<T: Send + 'static>(
+        &self,
+        guest: impl Future<Output = T> + Send + 'static,
+        payer: Payer,
+    ) -> Task<T, Payer> {
         self.tasks();
         let shared = self.shared.clone();
         let (turn, task) = Builder::new()
@@ -139,12 +145,13 @@ impl Background {
         self.take(Box::pin(async move { drop(left) }), Payer::new(meter, true)).detach();
     }
 
-    /// Does a call of a container's guest in a task, or if there are many of them, here.
-    pub(super) fn call<T: Send + 'static>(
+    /// Does a call of a container's guest in a task, or if there are many of them, here. It goes on by itself until what is returned is
+    /// dropped. `None`: it has panicked, or the node ends.
+    pub(super) fn call<T: Send + 'static, W: Future<Output = T> + Send + 'static>(
         &self,
         meter: &Arc<Meter>,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> AbortOnDropHandle<T> {
+        work: W,
+    ) -> impl Future<Output = Option<T>> + Send + use<T, W> {
         let (call, before) = Counted::begin(meter, |meter| &meter.calls);
         let work = async move {
             let done = work.await;
@@ -157,15 +164,18 @@ impl Background {
             before < CALLS
         };
         if is_served {
-            return AbortOnDropHandle::new(self.serving.spawn(work));
+            return AbortOnDropHandle::new(self.serving.spawn(work)).map(Result::ok).left_future();
         }
-        let stay = self.take(Box::pin(work), Payer::new(meter.clone(), false));
-        AbortOnDropHandle::new(self.tasks().spawn(async move {
-            match stay.await {
-                Stay::Done(done, _) => done,
-                Stay::Back(work, _) => work.await,
+        // A task only for one that goes on for long: each wakes the thread of the tasks, which the kernel may put before one that serves.
+        let away = Away::new(Box::pin(work), Pace::new(meter.clone(), None));
+        let stay = async move {
+            match away.await {
+                Stay::Done(done, _) => Some(done),
+                Stay::Back(work, _) => AbortOnDropHandle::new(tokio::spawn(work)).await.ok(),
             }
-        }))
+        };
+        let stay = AssertUnwindSafe(self.spawn(stay, Payer::new(meter.clone(), false)));
+        stay.catch_unwind().map(Result::unwrap_or_default).right_future()
     }
 
     fn start(&self, tasks: &Handle) {
@@ -376,11 +386,13 @@ mod tests {
                 let call = background.call(&meter, async { thread::current().id() });
                 handle.block_on(call).expect("it ends") == serving
             };
-            let mut unanswered: Vec<_> =
-                (0..CALLS_FROM_HERE).map(|_| background.call(&meter, std::future::pending::<()>())).collect();
+            let answer = tokio_util::sync::CancellationToken::new();
+            let unanswered: Vec<_> = (0..CALLS_FROM_HERE)
+                .map(|_| background.call(&meter, answer.clone().cancelled_owned()))
+                .collect();
             assert!(!is_served());
-            unanswered.iter().for_each(AbortOnDropHandle::abort);
-            handle.block_on(futures::future::join_all(&mut unanswered));
+            answer.cancel();
+            handle.block_on(futures::future::join_all(unanswered));
             assert!((0..50).all(|_| is_served()));
             let deadline = Instant::now() + Duration::from_secs(60);
             while is_served() {
@@ -388,6 +400,27 @@ mod tests {
             }
         });
         guest.await.expect("no panic");
+    }
+
+    #[tokio::test]
+    async fn a_call_of_a_storm_goes_on_unasked_and_ends_when_it_is_dropped() {
+        let (background, meter) = (Background::new(Handle::current()), Arc::new(Meter::default()));
+        meter.calls.store(CALLS, Ordering::Relaxed);
+        // With many turns it has left these threads for a task.
+        for turns in [0, 100 * pace::CALM_TURNS] {
+            let (tell, mut told) = tokio::sync::mpsc::channel(1);
+            let call = background.call(&meter, async move {
+                for _ in 0..turns {
+                    tokio::task::yield_now().await;
+                }
+                tell.send(()).await.expect("it is waited for");
+                std::future::pending::<()>().await;
+            });
+            assert_eq!(told.recv().await, Some(()));
+            drop(call);
+            assert_eq!(told.recv().await, None);
+        }
+        assert_eq!(background.call(&meter, async { panic!("a bug of ours") }).await, None::<()>);
     }
 
     #[test]

@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::uri::Authority;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
@@ -306,6 +307,8 @@ async fn respond(
 ) -> Result<Response<Body>, CallError> {
     let mut has_ended = false;
     let response = std::future::poll_fn(|cx| {
+        // This takes the waker back. A task that wakes itself, as by its guest's response, has tokio wake another thread.
+        let early = (&mut receiver).now_or_never();
         if !has_ended {
             match Pin::new(&mut guest).poll(cx) {
                 // Nothing has been sent yet, so even a response that was begun can still be an error.
@@ -314,7 +317,7 @@ async fn respond(
                 Poll::Pending => {}
             }
         }
-        Pin::new(&mut receiver).poll(cx).map(Ok)
+        early.map_or_else(|| Pin::new(&mut receiver).poll(cx), Poll::Ready).map(Ok)
     });
     let response = match response.await? {
         Ok(Ok(response)) => response,

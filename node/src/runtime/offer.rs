@@ -10,7 +10,7 @@ use wasmtime_wasi_config::WasiConfig;
 
 use super::engine::Abi;
 use super::guest::{Guest, HasGuest, add_environment};
-use super::{excuses, fields, files, sockets};
+use super::{excuses, fields, files, outgoing, sockets};
 
 /// The linker behind [`OFFERS`], with WASI 0.3 if the engine can run that.
 pub(super) fn linker(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
@@ -36,6 +36,7 @@ fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     ip_name_lookup::add_to_linker::<Guest, HasGuest>(linker, |guest| guest)?;
     fields::add_preview_2(linker)?;
     files::add_preview_2(linker)?;
+    outgoing::add_preview_2(linker)?;
     sockets::add_preview_2(linker)
 }
 

@@ -1,21 +1,27 @@
 //! Outgoing HTTP requests of a guest: handed to the proxy with the pod's identity. Where they go, and whether they
 //! leave the process at all, is decided there.
 
+mod preview2;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::uri::Scheme;
 use http::{Request, Response};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, StreamBody};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 use tokio_util::task::AbortOnDropHandle;
+use wasmtime_wasi_http::p2::bindings::http::types::{DnsErrorPayload, ErrorCode};
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
+pub(super) use self::preview2::add_preview_2;
 use super::descriptors::Slot;
 use super::guest::Grants;
 use super::held;
@@ -28,6 +34,11 @@ pub(super) const BODY_CHUNKS: usize = 4;
 pub(super) const BODY_CHUNK_BYTES: usize = 64 * 1024;
 /// Waited for a response when the guest sets no timeout of its own.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Names without a scheme are those of the cluster, where plain HTTP is spoken.
+const DEFAULT_SCHEME: Scheme = Scheme::HTTP;
+
+/// A request that is under way, whether or not this is polled, until this is dropped.
+type Sent = BoxFuture<'static, Result<Response<WasiBody>, ErrorCode>>;
 
 /// The answering end of an exchange; nothing is left to do once the response is here.
 type Exchange = Box<dyn Future<Output = Result<(), Error>> + Send>;
@@ -53,6 +64,40 @@ fn head_bytes(request: &Request<WasiBody>) -> usize {
     request.method().as_str().len() + authority + path + held::size(request.headers())
 }
 
+/// Sends a request of a guest of either version of WASI.
+fn send(grants: &Arc<Grants>, request: Request<WasiBody>, options: RequestOptions) -> Sent {
+    // Whether it needs a connection is not known here.
+    let take = || grants.descriptors.take();
+    let for_head: Option<Vec<_>> = (0..head_bytes(&request) / HEAD_BYTES).map(|_| take()).collect();
+    let Some((slot, for_head)) = take().zip(for_head) else {
+        return Box::pin(std::future::ready(Err(ErrorCode::ConnectionLimitReached)));
+    };
+    let request = request.map(|body| body.map_err(|error| Box::new(error) as BoxError).boxed_unsync());
+    let sending = grants.outbound.send(&grants.pod, request);
+    // The two waits are one here: connecting, and the first byte.
+    let timeout = match (options.connect_timeout, options.first_byte_timeout) {
+        (Some(connect), Some(first)) => connect.saturating_add(first),
+        (_, first) => first.unwrap_or(RESPONSE_TIMEOUT),
+    };
+    let (began, own, tasks) = (Instant::now(), Arc::clone(grants), Handle::current());
+    // What is asked may be a guest of this process, and one guest cannot run inside the turn of another.
+    let called = grants.background.call(&grants.meter, async move {
+        // The guest gets a code, which says little.
+        let failed = |why: &str, code| {
+            own.remarks.say(&format_args!("an outgoing request failed: {why:.1000}"));
+            code
+        };
+        let response = tokio::time::timeout(timeout.saturating_sub(began.elapsed()), sending)
+            .await
+            .map_err(|_| failed("no response came in time", ErrorCode::ConnectionReadTimeout))?
+            .map_err(|error| failed(&chain(&error), error_code(&error)))?;
+        drop(for_head);
+        let (slot, patience) = (Some(slot), Patience { time: options.between_bytes_timeout, end: None });
+        Ok(response.map(|body| Answer { body: apart(body, &tasks), slot, patience }.boxed_unsync()))
+    });
+    Box::pin(async move { called.await.unwrap_or(Err(ErrorCode::ConnectionTerminated)) })
+}
+
 impl WasiHttpHooks for Outgoing {
     fn send_request(
         &mut self,
@@ -60,45 +105,12 @@ impl WasiHttpHooks for Outgoing {
         options: Option<RequestOptions>,
         _: Exchange,
     ) -> Box<dyn Future<Output = Result<(Response<WasiBody>, Exchange), Error>> + Send> {
-        // Whether it needs a connection is not known here.
-        let take = || self.grants.descriptors.take();
-        let for_head: Option<Vec<_>> = (0..head_bytes(&request) / HEAD_BYTES).map(|_| take()).collect();
-        let Some((slot, for_head)) = take().zip(for_head) else {
-            return Box::new(std::future::ready(Err(Error::ConnectionLimitReached)));
-        };
-        let request = request.map(|body| body.map_err(|error| Box::new(error) as BoxError).boxed_unsync());
-        // What is asked may be a guest of this process, and one guest cannot run inside the turn of another.
-        let Grants { background, meter, outbound, pod, .. } = &*self.grants;
-        let sent = background.call(meter, outbound.send(pod, request));
-        let options = options.unwrap_or_default();
-        // The two waits are one here: connecting, and the first byte.
-        let timeout = match (options.connect_timeout, options.first_byte_timeout) {
-            (Some(connect), Some(first)) => connect.saturating_add(first),
-            (_, first) => first.unwrap_or(RESPONSE_TIMEOUT),
-        };
-        let grants = Arc::clone(&self.grants);
-        Box::new(async move {
-            // The guest gets a code, which says little.
-            let failed = |why: &str, code: Error| {
-                grants.remarks.say(&format_args!("an outgoing request failed: {why:.1000}"));
-                code
-            };
-            let response = tokio::time::timeout(timeout, sent)
-                .await
-                .map_err(|_| failed("no response came in time", Error::ConnectionReadTimeout))?
-                .map_err(|_| Error::ConnectionTerminated)?
-                .map_err(|error| failed(&chain(&error), error_code(&error)))?;
-            drop(for_head);
-            let patience = Patience { time: options.between_bytes_timeout, end: None };
-            let response =
-                response.map(|body| Answer { body: apart(body), slot: Some(slot), patience }.boxed_unsync());
-            Ok((response, Box::new(std::future::ready(Ok(()))) as Exchange))
-        })
+        let sent = send(&self.grants, request, options.unwrap_or_default());
+        Box::new(async move { Ok((sent.await?, Box::new(std::future::ready(Ok(()))) as Exchange)) })
     }
 
-    // Names without a scheme are those of the cluster, where plain HTTP is spoken.
     fn default_scheme(&mut self) -> Option<Scheme> {
-        Some(Scheme::HTTP)
+        Some(DEFAULT_SCHEME)
     }
 
     fn p2_outgoing_body_buffer_chunks(&mut self) -> usize {
@@ -163,12 +175,12 @@ impl http_body::Body for Answer {
 
 /// The body as it can be read in the turn of a guest. One whose length is known is not written by a guest that still
 /// runs; any other gets a task that runs its guest, one frame ahead of the reader.
-fn apart(mut body: Body) -> Body {
+fn apart(mut body: Body, tasks: &Handle) -> Body {
     if body.size_hint().exact().is_some() {
         return body;
     }
     let (sender, receiver) = mpsc::channel(1);
-    let pump = AbortOnDropHandle::new(tokio::spawn(async move {
+    let pump = AbortOnDropHandle::new(tasks.spawn(async move {
         while let Some(frame) = body.frame().await {
             if sender.send(frame).await.is_err() {
                 return;
@@ -183,16 +195,16 @@ fn apart(mut body: Body) -> Body {
 }
 
 /// As the guest is told of it.
-fn error_code(error: &OutboundError) -> Error {
+fn error_code(error: &OutboundError) -> ErrorCode {
     match error {
-        OutboundError::BadRequest(_) => Error::HttpRequestUriInvalid,
+        OutboundError::BadRequest(_) => ErrorCode::HttpRequestUriInvalid,
         OutboundError::UnknownName { .. } => {
-            Error::DnsError { rcode: Some("NXDOMAIN".into()), info_code: None }
+            ErrorCode::DnsError(DnsErrorPayload { rcode: Some("NXDOMAIN".into()), info_code: None })
         }
-        OutboundError::Denied { .. } => Error::HttpRequestDenied,
-        OutboundError::Connect { .. } => Error::ConnectionRefused,
-        OutboundError::NoResponse { .. } => Error::ConnectionTerminated,
-        OutboundError::Timeout { .. } => Error::ConnectionTimeout,
+        OutboundError::Denied { .. } => ErrorCode::HttpRequestDenied,
+        OutboundError::Connect { .. } => ErrorCode::ConnectionRefused,
+        OutboundError::NoResponse { .. } => ErrorCode::ConnectionTerminated,
+        OutboundError::Timeout { .. } => ErrorCode::ConnectionTimeout,
     }
 }
 

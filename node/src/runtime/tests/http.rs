@@ -333,6 +333,36 @@ async fn greeter_front_passes_on_what_back_says() {
     assert_eq!(told, "front-0 says: good day from back-0 for /you\n");
 }
 
+/// With more of either, tokio would wake a second thread.
+#[tokio::test]
+async fn a_call_in_process_is_one_task_and_wakes_its_caller_once() {
+    struct Wakes(tokio::sync::Semaphore);
+    impl std::task::Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            self.0.add_permits(1);
+        }
+    }
+    let node = Node::new();
+    let _compiled = node.artifact("greeter").await;
+    let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    let mut seen = Vec::new();
+    // A guest may be interrupted, too, or be found slow and moved.
+    while !seen.contains(&(1, 1)) {
+        assert!(seen.len() < 500, "tasks and wakes: {seen:?}");
+        let front = node.start("greeter", |spec| spec.env = vec![("BACKEND".into(), "back".into())]).await;
+        let back = node.start("greeter", |_| ()).await;
+        node.network.hosts.lock().unwrap().insert("back".into(), back.handler().unwrap());
+        let wakes = Arc::new(Wakes(tokio::sync::Semaphore::new(0)));
+        let (waker, before) = (wakes.clone().into(), tasks());
+        let (mut asked, mut most, mut waits) = (Box::pin(get(&front, "/")), before, 0);
+        while asked.as_mut().poll(&mut std::task::Context::from_waker(&waker)).is_pending() {
+            (most, waits) = (most.max(tasks()), waits + 1);
+            wakes.0.acquire().await.unwrap().forget();
+        }
+        seen.push((most - before, waits + wakes.0.available_permits()));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outgoing_requests_go_through_the_network() {
     let node = Node::new();

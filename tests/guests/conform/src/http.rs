@@ -24,6 +24,11 @@ pub fn check(checks: &mut Checks, authority: &str) {
         ("http: a body is answered while it is sent", duplex(authority)),
         ("http: a body that is shorter than it said is an error", short(authority)),
         ("http: a name that is none is not found", unknown()),
+        ("http: a response is there without a poll, and only once", once(authority)),
+        ("http: a request needs neither scheme nor path", bare(authority)),
+        ("http: a response that is late is an error", late(authority)),
+        ("http: a request that cannot be sent is refused at once", Ok(refused(authority))),
+        ("http: options go with their request, however many are sent", Ok(options_go())),
     ];
     for (what, outcome) in outcomes {
         match outcome {
@@ -115,6 +120,44 @@ fn short(authority: &str) -> Result<bool, ErrorCode> {
     let _response = handle(request, None)?;
     body.write().expect("the first time").blocking_write_and_flush(b"short").expect("it is read");
     Ok(matches!(OutgoingBody::finish(body, None), Err(ErrorCode::HttpRequestBodySize(Some(5)))))
+}
+
+fn once(authority: &str) -> Result<bool, ErrorCode> {
+    let response = handle(post(authority, "/echo", Fields::new()), None)?;
+    let first = (0..20_000).find_map(|_| {
+        wasip2::clocks::monotonic_clock::subscribe_duration(1_000_000).block();
+        response.get()
+    });
+    let is_ready = response.subscribe().ready();
+    Ok(matches!((first, response.get()), (Some(Ok(Ok(_))), Some(Err(())))) && is_ready)
+}
+
+fn bare(authority: &str) -> Result<bool, ErrorCode> {
+    let request = OutgoingRequest::new(Fields::new());
+    request.set_authority(Some(authority)).expect("an authority");
+    Ok(wait(handle(request, None)?)?.status() == 200)
+}
+
+fn late(authority: &str) -> Result<bool, ErrorCode> {
+    let options = RequestOptions::new();
+    options.set_first_byte_timeout(Some(1_000_000)).expect("a timeout");
+    let response = handle(post(authority, "/spin", Fields::new()), Some(options))?;
+    Ok(matches!(wait(response), Err(ErrorCode::ConnectionReadTimeout)))
+}
+
+fn refused(authority: &str) -> bool {
+    let foreign = post(authority, "/", Fields::new());
+    foreign.set_scheme(Some(&Scheme::Other("ftp".into()))).expect("a scheme");
+    let length = Fields::new();
+    length.append("content-length", b"10").expect("a header");
+    matches!(handle(OutgoingRequest::new(Fields::new()), None), Err(ErrorCode::HttpRequestUriInvalid))
+        && matches!(handle(foreign, None), Err(ErrorCode::HttpProtocolError))
+        && matches!(handle(post(authority, "/", length), None), Err(ErrorCode::HttpRequestBodySize(Some(0))))
+}
+
+/// More of them than an instance may have handles.
+fn options_go() -> bool {
+    (0..11_000).all(|_| handle(OutgoingRequest::new(Fields::new()), Some(RequestOptions::new())).is_err())
 }
 
 fn unknown() -> Result<bool, ErrorCode> {
