@@ -2,6 +2,7 @@
 
 use wasmtime::WasmBacktrace;
 
+use super::held::HELD_TOO_MUCH;
 use super::memory::{MemoryLimit, WrittenTooMuch};
 
 /// What a termination message may have.
@@ -26,6 +27,10 @@ impl Failure {
         if error.is::<wasmtime::PoolConcurrencyLimitError>() {
             return Self::NoRoom;
         }
+        // Its own error may only be of a handle that was taken from it.
+        if memory.held_too_much {
+            return Self::OutOfMemory(with_frames(HELD_TOO_MUCH.to_owned(), error));
+        }
         if memory.refused() || error.is::<WrittenTooMuch>() {
             return Self::OutOfMemory(describe(error));
         }
@@ -36,7 +41,10 @@ impl Failure {
 /// `wasm trap: …`, then the stack: a line for each frame, and where the component has debug information, lines that name
 /// its functions and their places in the source.
 fn describe(error: &wasmtime::Error) -> String {
-    let mut text = error.root_cause().to_string();
+    with_frames(error.root_cause().to_string(), error)
+}
+
+fn with_frames(mut text: String, error: &wasmtime::Error) -> String {
     if let Some(backtrace) = error.downcast_ref::<WasmBacktrace>() {
         // Its first line only says that this is a backtrace. Names are demangled by this formatting alone.
         let trace = backtrace.to_string();

@@ -24,7 +24,7 @@ use super::engine::Abi;
 use super::fields::FIELDS_BYTES;
 use super::files::{OpenFiles, OpenMounts};
 use super::filling::Filling;
-use super::held::HeldByHost;
+use super::held::{HELD_TOO_MUCH, HeldByHost};
 use super::memory::MemoryLimit;
 use super::meter::Meter;
 use super::outgoing::Outgoing;
@@ -137,6 +137,8 @@ pub(super) struct Guest {
     outgoing: Outgoing,
     /// When it was last counted what the host holds for it.
     counted_at: Instant,
+    /// The handles that it lost for holding too much. They go with the store: whoever waits for its response must hear of the trap first.
+    forfeited: Option<ResourceTable>,
 }
 
 impl Guest {
@@ -159,7 +161,19 @@ impl Guest {
         let (open, streams) = (HashMap::new(), HashMap::new());
         let files = OpenFiles::default();
         let counted_at = Instant::now();
-        let guest = Self { grants, memory, table, open, streams, files, wasi, http, outgoing, counted_at };
+        let guest = Self {
+            grants,
+            memory,
+            table,
+            open,
+            streams,
+            files,
+            wasi,
+            http,
+            outgoing,
+            counted_at,
+            forfeited: None,
+        };
         let mut store = Store::new(engine, guest);
         store.limiter_async(|guest| &mut guest.memory);
         if let Some(table) = store.concurrent_resource_table() {
@@ -180,8 +194,8 @@ impl Guest {
         self.files.sweep();
         let held = HeldByHost::of(&mut self.table);
         self.counted_at = Instant::now();
-        if !self.memory.hold(held) {
-            wasmtime::bail!("the host holds too much for the instance");
+        if self.forfeited.is_some() || !self.memory.hold(held) {
+            wasmtime::bail!("{HELD_TOO_MUCH}");
         }
         Ok(())
     }
@@ -198,7 +212,7 @@ impl WasiHttpView for Guest {
         // The thread that moves the epoch may be late, and a guest hands over megabytes in a millisecond. Nothing can fail here, so the
         // guest loses its handles, and the call that wants one is its trap.
         if self.counted_at.elapsed() > UNCOUNTED && self.check_bounds().is_err() {
-            self.table = ResourceTable::new();
+            self.forfeited.get_or_insert(std::mem::take(&mut self.table));
             self.table.set_max_capacity(0);
         }
         WasiHttpCtxView { ctx: &mut self.http, table: &mut self.table, hooks: &mut self.outgoing }

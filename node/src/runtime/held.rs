@@ -14,6 +14,8 @@ use wasmtime_wasi_http::p3;
 use super::fields::FIELDS_BYTES;
 use super::outgoing::{BODY_CHUNK_BYTES, BODY_CHUNKS};
 
+/// Why an instance is ended for this.
+pub(super) const HELD_TOO_MUCH: &str = "the host holds too much for the instance";
 /// What an entry of a map of headers takes beside its name and value.
 const ENTRY_BYTES: usize = 100;
 /// What is held for an instance at most, whatever it may have of its own.

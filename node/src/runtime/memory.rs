@@ -46,6 +46,8 @@ pub(super) struct MemoryLimit {
     /// Where there is a limit.
     written: Option<Arc<Written>>,
     refused: bool,
+    /// Whether it was for what the host holds.
+    pub(super) held_too_much: bool,
     /// How often a memory was let become large.
     large_memories: u32,
     /// Whether its engine has streams.
@@ -65,6 +67,7 @@ impl MemoryLimit {
             first_bytes: 0,
             held_bytes: 0,
             refused: false,
+            held_too_much: false,
             large_memories: 0,
             has_streams: false,
             unwieldy: None,
@@ -99,6 +102,7 @@ impl MemoryLimit {
             self.meter.memory.grow(bytes);
         }
         self.refused |= !fits;
+        self.held_too_much |= !fits;
         fits
     }
 

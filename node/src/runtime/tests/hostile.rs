@@ -86,6 +86,27 @@ async fn growth_that_fails_takes_nothing_off_the_account() {
     assert_eq!((code, reason), (137, Reason::OomKilled), "{message}");
 }
 
+/// A node whose thread that moves the epoch is late for ever.
+fn never_interrupting() -> Node {
+    let mut node = Node::new();
+    let host = Arc::get_mut(&mut node.runtime.host).expect("no container has it yet");
+    let mut lookout = host.background.lookout();
+    host.ticker = Ticker::start(move || lookout.tick()).unwrap();
+    node
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_caller_of_a_guest_that_lost_its_handles_is_told_why() {
+    let node = never_interrupting();
+    let container = node.start("unruly", |spec| spec.memory_limit_bytes = Some(16 << 20)).await;
+    // The later ones run in the background, beside whoever waits.
+    for _ in 0..20 {
+        let error = get(&container, "/hoard").await.expect_err("it fails").to_string();
+        assert!(error.contains("out of memory: the host holds too much for the instance"), "{error}");
+    }
+    assert_eq!(container.traps().borrow().out_of_memory, 20);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_the_host_holds_is_counted_though_the_guest_is_never_interrupted() {
     // A new request, whose method is 1 MiB long; 300 times without a loop.
@@ -123,11 +144,7 @@ async fn what_the_host_holds_is_counted_though_the_guest_is_never_interrupted() 
         (export "wasi:cli/run@0.2.12" (instance $command)))"#,
         hand_over.repeat(300)
     );
-    let mut node = Node::new();
-    // The thread that moves the epoch is late for ever.
-    let host = Arc::get_mut(&mut node.runtime.host).expect("no container has it yet");
-    let mut lookout = host.background.lookout();
-    host.ticker = Ticker::start(move || lookout.tick()).unwrap();
+    let node = never_interrupting();
     let (code, reason, message) = end(&within_16_mib(&node, &text).await).await;
     assert_eq!((code, reason), (137, Reason::OomKilled), "{message}");
 }
