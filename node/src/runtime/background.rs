@@ -7,6 +7,9 @@
 //! as the kernel's control groups do it (`cpu.shares`). What guests start while they are here, as a request to another pod,
 //! has a runtime of its own: one guest may start thousands of tasks at a time, and whoever answers quickly would wait behind
 //! them.
+//!
+//! A turn of an unwieldy container may take seconds. While all threads are held up in their turns, a *stand-in* gives those of the other
+//! containers.
 
 mod guided;
 mod lookout;
@@ -48,9 +51,11 @@ const NICE: i32 = 10;
 /// What the kernel is asked to let these threads do in one go. Threads with less, as all others have it, need not wait for
 /// the end of that when they wake up.
 const SLICE: Duration = Duration::from_millis(20);
-/// The same for the thread of their tasks, just above what others have: it has no stand-in while the machine is pressed, and
-/// then waits the longer the more it asks for.
+/// The same for the thread of their tasks, just above what others have: nobody relieves it while the machine is pressed, and
+/// then it waits the longer the more it asks for.
 const TASKS_SLICE: Duration = Duration::from_millis(4);
+/// The same for the stand-in, which has to interrupt the threads that are held up.
+const STAND_IN_SLICE: Duration = Duration::from_millis(4);
 /// A turn that lasts so long, of which less than a quarter was work: others want the whole machine. Then threads of an
 /// ordinary priority do the work for a while, or it would hardly be done.
 const KEPT_WAITING: Duration = Duration::from_millis(8);
@@ -71,6 +76,8 @@ struct Shared {
     turns: Mutex<Turns>,
     /// Told of a turn: the threads of lower priority, and those that work while the machine is pressed.
     came: [Condvar; 2],
+    /// The same for the stand-in.
+    held_up: Condvar,
     /// Threads that are in the middle of a turn.
     working: AtomicUsize,
     /// Whether the thread of the guests' tasks is awake.
@@ -180,19 +187,32 @@ impl Background {
 
     fn start(&self, tasks: &Handle) {
         for crew in [Crew::Modest, Crew::Pressed].into_iter().cycle().take(2 * cores()) {
-            let (shared, tasks) = (self.shared.clone(), tasks.clone());
-            let started = thread::Builder::new().name("isopod-guests".into()).spawn(move || {
-                let _runtime = tasks.enter();
-                Stopwatch::this_thread_yields();
+            self.start_thread(tasks, move |shared| {
                 yield_to_others(if crew == Crew::Modest { NICE } else { 0 }, SLICE);
                 let mut doubt = false;
                 while let Some(next) = shared.next(crew) {
                     doubt = shared.give(crew, next, doubt);
                 }
             });
-            if let Err(error) = started {
-                tracing::error!(%error, "a thread for guests that compute for long does not start");
+        }
+        self.start_thread(tasks, |shared| {
+            yield_to_others(NICE, STAND_IN_SLICE);
+            while let Some(next) = shared.next_for_stand_in() {
+                // It is kept waiting by our own threads, which is no pressure.
+                shared.give(Crew::Modest, next, false);
             }
+        });
+    }
+
+    fn start_thread(&self, tasks: &Handle, work: impl FnOnce(&Shared) + Send + 'static) {
+        let (shared, tasks) = (self.shared.clone(), tasks.clone());
+        let started = thread::Builder::new().name("isopod-guests".into()).spawn(move || {
+            let _runtime = tasks.enter();
+            Stopwatch::this_thread_yields();
+            work(&shared);
+        });
+        if let Err(error) = started {
+            tracing::error!(%error, "a thread for guests that compute for long does not start");
         }
     }
 }
@@ -241,6 +261,7 @@ impl Drop for Background {
         // Guests hold what holds this, so none is left, and the threads end by themselves.
         self.shared.turns().stopped = true;
         self.shared.came.iter().for_each(Condvar::notify_all);
+        self.shared.held_up.notify_one();
         if let Some(Some(tasks)) = self.tasks.take() {
             tasks.shutdown_background();
         }
@@ -255,15 +276,19 @@ impl Shared {
     fn push(&self, turn: Turn) {
         let mut turns = self.turns();
         turns.push(turn);
-        let pressed = turns.is_pressed(Instant::now());
+        let (pressed, are_held_up) = (turns.is_pressed(Instant::now()), turns.are_held_up);
         drop(turns);
         self.came[usize::from(pressed)].notify_one();
+        if are_held_up {
+            self.held_up.notify_one();
+        }
     }
 
     /// Waits for the next turn for a thread of this crew. `None`: there will be no more.
     fn next(&self, crew: Crew) -> Option<(u64, Turn)> {
         let pressed = crew == Crew::Pressed;
         let mut turns = self.turns();
+        turns.are_held_up = false;
         while !turns.stopped {
             if !turns.is_empty() {
                 if turns.is_pressed(Instant::now()) == pressed {
@@ -272,6 +297,20 @@ impl Shared {
                 self.came[usize::from(!pressed)].notify_all();
             }
             turns = self.came[usize::from(pressed)].wait(turns).unwrap_or_else(PoisonError::into_inner);
+        }
+        None
+    }
+
+    /// The same for the stand-in, which takes no turn that could hold it up as well.
+    fn next_for_stand_in(&self) -> Option<(u64, Turn)> {
+        let mut turns = self.turns();
+        while !turns.stopped {
+            if turns.are_held_up
+                && let Some(next) = turns.pop_of(|container| !container.is_unwieldy())
+            {
+                return Some(next);
+            }
+            turns = self.held_up.wait(turns).unwrap_or_else(PoisonError::into_inner);
         }
         None
     }
@@ -360,6 +399,37 @@ mod tests {
             assert!(matches!(task.await, Stay::Done((), _)));
         }
         assert!(windows.iter().any(is_fair), "turns of the two: {windows:?}");
+    }
+
+    #[tokio::test]
+    async fn turns_that_cannot_be_interrupted_do_not_hold_up_other_containers() {
+        let (background, copying) = (Background::new(Handle::current()), Arc::new(Meter::default()));
+        copying.unwieldy.store(1, Ordering::Relaxed);
+        // It lasts until its sender is dropped.
+        let copy = |is_first| {
+            let (end, ended) = std::sync::mpsc::sync_channel::<()>(1);
+            let payer = Payer::new(copying.clone(), is_first);
+            (end, background.take(Box::pin(async move { ended.recv() }), payer))
+        };
+        let mut copies: Vec<_> = (0..cores()).map(|_| copy(false)).collect();
+        while background.shared.working.load(Ordering::Relaxed) < cores() {
+            tokio::time::sleep(LONG).await;
+        }
+        copies.extend([copy(false), copy(true)]);
+
+        let other = |is_first| background.take(Box::pin(async {}), Payer::new(Arc::default(), is_first));
+        let (waiting, mut lookout, deadline) = (other(false), background.lookout(), Duration::from_secs(30));
+        let watched = async {
+            while !waiting.is_finished() {
+                lookout.tick();
+                tokio::time::sleep(LONG).await;
+            }
+        };
+        tokio::time::timeout(deadline, watched).await.expect("a turn that has waited is given");
+        tokio::time::timeout(deadline, other(true)).await.expect("and so is one that comes later");
+
+        let tasks: Vec<_> = copies.into_iter().map(|(_end, task)| task).collect();
+        tokio::time::timeout(deadline, futures::future::join_all(tasks)).await.expect("none was lost");
     }
 
     #[tokio::test]

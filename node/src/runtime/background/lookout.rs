@@ -1,6 +1,7 @@
 //! Notices when the threads of a lower priority do not come for the turns that wait.
 //!
-//! They cannot say so themselves: one that has given the processor to a busy program gets it back a fifth of a second later.
+//! They cannot say so themselves: one that has given the processor to a busy program gets it back a fifth of a second later, and
+//! one whose guest cannot be interrupted is held up in its turn.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,6 +11,8 @@ use super::Shared;
 /// For so many ticks a turn may wait though a core is free of guests. Ticks and not a time: a virtual machine may stop as a whole, and
 /// nobody has wanted its processors then.
 const TICKS: u32 = 6;
+/// Threads are held up when none has ended its turn in so many ticks, of which the first would have interrupted its guest.
+const HELD_UP_TICKS: u32 = 3;
 
 /// Looks at the turns from a thread of an ordinary priority.
 pub(in crate::runtime) struct Lookout {
@@ -20,20 +23,27 @@ pub(in crate::runtime) struct Lookout {
     given: u64,
     /// Ticks at which a turn waited and a core was free of guests, and no thread came.
     unattended: u32,
+    /// Ticks at which all threads were in the same turns as before.
+    unmoved: u32,
 }
 
 impl Lookout {
     pub(super) fn new(shared: Arc<Shared>, cores: usize) -> Self {
-        Self { shared, cores, given: 0, unattended: 0 }
+        Self { shared, cores, given: 0, unattended: 0, unmoved: 0 }
     }
 
     /// Never waits: the epoch must go on.
     pub(in crate::runtime) fn tick(&mut self) {
-        let Ok(turns) = self.shared.turns.try_lock() else { return };
+        let Ok(mut turns) = self.shared.turns.try_lock() else { return };
         let has_moved = std::mem::replace(&mut self.given, turns.given) != turns.given;
+        let working = self.shared.working.load(Ordering::Relaxed);
+        self.unmoved = if has_moved || working < self.cores { 0 } else { self.unmoved + 1 };
+        if self.unmoved == HELD_UP_TICKS {
+            (self.unmoved, turns.are_held_up) = (0, true);
+            self.shared.held_up.notify_one();
+        }
         // A thread that waits behind the guests' own tasks is not kept from its work by others.
-        let Shared { working, are_tasks_running, .. } = &*self.shared;
-        let busy = working.load(Ordering::Relaxed) + usize::from(are_tasks_running.load(Ordering::Relaxed));
+        let busy = working + usize::from(self.shared.are_tasks_running.load(Ordering::Relaxed));
         let is_one_free = busy < self.cores;
         self.unattended = if has_moved || turns.is_empty() || !is_one_free { 0 } else { self.unattended + 1 };
         if self.unattended == TICKS {

@@ -53,10 +53,12 @@ pub(super) struct Turns {
     count: u64,
     /// The relative time of the last turn that was given. Who was away for long starts here: rest is not saved up.
     now: u64,
-    /// How many turns were given.
+    /// How many turns were given to the crews.
     pub(super) given: u64,
     /// Until when others want the whole machine, as far as is known, and for how long that was said.
     pressed: Option<(Instant, Duration)>,
+    /// No thread has come for one for a while, since all are in the middle of others.
+    pub(super) are_held_up: bool,
     pub(super) stopped: bool,
 }
 
@@ -65,8 +67,8 @@ type Rank = (u64, u64);
 
 /// The turns of one container that wait: one that has begun and one that has not in turn. So neither those that compute for
 /// long keep new ones out, nor do many new ones keep for long what those hold that were interrupted.
-#[derive(Default)]
 struct Waiting {
+    meter: Arc<Meter>,
     begun: Callers,
     new: Callers,
     is_for_new: bool,
@@ -108,13 +110,17 @@ impl Callers {
 }
 
 impl Waiting {
+    fn new(meter: Arc<Meter>) -> Self {
+        Self { meter, begun: Callers::default(), new: Callers::default(), is_for_new: false }
+    }
+
     fn push(&mut self, turn: Turn) {
         let has_begun = turn.metadata().has_begun.load(Ordering::Relaxed);
         if has_begun { &mut self.begun } else { &mut self.new }.push(turn);
     }
 
     fn pop(&mut self) -> Option<Turn> {
-        let Self { begun, new, is_for_new } = self;
+        let Self { begun, new, is_for_new, .. } = self;
         let (one, other) = if *is_for_new { (new, begun) } else { (begun, new) };
         *is_for_new = !*is_for_new;
         one.pop().or_else(|| other.pop())
@@ -136,16 +142,22 @@ impl Turns {
             Some(rank) => *rank,
             None => self.rank(container, meter.cpu.share.time()),
         };
-        self.containers.entry(rank).or_default().push(turn);
+        self.containers.entry(rank).or_insert_with(|| Waiting::new(meter.clone())).push(turn);
     }
 
     /// The next turn, and the relative time at which it is given.
     pub(super) fn pop(&mut self) -> Option<(u64, Turn)> {
         self.given += u64::from(!self.is_empty());
-        if let Some(turn) = self.first.pop_front() {
-            return Some((0, turn));
+        self.pop_of(|_| true)
+    }
+
+    /// The same among some containers; the others keep their places. It does not count as `given`.
+    pub(super) fn pop_of(&mut self, is_chosen: impl Fn(&Meter) -> bool) -> Option<(u64, Turn)> {
+        if let Some(index) = self.first.iter().position(|turn| is_chosen(&turn.metadata().meter)) {
+            return self.first.remove(index).map(|turn| (0, turn));
         }
-        let ((at, _), mut waiting) = self.containers.pop_first()?;
+        let (&rank, _) = self.containers.iter().find(|(_, waiting)| is_chosen(&waiting.meter))?;
+        let ((at, _), mut waiting) = self.containers.remove_entry(&rank)?;
         let turn = waiting.pop().expect("containers without turns are forgotten");
         self.now = self.now.max(at);
         let meter = &turn.metadata().meter;
