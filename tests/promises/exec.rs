@@ -55,7 +55,8 @@ fn kubectl_runs_commands_in_docker_containers() {
     let unknown = exec(&["-c", "third", "--", "true"], "").err();
     assert!(unknown.contains("container third is not valid for pod two"), "{unknown}");
 
-    let size = ("tty; until stty size 2>/dev/null; do :; done\n", "21 93\r\n");
+    // The size comes after the shell has begun. Until then BusyBox's stty prints none, and succeeds.
+    let size = ("tty; until stty size 2>/dev/null | grep .; do :; done\n", "21 93\r\n");
     let terminal = on_terminal(&cluster, "exec -it two -- sh", size, "exit 5\n");
     assert!(terminal.stdout.contains("/dev/pts/"), "{terminal:?}");
     assert!(terminal.stdout.contains("21 93\r\n"), "{terminal:?}");
