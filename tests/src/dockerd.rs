@@ -22,8 +22,8 @@ pub struct Dockerd {
 pub const BUSYBOX: &str = "isopod.test/busybox:1";
 
 const PROGRAMS: &[&str] = &[
-    "cat", "cut", "dd", "echo", "env", "false", "hostname", "httpd", "id", "ls", "nslookup", "sh", "sleep",
-    "stty", "tar", "tr", "true", "tty", "wc", "wget",
+    "cat", "cut", "dd", "echo", "env", "false", "grep", "hostname", "httpd", "id", "ls", "nslookup", "sh",
+    "sleep", "stty", "tar", "tr", "true", "tty", "wc", "wget",
 ];
 
 impl Dockerd {
