@@ -53,10 +53,8 @@ const NICE: i32 = 10;
 /// the end of that when they wake up.
 const SLICE: Duration = Duration::from_millis(20);
 /// The same for the thread of their tasks, just above what others have: nobody relieves it while the machine is pressed, and
-/// then it waits the longer the more it asks for.
-const TASKS_SLICE: Duration = Duration::from_millis(4);
-/// The same for the stand-in, which has to interrupt the threads that are held up.
-const STAND_IN_SLICE: Duration = Duration::from_millis(4);
+/// then it waits the longer the more it asks for. Also for the stand-in, which has to interrupt threads that are held up.
+const SHORT_SLICE: Duration = Duration::from_millis(4);
 /// A turn that lasts so long, of which less than a quarter was work: others want the whole machine. Then threads of an
 /// ordinary priority do the work for a while, or it would hardly be done.
 const KEPT_WAITING: Duration = Duration::from_millis(8);
@@ -116,7 +114,7 @@ impl Background {
             let tasks = runtime::Builder::new_multi_thread()
                 .worker_threads(1)
                 .thread_name("isopod-guests-io")
-                .on_thread_start(|| yield_to_others(NICE, TASKS_SLICE))
+                .on_thread_start(|| yield_to_others(NICE, SHORT_SLICE))
                 .on_thread_park(tell(false))
                 .on_thread_unpark(tell(true))
                 .enable_all()
@@ -197,7 +195,7 @@ impl Background {
             });
         }
         self.start_thread(tasks, |shared| {
-            yield_to_others(NICE, STAND_IN_SLICE);
+            yield_to_others(NICE, SHORT_SLICE);
             while let Some(next) = shared.next_for_stand_in() {
                 // It is kept waiting by our own threads, which is no pressure.
                 shared.give(Crew::Modest, next, false);
