@@ -59,7 +59,7 @@ pub(crate) struct Occurrence {
 /// Takes occurrences. Cloning costs a pointer.
 #[derive(Clone)]
 pub(crate) struct Recorder {
-    waiting: mpsc::Sender<Occurrence>,
+    waiting: mpsc::Sender<(Occurrence, Timestamp)>,
 }
 
 impl Recorder {
@@ -71,7 +71,12 @@ impl Recorder {
 
     /// Tells that something happened. Never waits.
     pub(crate) fn record(&self, occurrence: Occurrence) {
-        if self.waiting.try_send(occurrence).is_err() {
+        self.record_at(occurrence, Timestamp::now());
+    }
+
+    /// The same for what began `at` an earlier time, and is to be listed before what others have made of it since.
+    pub(crate) fn record_at(&self, occurrence: Occurrence, at: Timestamp) {
+        if self.waiting.try_send((occurrence, at)).is_err() {
             tracing::debug!("too many events at once: one was dropped");
         }
     }
@@ -94,7 +99,7 @@ pub(crate) fn reference<T: Resource>(object: &T) -> ObjectReference {
 /// Stores what a [`Recorder`] takes.
 pub(crate) struct Writer {
     objects: Objects,
-    receiver: mpsc::Receiver<Occurrence>,
+    receiver: mpsc::Receiver<(Occurrence, Timestamp)>,
     correlator: Correlator,
 }
 
@@ -107,11 +112,10 @@ impl Writer {
     async fn write_all(&mut self) {
         let mut taken = Vec::with_capacity(BATCH_MAX);
         while self.receiver.recv_many(&mut taken, BATCH_MAX).await > 0 {
-            let now = Timestamp::now();
             // One event that is counted up several times in one batch is written once.
             let mut writes: BTreeMap<String, (Decision, Event)> = BTreeMap::new();
-            for occurrence in taken.drain(..) {
-                let Some((decision, event)) = self.correlator.correlate(occurrence, now) else { continue };
+            for (occurrence, at) in taken.drain(..) {
+                let Some((decision, event)) = self.correlator.correlate(occurrence, at) else { continue };
                 let key = format!("{}/{}", facts::namespace(&event.metadata), facts::name(&event.metadata));
                 writes.entry(key).and_modify(|(_, last)| *last = event.clone()).or_insert((decision, event));
             }

@@ -167,6 +167,23 @@ fn kubectl_gets_and_describes_with_tables_made_by_the_server() {
 }
 
 #[test]
+fn kubectl_describes_the_events_of_a_pod_in_their_order() {
+    let cluster = Cluster::start();
+    deploy_hello(&cluster);
+    for pod in ["a", "b", "c"] {
+        cluster.kubectl(&["run", pod, "--image=registry.local/hello:v1"]).ok();
+        let reasons = ["Scheduled", "Pulled", "Created", "Started"];
+        for reason in reasons {
+            cluster.await_event(pod, &format!("{reason}: "));
+        }
+        let described = cluster.kubectl(&["describe", "pod", pod]).ok();
+        let events = described.lines().filter_map(|line| line.trim().strip_prefix("Normal"));
+        let told: Vec<_> = events.filter_map(|event| event.split_whitespace().next()).collect();
+        assert_eq!(told, reasons, "{described}");
+    }
+}
+
+#[test]
 fn kubectl_scales_updates_and_rolls_back_a_deployment() {
     let cluster = Cluster::start();
     deploy_hello(&cluster);

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use isopod_spec::core::event::Names;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
 
@@ -39,6 +40,7 @@ pub(super) struct Correlator {
     budgets: Memory<(&'static str, String), Budget>,
     texts: Memory<SimilarKey, Texts>,
     told: Memory<(SimilarKey, String), Told>,
+    names: Names,
 }
 
 /// What combined events have in common.
@@ -96,25 +98,13 @@ impl Correlator {
         if !budget.spend(now) {
             return None;
         }
-        let new = Told { name: event_name(&occurrence, now), first: now, count: 0 };
+        let name = self.names.next(occurrence.about.name.as_deref().unwrap_or_default(), now);
+        let new = Told { name, first: now, count: 0 };
         let told = self.told.entry((similar, text), new);
         told.count = told.count.saturating_add(1);
         let decision = if told.count == 1 { Decision::Create } else { Decision::CountUp };
         Some((decision, event(&occurrence, told.name.clone(), told.first, now, told.count)))
     }
-}
-
-/// The object's name and the time in hexadecimal, as Kubernetes names events.
-fn event_name(occurrence: &Occurrence, now: Timestamp) -> String {
-    let about = occurrence.about.name.as_deref().unwrap_or_default();
-    // Two reasons about one object in the same nanosecond do not happen: the clock is read for each batch, so the
-    // reason and the text take part.
-    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-    for byte in occurrence.reason.bytes().chain(occurrence.message.bytes()) {
-        hash = (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    }
-    let nanos = u64::try_from(now.as_nanosecond()).unwrap_or_default();
-    format!("{about}.{:016x}", nanos.wrapping_add(hash & 0xffff))
 }
 
 impl Budget {

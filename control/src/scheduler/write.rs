@@ -76,10 +76,12 @@ async fn bind(shell: &Shell, candidate: &Candidate, node: &str) -> Fate {
             return Fate::Failed;
         }
     }
+    let began = Timestamp::now();
     match shell.objects.bind_seen(&candidate.pod, node).await {
         Ok(()) => {
             let message = format!("Successfully assigned {} to {node}", candidate.key);
-            tell(shell, &candidate.pod, Level::Normal, "Scheduled", message);
+            // The node may have started the pod by now.
+            shell.recorder.record_at(occurrence(&candidate.pod, Level::Normal, "Scheduled", message), began);
             Fate::Bound
         }
         Err(status) => {
@@ -210,6 +212,9 @@ async fn evict(shell: &Shell, pod: &Pod) -> Result<(), Status> {
 }
 
 fn tell(shell: &Shell, pod: &Pod, level: Level, reason: &'static str, message: String) {
-    let component = SCHEDULER;
-    shell.recorder.record(Occurrence { component, about: reference(pod), level, reason, message });
+    shell.recorder.record(occurrence(pod, level, reason, message));
+}
+
+fn occurrence(pod: &Pod, level: Level, reason: &'static str, message: String) -> Occurrence {
+    Occurrence { component: SCHEDULER, about: reference(pod), level, reason, message }
 }

@@ -13,6 +13,24 @@ use crate::resource::{Declaration, NameRule, Resource};
 use crate::table::{Cell, Column, age};
 use crate::{meta, validation};
 
+/// Names the events of one recorder: the object's name and the time, as client-go does. Timestamps count by the second, so within
+/// a second only the names keep events in their order, in lists and in `kubectl describe`.
+#[derive(Debug, Default)]
+pub struct Names {
+    last: Timestamp,
+    /// Events of that same time so far: some clocks move by milliseconds.
+    ties: u32,
+}
+
+impl Names {
+    /// For something that happened `at` that time to the object of the name `about`.
+    pub fn next(&mut self, about: &str, at: Timestamp) -> String {
+        self.ties = if at == self.last { self.ties.wrapping_add(1) } else { 0 };
+        self.last = at;
+        format!("{about}.{:016x}", at.as_nanosecond().max(0) + i128::from(self.ties))
+    }
+}
+
 impl Resource for Event {
     const SELECTABLE: &'static [&'static str] = &[
         "involvedObject.kind",

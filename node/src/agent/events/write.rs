@@ -7,6 +7,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use http::{Request, StatusCode, header};
+use isopod_spec::core::event::Names;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Event, EventSource};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -55,6 +56,7 @@ struct Key {
 struct Seen {
     events: HashMap<Key, Written>,
     order: VecDeque<Key>,
+    names: Names,
 }
 
 #[derive(Clone, Debug)]
@@ -146,7 +148,7 @@ impl Seen {
             self.events.remove(&oldest);
         }
         let about = note.about.name.as_deref().unwrap_or_default();
-        let name = format!("{about}.{:016x}", rand::random::<u64>());
+        let name = self.names.next(about, note.at);
         let written = Written { name, count: 1, first: note.at };
         self.order.push_back(key.clone());
         self.events.insert(key, written.clone());
@@ -225,7 +227,7 @@ mod tests {
         let again = seen.note(&note("a"));
         assert_eq!((first.count, again.count, other.count), (1, 2, 1));
         assert_eq!(first.name, again.name);
-        assert_ne!(first.name, other.name);
+        assert!(first.name < other.name, "in their order, though the clock stands");
         assert!(first.name.starts_with("p."));
     }
 
