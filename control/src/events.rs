@@ -6,6 +6,7 @@
 mod correlate;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::future::join_all;
 use isopod_spec::resource::Resource;
@@ -23,6 +24,9 @@ use crate::objects::Objects;
 const WAITING_MAX: usize = 8192;
 /// Events written together.
 const BATCH_MAX: usize = 256;
+/// The first of them waits so long for others. They share one sync of the disk, and the write that follows from what they tell of,
+/// as the status of a pod that was scheduled, does not wait for it.
+const GATHER: Duration = Duration::from_millis(20);
 
 /// How an event is to be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -112,6 +116,11 @@ impl Writer {
     async fn write_all(&mut self) {
         let mut taken = Vec::with_capacity(BATCH_MAX);
         while self.receiver.recv_many(&mut taken, BATCH_MAX).await > 0 {
+            let room = BATCH_MAX - taken.len();
+            if room > 0 {
+                tokio::time::sleep(GATHER).await;
+                taken.extend(std::iter::from_fn(|| self.receiver.try_recv().ok()).take(room));
+            }
             // One event that is counted up several times in one batch is written once.
             let mut writes: BTreeMap<String, (Decision, Event)> = BTreeMap::new();
             for (occurrence, at) in taken.drain(..) {

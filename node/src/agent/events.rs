@@ -2,7 +2,7 @@
 //!
 //! Events are told, never waited for: [`Events`] hands them over at once, and [`EventWriter`] writes them beside the
 //! agent's real work, at a bounded rate, so that the start of ten thousand pods is not slowed by thirty thousand
-//! remarks about it. Warnings go first; when more is said than can be written, ordinary remarks are dropped. The
+//! remarks about it. Warnings are written at once; when more is said than can be written, ordinary remarks are dropped. The
 //! same event again moves the count and the time of the one before.
 
 mod write;

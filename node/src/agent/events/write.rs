@@ -1,44 +1,48 @@
 //! Writes events: new ones are created, repeated ones counted.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
+use futures::future::{join, join_all};
 use http::{Request, StatusCode, header};
 use isopod_spec::core::event::Names;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, EventSource};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::client::Body;
 use serde_json::json;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Kind, Note};
+use super::Note;
 
-/// Written at a time. Few: events must never crowd out status writes.
-const IN_FLIGHT: usize = 4;
+/// Written at a time, of each kind. Few: events must never crowd out status writes.
+const TOGETHER: usize = 16;
 /// Ordinary remarks per second, once a burst is used up.
 const RATE: f64 = 100.0;
 /// So many ordinary remarks are written as they come.
 const BURST: f64 = 1000.0;
-/// Ordinary remarks are not written earlier after what they tell of: a status is written at that time, which somebody
-/// may wait for, and it would wait for them.
-const BEHIND: SignedDuration = SignedDuration::from_millis(10);
-/// Events whose count can still be moved.
+/// The first ordinary remark waits so long for others. They share one sync of the store's disk, and the status that is written at
+/// the time they tell of does not wait for it.
+const GATHER: Duration = Duration::from_millis(20);
+/// A write that is not answered holds up those after it for so long.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Events whose count can still be moved, of each kind.
 const REMEMBERED: usize = 4096;
 
 /// The task behind [`super::Events`].
 pub struct EventWriter {
+    normal: Lane,
+    warning: Lane,
+}
+
+/// Writes the events of one [`super::Kind`], so that warnings never wait for ordinary remarks.
+struct Lane {
     client: kube::Client,
     node_name: String,
-    normal: mpsc::Receiver<Note>,
-    warning: mpsc::Receiver<Note>,
+    notes: mpsc::Receiver<Note>,
     seen: Seen,
-    allowance: Allowance,
 }
 
 /// What makes two remarks the same event.
@@ -46,7 +50,6 @@ pub struct EventWriter {
 struct Key {
     uid: String,
     field_path: String,
-    kind: Kind,
     reason: &'static str,
     message: String,
 }
@@ -78,54 +81,62 @@ impl EventWriter {
         normal: mpsc::Receiver<Note>,
         warning: mpsc::Receiver<Note>,
     ) -> Self {
-        let allowance = Allowance { left: BURST, at: Instant::now() };
-        Self { client, node_name: node_name.to_owned(), normal, warning, seen: Seen::default(), allowance }
+        let lane =
+            |client, notes| Lane { client, node_name: node_name.to_owned(), notes, seen: Seen::default() };
+        Self { normal: lane(client.clone(), normal), warning: lane(client, warning) }
     }
 
     /// Runs until `shutdown`; what was not written by then is dropped.
-    pub async fn run(mut self, shutdown: CancellationToken) {
-        let mut in_flight = FuturesUnordered::new();
-        loop {
-            let room = in_flight.len() < IN_FLIGHT;
-            let pause = self.allowance.pause();
-            // Receiving is cancel-safe, and what is in flight stays in the set.
-            tokio::select! {
-                biased;
-                () = shutdown.cancelled() => return,
-                Some(()) = in_flight.next() => {}
-                Some(note) = self.warning.recv(), if room => in_flight.push(self.write(note)),
-                Some(note) = async { tokio::time::sleep(pause).await; self.normal.recv().await }, if room => {
-                    self.allowance.left -= 1.0;
-                    in_flight.push(self.write(note));
-                }
-                else => return,
-            }
+    pub async fn run(self, shutdown: CancellationToken) {
+        shutdown.run_until_cancelled(join(self.warning.at_once(), self.normal.at_a_rate())).await;
+    }
+}
+
+impl Lane {
+    async fn at_once(mut self) {
+        while let Some(first) = self.notes.recv().await {
+            self.write(first).await;
         }
     }
 
-    fn write(&mut self, note: Note) -> BoxFuture<'static, ()> {
-        let written = self.seen.note(&note);
-        let namespace = note.about.namespace.clone().unwrap_or_else(|| "default".to_owned());
-        let event = event(&note, &written, &namespace, &self.node_name);
-        let client = self.client.clone();
-        let early = BEHIND - Timestamp::now().duration_since(note.at);
-        let early = Duration::try_from(early).ok().filter(|_| note.kind == Kind::Normal);
-        Box::pin(async move {
-            tokio::time::sleep(early.unwrap_or_default()).await;
-            if let Err(error) = send(&client, &namespace, &written, event).await {
-                tracing::debug!(%error, reason = note.reason, "event not written");
+    async fn at_a_rate(mut self) {
+        let mut allowance = Allowance { left: BURST, at: Instant::now() };
+        while let Some(first) = self.notes.recv().await {
+            let gather = if self.notes.len() < TOGETHER { GATHER } else { Duration::ZERO };
+            tokio::time::sleep(gather.max(allowance.pause())).await;
+            allowance.left -= self.write(first).await as f64;
+        }
+    }
+
+    /// Writes `first` together with some of those that wait. Returns how many events these were.
+    async fn write(&mut self, first: Note) -> usize {
+        let waiting = std::iter::from_fn(|| self.notes.try_recv().ok());
+        // One that is counted up several times is written once.
+        let mut events = BTreeMap::new();
+        for note in std::iter::once(first).chain(waiting).take(TOGETHER) {
+            let written = self.seen.note(&note);
+            events.insert(written.name.clone(), (note, written));
+        }
+        let (client, node_name) = (&self.client, &self.node_name);
+        let writes = events.into_values().map(|(note, written)| async move {
+            let namespace = note.about.namespace.as_deref().unwrap_or("default");
+            let event = event(&note, &written, namespace, node_name);
+            let sent = timeout(PATIENCE, send(client, namespace, &written, event)).await;
+            if !matches!(sent, Ok(Ok(()))) {
+                tracing::debug!(?sent, reason = note.reason, "event not written");
             }
-        })
+        });
+        join_all(writes).await.len()
     }
 }
 
 impl Allowance {
-    /// How long to wait before the next ordinary remark.
+    /// How long to wait until what was written is paid for.
     fn pause(&mut self) -> Duration {
         let now = Instant::now();
         self.left = (self.left + now.duration_since(self.at).as_secs_f64() * RATE).min(BURST);
         self.at = now;
-        if self.left >= 1.0 { Duration::ZERO } else { Duration::from_secs_f64((1.0 - self.left) / RATE) }
+        Duration::try_from_secs_f64(-self.left / RATE).unwrap_or_default()
     }
 }
 
@@ -134,7 +145,6 @@ impl Seen {
         let key = Key {
             uid: note.about.uid.clone().unwrap_or_default(),
             field_path: note.about.field_path.clone().unwrap_or_default(),
-            kind: note.kind,
             reason: note.reason,
             message: note.message.clone(),
         };
@@ -211,6 +221,7 @@ async fn ask(
 mod tests {
     use k8s_openapi::api::core::v1::ObjectReference;
 
+    use super::super::Kind;
     use super::*;
 
     fn note(message: &str) -> Note {
