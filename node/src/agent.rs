@@ -12,6 +12,7 @@ mod api;
 mod apply;
 mod ask;
 pub mod backoff;
+mod bound;
 mod clear;
 mod clock;
 mod entry;
@@ -38,13 +39,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::Api;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, Event, watcher};
+use k8s_openapi::api::core::v1::Node;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -56,6 +53,7 @@ pub(crate) use self::ask::Known;
 #[cfg(test)]
 pub(crate) use self::ask::Question;
 pub use self::ask::{Ask, Asked, questions};
+use self::bound::Changes;
 use self::clock::Clock;
 use self::entry::Uid;
 use self::leave::{Leave, Leaving};
@@ -185,7 +183,7 @@ impl Agent {
             () = shutdown.cancelled() => return,
         }
         self.mind_volumes();
-        let mut changes = self.changes();
+        let mut changes = bound::changes(self.client.clone(), &self.node_name);
         while self.wait(&mut changes, &leave, &shutdown).await.is_some() {
             self.take_what_is_ready(&mut changes);
             self.settle();
@@ -213,16 +211,10 @@ impl Agent {
         self.tasks.spawn(async move { Outcome::Outgrown(volumes.outgrown().await) });
     }
 
-    fn changes(&self) -> BoxStream<'static, Result<Event<Pod>, watcher::Error>> {
-        let api: Api<Pod> = Api::all(self.client.clone());
-        let config = watcher::Config::default().fields(&format!("spec.nodeName={}", self.node_name));
-        watcher(api, config).default_backoff().boxed()
-    }
-
     /// Waits for the next thing to happen; `None` to end.
     async fn wait(
         &mut self,
-        changes: &mut BoxStream<'static, Result<Event<Pod>, watcher::Error>>,
+        changes: &mut Changes,
         leave: &CancellationToken,
         shutdown: &CancellationToken,
     ) -> Option<()> {
@@ -246,7 +238,7 @@ impl Agent {
         Some(())
     }
 
-    fn take_what_is_ready(&mut self, changes: &mut BoxStream<'static, Result<Event<Pod>, watcher::Error>>) {
+    fn take_what_is_ready(&mut self, changes: &mut Changes) {
         for _ in 0..TOGETHER {
             if let Some(outcome) = self.tasks.try_join_next() {
                 self.finished(outcome);

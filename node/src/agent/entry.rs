@@ -226,7 +226,6 @@ fn version(pod: &Pod) -> u64 {
 
 /// Without what only others need: ten thousand pods are kept here.
 fn trimmed(mut pod: Pod) -> Pod {
-    pod.metadata.managed_fields = None;
     pod.status = None;
     if let Some(annotations) = &mut pod.metadata.annotations {
         // kubectl's copy of the whole object.

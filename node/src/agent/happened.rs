@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use kube::runtime::watcher::{self, Event};
+use kube::runtime::watcher::Event;
 use tokio::sync::watch;
 use tokio::task::JoinError;
 
 use super::api::WriteError;
+use super::bound::{Bound, Change};
 use super::entry::{Entry, Removing, Uid, Write, Writing};
 use super::events::{Events, Kind};
 use super::last_words::LastWords;
@@ -62,20 +63,20 @@ fn begin_run(
 
 impl Agent {
     /// The API changed a pod, or lists all of them.
-    pub(super) fn changed(&mut self, change: Result<Event<Pod>, watcher::Error>) {
+    pub(super) fn changed(&mut self, change: Change) {
         match change {
             Ok(Event::Init) => self.listing = Some(HashSet::new()),
-            Ok(Event::InitApply(pod)) => {
-                let uid = self.observe(pod);
+            Ok(Event::InitApply(Bound(pod))) => {
+                let uid = self.observe(*pod);
                 if let (Some(listing), Some(uid)) = (&mut self.listing, uid) {
                     listing.insert(uid);
                 }
             }
             Ok(Event::InitDone) => self.all_listed(),
-            Ok(Event::Apply(pod)) => {
-                self.observe(pod);
+            Ok(Event::Apply(Bound(pod))) => {
+                self.observe(*pod);
             }
-            Ok(Event::Delete(pod)) => {
+            Ok(Event::Delete(Bound(pod))) => {
                 if let Some(uid) = pod.metadata.uid {
                     self.gone(&Uid::from(uid));
                 }

@@ -1,0 +1,98 @@
+//! Follows the pods that are bound to this node. Who owns which of their fields is passed over unread: the agent has no use for
+//! it, and it is a tree of as many objects as the pod has fields.
+
+use std::borrow::Cow;
+
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::runtime::WatchStreamExt as _;
+use kube::runtime::watcher::{self, Event, watcher};
+use kube::{Api, Resource};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+/// What the API says of a pod, or why it says nothing for now.
+pub(super) type Change = Result<Event<Bound>, watcher::Error>;
+
+/// First all pods, then each change. It does not end.
+pub(super) type Changes = BoxStream<'static, Change>;
+
+/// Of the pods of the node `node_name`.
+pub(super) fn changes(client: kube::Client, node_name: &str) -> Changes {
+    let config = watcher::Config::default().fields(&format!("spec.nodeName={node_name}"));
+    watcher(Api::all(client), config).default_backoff().boxed()
+}
+
+/// A pod without `managedFields`. Boxed, since it takes kilobytes and is moved through a row of streams.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(from = "Fields")]
+pub(super) struct Bound(pub Box<Pod>);
+
+#[derive(Deserialize)]
+struct Fields {
+    metadata: Metadata,
+    spec: Option<PodSpec>,
+    status: Option<PodStatus>,
+}
+
+#[derive(Deserialize)]
+struct Metadata {
+    #[serde(default, rename = "managedFields")]
+    _unread: IgnoredAny,
+    #[serde(flatten)]
+    rest: ObjectMeta,
+}
+
+impl From<Fields> for Bound {
+    fn from(Fields { metadata, spec, status }: Fields) -> Self {
+        Self(Box::new(Pod { metadata: metadata.rest, spec, status }))
+    }
+}
+
+impl Resource for Bound {
+    type DynamicType = ();
+    type Scope = NamespaceResourceScope;
+
+    fn kind(of: &()) -> Cow<'_, str> {
+        Pod::kind(of)
+    }
+
+    fn group(of: &()) -> Cow<'_, str> {
+        Pod::group(of)
+    }
+
+    fn version(of: &()) -> Cow<'_, str> {
+        Pod::version(of)
+    }
+
+    fn plural(of: &()) -> Cow<'_, str> {
+        Pod::plural(of)
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        &self.0.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.0.metadata
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_is_read_but_who_owns_what() {
+        let json = r#"{"apiVersion": "v1", "kind": "Pod", "spec": {"containers": [{"name": "c"}]}, "status": {"phase": "Running"},
+            "metadata": {"name": "p", "managedFields": [{"manager": "m", "fieldsV1": {"f:spec": {}}}], "generation": 2,
+                "labels": {"a": "\"b"}, "creationTimestamp": null, "deletionTimestamp": "2026-01-01T00:00:00Z", "newer": 1,
+                "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "u", "controller": true}]}}"#;
+        let mut whole: Pod = serde_json::from_str(json).unwrap();
+        assert!(whole.metadata.managed_fields.take().is_some());
+        assert_eq!(*serde_json::from_str::<Bound>(json).unwrap().0, whole);
+    }
+}
