@@ -27,6 +27,8 @@ pub(super) struct Made {
     /// The volume's name in its pod.
     name: String,
     pod: Mutex<Seen>,
+    /// What it is made of.
+    objects: Box<[Object]>,
     address: IpAddr,
     plugin: Plugin,
     /// Whether a container has it.
@@ -92,10 +94,13 @@ fn told(pod: &Pod) -> u64 {
 
 impl Made {
     pub(super) fn new(folder: PathBuf, volume: &Volume, pod: &Pod, address: IpAddr) -> Self {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let objects = content::references(volume).into_iter().map(|object| (namespace.to_owned(), object));
         Self {
             folder,
             name: volume.name.clone(),
             pod: Mutex::new(Seen::new(pod, &volume.name)),
+            objects: objects.collect(),
             address,
             plugin: Plugin::of(volume),
             is_ready: AtomicBool::new(false),
@@ -167,13 +172,6 @@ impl Made {
     pub(super) fn has_files(&self) -> bool {
         swap::current(&self.folder).exists()
     }
-
-    fn objects(&self) -> impl Iterator<Item = Object> + use<> {
-        let pod = self.pod();
-        let references = declared(&pod, &self.name).map(content::references).unwrap_or_default();
-        let namespace = pod.metadata.namespace.clone().unwrap_or_default();
-        references.into_iter().map(move |object| (namespace.clone(), object))
-    }
 }
 
 /// The pod's volume of this name.
@@ -208,7 +206,6 @@ struct Known {
 impl Table {
     /// Takes up a volume, before it is made: from now on no change of its objects is missed.
     pub(super) fn enter(&self, uid: &str, made: Made) -> Arc<Made> {
-        let objects = made.objects();
         let mut known = lock(&self.known);
         let volumes = known.pods.entry(uid.to_owned()).or_default();
         if let Some(earlier) = volumes.get(&made.folder) {
@@ -217,8 +214,8 @@ impl Table {
         }
         let made = Arc::new(made);
         volumes.insert(made.folder.clone(), made.clone());
-        for object in objects {
-            known.users.entry(object).or_default().insert(made.folder.clone(), made.clone());
+        for object in &made.objects {
+            known.users.entry(object.clone()).or_default().insert(made.folder.clone(), made.clone());
         }
         self.used.send_replace(true);
         made
@@ -245,11 +242,11 @@ impl Table {
             let volumes = known.pods.remove(uid).unwrap_or_default();
             for made in volumes.values() {
                 known.due.remove(&made.folder);
-                for object in made.objects() {
-                    let Some(users) = known.users.get_mut(&object) else { continue };
+                for object in &made.objects {
+                    let Some(users) = known.users.get_mut(object) else { continue };
                     users.remove(&made.folder);
                     if users.is_empty() {
-                        known.users.remove(&object);
+                        known.users.remove(object);
                     }
                 }
             }
