@@ -10,27 +10,27 @@ pub fn patch(old: &PodStatus, new: &PodStatus, uid: &str) -> Option<Vec<u8>> {
     if old == new {
         return None;
     }
-    let (old, new) = (object(old), object(new));
-    let mut changes = Map::new();
-    for (field, value) in &new {
-        if old.get(field) == Some(value) {
-            continue;
+    let (mut old, mut changes) = (object(old), object(new));
+    changes.retain(|field, value| {
+        let before = old.remove(field);
+        if before.as_ref() == Some(value) {
+            return false;
         }
-        let change = match field.as_str() {
-            "conditions" => Value::Array(by_type(old.get(field), value)),
+        match (field.as_str(), value, before) {
+            ("conditions", Value::Array(new), Some(Value::Array(old))) => keep_changed(new, &old),
             // Merged by address: without this the old one would stay.
-            "podIPs" | "hostIPs" if old.contains_key(field) => replacing(value),
-            _ => value.clone(),
-        };
-        changes.insert(field.clone(), change);
-    }
-    for field in old.keys().filter(|field| !new.contains_key(*field)) {
-        changes.insert(field.clone(), Value::Null);
-    }
+            ("podIPs" | "hostIPs", Value::Array(new), Some(_)) => new.insert(0, json!({"$patch": "replace"})),
+            _ => {}
+        }
+        true
+    });
+    changes.extend(old.into_iter().map(|(lost, _)| (lost, Value::Null)));
     if changes.is_empty() {
         return None;
     }
-    Some(json!({"metadata": {"uid": uid}, "status": changes}).to_string().into_bytes())
+    let mut patch = json!({"metadata": {"uid": uid}});
+    patch["status"] = Value::Object(changes);
+    Some(serde_json::to_vec(&patch).expect("a value is JSON"))
 }
 
 fn object(status: &PodStatus) -> Map<String, Value> {
@@ -40,25 +40,15 @@ fn object(status: &PodStatus) -> Map<String, Value> {
     }
 }
 
-fn replacing(list: &Value) -> Value {
-    let marker = json!({"$patch": "replace"});
-    std::iter::once(&marker).chain(list.as_array().into_iter().flatten()).cloned().collect()
-}
-
-/// The conditions that changed, each with `null` for the fields it lost: conditions are merged by their type.
-fn by_type(old: Option<&Value>, new: &Value) -> Vec<Value> {
-    let old = old.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    let changed = new.as_array().into_iter().flatten().filter(|condition| !old.contains(condition));
-    changed
-        .map(|condition| {
-            let mut condition = condition.clone();
-            let before = old.iter().find(|before| before["type"] == condition["type"]);
-            for field in before.and_then(Value::as_object).into_iter().flat_map(Map::keys) {
-                if condition.get(field).is_none() {
-                    condition[field] = Value::Null;
-                }
+/// Leaves the conditions that changed, each with `null` for the fields it lost: conditions are merged by their type.
+fn keep_changed(conditions: &mut Vec<Value>, old: &[Value]) {
+    conditions.retain(|condition| !old.contains(condition));
+    for condition in conditions {
+        let before = old.iter().find(|before| before["type"] == condition["type"]);
+        for field in before.and_then(Value::as_object).into_iter().flat_map(Map::keys) {
+            if condition.get(field).is_none() {
+                condition[field] = Value::Null;
             }
-            condition
-        })
-        .collect()
+        }
+    }
 }
