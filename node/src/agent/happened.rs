@@ -244,7 +244,7 @@ impl Agent {
         let mut prober = Prober::new(&declared, target.clone(), results);
         let before_stop = hooks::has_before_stop(&declared).then(|| Box::new(declared.clone().into_owned()));
         let told = Declared::of(&declared, container.id());
-        let last_words = LastWords::new(&self.starter.volumes, &entry.state.pod, &declared);
+        let last_words = LastWords::new(&self.starter.volumes, &entry.state.pod, &declared, &container);
         let about = Some((declared.name.as_str(), entry.state.container(slot).role));
         let about = Box::new(Events::about(&entry.state.pod, about));
         drop(declared);

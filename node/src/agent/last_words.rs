@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::{Container as Declared, Pod};
 
 use super::pod::Termination;
 use super::start::pod_ref;
+use super::workload::Workload;
 use crate::logs::{Logs, PodRef};
 use crate::volumes::{MessageFile, Volumes};
 
@@ -20,18 +21,23 @@ pub(super) struct LastWords {
 }
 
 impl LastWords {
-    pub(super) fn new(volumes: &Volumes, pod: &Pod, declared: &Declared) -> Box<Self> {
+    pub(super) fn new(volumes: &Volumes, pod: &Pod, declared: &Declared, container: &Workload) -> Box<Self> {
         let from_log = declared.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
         let log = from_log.then(|| (pod_ref(pod), declared.name.clone()));
-        Box::new(Self { file: volumes.message_file(pod, declared), log })
+        // A service is given no folder for it.
+        let has_place = !container.is_service() || Volumes::mounts_message(declared);
+        Box::new(Self { file: has_place.then(|| volumes.message_file(pod, declared)).flatten(), log })
     }
 
     /// The end with a message for it: what the container left to say, or if the pod wants that the end of its log,
     /// or else what the runtime says.
     pub(super) async fn tell(self: Box<Self>, logs: &Logs, mut end: Termination) -> Termination {
         let Self { file, log } = *self;
-        let left = tokio::task::spawn_blocking(move || file.and_then(|file| file.read())).await;
-        if let Some(left) = left.ok().flatten().filter(|left| !left.is_empty()) {
+        let left = match file {
+            Some(file) => tokio::task::spawn_blocking(move || file.read()).await.ok().flatten(),
+            None => None,
+        };
+        if let Some(left) = left.filter(|left| !left.is_empty()) {
             end.message = left;
         } else if let Some((pod, container)) = log
             && end.exit_code != 0

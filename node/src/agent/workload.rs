@@ -43,6 +43,11 @@ impl Workload {
         }
     }
 
+    /// Whether it is a component that is handed requests.
+    pub(super) fn is_service(&self) -> bool {
+        matches!(self, Self::Wasm(container) if container.handler().is_some())
+    }
+
     /// Whether it is a command of this process that listens by a socket of its own.
     pub(super) fn listens(&self) -> bool {
         matches!(self, Self::Wasm(container) if container.listens())

@@ -44,6 +44,11 @@ impl Volumes {
         }))
     }
 
+    /// Whether a volume lies where the container may leave a message.
+    pub fn mounts_message(container: &Container) -> bool {
+        place(container).is_some_and(|(_, path)| mounted(container, path).is_some())
+    }
+
     /// Where the container may leave a message; `None` if this node has no such place.
     pub fn message_file(&self, pod: &Pod, container: &Container) -> Option<MessageFile> {
         let (parent, path) = place(container)?;
