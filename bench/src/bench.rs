@@ -69,14 +69,17 @@ impl Ticks {
 
     /// A line on what the host took meanwhile, if anything: with 1 % and more a p99 may be the host's.
     pub(crate) fn stolen_since(&self) -> String {
+        let line = |percent| {
+            format!("\nthe machine's host took {} % of the processors' time (steal)\n", number(percent))
+        };
+        self.percent_stolen_since().map(line).unwrap_or_default()
+    }
+
+    /// What the host took meanwhile of all processors' time, if anything.
+    pub(crate) fn percent_stolen_since(&self) -> Option<f64> {
         let now = Ticks::now();
-        match now.stolen.saturating_sub(self.stolen) {
-            0 => String::new(),
-            stolen => {
-                let percent = 100.0 * stolen as f64 / now.all.saturating_sub(self.all) as f64;
-                format!("\nthe machine's host took {} % of the processors' time (steal)\n", number(percent))
-            }
-        }
+        let stolen = now.stolen.saturating_sub(self.stolen);
+        (stolen > 0).then(|| 100.0 * stolen as f64 / now.all.saturating_sub(self.all) as f64)
     }
 }
 

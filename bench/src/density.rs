@@ -70,7 +70,7 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
         Figure::new(what("resident memory when they are ready"), busy, Unit::Mebibytes),
         Figure::new(what("resident memory"), full, Unit::Mebibytes),
         Figure::new(what("resident memory of each"), each, Unit::Kibibytes).goal(48.0),
-        Figure::new(what("of one core"), 100.0 * cpu, Unit::PercentOfCore).goal(2.0),
+        Figure::new(what("of one core"), 100.0 * cpu, Unit::Percent).goal(2.0),
         Figure::new("first request to a pod, p50", first * 1000.0, Unit::Microseconds),
         Figure::new("first request, more than the second", (first - again) * 1000.0, Unit::Microseconds)
             .goal(200.0),

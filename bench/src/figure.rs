@@ -11,7 +11,7 @@ pub(crate) enum Unit {
     Seconds,
     Kibibytes,
     Mebibytes,
-    PercentOfCore,
+    Percent,
     /// A plain number of things.
     Pieces,
 }
@@ -25,7 +25,7 @@ impl Unit {
             Unit::Seconds => " s",
             Unit::Kibibytes => " KiB",
             Unit::Mebibytes => " MiB",
-            Unit::PercentOfCore => " %",
+            Unit::Percent => " %",
             Unit::Pieces => "",
         }
     }

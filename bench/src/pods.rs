@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval_at, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::bench::Bench;
+use crate::bench::{Bench, Ticks};
 use crate::connection::{Connection, delete, post};
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit};
@@ -54,6 +54,33 @@ enum Then {
     Stays,
 }
 
+/// Where the processors' time goes at one rate. The mean of a whole run would hide what the host of a virtual machine takes: most
+/// while processors idle in between, for it wakes them late.
+struct Costs<'a> {
+    server: &'a Server,
+    spent: Duration,
+    ticks: Ticks,
+}
+
+impl<'a> Costs<'a> {
+    fn from_now(server: &'a Server) -> anyhow::Result<Self> {
+        Ok(Self { server, spent: server.cpu_time()?, ticks: Ticks::now() })
+    }
+
+    fn of(self, rate: &Rate) -> anyhow::Result<[Figure; 2]> {
+        let each = self.server.cpu_time()?.saturating_sub(self.spent) / rate.count;
+        let stolen = self.ticks.percent_stolen_since().unwrap_or_default();
+        Ok([
+            Figure::new(
+                "  processor time of a pod's whole life",
+                each.as_secs_f64() * 1000.0,
+                Unit::Milliseconds,
+            ),
+            Figure::new("  taken by the machine's host meanwhile", stolen, Unit::Percent),
+        ])
+    }
+}
+
 /// Measures pods that come and go, and pods that stay.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let mut figures = churn(bench).await?;
@@ -89,14 +116,18 @@ async fn churn(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     }
     let mut figures = latencies("one after the other", one_by_one, None);
     for rate in &RATES {
+        let costs = Costs::from_now(&server)?;
         let (durations, kept_up) = paced(&endpoint, &mut readies, rate, Then::Deleted).await?;
         let how = format!("{} a second", rate.per_second);
         figures.extend(latencies(&how, durations, rate.goals));
         figures.push(Figure::new(format!("pods ready, asked for {how}"), kept_up, Unit::PerSecond));
+        figures.extend(costs.of(rate)?);
     }
+    let costs = Costs::from_now(&server)?;
     let (_, most) = paced(&endpoint, &mut readies, &SATURATION, Then::Deleted).await?;
     figures
         .push(Figure::new("pods created, ready and deleted, at most", most, Unit::PerSecond).goal(1_000.0));
+    figures.extend(costs.of(&SATURATION)?);
     server.stop().await?;
     Ok(figures)
 }

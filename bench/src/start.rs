@@ -59,7 +59,7 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
         Figure::new("dev, idle, resident memory", memory, Unit::Mebibytes)
             .beside(reference::KUBERNETES, reference::IDLE_MIB)
             .goal(80.0),
-        Figure::new("dev, idle, of one core", cpu, Unit::PercentOfCore).goal(1.0),
+        Figure::new("dev, idle, of one core", cpu, Unit::Percent).goal(1.0),
     ])
 }
 
