@@ -78,6 +78,16 @@ pub(crate) struct Args {
     /// How often each attack comes, after a calm time as long
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
     turns: u8,
+    /// Look at a pod that computes for milliseconds at each request, not at one that answers at once
+    #[arg(long)]
+    computing: bool,
+}
+
+/// The pod that is looked at.
+#[derive(Clone)]
+struct Asked {
+    handler: Arc<dyn HttpHandler>,
+    path: &'static str,
 }
 
 /// What the neighbour does.
@@ -111,11 +121,7 @@ impl Attack {
     }
 
     /// The waiting times beside it, and how long it took to stop the attacker in the middle of it.
-    async fn run(
-        &self,
-        hostile: &Container,
-        asked: &Arc<dyn HttpHandler>,
-    ) -> anyhow::Result<(Latencies, Duration)> {
+    async fn run(&self, hostile: &Container, asked: &Asked) -> anyhow::Result<(Latencies, Duration)> {
         let (mut attackers, is_over) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
         for _ in 0..self.at_a_time {
             let (handler, path, is_over) = (handler(hostile)?, self.path, is_over.clone());
@@ -139,7 +145,10 @@ impl Attack {
 }
 
 /// Measures both pods in this process.
-pub(crate) async fn run(bench: &Bench, Args { words, turns }: &Args) -> anyhow::Result<Vec<Figure>> {
+pub(crate) async fn run(
+    bench: &Bench,
+    Args { words, turns, computing }: &Args,
+) -> anyhow::Result<Vec<Figure>> {
     let is_chosen =
         |attack: &&Attack| words.is_empty() || words.iter().any(|word| attack.name.contains(word));
     let attacks: Vec<_> = ATTACKS.iter().filter(is_chosen).collect();
@@ -147,16 +156,18 @@ pub(crate) async fn run(bench: &Bench, Args { words, turns }: &Args) -> anyhow::
     ensure!(!attacks.is_empty(), "no attack has one of {words:?} in its name; there are: {}", names());
     let folder = process::folder(&bench.dir)?;
     let runtime = Runtime::new(Config::new(folder.path().join("code")))?;
-    let hello = async |name| {
+    let peaceful = async |name, component: &'static [u8]| {
         let logs = folder.path().join(name);
-        start(&runtime, workload::COMPONENT, &logs, Neighbour::nobody(), |_| ()).await
+        start(&runtime, component, &logs, Neighbour::nobody(), |_| ()).await
     };
-    let (quiet, other) = (hello("quiet").await?, hello("other").await?);
-    let (asked, other) = (handler(&quiet)?, handler(&other)?);
+    let (name, component, path) =
+        if *computing { ("computing", HOSTILE, "/canary") } else { ("hello", workload::COMPONENT, "/bench") };
+    let (quiet, other) = (peaceful("quiet", component).await?, peaceful("other", workload::COMPONENT).await?);
+    let (asked, other) = (Asked { handler: handler(&quiet)?, path }, handler(&other)?);
     let mut figures = Vec::new();
     let [mut usual_stop, mut slowest_stop, mut longest_wait] = [(Duration::ZERO, ""); 3];
     for attack @ Attack { name: what, .. } in attacks {
-        let target = if attack.calls_the_quiet_pod { &asked } else { &other };
+        let target = if attack.calls_the_quiet_pod { &asked.handler } else { &other };
         let component = attack.wat.map(wat::parse_str).transpose()?.map_or(HOSTILE.into(), Bytes::from);
         let change = |spec: &mut ContainerSpec| {
             (spec.instances, spec.cpu_limit_millis) = (attack.instances, attack.cpu_limit_millis);
@@ -177,7 +188,7 @@ pub(crate) async fn run(bench: &Bench, Args { words, turns }: &Args) -> anyhow::
         }
         stops.sort_unstable();
         usual_stop = usual_stop.max((stops[stops.len() / 2], what));
-        figures.extend(compared(what, &Latencies::new(attacked), &Latencies::new(calm)));
+        figures.extend(compared(name, what, &Latencies::new(attacked), &Latencies::new(calm)));
     }
     let worst = |name: &str, (time, what): (Duration, &str)| {
         Figure::new(format!("{name}: {what}"), time.as_secs_f64() * 1000.0, Unit::Milliseconds)
@@ -189,8 +200,8 @@ pub(crate) async fn run(bench: &Bench, Args { words, turns }: &Args) -> anyhow::
 }
 
 /// The rows of one attack, from the p99 of each turn.
-fn compared(what: &str, attacked: &Latencies, calm: &Latencies) -> [Figure; 2] {
-    let quietest = Figure::new(format!("hello beside {what}, p99"), attacked.min_ms(), Unit::Milliseconds);
+fn compared(who: &str, what: &str, attacked: &Latencies, calm: &Latencies) -> [Figure; 2] {
+    let quietest = Figure::new(format!("{who} beside {what}, p99"), attacked.min_ms(), Unit::Milliseconds);
     let median = Figure::new("  the median turn, not the quietest", attacked.p50_ms(), Unit::Milliseconds);
     [quietest.beside("calm", calm.min_ms()).goal(LOSS * calm.min_ms()), median.beside("calm", calm.p50_ms())]
 }
@@ -198,14 +209,14 @@ fn compared(what: &str, attacked: &Latencies, calm: &Latencies) -> [Figure; 2] {
 /// How long callers wait who come one after the other. They come from outside, as from a socket, so that the time counts
 /// in which no thread looks at them.
 #[allow(clippy::disallowed_methods, reason = "it sleeps on a thread of its own, which serves nobody")]
-async fn wait_times(asked: &Arc<dyn HttpHandler>) -> anyhow::Result<Latencies> {
+async fn wait_times(asked: &Asked) -> anyhow::Result<Latencies> {
     let (asked, handle) = (asked.clone(), Handle::current());
     let measured = tokio::task::spawn_blocking(move || {
         let (begin, mut times) = (Instant::now(), Vec::new());
         while begin.elapsed() < TIME {
-            let (handler, start) = (asked.clone(), Instant::now());
+            let (Asked { handler, path }, start) = (asked.clone(), Instant::now());
             let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-            handle.spawn(async move { sender.send(ask(&*handler, "/bench").await) });
+            handle.spawn(async move { sender.send(ask(&*handler, path).await) });
             receiver.recv()??;
             times.push(start.elapsed());
             std::thread::sleep(PAUSE);
