@@ -67,6 +67,8 @@ struct Written {
     name: String,
     count: i32,
     first: Timestamp,
+    /// Whether the API has not been told of it yet.
+    is_new: bool,
 }
 
 struct Allowance {
@@ -112,9 +114,10 @@ impl Lane {
     async fn write(&mut self, first: Note) -> usize {
         let waiting = std::iter::from_fn(|| self.notes.try_recv().ok());
         // One that is counted up several times is written once.
-        let mut events = BTreeMap::new();
+        let mut events: BTreeMap<_, (Note, Written)> = BTreeMap::new();
         for note in std::iter::once(first).chain(waiting).take(TOGETHER) {
-            let written = self.seen.note(&note);
+            let mut written = self.seen.note(&note);
+            written.is_new |= events.get(&written.name).is_some_and(|(_, earlier)| earlier.is_new);
             events.insert(written.name.clone(), (note, written));
         }
         let (client, node_name) = (&self.client, &self.node_name);
@@ -150,7 +153,7 @@ impl Seen {
         };
         if let Some(written) = self.events.get_mut(&key) {
             written.count += 1;
-            return written.clone();
+            return Written { is_new: false, ..written.clone() };
         }
         if self.order.len() >= REMEMBERED
             && let Some(oldest) = self.order.pop_front()
@@ -159,7 +162,7 @@ impl Seen {
         }
         let about = note.about.name.as_deref().unwrap_or_default();
         let name = self.names.next(about, note.at);
-        let written = Written { name, count: 1, first: note.at };
+        let written = Written { name, count: 1, first: note.at, is_new: true };
         self.order.push_back(key.clone());
         self.events.insert(key, written.clone());
         written
@@ -195,7 +198,7 @@ async fn send(
     event: Event,
 ) -> Result<(), kube::Error> {
     let collection = format!("/api/v1/namespaces/{namespace}/events");
-    if written.count > 1 {
+    if !written.is_new {
         let patch = json!({"count": event.count, "lastTimestamp": event.last_timestamp});
         let path = format!("{collection}/{}", written.name);
         let request = Request::patch(path).header(header::CONTENT_TYPE, "application/merge-patch+json");
