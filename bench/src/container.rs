@@ -82,6 +82,7 @@ pub(crate) async fn start(
         artifact,
         args: vec![],
         env: vec![],
+        shared_env: vec![],
         mounts: vec![],
         memory_limit_bytes: Some(64 << 20),
         cpu_limit_millis: None,

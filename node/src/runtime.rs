@@ -80,7 +80,7 @@ pub use self::console::{Console, Standard, Stdin};
 pub use self::container::{Container, ContainerSpec, Reason, State};
 pub use self::failure::first_lines;
 pub use self::filling::Filling;
-pub use self::guest::{Access, Mount};
+pub use self::guest::{Access, Mount, Variable};
 pub use self::meter::{Latencies, Meter};
 pub use self::traps::Traps;
 
@@ -242,7 +242,7 @@ impl Runtime {
         let grants = Arc::new(Grants {
             pod: spec.pod,
             args,
-            env: spec.env.into(),
+            env: spec.env.into_iter().map(Arc::new).chain(spec.shared_env).collect(),
             mounts,
             memory_limit_bytes: spec.memory_limit_bytes,
             logs: spec.logs,

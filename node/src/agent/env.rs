@@ -34,7 +34,7 @@ pub struct Inputs<'a> {
     pub host: &'a Host,
     /// The objects that [`references`] names, as far as they exist.
     pub objects: &'a Objects,
-    /// Variables of Services, from [`links`].
+    /// Variables of Services, as far as they are [`mentioned`] or the image has them too.
     pub links: BTreeMap<String, String>,
     /// The image's own variables.
     pub image: &'a [(String, String)],
@@ -128,6 +128,15 @@ pub fn references(container: &Container) -> Vec<Reference> {
     found.sort();
     found.dedup();
     found
+}
+
+/// The names that may be asked for as `$(NAME)`: in variables, the command line and `subPathExpr`.
+pub fn mentioned(container: &Container) -> impl Iterator<Item = &str> {
+    let values = container.env.iter().flatten().filter_map(|variable| variable.value.as_ref());
+    let words = container.command.iter().chain(&container.args).flatten();
+    let paths = container.volume_mounts.iter().flatten().filter_map(|mount| mount.sub_path_expr.as_ref());
+    let opened = values.chain(words).chain(paths).flat_map(|text| text.split("$(").skip(1));
+    opened.filter_map(|rest| Some(rest.split_once(')')?.0))
 }
 
 /// The environment of a container, by name.

@@ -4,6 +4,7 @@
 mod component;
 mod docker;
 mod ports;
+mod prepare;
 mod resources;
 
 use std::net::IpAddr;
@@ -18,12 +19,12 @@ use self::component::Preparing;
 use self::docker::Source;
 pub use self::ports::ports;
 use self::resources::{cpu_limit, cpu_request, memory_limit};
-use super::env::{self, Host, Inputs, Objects};
+use super::env::Host;
 use super::events::{Events, Kind};
 use super::hooks;
 use super::once::Mark;
-use super::pod::{Beside, Role, Slot, WaitingReason, spec};
-use super::services::{Scope, Services};
+use super::pod::{Beside, Role, Slot, WaitingReason};
+use super::services::Services;
 use super::sources::Sources;
 use super::supervise::Order;
 use super::workload::Workload;
@@ -128,15 +129,6 @@ pub struct Started {
     pub registrations: Vec<Registration>,
     /// And so do these.
     pub open_ports: Vec<OpenPort>,
-}
-
-/// What both runtimes have to know of a container.
-struct Prepared {
-    program: String,
-    args: Vec<String>,
-    env: Vec<(String, String)>,
-    mounts: Vec<Mount>,
-    config: Vec<(String, String)>,
 }
 
 /// Why a container did not start.
@@ -297,41 +289,6 @@ impl Starter {
         self.tell(request, Kind::Normal, "Pulled", told);
     }
 
-    /// What the objects and the pod say, for either runtime.
-    async fn prepare(
-        &self,
-        request: &Request,
-        image_env: &[(String, String)],
-        entrypoint: &[String],
-        cmd: &[String],
-        takes: Takes,
-    ) -> Result<Prepared, Refused> {
-        let namespace = request.pod.metadata.namespace.clone().unwrap_or_default();
-        let not_configured =
-            |message: String| Refused { reason: WaitingReason::CreateContainerConfigError, message };
-        let objects = self.sources.for_variables(&request.pod, &env::references(&request.declared)).await;
-        let objects = objects.map_err(|error| not_configured(error.to_string()))?;
-        let own_only = spec(&request.pod).enable_service_links == Some(false);
-        let scope = if own_only { Scope::ApiServer } else { Scope::Namespace };
-        let inputs = Inputs {
-            pod: &request.pod,
-            container: &request.declared,
-            address: request.address,
-            host: &self.host,
-            objects: &objects,
-            links: self.services.variables(&namespace, scope),
-            image: image_env,
-        };
-        let variables = env::environment(&inputs).map_err(|error| not_configured(error.to_string()))?;
-        let (program, args) =
-            env::command_line(&request.declared, entrypoint, cmd, &variables, env::Room::of(&request.pod))
-                .map_err(|error| not_configured(error.to_string()))?;
-        let mounts = self.volumes.mounts(&inputs, &variables, takes).await;
-        let mounts = mounts.map_err(|error| self.not_mounted(request, &error))?;
-        let config = config_values(&request.declared, &objects);
-        Ok(Prepared { program, args, env: variables.into_iter().collect(), mounts, config })
-    }
-
     fn not_mounted(&self, request: &Request, error: &VolumeError) -> Refused {
         self.events.pod(&request.pod, None, Kind::Warning, "FailedMount", error.to_string());
         Refused { reason: WaitingReason::ContainerCreating, message: String::new() }
@@ -367,6 +324,7 @@ impl Starter {
             artifact,
             args: prepared.args,
             env: prepared.env,
+            shared_env: prepared.links,
             mounts: prepared.mounts,
             memory_limit_bytes: memory_limit(&request.declared).map_err(not_configured)?,
             cpu_limit_millis: cpu_limit(&request.declared).map_err(not_configured)?,
@@ -454,19 +412,6 @@ pub fn identity(pod: &Pod, addr: IpAddr, local: &LocalPods) -> PodIdentity {
     // What admission let through can be read.
     let egress = annotations::egress(pod.metadata.annotations.as_ref()).unwrap_or_default();
     PodIdentity { namespace, name, uid, addr, egress, traffic: local.traffic(addr) }
-}
-
-/// What a component reads through `wasi:config`: the text of the ConfigMaps that the container takes its environment
-/// from, also under names that no variable can have. As in the environment, the last one wins.
-fn config_values(declared: &Declared, objects: &Objects) -> Vec<(String, String)> {
-    let mut values = Vec::new();
-    for source in declared.env_from.iter().flatten() {
-        let map = source.config_map_ref.as_ref().and_then(|map| objects.config_maps.get(&map.name));
-        let prefix = source.prefix.as_deref().unwrap_or_default();
-        let data = map.and_then(|map| map.data.as_ref()).into_iter().flatten();
-        values.extend(data.map(|(key, value)| (format!("{prefix}{key}"), value.clone())));
-    }
-    values
 }
 
 /// What a container wants of its standard streams.

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use super::artifact::Artifact;
 use super::command::Command;
 use super::console::{Console, Standard};
-use super::guest::{Grants, Mount};
+use super::guest::{Grants, Mount, Variable};
 use super::http::{Handler, HttpContainer};
 use super::meter::Meter;
 use super::traps::Traps;
@@ -32,6 +32,8 @@ pub struct ContainerSpec {
     pub args: Vec<String>,
     /// The environment, complete: nothing is added to it.
     pub env: Vec<(String, String)>,
+    /// More variables, of other names, which other containers have too.
+    pub shared_env: Vec<Variable>,
     /// The folders it sees, and no others.
     pub mounts: Vec<Mount>,
     /// Linear memory and tables at most: what one instance begins with, and what all of them grow by or write.

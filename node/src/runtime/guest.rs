@@ -74,11 +74,14 @@ pub enum Access {
     ReadWrite,
 }
 
+/// The name and the value of an environment variable.
+pub type Variable = Arc<(String, String)>;
+
 /// All that the instances of one container are given; they share it.
 pub(super) struct Grants {
     pub(super) pod: PodIdentity,
     pub(super) args: Vec<String>,
-    pub(super) env: Arc<[(String, String)]>,
+    pub(super) env: Arc<[Variable]>,
     pub(super) mounts: Vec<Mount>,
     pub(super) open_mounts: OpenMounts,
     pub(super) memory_limit_bytes: Option<u64>,

@@ -75,6 +75,7 @@ impl Node {
             artifact: self.artifact(guest).await,
             args: vec![],
             env: vec![],
+            shared_env: vec![],
             mounts: vec![],
             memory_limit_bytes: None,
             cpu_limit_millis: None,

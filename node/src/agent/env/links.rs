@@ -26,25 +26,23 @@ pub struct LinkPort {
     pub protocol: String,
 }
 
-/// The variables of these Services.
-pub fn links<'a>(services: impl IntoIterator<Item = &'a Link>) -> BTreeMap<String, String> {
+/// The variables of a Service.
+pub fn links(link: &Link) -> BTreeMap<String, String> {
     let mut env = BTreeMap::new();
-    for link in services {
-        let name = variable(&link.name);
-        let Some(first) = link.ports.first() else { continue };
-        env.insert(format!("{name}_SERVICE_HOST"), link.address.clone());
-        env.insert(format!("{name}_SERVICE_PORT"), first.port.to_string());
-        env.insert(format!("{name}_PORT"), url(link, first));
-        for port in &link.ports {
-            if !port.name.is_empty() {
-                env.insert(format!("{name}_SERVICE_PORT_{}", variable(&port.name)), port.port.to_string());
-            }
-            let prefix = format!("{name}_PORT_{}_{}", port.port, port.protocol.to_uppercase());
-            env.insert(format!("{prefix}_PROTO"), port.protocol.to_lowercase());
-            env.insert(format!("{prefix}_PORT"), port.port.to_string());
-            env.insert(format!("{prefix}_ADDR"), link.address.clone());
-            env.insert(prefix, url(link, port));
+    let name = variable(&link.name);
+    let Some(first) = link.ports.first() else { return env };
+    env.insert(format!("{name}_SERVICE_HOST"), link.address.clone());
+    env.insert(format!("{name}_SERVICE_PORT"), first.port.to_string());
+    env.insert(format!("{name}_PORT"), url(link, first));
+    for port in &link.ports {
+        if !port.name.is_empty() {
+            env.insert(format!("{name}_SERVICE_PORT_{}", variable(&port.name)), port.port.to_string());
         }
+        let prefix = format!("{name}_PORT_{}_{}", port.port, port.protocol.to_uppercase());
+        env.insert(format!("{prefix}_PROTO"), port.protocol.to_lowercase());
+        env.insert(format!("{prefix}_PORT"), port.port.to_string());
+        env.insert(format!("{prefix}_ADDR"), link.address.clone());
+        env.insert(prefix, url(link, port));
     }
     env
 }

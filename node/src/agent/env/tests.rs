@@ -23,7 +23,7 @@ fn build(container: Value, objects: &Objects) -> Result<Vec<String>, String> {
         address: "127.42.0.7".parse().unwrap(),
         host: &host,
         objects,
-        links: links([&link]),
+        links: links(&link),
         image: &[("PATH".to_owned(), "/bin".to_owned())],
     };
     let env = environment(&inputs).map_err(|error| error.to_string())?;

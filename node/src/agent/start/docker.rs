@@ -1,5 +1,7 @@
 //! Brings up a Docker container, or takes up one that an earlier life of the agent started.
 
+use std::sync::Arc;
+
 use isopod_spec::core::pod::qos::{self, QosClass};
 use isopod_spec::node::runtime_class::{self, DOCKER, WASM};
 use tokio::sync::oneshot;
@@ -221,7 +223,11 @@ impl Starter {
             attempt: request.restart,
             image,
             command,
-            env: prepared.env,
+            env: prepared
+                .env
+                .into_iter()
+                .chain(prepared.links.into_iter().map(Arc::unwrap_or_clone))
+                .collect(),
             mounts: prepared.mounts,
             limits: limits(request, memory).map_err(not_configured)?,
             beside: request.beside.as_ref().map(process_of).transpose().map_err(not_configured)?,

@@ -20,6 +20,25 @@ async fn a_pod_without_service_links_is_told_of_the_api_server_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn variables_of_services_are_there_once_and_give_way_to_the_pod() {
+    let fixture = Fixture::new().await;
+    let mut spec = tool(&["env"]);
+    spec["containers"][0]["env"] =
+        json!([{"name": "WEB_SERVICE_PORT", "value": "$(KUBERNETES_SERVICE_HOST)"}]);
+    fixture.api.create_pod("p", spec);
+    fixture.api.pod("p", |pod| pod["status"]["phase"] == "Succeeded").await;
+    let log = fixture.log("p").await;
+    for (name, want) in [
+        ("WEB_SERVICE_HOST=", "127.43.0.2"),
+        ("WEB_SERVICE_PORT=", "127.43.0.1"),
+        ("KUBERNETES_SERVICE_HOST=", "127.43.0.1"),
+    ] {
+        let values: Vec<_> = log.lines().filter_map(|line| line.strip_prefix(name)).collect();
+        assert_eq!(values, [want], "{log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_cpu_request_of_a_component_is_its_share() {
     let fixture = Fixture::new().await;
     for (name, resources, weight) in [

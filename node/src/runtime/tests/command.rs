@@ -209,6 +209,7 @@ async fn a_command_needs_a_free_instance() {
         artifact: node.artifact("tool").await,
         args: vec![],
         env: vec![],
+        shared_env: vec![],
         mounts: vec![],
         memory_limit_bytes: None,
         cpu_limit_millis: None,

@@ -152,6 +152,7 @@ async fn a_runtime_started_again_finds_the_compiled_code() {
         artifact: loaded,
         args: vec![],
         env: vec![],
+        shared_env: vec![],
         mounts: vec![],
         memory_limit_bytes: None,
         cpu_limit_millis: None,
