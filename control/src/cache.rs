@@ -5,6 +5,7 @@
 
 pub(crate) mod feed;
 mod key;
+mod labels;
 mod pace;
 mod shelf;
 mod slim;
@@ -30,6 +31,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 
 use crate::controllers::{facts, volumes};
 pub(crate) use key::ObjectKey;
+pub(crate) use labels::LabelIndex;
 pub(crate) use shelf::Shelf;
 
 /// A kind that is kept decoded.
@@ -49,6 +51,8 @@ pub(crate) trait Cached: Resource {
     fn place(&self) -> Option<String> {
         None
     }
+    /// Follows a change in the index of labels, if its objects are looked for by them.
+    fn file(_index: &mut LabelIndex, _key: &ObjectKey, _old: Option<&Self>, _new: Option<&Self>) {}
 }
 
 /// A change of one object.
@@ -121,7 +125,7 @@ pub(crate) struct Located {
 
 /// Declares the cached kinds: a shelf of the view, a variant of [`Change`], and how events reach them.
 macro_rules! cached {
-    ($($shelf:ident: $kind:ident $(by $place:path)? $(, slimmed by $slim:path, read as $part:path)?);+ $(;)?) => {
+    ($($shelf:ident: $kind:ident $(by $place:path)? $(, filed by $file:path)? $(, slimmed by $slim:path, read as $part:path)?);+ $(;)?) => {
         /// Decoded objects at one revision. Cloning costs a few pointers per kind; a clone never changes.
         #[derive(Clone)]
         pub(crate) struct View {
@@ -167,6 +171,9 @@ macro_rules! cached {
             $(fn place(&self) -> Option<String> {
                 $place(self)
             })?
+            $(fn file(index: &mut LabelIndex, key: &ObjectKey, old: Option<&Self>, new: Option<&Self>) {
+                $file(index, key, old, new)
+            })?
             $(const PART: Part = $part;
             fn slim(&mut self) {
                 $slim(self)
@@ -181,10 +188,10 @@ macro_rules! cached {
 }
 
 cached! {
-    pods: Pod by node_of, slimmed by slim::pod, read as slim::POD;
+    pods: Pod by node_of, filed by its_labels, slimmed by slim::pod, read as slim::POD;
     nodes: Node;
     namespaces: Namespace;
-    services: Service;
+    services: Service, filed by its_selector;
     endpoints: Endpoints;
     endpoint_slices: EndpointSlice by service_of;
     deployments: Deployment;
@@ -215,6 +222,16 @@ impl std::fmt::Debug for View {
 
 fn node_of(pod: &Pod) -> Option<String> {
     facts::node_name(pod).map(str::to_owned)
+}
+
+fn its_labels(index: &mut LabelIndex, key: &ObjectKey, old: Option<&Pod>, new: Option<&Pod>) {
+    let [old, new] = [old, new].map(|pod| pod?.metadata.labels.as_ref());
+    index.set_labels(key, old, new);
+}
+
+fn its_selector(index: &mut LabelIndex, key: &ObjectKey, old: Option<&Service>, new: Option<&Service>) {
+    let [old, new] = [old, new].map(|service| service?.spec.as_ref()?.selector.as_ref());
+    index.set_selector(key, old, new);
 }
 
 fn class_of_volume(volume: &PersistentVolume) -> Option<String> {

@@ -189,10 +189,10 @@ impl Selector {
         }
     }
 
-    /// A label and the one value of it that all selected objects have, if the selector insists on one.
-    pub fn one_value(&self) -> Option<(&str, &str)> {
+    /// The labels of which the selector insists on one value, each with it: all selected objects have these.
+    pub fn sole_values(&self) -> impl Iterator<Item = (&str, &str)> {
         let insists = |own: &&Requirement| own.operator == Operator::In && own.values.len() == 1;
-        self.requirements().iter().find(insists).map(|own| (own.key.as_str(), own.values[0].as_str()))
+        self.requirements().iter().filter(insists).map(|own| (own.key.as_str(), own.values[0].as_str()))
     }
 }
 

@@ -54,7 +54,7 @@ impl Selection {
 
     /// What the store's index says of all selected objects, if anything.
     pub(crate) fn term(&self) -> Option<u64> {
-        self.labels.one_value().map(|(name, value)| label_term(name, value))
+        self.labels.sole_values().next().map(|(name, value)| label_term(name, value))
     }
 
     /// Whether this object is selected.

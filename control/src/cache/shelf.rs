@@ -1,12 +1,16 @@
-//! All objects of one kind, decoded, in key order and by owner.
+//! All objects of one kind, decoded, in key order, by owner and by labels.
 
 use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use isopod_spec::resource::Resource;
+use isopod_spec::selector::Selector;
+use k8s_openapi::api::core::v1::{Pod, Service};
 
+use super::Cached;
 use super::key::ObjectKey;
+use super::labels::{LabelIndex, pairs};
 use crate::controllers::facts;
 
 /// Decoded objects of one kind. Cloning costs a few pointers; a clone never changes.
@@ -18,12 +22,20 @@ pub(crate) struct Shelf<T> {
     /// (what [`super::Cached::place`] says, key).
     by_place: OrdSet<(Arc<str>, ObjectKey)>,
     place: fn(&T) -> Option<String>,
+    /// As [`Cached::file`] keeps it.
+    by_label: LabelIndex,
 }
 
 impl<T: Resource> Shelf<T> {
     /// An empty shelf whose objects are also found by their `place`.
     pub(crate) fn new(place: fn(&T) -> Option<String>) -> Shelf<T> {
-        Shelf { objects: OrdMap::new(), by_owner: OrdSet::new(), by_place: OrdSet::new(), place }
+        Shelf {
+            objects: OrdMap::new(),
+            by_owner: OrdSet::new(),
+            by_place: OrdSet::new(),
+            place,
+            by_label: LabelIndex::default(),
+        }
     }
 
     /// One object.
@@ -89,7 +101,10 @@ impl<T: Resource> Shelf<T> {
     }
 
     /// Puts an object in, or takes it out; returns what was there.
-    pub(super) fn set(&mut self, key: &ObjectKey, object: Option<Arc<T>>) -> Option<Arc<T>> {
+    pub(super) fn set(&mut self, key: &ObjectKey, object: Option<Arc<T>>) -> Option<Arc<T>>
+    where
+        T: Cached,
+    {
         let old = match &object {
             Some(object) => self.objects.insert(key.clone(), object.clone()),
             None => self.objects.remove(key),
@@ -98,8 +113,40 @@ impl<T: Resource> Shelf<T> {
         replace(&mut self.by_owner, key, owners.0, owners.1);
         let places = (old.as_deref().and_then(self.place), object.as_deref().and_then(self.place));
         replace(&mut self.by_place, key, places.0, places.1);
+        T::file(&mut self.by_label, key, old.as_deref(), object.as_deref());
         old
     }
+}
+
+impl Shelf<Pod> {
+    /// The pods that a Service selects, in key order.
+    pub(crate) fn behind(&self, service: &Service) -> impl Iterator<Item = &Arc<Pod>> {
+        let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+        let keys = self.by_label.having(facts::namespace(&service.metadata), pairs(selector));
+        keys.into_iter().flatten().filter_map(|key| self.get(key)).filter(|pod| selects(service, pod))
+    }
+
+    /// The pods of a namespace that the selector matches, in key order.
+    pub(crate) fn matching(&self, namespace: &str, selector: &Selector) -> Vec<Arc<Pod>> {
+        let pods: Vec<_> = match self.by_label.having(namespace, selector.sole_values()) {
+            Some(keys) => keys.into_iter().filter_map(|key| self.get(key)).collect(),
+            None => self.in_namespace(namespace).collect(),
+        };
+        pods.into_iter().filter(|pod| selector.matches(pod.metadata.labels.as_ref())).cloned().collect()
+    }
+}
+
+impl Shelf<Service> {
+    /// The Services that select a pod.
+    pub(crate) fn selecting(&self, pod: &Pod) -> impl Iterator<Item = &ObjectKey> {
+        let keys = self.by_label.selecting(facts::namespace(&pod.metadata), pod.metadata.labels.as_ref());
+        keys.into_iter().filter(|key| self.get(key).is_some_and(|service| selects(service, pod)))
+    }
+}
+
+fn selects(service: &Service, pod: &Pod) -> bool {
+    let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    selector.is_some_and(|selector| !selector.is_empty() && facts::has_labels(&pod.metadata, selector))
 }
 
 fn owner<T: Resource>(object: &T) -> String {

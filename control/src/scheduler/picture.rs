@@ -19,7 +19,7 @@ use super::tallies::{BySlot, Presence, Subject, Tallies};
 use super::topology::{Domains, Topologies};
 use super::volumes::{Needs, Volumes};
 use super::wants::{Recent, Wants};
-use crate::cache::{Change, Delta, ObjectKey};
+use crate::cache::{Change, Delta, LabelIndex, ObjectKey};
 use crate::controllers::facts;
 
 /// The nodes, each at its slot for as long as it or a pod of it exists.
@@ -30,6 +30,7 @@ pub(super) struct Picture {
     free: Vec<usize>,
     existing: usize,
     placed: HashMap<ObjectKey, Placed>,
+    placed_by_label: LabelIndex,
     /// How many pods there are of each priority.
     priorities: BTreeMap<i32, usize>,
     reserved: BTreeMap<ObjectKey, Reservation>,
@@ -134,7 +135,16 @@ impl Picture {
 
     /// How many such pods each node has.
     pub(super) fn count(&mut self, subject: &Subject) -> &BySlot {
-        let pods = self.placed.values().map(|placed| (placed.slot, &*placed.wants, placed.presence));
+        let candidates = || -> Vec<&Placed> {
+            match subject.queries.iter().find_map(|query| query.candidates(&self.placed_by_label)) {
+                Some(keys) => keys.into_iter().filter_map(|key| self.placed.get(key)).collect(),
+                None => self.placed.values().collect(),
+            }
+        };
+        // Looked for only if nobody asked before.
+        let pods = std::iter::once_with(candidates)
+            .flatten()
+            .map(|placed| (placed.slot, &*placed.wants, placed.presence));
         self.tallies.of(subject, pods, self.surroundings.namespaces())
     }
 
@@ -371,6 +381,7 @@ impl Picture {
         *self.priorities.entry(wants.priority).or_default() += 1;
         self.tallies.add(placed.slot, wants, placed.presence, self.surroundings.namespaces());
         self.count_users(&placed.wants, |users| *users += 1);
+        self.placed_by_label.set_labels(key, None, Some(&placed.wants.labels));
         self.placed.insert(key.clone(), placed);
     }
 
@@ -383,6 +394,7 @@ impl Picture {
 
     fn take_out(&mut self, key: &ObjectKey) -> Option<usize> {
         let Placed { slot, wants, presence, .. } = self.placed.remove(key)?;
+        self.placed_by_label.set_labels(key, Some(&wants.labels), None);
         self.nodes[slot].remove(&wants);
         self.nodes[slot].pods.remove(key);
         if let Some(count) = self.priorities.get_mut(&wants.priority) {

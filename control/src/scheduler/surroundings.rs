@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 
 use super::terms::{Namespaces, Query, Spread};
 use super::wants::Wants;
-use crate::cache::{Change, Delta, ObjectKey};
+use crate::cache::{Change, Delta, LabelIndex, ObjectKey};
 use crate::controllers::facts::{self, StringMap};
 
 /// How pods are spread whose author says nothing about it, as Kubernetes does: by node, and less by zone.
@@ -21,8 +21,9 @@ const USUAL: [(&str, i64); 2] = [("kubernetes.io/hostname", 3), ("topology.kuber
 #[derive(Debug, Default)]
 pub(super) struct Surroundings {
     namespaces: Namespaces,
-    /// The selectors of Services, by namespace.
-    services: HashMap<String, BTreeMap<ObjectKey, StringMap>>,
+    /// The selectors of Services.
+    services: HashMap<ObjectKey, StringMap>,
+    services_by_label: LabelIndex,
     /// The selectors of the controllers of pods, by uid.
     sets: HashMap<String, LabelSelector>,
     budgets: BTreeMap<ObjectKey, Arc<PodDisruptionBudget>>,
@@ -75,14 +76,9 @@ impl Surroundings {
     }
 
     fn observe_service(&mut self, key: &ObjectKey, selector: Option<StringMap>) {
-        let services = self.services.entry(key.namespace().to_owned()).or_default();
-        match selector {
-            Some(selector) => drop(services.insert(key.clone(), selector)),
-            None => drop(services.remove(key)),
-        }
-        if services.is_empty() {
-            self.services.remove(key.namespace());
-        }
+        let old = self.services.remove(key);
+        self.services_by_label.set_selector(key, old.as_ref(), selector.as_ref());
+        self.services.extend(selector.map(|selector| (key.clone(), selector)));
     }
 
     fn observe_set<T>(
@@ -109,7 +105,8 @@ impl Surroundings {
     /// How such pods are spread when they do not say it themselves: together with those that the same Services and
     /// the same controller select.
     pub(super) fn usual_spread(&self, wants: &Wants) -> Vec<Spread> {
-        let services = self.services.get(&*wants.namespace).into_iter().flat_map(BTreeMap::values);
+        let services = self.services_by_label.selecting(&wants.namespace, Some(&wants.labels));
+        let services = services.into_iter().filter_map(|key| self.services.get(key));
         let is_own =
             |selector: &&StringMap| selector.iter().all(|(key, value)| wants.labels.get(key) == Some(value));
         let mut labels: StringMap =

@@ -7,6 +7,7 @@ use isopod_spec::selector::Selector;
 use k8s_openapi::api::core::v1::{PodAffinityTerm, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 
+use crate::cache::{LabelIndex, ObjectKey};
 use crate::controllers::facts::StringMap;
 
 /// The labels of each namespace.
@@ -48,6 +49,16 @@ impl Query {
             selected.is_some_and(|selected| selected.matches(namespaces.get(namespace)))
         };
         (self.namespaces.contains(namespace) || is_selected()) && self.selector.matches(Some(labels))
+    }
+
+    /// The pods of the index that may be meant; `None` when any may.
+    pub(super) fn candidates<'a>(&self, index: &'a LabelIndex) -> Option<Vec<&'a ObjectKey>> {
+        if self.asks_namespaces() {
+            return None;
+        }
+        let each =
+            self.namespaces.iter().map(|namespace| index.having(namespace, self.selector.sole_values()));
+        Some(each.collect::<Option<Vec<_>>>()?.concat())
     }
 
     /// True when the labels of namespaces decide.

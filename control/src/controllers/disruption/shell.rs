@@ -55,8 +55,9 @@ impl Controller for DisruptionController {
 
     fn plan(&mut self, key: &ObjectKey, view: &View, now: Timestamp) -> Planned<Task> {
         let Some(budget) = view.pod_disruption_budgets.get(key) else { return Planned::nothing() };
-        let pods = view.pods.in_namespace(key.namespace()).filter(|pod| covers(budget, pod));
-        let pods: Vec<Arc<Pod>> = pods.cloned().collect();
+        let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+        let pods = selector.map(|chosen| view.pods.matching(key.namespace(), &Selector::of(Some(chosen))));
+        let pods = pods.unwrap_or_default();
         let (expected, others) = match &budget.spec {
             Some(spec) if needs_scale(spec) => expected(&pods, key.namespace(), view),
             _ => (0, Vec::new()),

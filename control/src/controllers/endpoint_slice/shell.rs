@@ -1,6 +1,6 @@
 //! The EndpointSlice controller: what wakes it, what it looks at, how its plans are carried out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -97,11 +97,8 @@ pub(crate) fn wake_services(change: &Change, view: &View, wake: &mut dyn FnMut(O
     match change {
         Change::Service(delta) => wake(delta.key.clone()),
         Change::Pod(delta) if matters(delta) => {
-            for service in view.services.in_namespace(delta.key.namespace()) {
-                if delta.both().any(|pod| selects(service, pod)) {
-                    wake(ObjectKey::of(&service.metadata));
-                }
-            }
+            let services: BTreeSet<_> = delta.both().flat_map(|pod| view.services.selecting(pod)).collect();
+            services.into_iter().cloned().for_each(wake);
         }
         Change::Node(delta) => {
             let zone = |node: &Option<Arc<_>>| {
@@ -131,15 +128,9 @@ fn matters(delta: &Delta<Pod>) -> bool {
         || addresses(old) != addresses(new)
 }
 
-fn selects(service: &Service, pod: &Pod) -> bool {
-    let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    selector.is_some_and(|selector| !selector.is_empty() && facts::has_labels(&pod.metadata, selector))
-}
-
 /// The pods that the Service's selector matches.
 pub(crate) fn pods_of(service: &Service, view: &View) -> Vec<Arc<Pod>> {
-    let pods = view.pods.in_namespace(facts::namespace(&service.metadata));
-    pods.filter(|pod| selects(service, pod)).cloned().collect()
+    view.pods.behind(service).cloned().collect()
 }
 
 /// The zones of the nodes that the pods run on, by node name.

@@ -95,9 +95,7 @@ impl Task {
             Ok(scale) => scale,
             Err(why) => return failed(why),
         };
-        let pods = self.view.pods.in_namespace(facts::namespace(&self.autoscaler.metadata));
-        let pods: Vec<Arc<Pod>> =
-            pods.filter(|pod| scale.selector.matches(pod.metadata.labels.as_ref())).cloned().collect();
+        let pods = self.view.pods.matching(facts::namespace(&self.autoscaler.metadata), &scale.selector);
         let usage = self.usage(shell, &pods).await;
         let observed = Observed { replicas: scale.replicas, pods, usage };
         let before = self.history.lock().unwrap_or_else(PoisonError::into_inner).clone();
