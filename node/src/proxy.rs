@@ -33,6 +33,7 @@ mod range;
 mod remote;
 mod report;
 mod routes;
+mod seat;
 mod sessions;
 mod spawn;
 mod splice;

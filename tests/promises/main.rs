@@ -26,6 +26,7 @@ mod faults;
 mod forwarding;
 mod helm;
 mod history;
+mod hosting;
 mod images;
 mod instances;
 mod joining;

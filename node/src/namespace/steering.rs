@@ -1,13 +1,13 @@
 //! Connections led past what listens at their port.
 //!
 //! Services answer inside a pod's network, where the pod's own programs listen too, mostly on all addresses, and often at the
-//! port of a Service. The kernel lets only one of the two bind that. So the listener of a Service has a port of its own, and a
-//! few instructions in the kernel lead the connections to it (BPF, `sk_lookup`, since Linux 5.9). They lead whatever is meant
-//! for others than the pod to one more listener, and do the same for datagrams.
+//! port of a Service. The kernel lets only one of the two bind that. So the node's listeners have ports of their own, and a
+//! few instructions in the kernel lead the connections to them (BPF, `sk_lookup`, since Linux 5.9): those to a certain address to one,
+//! and whatever else is meant for others than the pod to another, and the same for datagrams.
 
 use std::fs::File;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::os::fd::{AsFd, AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
 
 use libc::{AF_INET, IPPROTO_TCP, IPPROTO_UDP};
@@ -97,6 +97,11 @@ impl Steering {
     /// Leads all other connections to `listener`, but those to the pod itself. It finds in them where they wanted to go.
     pub(crate) fn lead_others(&self, listener: &impl AsFd) -> io::Result<()> {
         self.set(&self.listeners, &Key::OTHERS, listener.as_fd().as_raw_fd())
+    }
+
+    /// Whether connections to this address are among those, in any pod that does not have it itself.
+    pub(crate) fn is_other(address: IpAddr) -> bool {
+        matches!(address, IpAddr::V4(address) if matches!(address.octets(), [127, 1..=255, _, _]))
     }
 
     /// Refuses connections to `at`, as if nobody listened there.

@@ -22,6 +22,7 @@ use super::listen::{RETRY, Sharing, explain};
 use super::outbound::Out;
 use super::path::DataPath;
 use super::report::{Report, Reporter, Subject};
+use super::seat::Seat;
 use crate::datagrams::{IDLE, Opening, carry, carry_on};
 use crate::local::{OutboundError, PodIdentity};
 
@@ -188,7 +189,7 @@ pub(super) struct DatagramListeners {
 }
 
 /// Nothing, where an address could not be had; that was told.
-type Open = HashMap<SocketAddr, Option<AbortOnDropHandle<()>>>;
+type Open = HashMap<SocketAddr, Option<(AbortOnDropHandle<()>, Seat)>>;
 
 impl DatagramListeners {
     /// Follows the changes until stopped.
@@ -215,10 +216,10 @@ impl DatagramListeners {
             if before.is_some_and(Option::is_some) {
                 continue;
             }
-            let opened = match open(addr, self.sharing) {
-                Ok(socket) => {
+            let opened = match Seat::take().and_then(|seat| Ok((seat, open(addr, self.sharing)?))) {
+                Ok((seat, socket)) => {
                     let carry = carry(socket, to_service(&self.path, addr, None));
-                    Some(AbortOnDropHandle::new(tokio::spawn(carry)))
+                    Some((AbortOnDropHandle::new(tokio::spawn(carry)), seat))
                 }
                 Err(error) => {
                     if before.is_none() {

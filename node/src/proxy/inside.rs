@@ -1,8 +1,9 @@
 //! Services, names and other pods inside the networks of pods that have one of their own: the same addresses answer there as
 //! elsewhere, through listeners opened in there.
 //!
-//! Level-driven as the listeners outside: whatever changed, each network has a listener for each Service address and
-//! for each port that a WebAssembly container of the same pod answers, one for connections that go anywhere else, and no other.
+//! Level-driven as the listeners outside. Each network has one listener for connections to Services and to anywhere else, and one
+//! for each node port and each port that a WebAssembly container of the same pod answers. Only where the kernel cannot lead
+//! connections does each Service need its own: a hundred pods and two hundred Services then want 20,000 descriptors.
 
 mod guests;
 
@@ -27,7 +28,8 @@ use super::name_server::NameServer;
 use super::others::{Datagrams, pass};
 use super::outbound::Out;
 use super::path::DataPath;
-use super::routes::Side;
+use super::routes::{Routes, Side};
+use super::seat::Seat;
 use crate::datagrams::carry;
 use crate::docker::NAME_SERVER;
 use crate::local::PodIdentity;
@@ -51,17 +53,44 @@ pub(crate) struct Inside {
     pub(crate) stop: CancellationToken,
 }
 
+/// The addresses of Services, by what a network needs for them.
+#[derive(Default)]
+struct Services {
+    /// Those that the listener for all others takes, where there is one.
+    led: Vec<SocketAddr>,
+    /// Those that it does not, as node ports.
+    apart: Vec<SocketAddr>,
+    /// Those without a pod that could answer.
+    refused: HashSet<SocketAddr>,
+}
+
+impl Services {
+    fn of(routes: &Routes) -> Self {
+        let mut all = Self::default();
+        for (addr, route) in routes.addresses() {
+            match (route.side, route.backends().endpoints.is_empty()) {
+                (Side::Inside, true) => _ = all.refused.insert(addr),
+                // The node's address may be the pod's own too: its programs may have the port.
+                (Side::Outside, true) => {}
+                (Side::Inside, false) if Steering::is_other(addr.ip()) => all.led.push(addr),
+                (_, false) => all.apart.push(addr),
+            }
+        }
+        all
+    }
+}
+
 /// One network and what is open in it.
 struct House {
     pod: Arc<PodIdentity>,
     network: Arc<Namespace>,
     steering: Option<Arc<Steering>>,
     room: Arc<Semaphore>,
-    open: HashMap<SocketAddr, DropGuard>,
+    open: HashMap<SocketAddr, (DropGuard, Option<Seat>)>,
     /// Addresses of Services without a pod that could answer.
     refused: HashSet<SocketAddr>,
     /// Where Services take datagrams.
-    datagrams: HashMap<SocketAddr, AbortOnDropHandle<()>>,
+    datagrams: HashMap<SocketAddr, (AbortOnDropHandle<()>, Seat)>,
     guests: Guests,
     names: Option<[AbortOnDropHandle<()>; 2]>,
     others: Option<(DropGuard, AbortOnDropHandle<()>)>,
@@ -91,14 +120,15 @@ impl House {
     }
 
     /// Listens at the address of a Service, and leaves its port to the programs of the pod where the kernel can.
-    async fn listen_as_service(&self, addr: SocketAddr) -> io::Result<TcpListener> {
+    async fn listen_as_service(&self, addr: SocketAddr) -> io::Result<(TcpListener, Seat)> {
+        let seat = Seat::take()?;
         if let (Some(steering), SocketAddr::V4(at)) = (&self.steering, addr) {
             let listener = self.network.listen(UNLISTED).await?;
             if steering.lead(at, &listener).is_ok() {
-                return Ok(listener);
+                return Ok((listener, seat));
             }
         }
-        self.network.listen(addr).await
+        Ok((self.network.listen(addr).await?, seat))
     }
 
     /// Takes the connections that go to none of these, if the kernel can lead them.
@@ -123,25 +153,26 @@ impl House {
     }
 
     /// Takes datagrams at the address of a Service.
-    async fn datagrams_as_service(&self, addr: SocketAddr) -> io::Result<UdpSocket> {
+    async fn datagrams_as_service(&self, addr: SocketAddr) -> io::Result<(UdpSocket, Seat)> {
+        let seat = Seat::take()?;
         let socket = self.network.datagrams(addr).await?;
         if let (Some(steering), SocketAddr::V4(at)) = (&self.steering, addr) {
             steering.lead_datagrams(at, &socket)?;
         }
-        Ok(socket)
+        Ok((socket, seat))
     }
 
     /// Has connections to these addresses refused, and to no others.
-    fn refuse(&mut self, wanted: HashSet<SocketAddr>) {
-        let Some(steering) = &self.steering else { return };
-        for addr in self.refused.difference(&wanted) {
+    fn refuse(&mut self, wanted: &HashSet<SocketAddr>) {
+        let Some(steering) = self.steering.as_ref().filter(|_| self.refused != *wanted) else { return };
+        for addr in self.refused.difference(wanted) {
             if let SocketAddr::V4(at) = addr {
                 steering.admit(*at);
             }
         }
         let refuse = |addr: &SocketAddr| matches!(addr, SocketAddr::V4(at) if steering.refuse(*at).is_ok());
         self.refused =
-            wanted.into_iter().filter(|addr| self.refused.contains(addr) || refuse(addr)).collect();
+            wanted.iter().copied().filter(|addr| self.refused.contains(addr) || refuse(addr)).collect();
     }
 }
 
@@ -186,6 +217,7 @@ impl Inside {
             }
             is_there
         });
+        let services = Services::of(&self.out.path.routes());
         for (pod, network) in now {
             let house = houses.entry(pod.addr).or_insert_with(|| {
                 if let Some(front) = &front {
@@ -193,32 +225,35 @@ impl Inside {
                 }
                 House::new(pod, network)
             });
-            self.furnish(house).await;
+            self.furnish(house, &services).await;
         }
     }
 
     /// Opens what is to be open in one network, and closes the rest.
-    async fn furnish(&self, house: &mut House) {
-        let (wanted, refused) = self.wanted(house.pod.addr);
+    async fn furnish(&self, house: &mut House, services: &Services) {
+        house.refuse(&services.refused);
+        self.take_others(house).await;
+        let wanted = self.wanted(house, services);
         let addrs: HashSet<SocketAddr> = wanted.iter().map(|(addr, _)| *addr).collect();
         house.open.retain(|addr, _| addrs.contains(addr));
-        house.refuse(refused);
         for (addr, target) in wanted {
             if house.open.contains_key(&addr) {
                 continue;
             }
             let listener = match target {
-                Target::Service(_) => house.listen_as_service(addr).await,
-                _ => house.network.listen(addr).await,
+                Target::Service(_) => {
+                    house.listen_as_service(addr).await.map(|(listener, seat)| (listener, Some(seat)))
+                }
+                _ => house.network.listen(addr).await.map(|listener| (listener, None)),
             };
             match listener {
-                Ok(listener) => {
+                Ok((listener, seat)) => {
                     let guard =
                         self.accept(house, &house.room, listener, move |path, server, stream, peer, stop| {
                             let target = target.clone();
                             async move { serve(path, &server, stream, peer, target, stop).await }
                         });
-                    house.open.insert(addr, guard);
+                    house.open.insert(addr, (guard, seat));
                 }
                 // The pod has the port itself, perhaps on all addresses.
                 Err(error) => tracing::debug!(pod = house.pod.name, %addr, %error, "not open inside the pod"),
@@ -227,7 +262,6 @@ impl Inside {
         self.lead_to_guests(house).await;
         self.take_datagrams(house).await;
         self.answer_names(house).await;
-        self.take_others(house).await;
     }
 
     async fn take_datagrams(&self, house: &mut House) {
@@ -239,9 +273,9 @@ impl Inside {
                 continue;
             }
             match house.datagrams_as_service(addr).await {
-                Ok(socket) => {
+                Ok((socket, seat)) => {
                     let carry = carry(socket, to_service(path, addr, Some(house.pod.addr)));
-                    house.datagrams.insert(addr, AbortOnDropHandle::new(tokio::spawn(carry)));
+                    house.datagrams.insert(addr, (AbortOnDropHandle::new(tokio::spawn(carry)), seat));
                 }
                 Err(error) => tracing::debug!(pod = house.pod.name, %addr, %error, "not open inside the pod"),
             }
@@ -260,7 +294,7 @@ impl Inside {
         ]);
     }
 
-    /// Takes connections to other pods, and to hosts outside if the pod may reach any.
+    /// Takes connections to Services and other pods, and to hosts outside if the pod may reach any.
     async fn take_others(&self, house: &mut House) {
         if house.others.is_some() {
             return;
@@ -274,34 +308,36 @@ impl Inside {
             }
         };
         let (out, pod) = (self.out.clone(), Arc::clone(&house.pod));
-        let connections = self.accept(house, &house.room, listener, move |_, _, stream, _, _| {
-            let (out, pod) = (out.clone(), Arc::clone(&pod));
-            async move {
-                if let Err(error) = pass(&out, &pod, stream).await {
-                    tracing::debug!(pod = pod.name, %error, "a connection of the pod leads nowhere");
+        let connections =
+            self.accept(house, &house.room, listener, move |path, server, stream, peer, stop| {
+                let (out, pod) = (out.clone(), Arc::clone(&pod));
+                async move {
+                    let is_service = |to: &SocketAddr| {
+                        path.routes().by_addr(*to).is_some_and(|route| route.side == Side::Inside)
+                    };
+                    if let Some(to) = stream.local_addr().ok().filter(is_service) {
+                        serve(path, &server, stream, peer, Target::Service(to), stop).await;
+                    } else if let Err(error) = pass(&out, &pod, stream).await {
+                        tracing::debug!(pod = pod.name, %error, "a connection of the pod leads nowhere");
+                    }
                 }
-            }
-        });
+            });
         house.others = Some((connections, datagrams));
     }
 
-    /// The addresses of Services, with their node ports, and of WebAssembly containers of the same pod; and the addresses of
-    /// Services without a pod that could answer.
-    fn wanted(&self, pod: IpAddr) -> (Vec<(SocketAddr, Target)>, HashSet<SocketAddr>) {
-        let path = &self.out.path;
-        let routes = path.routes();
-        let (served, unserved): (Vec<_>, Vec<_>) =
-            routes.addresses().partition(|(_, route)| !route.backends().endpoints.is_empty());
-        // The node's address may be the pod's own too: its programs may have the port.
-        let refused = unserved.into_iter().filter(|(_, route)| route.side == Side::Inside);
-        let mut wanted: Vec<_> = served.into_iter().map(|(addr, _)| (addr, Target::Service(addr))).collect();
+    /// What needs a listener of its own: some addresses of Services, and those of WebAssembly containers of the same pod.
+    fn wanted(&self, house: &House, services: &Services) -> Vec<(SocketAddr, Target)> {
+        let (path, pod) = (&self.out.path, house.pod.addr);
+        let not_led = if house.others.is_some() { &[] } else { services.led.as_slice() };
+        let mut wanted: Vec<_> =
+            services.apart.iter().chain(not_led).map(|addr| (*addr, Target::Service(*addr))).collect();
         // Not at all addresses: Services have the same port at theirs.
         wanted.extend(path.local.registered_at(pod).into_iter().flat_map(|addr| {
             let target = Target::Pod(path.endpoints.intern(addr, Place::Here));
             let localhost = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), addr.port());
             [(localhost, target.clone()), (addr, target)]
         }));
-        (wanted, refused.map(|(addr, _)| addr).collect())
+        wanted
     }
 
     /// Takes the connections of one listener until the guard is dropped. Whatever address the kernel chose for it, the caller is

@@ -21,6 +21,7 @@ use super::facts::Place;
 use super::path::DataPath;
 use super::report::{Report, Reporter, Subject};
 use super::routes::{Route, Routes};
+use super::seat::Seat;
 use crate::local::Opened;
 
 /// Connections that wait to be accepted, for each address.
@@ -91,7 +92,10 @@ impl Table {
 /// What became of an address that is wanted.
 enum Listener {
     /// Dropping it closes the listener, and ends its connections gracefully.
-    Open(#[expect(dead_code, reason = "held to be dropped")] tokio_util::sync::DropGuard),
+    Open {
+        _stop: tokio_util::sync::DropGuard,
+        _seat: Seat,
+    },
     Failed {
         kind: io::ErrorKind,
         reported: Instant,
@@ -162,7 +166,7 @@ impl Listeners {
         };
         let before = self.pods.remove(addr);
         let listener = match before {
-            Some(open @ Listener::Open(_)) => open,
+            Some(open @ Listener::Open { .. }) => open,
             // The socket of its former life is about to close, and tells when it has.
             _ if slot.is_opened() => return,
             failed => {
@@ -215,14 +219,14 @@ impl Listeners {
     ) -> Listener {
         // Whoever else has the address of a pod is of another cluster.
         let sharing = if matches!(target, Target::Pod(_)) { Sharing::Alone } else { self.sharing };
-        match bind(addr, sharing) {
-            Ok(listener) => {
+        match Seat::take().and_then(|seat| Ok((seat, bind(addr, sharing)?))) {
+            Ok((seat, listener)) => {
                 if let Some(Listener::Failed { .. }) = before {
                     tracing::info!(%addr, %subject, "address opened at last");
                 }
                 let stop = self.stop.child_token();
                 self.spawn_accept(listener, target, stop.clone());
-                Listener::Open(stop.drop_guard())
+                Listener::Open { _stop: stop.drop_guard(), _seat: seat }
             }
             Err(error) => {
                 let now = Instant::now();
