@@ -15,6 +15,7 @@ mod docker;
 mod endpoint;
 mod figure;
 mod hostile;
+mod hosting;
 mod http_load;
 mod in_process;
 mod latency;
@@ -73,6 +74,8 @@ enum Measurement {
     Pods,
     /// Ten thousand idle pods on one node: when they are ready, what each takes, how soon one answers
     Density,
+    /// Thousands of Deployments, each with a Service: whether the last cost more than the first
+    Hosting(hosting::Args),
     /// Two thousand pods that come and go again and again, and what is left of them
     Soak(soak::Args),
     /// From the create of a Docker pod to its readiness, beside `docker run` of the same image
@@ -87,7 +90,7 @@ enum Measurement {
     Hostile(hostile::Args),
     /// The replicated store alone, with one and three members, beside etcd
     Store(store::Args),
-    /// All of these but the store, Docker, the overload, the soak and the hostile neighbour, one table
+    /// All of these but the store, Docker, hosting, the overload, the soak and the hostile neighbour, one table
     All,
     /// Serve a component from wasmtime and nothing else, until standard input ends (the baseline of `serve`)
     PlainHost(plain_host::Args),
@@ -138,6 +141,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Measurement::Scheduler => scheduler::run(&bench).await?,
         Measurement::Pods => pods::run(&bench).await?,
         Measurement::Density => density::run(&bench).await?,
+        Measurement::Hosting(args) => hosting::run(&bench, &args).await?,
         Measurement::Soak(args) => soak::run(&bench, &args).await?,
         Measurement::Docker(args) => docker::run(&bench, &args).await?,
         Measurement::Serve => serve::run(&bench).await?,

@@ -94,7 +94,7 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
 }
 
 /// A new cluster whose node has compiled the component.
-async fn warm_cluster(bench: &Bench) -> anyhow::Result<(Server, Endpoint, Readies)> {
+pub(crate) async fn warm_cluster(bench: &Bench) -> anyhow::Result<(Server, Endpoint, Readies)> {
     let server = Server::dev(bench, Cores::All).await?;
     let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
     push(bench, &server.banner.kubeconfig).await?;
@@ -264,7 +264,8 @@ impl Readies {
         Ok(Readies { seen, watcher: AbortOnDropHandle::new(watcher) })
     }
 
-    async fn next(&mut self) -> anyhow::Result<(String, Instant)> {
+    /// The next pod that has become ready, and when.
+    pub(crate) async fn next(&mut self) -> anyhow::Result<(String, Instant)> {
         let next = timeout(PATIENCE, self.seen.recv()).await;
         if let Some(next) =
             next.with_context(|| format!("no pod became ready in {} s", PATIENCE.as_secs()))?

@@ -50,6 +50,16 @@ pub(crate) fn pods() -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/pods")
 }
 
+/// The same of Services.
+pub(crate) fn services() -> String {
+    format!("/api/v1/namespaces/{NAMESPACE}/services")
+}
+
+/// The same of Deployments.
+pub(crate) fn deployments() -> String {
+    format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments")
+}
+
 /// Makes the namespace, with the account that pods of it need.
 pub(crate) async fn namespace(connection: &mut Connection) -> anyhow::Result<()> {
     let object = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": NAMESPACE } });
@@ -94,13 +104,8 @@ pub(crate) fn pod(name: &str) -> String {
 
 /// Runs so many pods behind a Service, waits until they are ready, and returns the Service's address.
 pub(crate) async fn deploy(connection: &mut Connection, app: &App, replicas: u32) -> anyhow::Result<String> {
-    let service = json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": { "name": app.name },
-        "spec": { "selector": { "app": app.name }, "ports": [{ "port": PORT }] },
-    });
-    let services = format!("/api/v1/namespaces/{NAMESPACE}/services");
     let made: Value =
-        serde_json::from_slice(&connection.expect(post(&services, service.to_string())).await?)?;
+        serde_json::from_slice(&connection.expect(post(&services(), service(app.name))).await?)?;
     let address = made["spec"]["clusterIP"].as_str().context("the Service has no address")?.to_owned();
     replicate(connection, app, replicas, READY_TIMEOUT).await?;
     Ok(address)
@@ -113,20 +118,8 @@ pub(crate) async fn replicate(
     replicas: u32,
     patience: Duration,
 ) -> anyhow::Result<()> {
-    let labels = json!({ "app": app.name });
-    let deployment = json!({
-        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": app.name },
-        "spec": {
-            "replicas": replicas,
-            "selector": { "matchLabels": labels },
-            "template": {
-                "metadata": { "labels": labels, "annotations": app.annotations() },
-                "spec": app.pod_spec(),
-            },
-        },
-    });
-    let deployments = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments");
-    connection.expect(post(&deployments, deployment.to_string())).await?;
+    let deployments = deployments();
+    connection.expect(post(&deployments, app.deployment(app.name, replicas))).await?;
     let ready = async {
         loop {
             let seen = connection.expect(get(&format!("{deployments}/{}", app.name))).await?;
@@ -158,7 +151,33 @@ pub(crate) async fn remove(connection: &mut Connection, app: &App, patience: Dur
     waited.with_context(|| format!("the pods were not gone after {} s", patience.as_secs()))?
 }
 
+/// A Service for the pods of the Deployment of that name.
+pub(crate) fn service(name: &str) -> String {
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": { "name": name },
+        "spec": { "selector": { "app": name }, "ports": [{ "port": PORT }] },
+    });
+    service.to_string()
+}
+
 impl App {
+    /// A Deployment of it, under any name.
+    pub(crate) fn deployment(&self, name: &str, replicas: u32) -> String {
+        let labels = json!({ "app": name });
+        let deployment = json!({
+            "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": name },
+            "spec": {
+                "replicas": replicas,
+                "selector": { "matchLabels": labels },
+                "template": {
+                    "metadata": { "labels": labels, "annotations": self.annotations() },
+                    "spec": self.pod_spec(),
+                },
+            },
+        });
+        deployment.to_string()
+    }
+
     fn annotations(&self) -> Value {
         if !self.reused {
             return json!({});

@@ -1,0 +1,72 @@
+//! Many applications in one namespace, each a Deployment of one pod with a Service: whether the last cost more than the first.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use futures::future::try_join_all;
+
+use crate::bench::Bench;
+use crate::connection::{Connection, post};
+use crate::endpoint::Endpoint;
+use crate::figure::{Figure, Unit};
+use crate::pods::{Readies, warm_cluster};
+use crate::workload::{HELLO, deployments, service, services};
+
+/// Applications that are measured together.
+const ROUND: usize = 1000;
+/// Connections that create them.
+const CREATORS: usize = 8;
+/// The cluster may still be busy with what just happened for so long; as long it is looked at then.
+const SETTLE: Duration = Duration::from_secs(15);
+
+/// How many there are to be.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Thousands of applications
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=9))]
+    thousands: u8,
+}
+
+/// Measures one cluster as it fills.
+pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure>> {
+    let (server, endpoint, mut readies) = warm_cluster(bench).await?;
+    let (empty, all, began) = (server.resident_mib()?, usize::from(args.thousands) * ROUND, Instant::now());
+    let mut figures = Vec::new();
+    for there in (0..all).step_by(ROUND) {
+        let before = server.cpu_time()?;
+        tokio::try_join!(create(&endpoint, there..there + ROUND), ready(&mut readies))?;
+        let each = server.cpu_time()?.saturating_sub(before).as_secs_f64() * 1000.0 / ROUND as f64;
+        let what = format!("processor time to bring up an application, after {there} others");
+        figures.push(Figure::new(what, each, Unit::Milliseconds));
+    }
+    figures.push(Figure::new("until all are ready", began.elapsed().as_secs_f64(), Unit::Seconds));
+    tokio::time::sleep(SETTLE).await;
+    let before = server.cpu_time()?;
+    tokio::time::sleep(SETTLE).await;
+    let idle = server.cpu_time()?.saturating_sub(before).div_duration_f64(SETTLE);
+    let each = (server.resident_mib()? - empty) * 1024.0 / all as f64;
+    figures.push(Figure::new("resident memory of each, with all its objects", each, Unit::Kibibytes));
+    figures.push(Figure::new("all of them idle, of one core", 100.0 * idle, Unit::Percent));
+    server.stop().await?;
+    Ok(figures)
+}
+
+async fn create(endpoint: &Endpoint, numbers: Range<usize>) -> anyhow::Result<()> {
+    let creator = async |first| {
+        let mut connection = Connection::open(endpoint).await?;
+        for number in numbers.clone().skip(first).step_by(CREATORS) {
+            let name = format!("app-{number}");
+            connection.expect(post(&services(), service(&name))).await?;
+            connection.expect(post(&deployments(), HELLO.deployment(&name, 1))).await?;
+        }
+        anyhow::Ok(())
+    };
+    try_join_all((0..CREATORS).map(creator)).await.map(drop)
+}
+
+async fn ready(readies: &mut Readies) -> anyhow::Result<()> {
+    for _ in 0..ROUND {
+        readies.next().await?;
+    }
+    Ok(())
+}
