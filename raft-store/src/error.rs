@@ -120,6 +120,9 @@ pub enum ProposeError {
         /// The folder of the store.
         dir: PathBuf,
     },
+    /// The disk of the leader, which is another member, has no room for the log; it did not happen.
+    #[error("the leader's disk is full: writes are refused until a member with space leads, reads go on")]
+    LeaderDiskFull,
     /// No leader was found in time; it did not happen.
     #[error("there is no leader: a majority of the members cannot be reached")]
     NoLeader,

@@ -240,10 +240,9 @@ impl Member {
         let Some(Sent { since, what, .. }) = self.forwards.sent.remove(&origin.number) else { return };
         match (what, reply) {
             (What::Writes { batch, .. }, Reply::DiskFull) => {
-                let dir = &self.shared.dir;
-                batch.into_iter().for_each(|waiting| {
-                    waiting.proposal.answer(Err(ProposeError::DiskFull { dir: dir.clone() }));
-                });
+                batch
+                    .into_iter()
+                    .for_each(|waiting| waiting.proposal.answer(Err(ProposeError::LeaderDiskFull)));
             }
             (What::Writes { batch, .. }, _) => self.proposals.take_back(batch),
             (What::Task(task), Reply::NotNow | Reply::DiskFull) => {

@@ -175,6 +175,20 @@ fn a_leader_with_a_full_disk_lets_another_one_lead() {
 }
 
 #[test]
+fn a_follower_does_not_take_the_full_disk_of_the_leader_for_its_own() {
+    let mut cluster = Cluster::new();
+    let leader = cluster.leader();
+    cluster.nodes[leader].disk.set_faults(Faults { capacity_bytes: Some(0), ..Faults::default() });
+    let follower = (leader + 1) % cluster.nodes.len();
+    let refused = (0..1_000).find_map(|_| {
+        let txn = Txn::of(vec![Op::Put("/a".into(), vec![b'x'; 1_500].into())]);
+        let mut waiting = cluster.nodes[follower].propose(txn);
+        cluster.until("an answer", |_| waiting.poll()).err()
+    });
+    assert_eq!(refused, Some(ProposeError::LeaderDiskFull));
+}
+
+#[test]
 fn a_member_that_cannot_write_what_it_was_sent_knows_no_leader() {
     let mut cluster = Cluster::new();
     let leader = cluster.leader();
