@@ -8,14 +8,16 @@ use anyhow::Error;
 use isopod_control::run::{RunError, StartError};
 use isopod_node::proxy;
 
+use crate::logging;
+
 /// Prints the error with its causes, one line each, and returns the exit code 1.
 pub(crate) fn report(error: &Error) -> ExitCode {
     let causes = sentences(error);
     for (index, cause) in causes.iter().enumerate() {
-        eprintln!("{}{cause}", if index == 0 { "error: " } else { "  because: " });
+        logging::tell(format_args!("{}{cause}", if index == 0 { "error: " } else { "  because: " }));
     }
     if let Some(advice) = advice(error) {
-        eprintln!("  try: {advice}");
+        logging::tell(format_args!("  try: {advice}"));
     }
     ExitCode::FAILURE
 }

@@ -88,10 +88,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let joined = match read(&data_dir)? {
         Some(joined) => {
             if args.token.is_some() {
-                eprintln!(
+                logging::tell(format_args!(
                     "note: the folder has node {} of a cluster already: it goes on, --token does nothing",
                     joined.name
-                );
+                ));
             }
             joined
         }
@@ -116,7 +116,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         () = signal => {}
     }
     if !args.kubelet.shutdown_grace_period.is_zero() {
-        eprintln!("node {name} ends its pods; ask again to end at once");
+        logging::tell(format_args!("node {name} ends its pods; ask again to end at once"));
     }
     // Cancel-safe: both branches end the process.
     tokio::select! {

@@ -176,12 +176,16 @@ async fn live(
 fn report(member: &Member, asked: &Beginning) {
     match (member.began(), asked) {
         (Began::Continued, Beginning::Found) => {
-            eprintln!("note: the folder has a member of a cluster already: it goes on, --init does nothing");
+            logging::tell(
+                "note: the folder has a member of a cluster already: it goes on, --init does nothing",
+            );
         }
         (Began::Continued, Beginning::Join { .. }) => {
-            eprintln!("note: the folder has a member of a cluster already: it goes on, --join does nothing");
+            logging::tell(
+                "note: the folder has a member of a cluster already: it goes on, --join does nothing",
+            );
         }
-        (Began::Joined { warning: Some(warning) }, _) => eprintln!("warning: {warning}"),
+        (Began::Joined { warning: Some(warning) }, _) => logging::tell(format_args!("warning: {warning}")),
         _ => {}
     }
 }

@@ -171,6 +171,18 @@ fn a_leader_with_a_full_disk_holds_up_nobody_and_catches_up_when_there_is_space(
     history.end();
 }
 
+#[test]
+fn a_member_whose_log_cannot_be_written_goes_on() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    // The second time it has a note about `--init` to tell.
+    for name in ["founded", "continued"] {
+        let server =
+            Server::start_with_full_log(&folder.path().join("data"), &Begin::Init).expect("it starts");
+        server.await_failing_checks(&[]);
+        server.kubectl(&["create", "configmap", name]).ok();
+    }
+}
+
 /// Creates objects of nearly a megabyte, not where a history is watched, until `seen` finds in an outcome what it waits for.
 #[track_caller]
 fn fill<T>(server: &Server, mut seen: impl FnMut(Outcome) -> Option<T>) -> T {

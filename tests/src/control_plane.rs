@@ -48,6 +48,13 @@ impl Server {
         Server::run(command, data_dir, begin, ["127.0.0.1:0", "127.0.0.1:0"])
     }
 
+    /// As [`start`](Self::start), with a standard error that fails as a file on a full disk does.
+    pub fn start_with_full_log(data_dir: &Path, begin: &Begin) -> Result<Server, String> {
+        let mut command = Command::new("sh");
+        command.args(["-c", r#"exec "$0" "$@" 2>/dev/full"#]).arg(isopod());
+        Server::run(command, data_dir, begin, ["127.0.0.1:0", "127.0.0.1:0"])
+    }
+
     fn run(
         mut command: Command,
         data_dir: &Path,
@@ -234,6 +241,12 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
+        // Its folder may not outlive the test. Who was killed has no exit code.
+        if std::thread::panicking()
+            && let Some(code) = self.child.try_wait().ok().flatten().and_then(|status| status.code())
+        {
+            eprintln!("the server of {} had ended with {code}:\n{}", self.data_dir.display(), self.log());
+        }
         self.kill();
     }
 }
