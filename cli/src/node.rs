@@ -101,7 +101,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let runtime = compile::runtime(data_dir.join("code"))?;
     let node = Node::start(config(&args, data_dir, joined, runtime)).await;
     let node = node.with_context(|| format!("node {name} did not start"))?;
-    banner(&name, &node, args.output, started.elapsed())?;
+    banner(&name, &node, args.output, started.elapsed()).context("cannot write to standard output")?;
     let shutdown = CancellationToken::new();
     let stop = shutdown.clone();
     let signal = async move {
@@ -251,7 +251,7 @@ fn banner(name: &str, node: &Node, output: Output, elapsed: Duration) -> anyhow:
             writeln!(out, "{facts}")?;
         }
     }
-    out.flush().context("standard output is closed")
+    Ok(out.flush()?)
 }
 
 #[cfg(test)]

@@ -119,7 +119,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     (config.listen, config.listen_peers) = (member.api_address(), member.peer_address());
     let banner = Banner::of(&member);
     let mut signal = pin!(signals::interrupted());
-    let tell = || banner.print(args.output, started.elapsed());
+    let tell = || banner.print(args.output, started.elapsed()).context("cannot write to standard output");
     let mut outcome = live(member, signal.as_mut(), tell).await;
     let mut begun_again: Option<Instant> = None;
     while let Err(error) = &outcome {
@@ -238,6 +238,6 @@ impl Banner {
                 writeln!(out, "{facts}")?;
             }
         }
-        out.flush().context("standard output is closed")
+        Ok(out.flush()?)
     }
 }
