@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use isopod_raft_store::{Compare, Entry, KeyRange, Revision, Snapshot, Store, Txn, TxnResponse};
 use isopod_spec::registry::{self, Kinds};
-use isopod_spec::resource::{self, Kind, Object, Part, Resource, Target, Typed};
+use isopod_spec::resource::{Kind, Object, Part, Resource, Target, Typed};
 use isopod_spec::status::Status;
 use tokio_util::sync::CancellationToken;
 
@@ -301,14 +301,9 @@ pub fn try_decode<T: Resource>(entry: &Entry) -> Result<T, Status> {
 
 /// The same as far as `part` says.
 pub(crate) fn try_decode_part<T: Resource>(entry: &Entry, part: Part) -> Result<T, Status> {
-    let plain = resource::split(&entry.value).plain;
-    let read = match std::str::from_utf8(&plain) {
-        Ok(json) if !part.is_whole() => serde_json::from_str(&part.of(json)),
-        _ => serde_json::from_slice(&plain),
-    };
-    let mut object: T = read.map_err(|error| corrupt(&error))?;
-    object.metadata_mut().resource_version = Some(entry.modified.0.to_string());
-    Ok(object)
+    // By the kind, so that the program has the decoder of each type once.
+    let object = registry::kind_of::<T>().decode_part(&entry.value, entry.modified.0, part);
+    Ok(object.map_err(|error| corrupt(&error))?.take().expect("a kind reads objects of its type"))
 }
 
 /// A new UUID. Its randomness is that of the thread's own generator, which asks the kernel for a seed now and then.

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::marker::PhantomData;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
+use isopod_spec::decode::from_json;
 use lz4_flex::block::{compress_prepend_size_with_dict, decompress_size_prepended_with_dict};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,7 +49,7 @@ impl<T: Serialize + DeserializeOwned + 'static> Packed<T> {
     /// The value, as it was. Takes some microseconds.
     pub(crate) fn open(&self) -> T {
         let json = decompress_size_prepended_with_dict(&self.bytes, &self.model);
-        serde_json::from_slice(&json.expect("it was packed beside this model"))
+        from_json(&json.expect("it was packed beside this model"))
             .expect("it was packed from a value of the same type")
     }
 }

@@ -9,11 +9,21 @@ pub mod protobuf;
 pub mod strict;
 pub mod yaml;
 
+use serde::de::{DeserializeOwned, Error as _};
 use thiserror::Error;
 
 /// How deep arrays and objects may nest. Upstream's limit is 10,000; no type of the API comes near a hundred, and
 /// `serde_json` stops at 128.
 pub const MAX_DEPTH: usize = 120;
+
+/// JSON as a value of the API's types. Whoever has bytes reads them by this: the text is checked once instead of string by string, and
+/// each other way into `serde_json` is another copy of the type's decoder in the program, most of a megabyte for a pod.
+///
+/// # Errors
+/// It is not UTF-8, not JSON, or not of that type.
+pub fn from_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, serde_json::Error> {
+    serde_json::from_str(std::str::from_utf8(json).map_err(serde_json::Error::custom)?)
+}
 
 /// Why a body is not an object of the API. All of these are the client's fault (400).
 #[derive(Debug, Error, PartialEq, Eq)]

@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use isopod_spec::registry::kind_of;
 use isopod_spec::resource::Resource;
 use isopod_spec::status::Status;
 use k8s_openapi::api::apps::v1::ControllerRevision;
-use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::api::core::v1::{PodTemplate, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use serde_json::{Value, json};
@@ -95,7 +96,8 @@ fn patch(template: &PodTemplateSpec) -> Value {
 /// The template that a revision holds; `None` when it was not made here and holds none.
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let template = revision.data.as_ref()?.0.pointer("/spec/template")?;
-    serde_json::from_value(template.clone()).ok()
+    let holder = json!({"template": template}).to_string();
+    kind_of::<PodTemplate>().decode_stored(holder.as_bytes(), 0).ok()?.take::<PodTemplate>()?.template
 }
 
 fn new_revision<T: Resource>(

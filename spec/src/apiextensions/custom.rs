@@ -19,6 +19,7 @@ use super::structural::prune::{fill, prune_fields};
 use super::{cel, merge, publish};
 use crate::decode::DecodeError;
 use crate::decode::canonical::canonical;
+use crate::decode::from_json;
 use crate::decode::strict::{Finding, Findings, duplicate_check};
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::resource::{Codec, CustomSchema, Object, Target, encode_parts};
@@ -150,7 +151,7 @@ pub(super) fn unknown_metadata(metadata: &Value) -> impl Iterator<Item = &String
 
 /// Metadata is of a built-in type, and has its one spelling.
 pub(super) fn read_metadata(metadata: &Value) -> Result<ObjectMeta, serde_json::Error> {
-    serde_json::from_slice(&canonical(&serde_json::to_vec(metadata)?, *METADATA))
+    from_json(&canonical(&serde_json::to_vec(metadata)?, *METADATA))
 }
 
 /// The codec of a version.

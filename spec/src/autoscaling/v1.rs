@@ -6,6 +6,7 @@
 use k8s_openapi::api::autoscaling::{v1, v2};
 
 use super::horizontal_pod_autoscaler::{cpu, declare};
+use crate::decode::from_json;
 use crate::resource::{Codec, Declaration, Kind, Object, Resource as _, Typed, encode_stored};
 
 /// The kind; its objects are those of the newer version.
@@ -20,17 +21,17 @@ struct View;
 
 impl Codec for View {
     fn decode(&self, json: &[u8]) -> Result<Box<dyn Object>, serde_json::Error> {
-        Ok(Box::new(Typed(to_v2(serde_json::from_slice(json)?))))
+        Ok(Box::new(Typed(to_v2(from_json(json)?))))
     }
 
     fn decode_stored(&self, stored: &[u8]) -> Result<Box<dyn Object>, serde_json::Error> {
-        let newer: v2::HorizontalPodAutoscaler = serde_json::from_slice(stored)?;
+        let newer: v2::HorizontalPodAutoscaler = from_json(stored)?;
         Ok(Box::new(Typed(newer)))
     }
 
     fn served(&self, stored: &[u8]) -> Option<Vec<u8>> {
         // What cannot be read here was written by a newer version of this program; its own fields are the best there is.
-        let newer: v2::HorizontalPodAutoscaler = serde_json::from_slice(stored).ok()?;
+        let newer: v2::HorizontalPodAutoscaler = from_json(stored).ok()?;
         Some(encode_stored(&to_v1(newer)))
     }
 

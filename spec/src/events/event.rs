@@ -6,6 +6,7 @@
 use k8s_openapi::api::core::v1::{Event as CoreEvent, EventSeries as CoreEventSeries};
 use k8s_openapi::api::events::v1::{Event, EventSeries};
 
+use crate::decode::from_json;
 use crate::resource::{Codec, Declaration, Kind, Object, Resource, Typed, encode_stored};
 
 /// Field selector labels, in the newer names.
@@ -38,18 +39,18 @@ struct View;
 
 impl Codec for View {
     fn decode(&self, json: &[u8]) -> Result<Box<dyn Object>, serde_json::Error> {
-        let event: Event = serde_json::from_slice(json)?;
+        let event: Event = from_json(json)?;
         Ok(Box::new(Typed(to_core(event))))
     }
 
     fn decode_stored(&self, stored: &[u8]) -> Result<Box<dyn Object>, serde_json::Error> {
-        let event: CoreEvent = serde_json::from_slice(stored)?;
+        let event: CoreEvent = from_json(stored)?;
         Ok(Box::new(Typed(event)))
     }
 
     fn served(&self, stored: &[u8]) -> Option<Vec<u8>> {
         // What cannot be read here was written by a newer version; its own field names are the best there is.
-        let event: CoreEvent = serde_json::from_slice(stored).ok()?;
+        let event: CoreEvent = from_json(stored).ok()?;
         Some(encode_stored(&from_core(event)))
     }
 }

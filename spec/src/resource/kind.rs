@@ -8,11 +8,14 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::Deserialize;
+use serde::de::Error as _;
 
-use super::{Declaration, Object, Origin, Resource, STORED_PREFIX, Scope, Split, Typed, join, locate, split};
-use crate::decode::DecodeError;
+use super::{
+    Declaration, Object, Origin, Part, Resource, STORED_PREFIX, Scope, Split, Typed, join, locate, split,
+};
 use crate::decode::canonical::canonical;
 use crate::decode::strict::{Findings, strict_check};
+use crate::decode::{DecodeError, from_json};
 use crate::schema::{self, MessageRef};
 use crate::status::{GroupKind, GroupResource, Status};
 use crate::table::Column;
@@ -27,9 +30,9 @@ pub trait Codec: Send + Sync {
         self.decode(stored)
     }
 
-    /// Reads of stored bytes what a row of a table shows and field selectors ask for.
-    fn decode_row(&self, stored: &[u8]) -> Result<Box<dyn Object>, serde_json::Error> {
-        self.decode_stored(stored)
+    /// What a row of a table shows of a stored object, and field selectors ask for.
+    fn row(&self) -> Part {
+        Part::WHOLE
     }
 
     /// For a kind that is another form of a stored one: the stored bytes in this kind's fields, again beginning
@@ -62,19 +65,11 @@ struct Upstream<T>(PhantomData<fn() -> T>);
 
 impl<T: Resource> Codec for Upstream<T> {
     fn decode(&self, json: &[u8]) -> Result<Box<dyn Object>, serde_json::Error> {
-        // Text is checked once as a whole, instead of each string for itself.
-        let object: T = match std::str::from_utf8(json) {
-            Ok(text) => serde_json::from_str(text)?,
-            Err(_) => serde_json::from_slice(json)?,
-        };
-        Ok(Box::new(Typed(object)))
+        Ok(Box::new(Typed(from_json::<T>(json)?)))
     }
 
-    fn decode_row(&self, stored: &[u8]) -> Result<Box<dyn Object>, serde_json::Error> {
-        match std::str::from_utf8(stored) {
-            Ok(json) if !T::ROW.is_whole() => self.decode(T::ROW.of(json).as_bytes()),
-            _ => self.decode_stored(stored),
-        }
+    fn row(&self) -> Part {
+        T::ROW
     }
 }
 
@@ -286,7 +281,23 @@ impl Kind {
     ///
     /// An error is damage or a newer version's data, never a client's fault.
     pub fn decode_stored(&self, stored: &[u8], revision: u64) -> Result<Box<dyn Object>, serde_json::Error> {
-        let mut object = self.codec.decode_stored(&split(stored).plain)?;
+        self.decode_part(stored, revision, Part::WHOLE)
+    }
+
+    /// The same as far as `part` says; other fields are missing.
+    pub fn decode_part(
+        &self,
+        stored: &[u8],
+        revision: u64,
+        part: Part,
+    ) -> Result<Box<dyn Object>, serde_json::Error> {
+        let plain = split(stored).plain;
+        let mut object = if part.is_whole() {
+            self.codec.decode_stored(&plain)?
+        } else {
+            let json = std::str::from_utf8(&plain).map_err(serde_json::Error::custom)?;
+            self.codec.decode_stored(part.of(json).as_bytes())?
+        };
         object.meta_mut().resource_version = Some(revision.to_string());
         Ok(object)
     }
@@ -308,9 +319,7 @@ impl Kind {
 
     /// The same as far as a row of a table shows it and field selectors ask for it; other fields may be missing.
     pub fn decode_row(&self, stored: &[u8], revision: u64) -> Result<Box<dyn Object>, serde_json::Error> {
-        let mut object = self.codec.decode_row(&split(stored).plain)?;
-        object.meta_mut().resource_version = Some(revision.to_string());
-        Ok(object)
+        self.decode_part(stored, revision, self.codec.row())
     }
 
     fn explain(&self, json: &[u8], error: &serde_json::Error) -> Status {
