@@ -47,7 +47,7 @@ pub(crate) async fn patch(
     let objects = api.objects.managed_by(&call.field_manager()?);
     let reach = patch.reach(on.kind);
     let written = objects
-        .update_owned(&change, reach, |current| {
+        .update_owned(&change, reach, &mut |current| {
             let Decoded { object, warnings: found } = patch.object(on.kind, current, reach, validation)?;
             caller.may_replace((on.kind, target), current.object, object.as_ref())?;
             warnings = found;

@@ -65,7 +65,7 @@ async fn write(
     api: &Api,
     on: &Addressed<'_>,
     call: &Call,
-    mut wanted: impl FnMut(Scale) -> Result<Scale, Status>,
+    mut wanted: impl FnMut(Scale) -> Result<Scale, Status> + Send,
 ) -> Result<Reply, Status> {
     let commit = call.commit()?;
     let change =

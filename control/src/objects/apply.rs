@@ -24,9 +24,9 @@ impl Objects {
         &self,
         change: &Change<'_>,
         config: &Configuration,
-        mut may: impl FnMut(&dyn Object, &dyn Object) -> Result<(), Status>,
+        mut may: impl FnMut(&dyn Object, &dyn Object) -> Result<(), Status> + Send,
     ) -> Result<Written, Status> {
-        self.update_owned(change, Reach::Whole, |current| {
+        self.update_owned(change, Reach::Whole, &mut |current| {
             let shown = change.kind.object_json(current.plain, current.entry.modified.0);
             let shown = String::from_utf8(shown).expect("stored objects are JSON");
             let live = Live { object: &shown, managed: current.managed };

@@ -53,6 +53,9 @@ impl From<Box<dyn Object>> for Made {
     }
 }
 
+/// Makes that of what is stored. Erased, so that the steps of an update are compiled once and not for each kind and caller.
+type Make<'a> = dyn FnMut(&Current<'_>) -> Result<Made, Status> + Send + 'a;
+
 /// How much of the new object its maker writes anew.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
@@ -78,9 +81,9 @@ impl Objects {
     pub(crate) async fn update_object(
         &self,
         change: &Change<'_>,
-        mut make: impl FnMut(&Current<'_>) -> Result<Box<dyn Object>, Status>,
+        mut make: impl FnMut(&Current<'_>) -> Result<Box<dyn Object>, Status> + Send,
     ) -> Result<Written, Status> {
-        self.update_owned(change, Reach::Whole, |current| make(current).map(Made::from)).await
+        self.update_owned(change, Reach::Whole, &mut |current| make(current).map(Made::from)).await
     }
 
     /// The same for a `make` that may decide about ownership itself, or that leaves most of the object alone.
@@ -88,7 +91,7 @@ impl Objects {
         &self,
         change: &Change<'_>,
         reach: Reach,
-        mut make: impl FnMut(&Current<'_>) -> Result<Made, Status>,
+        make: &mut Make<'_>,
     ) -> Result<Written, Status> {
         let key = change.kind.key(change.namespace, change.name);
         let (mut snapshot, mut is_current) = self.first_look(change.commit).await?;
@@ -100,7 +103,7 @@ impl Objects {
                 (snapshot, is_current) = (self.linearizable().await?, true);
                 continue;
             };
-            let decided = match self.decide(change, reach, entry, &snapshot, &mut make) {
+            let decided = match self.decide(change, reach, entry, &snapshot, make) {
                 Ok(decided) => decided,
                 Err(status) if is_current => return Err(status),
                 Err(_) => {
@@ -122,7 +125,7 @@ impl Objects {
         reach: Reach,
         entry: &Entry,
         snapshot: &Snapshot,
-        make: &mut impl FnMut(&Current<'_>) -> Result<Made, Status>,
+        make: &mut Make<'_>,
     ) -> Result<Decided, Status> {
         let (kind, target) = (&**change.kind, change.target);
         let resource::Split { managed, plain } = resource::split(&entry.value);
