@@ -36,7 +36,7 @@ pub use part::Part;
 pub use stored::{
     STORED_PREFIX, Split, join, metadata, plain_metadata, same_but_for_metadata, split, visit_labels,
 };
-pub(crate) use stored::{encode as encode_stored, encode_parts};
+pub(crate) use stored::{encode as encode_stored, encode_parts, text_at};
 
 /// Which part of an object an update writes; everything else is kept as stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -141,7 +141,8 @@ pub trait Resource:
         Vec::new()
     }
 
-    /// The value of a label of [`Resource::SELECTABLE`]; empty when the object has none.
+    /// The value of a label of [`Resource::SELECTABLE`]; empty when the object has none. A label that is the path of a string has
+    /// that string as its value: selectors look it up in the stored text.
     fn field(&self, _label: &str) -> Cow<'_, str> {
         Cow::Borrowed("")
     }

@@ -52,7 +52,23 @@ pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
         let figure = Figure::new(format!("list of 10,000 pods {form}"), measured, Unit::Milliseconds);
         figure.beside(KUBERNETES, other).goal(goal)
     };
-    Ok(rows.into_iter().map(figure).collect())
+    let of_a_node = Figure::new(
+        "list of 10,000 pods by a node that has none of them",
+        of_a_node(&mut connection).await?,
+        Unit::Milliseconds,
+    );
+    Ok(rows.into_iter().map(figure).chain([of_a_node]).collect())
+}
+
+/// What a new node asks first, and `kubectl describe node`. In milliseconds.
+async fn of_a_node(connection: &mut Connection) -> anyhow::Result<f64> {
+    let mut durations = Vec::new();
+    for _ in 0..RUNS {
+        let started = Instant::now();
+        connection.expect(get(&format!("{}?fieldSelector=spec.nodeName%3Dnew", pods()))).await?;
+        durations.push(started.elapsed());
+    }
+    Ok(Latencies::new(durations).p50_ms())
 }
 
 /// The median time of one answer, to its last byte, in milliseconds.

@@ -1,6 +1,6 @@
 //! What watchers need of recent events, made once for all of them.
 //!
-//! A field selector (each node's agent has one) and a Table need the object, not its bytes; and watchers who want the same
+//! A Table and a few field selectors need the object, not its bytes; and watchers who want the same
 //! form of it are sent the same frame. The watchers of one event come one after the other within a moment, so a small
 //! memory of the latest serves nearly all.
 

@@ -1,7 +1,7 @@
 //! Which objects a list or watch is about: label and field selectors.
 //!
-//! Labels are read from the metadata alone; a name and a namespace narrow the keys that are looked at. Only field selectors need
-//! the object decoded.
+//! Labels are read from the metadata alone; a name and a namespace narrow the keys that are looked at. Fields that are strings
+//! are looked up in the stored text; only the others need the object decoded.
 
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ impl Selection {
         self.labels.matches(object.meta().labels.as_ref()) && self.fields.matches(object)
     }
 
-    /// Whether this object is selected; `decode` is asked only if its fields matter.
+    /// Whether this object is selected; `decode` is asked only if the stored text does not tell.
     pub(crate) fn matches<O: AsRef<dyn Object>>(
         &self,
         entry: &Entry,
@@ -78,6 +78,9 @@ impl Selection {
                 return Ok(false);
             }
         }
-        Ok(self.fields.is_everything() || self.fields.matches(decode()?.as_ref()))
+        match self.fields.matches_stored(&entry.value) {
+            Some(is_selected) => Ok(is_selected),
+            None => Ok(self.fields.matches(decode()?.as_ref())),
+        }
     }
 }

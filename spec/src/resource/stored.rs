@@ -119,6 +119,32 @@ fn find_labels<'s>(stored: &'s [u8], visit: &mut impl FnMut(&'s str, &'s str)) -
     Some(())
 }
 
+/// The string at a path of field names (`spec.nodeName`) in a stored object; empty if the object has no such field. `None` if it is
+/// no stored object, or has something else there.
+pub(crate) fn text_at<'s>(stored: &'s [u8], path: &str) -> Option<Cow<'s, str>> {
+    let (mut cursor, mut inside, _) = in_metadata(stored)?;
+    let mut names = path.split('.').peekable();
+    if names.next_if_eq(&"metadata").is_none() {
+        while cursor.key(&mut inside).ok()?.is_some() {
+            cursor.skip(0).ok()?;
+        }
+        inside = Inside::going_on();
+    }
+    let mut wanted = names.next()?;
+    while let Some(key) = cursor.key(&mut inside).ok()? {
+        if key.raw != wanted {
+            cursor.skip(0).ok()?;
+            continue;
+        }
+        match (cursor.start().ok()?, names.next()) {
+            (Start::Object, Some(next)) => (inside, wanted) = (cursor.enter(0).ok()?, next),
+            (Start::String, None) => return Some(cursor.string().ok()?.unescape()),
+            _ => return None,
+        }
+    }
+    Some(Cow::Borrowed(""))
+}
+
 /// Puts a stored object together with the account of its owners.
 pub fn join(plain: Vec<u8>, managed: Option<&str>) -> Vec<u8> {
     let Some(managed) = managed else { return plain };

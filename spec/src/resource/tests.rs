@@ -15,6 +15,7 @@ use super::write::{self, NewObject};
 use super::*;
 use crate::decode::protobuf::protobuf_to_json;
 use crate::registry::kind_of;
+use crate::selector::FieldSelector;
 use crate::status::Status;
 use crate::testing::protobuf::protobuf_body;
 use crate::testing::{body, create, decoded, now};
@@ -82,9 +83,23 @@ fn check_laws(kind: &Kind, tree: &Value) {
     assert_eq!(row.row_conditions(), again.row_conditions(), "{kind:?}");
     for label in kind.selectable().iter().map(String::as_str).chain(["metadata.name", "metadata.namespace"]) {
         assert_eq!(row.field(label), again.field(label), "{kind:?} {label}");
+        check_selection(kind, again.as_ref(), &once, label);
     }
     object.warnings();
     check_forms(kind, again.as_ref(), &once);
+}
+
+/// Where the stored text tells whether an object is selected, it tells what the object does.
+fn check_selection(kind: &Kind, object: &dyn Object, stored: &[u8], label: &str) {
+    let own = object.field(label).unwrap_or_default();
+    let own = own.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
+    for text in
+        [own.as_str(), "", "a"].iter().flat_map(|value| ["=", "!="].map(|is| [label, is, value].concat()))
+    {
+        let selector = FieldSelector::parse(&text, kind).unwrap();
+        let told = selector.matches_stored(stored);
+        assert!(told.is_none_or(|told| told == selector.matches(object)), "{kind:?} {text}");
+    }
 }
 
 /// The two spliced forms are what the whole object would be written as.

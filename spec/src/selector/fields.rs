@@ -1,14 +1,22 @@
 //! Field selectors: `metadata.name=x,status.phase!=Failed`.
 
+use memchr::memmem;
+
 use super::SelectorError;
-use crate::resource::{Kind, Object};
+use crate::resource::{self, Kind, Object};
+use crate::schema::Type;
 use crate::status::Status;
+
+/// Terms that are looked up in the stored text at most. Each reads it anew, so for more it is quicker to decode it.
+const LOOKED_UP_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Term {
     label: String,
     value: String,
     equal: bool,
+    /// `"name":"value"` as a stored object with that value has it; `None` if only the decoded object tells.
+    member: Option<String>,
 }
 
 /// Conditions on fields, all of which must hold. Only labels the kind knows occur in it.
@@ -21,11 +29,15 @@ impl FieldSelector {
     /// Understands `a=b`, `a==b` and `a!=b` joined by commas, `\` escaping `,`, `=` and itself in values; empty
     /// matches everything. A label the kind does not know is an error.
     pub fn parse(text: &str, kind: &Kind) -> Result<FieldSelector, Status> {
-        let selector = FieldSelector::parse_any(text)?;
-        match selector.terms.iter().find(|term| !kind.knows_field(&term.label)) {
-            None => Ok(selector),
-            Some(term) => Err(Status::bad_request(format!("field label not supported: {}", term.label))),
+        let mut selector = FieldSelector::parse_any(text)?;
+        if let Some(term) = selector.terms.iter().find(|term| !kind.knows_field(&term.label)) {
+            return Err(Status::bad_request(format!("field label not supported: {}", term.label)));
         }
+        for term in selector.terms.iter_mut().take(LOOKED_UP_MAX) {
+            let value = serde_json::Value::from(term.value.as_str());
+            term.member = text_field(kind, &term.label).map(|name| format!("\"{name}\":{value}"));
+        }
+        Ok(selector)
     }
 
     fn parse_any(text: &str) -> Result<FieldSelector, SelectorError> {
@@ -37,7 +49,8 @@ impl FieldSelector {
             let (label, operator, value) = split_term(part).ok_or_else(|| {
                 SelectorError(format!("invalid selector: '{text}'; can't understand '{part}'"))
             })?;
-            terms.push(Term { label: label.to_owned(), value: unescape(value)?, equal: operator != "!=" });
+            let (label, value) = (label.to_owned(), unescape(value)?);
+            terms.push(Term { label, value, equal: operator != "!=", member: None });
         }
         Ok(FieldSelector { terms })
     }
@@ -59,6 +72,40 @@ impl FieldSelector {
             (value == term.value) == term.equal
         })
     }
+
+    /// The same of an object in its stored form, without decoding it. `None`: ask [`FieldSelector::matches`].
+    pub fn matches_stored(&self, stored: &[u8]) -> Option<bool> {
+        let mut is_known = true;
+        for term in &self.terms {
+            match term.holds_in(stored) {
+                Some(false) => return Some(false),
+                holds => is_known &= holds.is_some(),
+            }
+        }
+        is_known.then_some(true)
+    }
+}
+
+impl Term {
+    fn holds_in(&self, stored: &[u8]) -> Option<bool> {
+        let member = self.member.as_ref()?;
+        // Most objects are those of other nodes and owners: that the text is nowhere in them is told many times sooner.
+        let may_have = self.value.is_empty() || memmem::find(stored, member.as_bytes()).is_some();
+        let has = may_have && resource::text_at(stored, &self.label)? == self.value;
+        Some(has == self.equal)
+    }
+}
+
+/// The last name of `label` if that is the path of a string in the kind's stored objects. Other labels are made of what is there.
+fn text_field<'l>(kind: &Kind, label: &'l str) -> Option<&'l str> {
+    let mut message = kind.strategic().filter(|_| kind.is_served_as_stored())?;
+    let mut names = label.split('.');
+    let last = names.next_back()?;
+    for name in names {
+        let Type::Message(inner) = message.field(name)?.kind else { return None };
+        message = message.get(inner);
+    }
+    matches!(message.field(last)?.kind, Type::String).then_some(last)
 }
 
 fn split_unescaped(text: &str) -> Vec<&str> {

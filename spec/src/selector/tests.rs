@@ -1,7 +1,7 @@
 //! Tables over the two grammars: what matches, how it prints, what is refused.
 
 use expect_test::{Expect, expect};
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
 
 use super::*;
 use crate::registry::kind_of;
@@ -127,6 +127,31 @@ fn check_field_error(text: &str, expected: Expect) {
     let error = FieldSelector::parse(text, kind_of::<Namespace>()).unwrap_err();
     assert_eq!(error.code, 400);
     expected.assert_eq(&error.message);
+}
+
+#[test]
+fn strings_are_looked_up_in_the_stored_text_and_only_at_their_own_place() {
+    let plain = br#"{"metadata":{"annotations":{"nodeName":"other","phase":"Failed"},"name":"q\"r"},"spec":{"containers":[{"name":"c"}],"hostNetwork":true,"nodeName":"own"},"status":{"phase":"Running"}}"#;
+    let managed = crate::resource::join(plain.to_vec(), Some(r#"[{"name":"c"}]"#));
+    let many = ["status.phase!=Failed"; 9].join(",");
+    for (text, told) in [
+        ("", Some(true)),
+        ("spec.nodeName=own", Some(true)),
+        ("spec.nodeName=ow", Some(false)),
+        ("spec.nodeName=other", Some(false)),
+        ("spec.nodeName=", Some(false)),
+        ("spec.nodeName!=,status.phase!=Failed,status.phase!=Succeeded", Some(true)),
+        ("status.podIP=,metadata.namespace=", Some(true)),
+        ("metadata.name=q\"r", Some(true)),
+        ("metadata.name=c", Some(false)),
+        ("spec.host=own", None),
+        ("spec.hostNetwork=true,spec.nodeName=own", None),
+        ("spec.hostNetwork=true,spec.nodeName=other", Some(false)),
+        (&many, None),
+    ] {
+        let selector = FieldSelector::parse(text, kind_of::<Pod>()).unwrap();
+        assert_eq!([&plain[..], &managed].map(|stored| selector.matches_stored(stored)), [told; 2], "{text}");
+    }
 }
 
 #[test]
