@@ -5,9 +5,9 @@
 //! A line that cannot be written is lost and ends nothing: the disk under a log fills up, and the reader of a pipe dies.
 
 use std::fmt::Display;
-use std::fs::OpenOptions;
-use std::io::{IsTerminal as _, Write as _};
-use std::path::Path;
+use std::fs::{self, File};
+use std::io::{self, IsTerminal as _, Write};
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::Context as _;
@@ -16,6 +16,48 @@ use tracing_subscriber::fmt::MakeWriter;
 
 /// Name of the log file in the data folder.
 pub(crate) const FILE: &str = "isopod.log";
+/// Size of that file at most, and of the one before it: as the kubelet has it for a container's log.
+const FILE_BYTES: u64 = 10 << 20;
+
+/// A log file that begins anew when it is full. What it held is `<name>.1` until the next time.
+struct Rotating {
+    path: PathBuf,
+    file: File,
+    bytes: u64,
+    bytes_max: u64,
+}
+
+impl Rotating {
+    /// Goes on at the end of the file, if there is one.
+    fn open(path: PathBuf, bytes_max: u64) -> io::Result<Self> {
+        let file = File::options().create(true).append(true).open(&path)?;
+        Ok(Self { bytes: file.metadata()?.len(), path, file, bytes_max })
+    }
+
+    fn rotate(&mut self) -> io::Result<()> {
+        match fs::rename(&self.path, self.path.with_added_extension("1")) {
+            // Somebody has deleted it, or the last try came no further.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            renamed => renamed?,
+        }
+        *self = Self::open(self.path.clone(), self.bytes_max)?;
+        Ok(())
+    }
+}
+
+impl Write for Rotating {
+    /// The logger writes a line at a time, so none is in two files.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        if self.bytes > 0 && self.bytes + line.len() as u64 > self.bytes_max {
+            self.rotate()?;
+        }
+        self.file.write(line).inspect(|written| self.bytes += *written as u64)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
 
 fn start(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, ansi: bool) {
     let filter = EnvFilter::try_from_env("ISOPOD_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
@@ -26,10 +68,10 @@ fn start(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, ansi: bool
 
 /// Logs to `<data>/isopod.log`, appending.
 pub(crate) fn to_file(data_dir: &Path) -> anyhow::Result<()> {
-    std::fs::create_dir_all(data_dir)
+    fs::create_dir_all(data_dir)
         .with_context(|| format!("cannot make the data folder {}", data_dir.display()))?;
     let path = data_dir.join(FILE);
-    let file = OpenOptions::new().create(true).append(true).open(&path);
+    let file = Rotating::open(path.clone(), FILE_BYTES);
     let file = file.with_context(|| format!("cannot write the log file {}", path.display()))?;
     start(Mutex::new(file), false);
     Ok(())
@@ -37,11 +79,37 @@ pub(crate) fn to_file(data_dir: &Path) -> anyhow::Result<()> {
 
 /// Logs to standard error.
 pub(crate) fn to_stderr() {
-    start(std::io::stderr, std::io::stderr().is_terminal());
+    start(io::stderr, io::stderr().is_terminal());
 }
 
 /// Writes a line for people to standard error, whatever the filter.
 pub(crate) fn tell(line: impl Display) {
     // There is no other place to say that it failed.
-    drop(writeln!(std::io::stderr(), "{line}"));
+    drop(writeln!(io::stderr(), "{line}"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_keeps_its_last_two_files_of_whole_lines() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(FILE);
+        let files =
+            || [FILE, "isopod.log.1"].map(|name| fs::read_to_string(folder.path().join(name)).unwrap());
+        let write = |log: &mut Rotating, lines: &[&str]| {
+            lines.iter().for_each(|line| log.write_all(line.as_bytes()).unwrap());
+        };
+        write(&mut Rotating::open(path.clone(), 8).unwrap(), &["one\n", "two\n", "three\n"]);
+        assert_eq!(files(), ["three\n", "one\ntwo\n"]);
+
+        let mut log = Rotating::open(path.clone(), 8).unwrap();
+        write(&mut log, &["four\n"]);
+        assert_eq!(files(), ["four\n", "three\n"], "what an earlier run wrote counts");
+
+        fs::remove_file(&path).unwrap();
+        write(&mut log, &["longer than a file\n"]);
+        assert_eq!(files(), ["longer than a file\n", "three\n"]);
+    }
 }
