@@ -144,6 +144,37 @@ fn a_full_disk_refuses_writes_serves_reads_and_goes_on_when_there_is_space() {
 }
 
 #[test]
+fn a_member_starts_on_a_disk_without_any_space_and_goes_on_when_there_is_some() {
+    if !is_root() {
+        eprintln!("not root: no small file system can be mounted, nothing is tested");
+        return;
+    }
+    let disk = SmallDisk::mount("160m");
+    let mut server = Server::start(&disk.folder().join("data"), &Begin::Init).expect("it starts");
+    server.await_voters(1);
+    server.kubectl(&["create", "configmap", "before"]).ok();
+    let ballast = disk.folder().join("ballast");
+    fs::write(&ballast, vec![0; 40 << 20]).expect("there is space for it");
+    fill(&server, |outcome| (!outcome.success).then_some(()));
+    server.kill();
+    let mut rest = File::options().append(true).open(&ballast).expect("the ballast is there");
+    std::io::copy(&mut std::io::repeat(0), &mut rest).expect_err("the disk has an end");
+    drop(rest);
+
+    server.restart(&[]);
+    eventually("it serves reads", || {
+        let outcome = server.kubectl(&["get", "configmap", "before"]);
+        if outcome.success { Ok(()) } else { Err(outcome.stderr) }
+    });
+    fs::remove_file(&ballast).expect("the ballast is there");
+    eventually("writes go on", || {
+        let outcome = server.kubectl(&["create", "configmap", "after"]);
+        if outcome.success { Ok(()) } else { Err(outcome.stderr) }
+    });
+    server.await_failing_checks(&[]);
+}
+
+#[test]
 fn a_leader_with_a_full_disk_holds_up_nobody_and_catches_up_when_there_is_space() {
     if !is_root() {
         eprintln!("not root: no small file system can be mounted, nothing is tested");

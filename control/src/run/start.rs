@@ -1,5 +1,6 @@
 //! From the options to a member that listens: everything is made here and handed to what needs it.
 
+use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -288,6 +289,14 @@ fn write_kubeconfig(
     let client = authority.issue_client(&Subject::admin())?;
     let content = kubeconfig::render(&format!("https://{api_address}"), authority.certificate_pem(), &client);
     let path = data_dir.join(KUBECONFIG_FILE);
-    ca::write_private(&path, content.as_bytes())?;
+    match ca::write_private(&path, content.as_bytes()) {
+        // A member on a full disk serves reads, and goes on when there is space.
+        Err(ca::Error::Io { source, .. })
+            if matches!(source.kind(), StorageFull | QuotaExceeded) && path.exists() =>
+        {
+            tracing::warn!(path = %path.display(), "the disk is full: the kubeconfig stays that of an earlier start");
+        }
+        written => written?,
+    }
     Ok(path)
 }

@@ -360,9 +360,13 @@ pub(crate) fn read_private(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-/// Writes a file that only its owner may read, whole or not at all.
+/// Writes a file that only its owner may read, whole or not at all. One that is so already needs no space on the disk.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), Error> {
-    use std::os::unix::fs::OpenOptionsExt as _;
+    use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+    let is_private = fs::metadata(path).is_ok_and(|file| file.mode() & 0o777 == 0o600);
+    if is_private && fs::read(path).is_ok_and(|held| held == content) {
+        return Ok(());
+    }
     let failed = |source| Error::Io { path: path.to_owned(), source };
     let mut draft = path.as_os_str().to_owned();
     draft.push(".new");
