@@ -17,8 +17,8 @@ use wasmparser::{BinaryReader, BinaryReaderError, CodeSectionReader, FunctionBod
 use super::checks::{self, CHECK};
 use super::sections::{Census, encoded, is_debug_information, length, sections, with_entries, with_modules};
 
-/// Bytes of a piece: some hundred microseconds where the kernel has to find each page first.
-const PIECE: u32 = 256 << 10;
+/// Bytes of a piece: some tens of microseconds where the kernel has to find each page first.
+const PIECE: u32 = 64 << 10;
 /// Bytes that code may be behind its place and still have its source lines: those of the next instruction or two at worst.
 const BEHIND_MAX: usize = 8;
 const CALL: u8 = 0x10;
