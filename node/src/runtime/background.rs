@@ -33,7 +33,7 @@ use self::guided::{Away, Stay, Work};
 use self::lookout::Lookout;
 use self::pace::Pace;
 pub(super) use self::pace::Tally;
-use self::priority::{delay, yield_to_others};
+use self::priority::{Waking, delay, yield_to_others};
 use self::turns::{Payer, Turn, Turns};
 use super::cpu::{Allowance, Stopwatch};
 use super::meter::{Counted, Meter};
@@ -114,7 +114,7 @@ impl Background {
             let tasks = runtime::Builder::new_multi_thread()
                 .worker_threads(1)
                 .thread_name("isopod-guests-io")
-                .on_thread_start(|| yield_to_others(NICE, SHORT_SLICE))
+                .on_thread_start(|| yield_to_others(NICE, SHORT_SLICE, Waking::Interrupts))
                 .on_thread_park(tell(false))
                 .on_thread_unpark(tell(true))
                 .enable_all()
@@ -187,7 +187,10 @@ impl Background {
     fn start(&self, tasks: &Handle) {
         for crew in [Crew::Modest, Crew::Pressed].into_iter().cycle().take(2 * cores()) {
             self.start_thread(tasks, move |shared| {
-                yield_to_others(if crew == Crew::Modest { NICE } else { 0 }, SLICE);
+                match crew {
+                    Crew::Modest => yield_to_others(NICE, SLICE, Waking::Waits),
+                    Crew::Pressed => yield_to_others(0, SLICE, Waking::Interrupts),
+                }
                 let mut doubt = false;
                 while let Some(next) = shared.next(crew) {
                     doubt = shared.give(crew, next, doubt);
@@ -195,7 +198,7 @@ impl Background {
             });
         }
         self.start_thread(tasks, |shared| {
-            yield_to_others(NICE, SHORT_SLICE);
+            yield_to_others(NICE, SHORT_SLICE, Waking::Interrupts);
             while let Some(next) = shared.next_for_stand_in() {
                 // It is kept waiting by our own threads, which is no pressure.
                 shared.give(Crew::Modest, next, false);
@@ -216,7 +219,8 @@ impl Background {
     }
 }
 
-fn cores() -> usize {
+/// As many as there are threads that serve.
+pub(super) fn cores() -> usize {
     static CORES: LazyLock<usize> = LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from));
     *CORES
 }

@@ -3,9 +3,18 @@
 use std::io;
 use std::time::Duration;
 
+/// What a thread does to one that runs where it wakes up.
+#[derive(Clone, Copy)]
+pub(super) enum Waking {
+    /// It may take its place at once.
+    Interrupts = libc::SCHED_OTHER as isize,
+    /// It waits. A thread that serves and wakes it would otherwise wait behind its whole turn at times, whatever their priorities.
+    Waits = libc::SCHED_BATCH as isize,
+}
+
 /// Has this thread [`give_way`], where the kernel lets it.
-pub(super) fn yield_to_others(nice: i32, slice: Duration) {
-    if let Err(error) = give_way(nice, slice) {
+pub(super) fn yield_to_others(nice: i32, slice: Duration, waking: Waking) {
+    if let Err(error) = give_way(nice, slice, waking) {
         tracing::debug!(%error, "guests that compute for long keep others waiting");
     }
 }
@@ -14,10 +23,10 @@ pub(super) fn yield_to_others(nice: i32, slice: Duration) {
 /// millisecond or two, since the kernel avoids to change threads. Linux does so from 6.12 on; earlier ones take the priority
 /// only.
 #[expect(unsafe_code, reason = "no library has this system call for threads without a deadline")]
-fn give_way(nice: i32, slice: Duration) -> io::Result<()> {
+fn give_way(nice: i32, slice: Duration, waking: Waking) -> io::Result<()> {
     let wanted = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,
-        sched_policy: libc::SCHED_OTHER as u32,
+        sched_policy: waking as u32,
         sched_flags: 0,
         sched_nice: nice,
         sched_priority: 0,
