@@ -14,6 +14,7 @@ mod commons;
 mod compiler;
 mod console;
 mod container;
+mod contention;
 mod cpu;
 mod descriptors;
 mod digest;
@@ -60,6 +61,7 @@ use self::command::{Command, Report};
 use self::commons::Commons;
 use self::console::Input;
 use self::container::Kind;
+use self::contention::Contention;
 use self::descriptors::Descriptors;
 use self::engine::Engines;
 use self::files::OpenMounts;
@@ -201,6 +203,7 @@ impl Runtime {
             trapped: AtomicU64::new(0),
             out_of_memory: AtomicU64::new(0),
             background,
+            contention: Contention::new(),
             handle: tokio::runtime::Handle::current(),
         };
         Ok(Self { host: Arc::new(host), artifacts, live_instances })

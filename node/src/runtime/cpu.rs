@@ -107,6 +107,8 @@ pub(super) struct Share {
 #[derive(Debug)]
 struct Limit {
     millis: u64,
+    /// What was not used longer ago than this is lost.
+    saved_ns: u64,
     paid_until_ns: AtomicU64,
 }
 
@@ -127,7 +129,13 @@ pub(super) struct Allowance {
 impl Allowance {
     /// So many thousandths of a core, at least one.
     pub(super) fn new(millis: u64) -> Self {
-        Self { opened: Instant::now(), limit: Limit { millis, paid_until_ns: AtomicU64::new(0) } }
+        Self { opened: Instant::now(), limit: Limit::new(millis) }
+    }
+
+    /// What was not used can be had later only for so long, which is less than a period.
+    pub(super) fn saved_for(mut self, time: Duration) -> Self {
+        self.limit.saved_ns = ns(time);
+        self
     }
 
     pub(super) fn is_spent(&self) -> bool {
@@ -167,9 +175,7 @@ impl Cpu {
     /// An account that grants so many thousandths of a core; `None` or 0 sets no limit. Where it competes with others,
     /// its share is that of `request_millis`.
     pub(super) fn new(limit_millis: Option<u32>, request_millis: Option<u32>) -> Self {
-        let limit = limit_millis
-            .filter(|millis| *millis > 0)
-            .map(|millis| Limit { millis: millis.into(), paid_until_ns: AtomicU64::new(0) });
+        let limit = limit_millis.filter(|millis| *millis > 0).map(|millis| Limit::new(millis.into()));
         Self {
             opened: Instant::now(),
             used_ns: AtomicU64::new(0),
@@ -234,6 +240,11 @@ impl Cpu {
         self.computes.store(usual_ns >= ns(bound), Ordering::Relaxed);
     }
 
+    /// Notes that one has trapped, as if it had worked for long: nobody needs failures quickly, and a guest can make them costly.
+    pub(super) fn note_failure(&self) {
+        self.note_work(USUAL_MAX);
+    }
+
     /// Gives a guest its turn, if the account allows one now. `waiting` belongs to the guest.
     fn turn<F: Future + ?Sized>(
         &self,
@@ -294,10 +305,13 @@ impl Share {
 }
 
 impl Limit {
+    fn new(millis: u64) -> Self {
+        Self { millis, saved_ns: ns(PERIOD), paid_until_ns: AtomicU64::new(0) }
+    }
+
     fn charge(&self, now_ns: u64, used_ns: u64) {
         let cost = used_ns.saturating_mul(1000) / self.millis;
-        // What was not used longer ago than a period is lost.
-        let oldest = now_ns.saturating_sub(ns(PERIOD));
+        let oldest = now_ns.saturating_sub(self.saved_ns);
         let paid = |paid: u64| Some(paid.max(oldest).saturating_add(cost));
         // The closure always gives a value, so there is no failure to look at.
         let _ = self.paid_until_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, paid);
@@ -320,7 +334,7 @@ impl Periods {
     }
 }
 
-fn ns(duration: Duration) -> u64 {
+pub(super) fn ns(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -330,14 +344,10 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    fn limit(millis: u64) -> Limit {
-        Limit { millis, paid_until_ns: AtomicU64::new(0) }
-    }
-
     #[test]
     fn time_used_is_granted_again_at_the_rate_of_the_limit() {
         // Half a core, and nothing used for long.
-        let half = limit(500);
+        let half = Limit::new(500);
         let now = 10_000 * MS;
         assert_eq!(half.wait(now), None);
         // 50 ms in one go are what a period of 100 ms grants.
@@ -384,7 +394,7 @@ mod tests {
 
     #[test]
     fn idle_time_is_not_saved_beyond_a_period() {
-        let tenth = limit(100);
+        let tenth = Limit::new(100);
         tenth.charge(1_000 * MS, 10 * MS);
         assert_eq!(tenth.wait(1_000 * MS), None);
         tenth.charge(100_000 * MS, 10 * MS);
@@ -395,7 +405,7 @@ mod tests {
     #[test]
     fn several_cores_may_be_used_at_once() {
         // Two guests on two cores for 10 ms are within a limit of two cores.
-        let two = limit(2000);
+        let two = Limit::new(2000);
         for now in (1..=100).map(|turn| 1_000 * MS + turn * 10 * MS) {
             two.charge(now, 10 * MS);
             two.charge(now, 10 * MS);

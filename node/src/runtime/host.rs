@@ -7,6 +7,7 @@ use tokio::runtime::Handle;
 
 use super::background::Background;
 use super::commons::Commons;
+use super::contention::Contention;
 use super::descriptors::Descriptors;
 use super::ticker::Ticker;
 
@@ -21,6 +22,7 @@ pub(super) struct Host {
     pub(super) out_of_memory: AtomicU64,
     /// Where guests go that compute for long.
     pub(super) background: Arc<Background>,
+    pub(super) contention: Contention,
     /// Where tasks of containers run.
     pub(super) handle: Handle,
 }

@@ -148,6 +148,7 @@ impl HttpContainer {
             return Ok(response);
         };
         let (began, grants) = (Instant::now(), self.grants.clone());
+        self.host.contention.pass(&grants.meter.load).await;
         let response = match self.pool.clone() {
             Some(pool) => self.serve_reused(&pool, request, admitted).await,
             None => self.serve_fresh(caller, request, admitted).await,
@@ -197,11 +198,13 @@ impl HttpContainer {
     /// Notes that `what` failed.
     fn count(&self, what: &dyn Display, failure: &Failure) {
         self.traps.record(what, failure);
-        match failure {
-            Failure::Trap(_) => self.host.trapped.fetch_add(1, Ordering::Relaxed),
-            Failure::OutOfMemory(_) => self.host.out_of_memory.fetch_add(1, Ordering::Relaxed),
-            Failure::NoRoom | Failure::Cancelled => 0,
+        let count = match failure {
+            Failure::Trap(_) => &self.host.trapped,
+            Failure::OutOfMemory(_) => &self.host.out_of_memory,
+            Failure::NoRoom | Failure::Cancelled => return,
         };
+        count.fetch_add(1, Ordering::Relaxed);
+        self.grants.meter.cpu.note_failure();
     }
 
     async fn serve_reused(

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::contention::Load;
 use super::cpu::{Allowance, Cpu};
 use super::memory::Growth;
 use crate::usage::Counts;
@@ -20,6 +21,8 @@ const BOUNDS_US: [u64; 14] = [
 /// Thousandths of a core that a container may use in turns which are only just heavy, before its guests go to the background; a
 /// tenth of that in the longest ones.
 const HEAVY_MILLIS: u64 = 100;
+/// What that grants in so long may be used at once.
+const HEAVY_SAVED: Duration = Duration::from_millis(20);
 
 /// The counters of one container.
 pub struct Meter {
@@ -31,6 +34,8 @@ pub struct Meter {
     pub(super) sending: Allowance,
     /// Drawn on by the turns of its guests that others notice.
     pub(super) heavy: Allowance,
+    /// Told of their turns on the threads that serve.
+    pub(super) load: Load,
     /// Requests that its guests have sent, until they are answered.
     pub(super) calls: AtomicUsize,
     /// Requests to it while it computes, until they are answered.
@@ -105,7 +110,8 @@ impl Meter {
             memory: Memory::default(),
             growth: Growth::default(),
             sending: Allowance::new(1000),
-            heavy: Allowance::new(HEAVY_MILLIS),
+            heavy: Allowance::new(HEAVY_MILLIS).saved_for(HEAVY_SAVED),
+            load: Load::default(),
             calls: AtomicUsize::new(0),
             computing: AtomicUsize::new(0),
             lasting: AtomicUsize::new(0),

@@ -122,7 +122,8 @@ impl<T: Send + 'static> Guided<T> {
 
     /// Goes on with the work. Once it has ended, it stays pending.
     pub(in crate::runtime) fn poll(&mut self, background: &Background, cx: &mut Context<'_>) -> Poll<T> {
-        self.must_leave |= matches!(self.place, Place::Here(..)) && self.is_throttled_by_long_work();
+        self.must_leave |= matches!(self.place, Place::Here(..))
+            && (self.began_too_early() || self.is_throttled_by_long_work());
         loop {
             match &mut self.place {
                 Place::Nowhere => return Poll::Pending,
@@ -134,6 +135,9 @@ impl<T: Send + 'static> Guided<T> {
                     let watch = pace.stopwatch();
                     let polled = work.as_mut().poll(cx);
                     let turn = watch.worked();
+                    if !Stopwatch::does_this_thread_yield() {
+                        self.meter.load.add(turn);
+                    }
                     if self.computing.is_some() {
                         background.lone.take(turn);
                     }
@@ -159,6 +163,11 @@ impl<T: Send + 'static> Guided<T> {
                 }
             }
         }
+    }
+
+    /// Whether its container was found to compute after it began. Begun later, it would have begun in the background.
+    fn began_too_early(&self) -> bool {
+        !self.was_away && self.computing.is_none() && self.meter.cpu.computes()
     }
 
     /// Then it has to wait in any case, and its turn would most likely be as long as those of the others were.
@@ -389,6 +398,21 @@ mod tests {
             }
             assert!((1..10).contains(&begun_here), "{begun_here}, kept: {is_kept}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_guest_follows_when_its_container_is_found_to_compute() {
+        let (background, meter) = (Background::new(Handle::current()), Arc::new(Meter::default()));
+        let own = meter.clone();
+        let work = async move {
+            let first = thread::current().id();
+            // As others of the container fail meanwhile.
+            (0..10).for_each(|_| own.cpu.note_failure());
+            tokio::task::yield_now().await;
+            [first, thread::current().id()]
+        };
+        let places = Guided::new(meter, None, work).run(&background).await;
+        assert_eq!(places.map(|place| place == thread::current().id()), [true, false]);
     }
 
     #[tokio::test]
