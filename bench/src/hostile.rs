@@ -23,7 +23,7 @@ use crate::process;
 use crate::workload;
 
 const HOSTILE: &[u8] = include_bytes!("../../tests/guests/unruly/unruly.wasm");
-const ATTACKS: [Attack; 21] = [
+const ATTACKS: [Attack; 23] = [
     // What this one seems to cost is the machine's own unrest.
     Attack { at_a_time: 0, ..Attack::new("a neighbour that does nothing", "/") },
     Attack::new("endless loops", "/spin"),
@@ -56,6 +56,8 @@ const ATTACKS: [Attack; 21] = [
     Attack::new("endless recursion", "/recurse"),
     Attack::new("all the handles it gets", "/handles"),
     Attack::new("headers without end", "/host-memory?headers"),
+    Attack::new("quick requests without a pause", "/"),
+    Attack { at_a_time: 400, ..Attack::new("a crowd of quick requests", "/") },
     Attack::new("a flood of log lines", "/flood?1000000"),
     Attack::new("a storm of requests to others", "/storm?5000"),
     Attack { calls_the_quiet_pod: true, ..Attack::new("a storm of requests to itself", "/storm?5000") },

@@ -1,9 +1,9 @@
-//! Requests through a Service, beside the same component in a host that does nothing else, in turns of one run; and what
-//! a call from one component to another adds to a request.
+//! Requests through a Service, beside the same component in a host that does nothing else, in turns of one run; what
+//! a call from one component to another adds to a request; and what a pod under full load and a quiet one cost each other.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use serde_json::Value;
@@ -14,6 +14,7 @@ use crate::connection::{Connection, get};
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit, median};
 use crate::http_load;
+use crate::latency::Latencies;
 use crate::load::Outcome;
 use crate::process::{Cores, Server, can_pin, command, first_line};
 use crate::workload::{App, GREETER, HELLO, NAMESPACE, PORT, deploy, namespace, pods, push, push_as};
@@ -32,6 +33,10 @@ const WARM_UP: Duration = Duration::from_millis(500);
 const GOALS: [f64; 3] = [0.8, 0.95, 0.9];
 /// What a call from component to component may add to a request, in microseconds.
 const CALL_GOAL: f64 = 40.0;
+/// Connections of a load that fills the node, and how often and for how long it comes.
+const FLOOD: (usize, usize, Duration) = (256, 5, Duration::from_secs(1));
+/// Between two requests to a quiet pod.
+const PAUSE: Duration = Duration::from_millis(2);
 const PLAIN: &str = "plain wasmtime host";
 
 /// The hello sample with instances that are kept.
@@ -89,6 +94,9 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     for host in [&mut fresh_host, &mut kept_host] {
         host.kill().await.context("cannot end the plain host")?;
     }
+    for (how, busy) in [("", &pod), (", instances reused", &kept)] {
+        figures.extend(flood(how, busy, &callers[0].1).await?);
+    }
     for (how, back, front) in callers {
         let [back, front] = take_turns([back, front], 1).await?;
         let call = (front.p50_ms() - back.p50_ms()) * 1000.0;
@@ -97,6 +105,27 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     }
     server.stop().await?;
     Ok(figures)
+}
+
+/// Loads `busy` fully, in turns with and without a few requests to `quiet`.
+async fn flood(how: &str, busy: &Contender, quiet: &Contender) -> anyhow::Result<[Figure; 2]> {
+    let (connections, turns, time) = FLOOD;
+    let [mut alone, mut together, mut calm, mut flooded] = [const { Vec::new() }; 4];
+    for _ in 0..turns {
+        calm.push(quiet.now_and_then(time).await?.p99_ms());
+        // Until the node no longer expects the quiet one.
+        busy.load(connections, time).await?;
+        alone.push(busy.load(connections, time).await?.per_second);
+        let (load, waits) = tokio::try_join!(busy.load(connections, time), quiet.now_and_then(time))?;
+        together.push(load.per_second);
+        flooded.push(waits.p99_ms());
+    }
+    let what = format!("a quiet pod beside one with {connections} connections{how}, p99");
+    Ok([
+        Figure::new(what, median(flooded), Unit::Milliseconds).beside("calm", median(calm)),
+        Figure::new("  requests to that one", median(together), Unit::PerSecond)
+            .beside("alone", median(alone)),
+    ])
 }
 
 /// Loads them one after the other, again and again.
@@ -151,6 +180,16 @@ impl Contender {
     async fn load(&self, connections: usize, time: Duration) -> anyhow::Result<Outcome> {
         let outcome = http_load::run(self.address, &self.host, connections, time).await;
         outcome.with_context(|| format!("load on {} ({})", self.host, self.address))
+    }
+
+    /// Asks it over one new connection after the other, for so long.
+    async fn now_and_then(&self, time: Duration) -> anyhow::Result<Latencies> {
+        let (begin, mut waits) = (Instant::now(), Vec::new());
+        while begin.elapsed() < time {
+            waits.push(http_load::once(self.address).await?);
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(Latencies::new(waits))
     }
 
     fn per_second(&self) -> f64 {
