@@ -137,8 +137,8 @@ mod tests {
         let mut server = tokio::net::UnixStream::from_std(server).unwrap();
         let (contention, answered) = (Arc::new(contention), Arc::new(AtomicUsize::new(0)));
         let seen = answered.clone();
-        let neighbour =
-            tokio::spawn(async move { server.read_u8().await.map(|_| seen.load(Ordering::Relaxed)) });
+        let read = async move { server.read_u8().await.map(|_| seen.load(Ordering::Relaxed)) };
+        let neighbour = tokio::spawn(read);
         let mut flood = JoinSet::new();
         for _ in 0..200 {
             let (contention, load, answered) = (contention.clone(), load.clone(), answered.clone());
