@@ -11,6 +11,7 @@
 mod answer;
 mod balance;
 mod carry;
+pub(crate) mod changes;
 mod compile;
 mod connection;
 mod datagrams;
@@ -36,7 +37,7 @@ mod routes;
 mod seat;
 mod sessions;
 mod spawn;
-mod splice;
+pub(crate) mod splice;
 #[cfg(test)]
 mod tests;
 
@@ -56,16 +57,18 @@ pub use self::listen::Sharing;
 pub(crate) use self::listen::bind;
 pub use self::range::{InvalidRange, Range};
 
+use self::changes::Changes;
 use self::connection::{Server, Target};
 use self::datagrams::{DatagramListeners, Doors};
 use self::listen::Listeners;
 use self::metrics::Metrics;
-use self::observe::{Changes, Observer};
+use self::observe::Observer;
 use self::outbound::Out;
 use self::outside::Outside;
 use self::path::DataPath;
 use self::report::Reporter;
 use self::spawn::Spawn;
+use crate::client::Shown;
 use crate::local::{LocalPods, Outbound};
 
 /// How long requests may take to end once the proxy is told to.
@@ -106,6 +109,18 @@ impl Config {
     }
 }
 
+/// What a proxy needs to exchange traffic with other nodes.
+pub(crate) struct Network {
+    /// See [`crate::run::Options::link_port`].
+    pub(crate) link_port: Option<u16>,
+    pub(crate) service_range: Option<Range>,
+    pub(crate) authority_pem: String,
+    /// The node's client certificate.
+    pub(crate) client: Arc<Shown>,
+    /// The node's server certificate.
+    pub(crate) server: Arc<Shown>,
+}
+
 /// Why a proxy could not be made.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -134,6 +149,7 @@ pub struct Proxy {
 #[derive(Clone)]
 pub struct Handle {
     ingress_addr: Option<SocketAddr>,
+    link_port: Option<u16>,
     outbound: Arc<dyn Outbound>,
     synced: watch::Receiver<bool>,
 }
@@ -154,8 +170,15 @@ impl Proxy {
             doors: Arc::new(Doors::default()),
         };
         let (synced, is_synced) = watch::channel(false);
-        let handle = Handle { ingress_addr, outbound: Arc::new(out.clone()), synced: is_synced };
+        let handle =
+            Handle { ingress_addr, link_port: None, outbound: Arc::new(out.clone()), synced: is_synced };
         Ok(Proxy { config, path, out, ingress, handle, synced })
+    }
+
+    /// Joins the network between nodes.
+    pub(crate) fn join(&mut self, network: Network) -> Result<(), crate::server::Error> {
+        self.handle.link_port = network.link_port;
+        Ok(())
     }
 
     /// What others need of it.
@@ -165,8 +188,13 @@ impl Proxy {
 
     /// Follows the cluster's Services until `shutdown`, then lets open requests end for some seconds.
     pub async fn run(self, client: kube::Client, shutdown: CancellationToken) {
-        let (reporter, writer) = report::events(client.clone(), &self.config.node_name);
         let changes = Changes::of_cluster(&client);
+        self.run_on(changes, client, shutdown).await;
+    }
+
+    /// [`Proxy::run`] with the caller's watches.
+    pub(crate) async fn run_on(self, changes: Changes, client: kube::Client, shutdown: CancellationToken) {
+        let (reporter, writer) = report::events(client.clone(), &self.config.node_name);
         // The writer ends when the last reporter is gone, or with the proxy.
         tokio::join!(
             self.run_with(changes, reporter, shutdown.clone()),
@@ -211,6 +239,11 @@ impl Handle {
     /// Where the ingress listens, with the port that the kernel chose if it was to.
     pub fn ingress_addr(&self) -> Option<SocketAddr> {
         self.ingress_addr
+    }
+
+    /// The port at which other nodes connect, if the proxy has a link.
+    pub fn link_port(&self) -> Option<u16> {
+        self.link_port
     }
 
     /// The way out for requests of this node's pods.

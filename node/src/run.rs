@@ -107,6 +107,16 @@ pub struct Config {
     pub keep: Option<Keep>,
 }
 
+/// Settings of a node that have defaults.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// The port of the link between nodes; 0 takes any free one. None: 15008, or any free one on a loopback address.
+    pub link_port: Option<u16>,
+    /// The cluster's range of Service addresses. Needed if it is outside 127.0.0.0/8.
+    pub service_cidr: Option<Range>,
+}
+
 /// A node that has registered. Nothing runs before [`Node::run`].
 pub struct Node {
     name: String,
@@ -187,10 +197,15 @@ impl Node {
     ///
     /// Boxed, as [`Node::run`] is, so that it is compiled here, and not again in each program that waits for it.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self, Error>> {
-        Box::pin(Self::open(config))
+        Self::start_with(config, Options::default())
     }
 
-    async fn open(config: Config) -> Result<Self, Error> {
+    /// [`Node::start`] with other than the default options.
+    pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(Self::open(config, options))
+    }
+
+    async fn open(config: Config, options: Options) -> Result<Self, Error> {
         let (range, addresses) = pod_addresses(&config)?;
         let told = servers(&config.server)?;
         let api = api_client(&told, config.beside.clone(), &config.authority_pem, &client_identity(&config))?;
@@ -201,7 +216,7 @@ impl Node {
         let docker = docker(&config, &local).await?;
         let (mut registry, work, known) = counters(&config);
         let counted = registry.sub_registry_with_prefix("isopod_proxy");
-        let proxy = proxy(&config, range, local.clone(), counted)?;
+        let mut proxy = proxy(&config, range, local.clone(), counted)?;
         let claims = Claims::new(client.clone(), &config.name, &data("claims"));
         let consoles = Consoles::default();
         let (ask, asked) = agent::questions();
@@ -213,6 +228,7 @@ impl Node {
         let numbers = numbers(&config, registry, &machine, &work, &volumes, usage.clone(), client.clone());
         let server = server_config(&config, range, local.clone());
         let server = Server::bind(server, logs.clone(), consoles.clone(), claims.clone(), numbers).await?;
+        proxy.join(network(&config, &options, &api, &server))?;
         let (events, event_writer) = Events::new(client.clone(), &config.name);
         let (services, service_watch) = Services::new(client.clone());
         let server_address = server.address().unwrap_or(SocketAddr::new(config.address, 0));
@@ -417,6 +433,16 @@ fn server_config(config: &Config, pods: Range, local: LocalPods) -> server::Conf
         groups: BTreeSet::from(["system:masters", isopod_spec::node::CALLERS].map(str::to_owned)),
         pods,
         local,
+    }
+}
+
+fn network(config: &Config, options: &Options, api: &ApiClient, server: &Server) -> proxy::Network {
+    proxy::Network {
+        link_port: options.link_port,
+        service_range: options.service_cidr,
+        authority_pem: config.authority_pem.clone(),
+        client: api.shown.clone(),
+        server: server.shown(),
     }
 }
 

@@ -4,3 +4,23 @@ pub mod runtime_class;
 
 /// The group in which members are when they call a node's own server. It has no rights at the API.
 pub const CALLERS: &str = "system:node-callers";
+
+/// The default port of the link between nodes.
+pub const LINK_PORT: u16 = 15008;
+
+/// The Node annotation that publishes the port of its link. Nodes that predate the link have none.
+pub const LINK_PORT_ANNOTATION: &str = "isopod.dev/link-port";
+
+/// The Node condition that says whether the node can reach the other nodes.
+pub const PEERS_REACHABLE: &str = "PeersReachable";
+
+/// The DNS name in a node's server certificate, by which members and other nodes verify it. It is never resolved.
+pub fn server_name(node: &str) -> String {
+    use sha2::Digest as _;
+    if node.len() <= 200 && node.split('.').all(|label| label.len() <= 63) {
+        return format!("{node}.node.isopod.internal");
+    }
+    // The name of a node may be longer than DNS allows.
+    let hash: String = sha2::Sha256::digest(node).iter().take(24).map(|byte| format!("{byte:02x}")).collect();
+    format!("{hash}.node-hash.isopod.internal")
+}

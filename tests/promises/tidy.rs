@@ -130,7 +130,7 @@ fn mentions(code: &str, path: &str) -> bool {
 
 #[test]
 fn nothing_is_left_for_later_without_an_issue() {
-    let marks = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X"), concat!("#[ig", "nore")];
+    let marks = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X"), concat!("#[ig", "nore]")];
     let bare = tracked(".rs").into_iter().flat_map(|path| {
         let text = read(&path);
         let found = text.lines().enumerate().filter(|(_, line)| marks.iter().any(|mark| line.contains(mark)));

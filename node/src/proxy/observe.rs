@@ -9,15 +9,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::{BoxStream, StreamExt};
+use futures::stream::StreamExt;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, Event, watcher};
-use kube::{Api, Client};
+use kube::runtime::watcher::Event;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use super::changes::Changes;
 use super::compile::compile;
 use super::facts::{ServiceFacts, ServiceName, SliceFacts, service_of};
 use super::metrics::ServiceStats;
@@ -35,43 +34,6 @@ const SWEEP: Duration = Duration::from_secs(30);
 
 /// Connections to endpoints that nobody used for this long are closed: sooner than servers commonly do.
 const POOL_IDLE: Duration = Duration::from_secs(45);
-
-/// The objects, as they change.
-pub(crate) struct Changes {
-    pub(crate) services: BoxStream<'static, Event<Service>>,
-    pub(crate) slices: BoxStream<'static, Event<EndpointSlice>>,
-}
-
-impl Changes {
-    /// The changes in all namespaces of a cluster. The streams begin again by themselves after errors, with
-    /// back-off, and never end.
-    pub(crate) fn of_cluster(client: &Client) -> Changes {
-        Changes { services: endless(Api::all(client.clone())), slices: endless(Api::all(client.clone())) }
-    }
-}
-
-fn endless<K>(api: Api<K>) -> BoxStream<'static, Event<K>>
-where
-    K: kube::Resource + Clone + std::fmt::Debug + Send + serde::de::DeserializeOwned + 'static,
-    K::DynamicType: Default,
-{
-    let kind = K::kind(&K::DynamicType::default()).into_owned();
-    watcher(api, watcher::Config::default().streaming_lists())
-        .default_backoff()
-        .filter_map(move |event| {
-            let event = event
-                .inspect_err(|error| tracing::warn!(kind, error = %chain(error), "watch interrupted"))
-                .ok();
-            std::future::ready(event)
-        })
-        .boxed()
-}
-
-/// An error with its causes, in one line.
-fn chain(error: &dyn std::error::Error) -> String {
-    std::iter::successors(error.source(), |cause| cause.source())
-        .fold(error.to_string(), |line, cause| format!("{line}: {cause}"))
-}
 
 /// Keeps the routes of a data path.
 pub(crate) struct Observer {

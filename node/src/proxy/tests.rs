@@ -85,7 +85,9 @@ impl Cluster {
         let (handle, path, out) = (proxy.handle(), Arc::clone(&proxy.path), proxy.out.clone());
         let (services, service_events) = mpsc::unbounded_channel();
         let (slices, slice_events) = mpsc::unbounded_channel();
-        let changes = Changes { services: stream(service_events), slices: stream(slice_events) };
+        let nodes =
+            futures::stream::iter([Event::Init, Event::InitDone]).chain(futures::stream::pending()).boxed();
+        let changes = Changes { services: stream(service_events), slices: stream(slice_events), nodes };
         let reports = Arc::new(Reports::default());
         let shutdown = CancellationToken::new();
         let running = tokio::spawn(proxy.run_with(

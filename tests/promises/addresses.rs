@@ -1,0 +1,1 @@
+//! Node addresses, identities and ranges.

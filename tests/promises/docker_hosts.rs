@@ -1,0 +1,1 @@
+//! Docker pods on separate hosts.

@@ -1,0 +1,1 @@
+//! Every member reaches every node.

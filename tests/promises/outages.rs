@@ -1,0 +1,1 @@
+//! Nodes survive outages of the control plane.

@@ -1,0 +1,1 @@
+//! Pod and Service ranges outside 127.0.0.0/8.

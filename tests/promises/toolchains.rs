@@ -1,0 +1,1 @@
+//! Programs built by stock toolchains behave as under stock wasmtime.
