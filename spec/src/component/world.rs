@@ -5,6 +5,8 @@ use super::offer;
 
 /// The module that core modules of WASI preview 1 import.
 const PREVIEW1: &str = "wasi_snapshot_preview1";
+/// Its predecessor, which wasmtime also provides.
+const PREVIEW0: &str = "wasi_unstable";
 
 /// What a container is, by what its component exports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +52,8 @@ pub enum Preview {
     P3,
 }
 
-/// The entry point among these exports; with several, it serves rather than runs, and by the older version.
+/// The entry point among these exports; with several, it serves rather than runs, and by the newest version:
+/// toolchains for WASI 0.3 also export a stub for 0.2.
 pub fn of_exports<'a>(exports: impl Iterator<Item = &'a str>) -> Option<(World, Preview)> {
     let entry = |export: &str| {
         let (interface, version) = export.split_once('@')?;
@@ -69,7 +72,7 @@ pub fn of_exports<'a>(exports: impl Iterator<Item = &'a str>) -> Option<(World, 
     };
     exports
         .filter_map(entry)
-        .min_by_key(|(world, preview)| (*world == World::Command, *preview == Preview::P3))
+        .min_by_key(|(world, preview)| (*world == World::Command, *preview == Preview::P2))
 }
 
 /// The imports that nothing here satisfies, in the component's order.
@@ -81,7 +84,7 @@ fn missing(form: Form, import: &Import) -> Option<MissingImport> {
     match (form, &import.name) {
         (Form::CoreModule, Some(name)) => {
             // Modules that tools made for componentizing import by the names of component interfaces.
-            let known = import.module == PREVIEW1
+            let known = [PREVIEW1, PREVIEW0].contains(&import.module.as_str())
                 || import.module.contains(':')
                 || import.module.starts_with(['$', '[']);
             let nearest = import.module.starts_with("wasi_").then(|| PREVIEW1.to_owned());
@@ -121,7 +124,8 @@ mod tests {
             (&["wasi:cli/run@0.2.6"], command(Preview::P2)),
             (&["wasi:cli/run@0.3.0"], command(Preview::P3)),
             (&["wasi:cli/run@0.2.6", "wasi:http/incoming-handler@0.2.6"], http(Preview::P2)),
-            (&["wasi:http/handler@0.3.0", "wasi:http/incoming-handler@0.2.6"], http(Preview::P2)),
+            (&["wasi:http/handler@0.3.0", "wasi:http/incoming-handler@0.2.6"], http(Preview::P3)),
+            (&["wasi:cli/run@0.2.6", "wasi:cli/run@0.3.0"], command(Preview::P3)),
             (&["wasi:cli/run@0.2.6", "wasi:http/handler@0.3.0"], http(Preview::P3)),
             (&["wasi:http/handler@0.3.0-rc-2025-09-16"], None),
             (&["wasi:http/handler@0.2.0"], None),
@@ -156,9 +160,10 @@ mod tests {
                 "wasi:http/types@0.1.0 (offered: wasi:http/types@0.2.12), wasi:keyvalue/store@0.2.0-draft",
             ),
             (module(&[("wasi_snapshot_preview1", "fd_write"), ("wasi:io/poll@0.2.3", "poll")]), ""),
+            (module(&[("wasi_unstable", "fd_write")]), ""),
             (
-                module(&[("wasi_unstable", "fd_write"), ("env", "emscripten_memcpy")]),
-                "wasi_unstable.fd_write (offered: wasi_snapshot_preview1), env.emscripten_memcpy",
+                module(&[("wasi_ephemeral", "fd_write"), ("env", "emscripten_memcpy")]),
+                "wasi_ephemeral.fd_write (offered: wasi_snapshot_preview1), env.emscripten_memcpy",
             ),
         ];
         for (outline, expected) in cases {
