@@ -9,6 +9,7 @@ mod adapt;
 mod artifact;
 mod background;
 mod cache;
+mod code;
 mod command;
 mod commons;
 mod compiler;
@@ -36,7 +37,9 @@ mod offer;
 mod outgoing;
 mod output;
 mod parts;
+mod precompile;
 mod preparations;
+mod preview1;
 mod remarks;
 mod sockets;
 mod terminal;
@@ -165,18 +168,19 @@ pub struct Runtime {
 impl Runtime {
     /// Starts the engine. Must be called within a Tokio runtime, where the containers will run.
     pub fn new(config: Config) -> Result<Self, RuntimeError> {
-        let live_instances = HostLimits::read().live_instances(config.live_instances);
-        if live_instances == 0 {
-            return Err(RuntimeError::NoRoom);
-        }
+        let allowed = HostLimits::read().live_instances(config.live_instances);
+        let (engines, live_instances) = start_engines(limits::within_address_space(allowed))?;
         if live_instances < config.live_instances {
-            tracing::warn!(live_instances, wanted = config.live_instances, "this host limits live instances");
+            tracing::warn!(
+                live_instances,
+                wanted = config.live_instances,
+                "this host limits live instances: its address space, vm.max_map_count or commit limit is small"
+            );
         }
         // A guest that writes one byte would be given 2 MiB, and be charged for 4 KiB.
         if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
             tracing::warn!(%error, "guests may take more memory than they are charged for");
         }
-        let engines = Arc::new(Engines::new(live_instances).map_err(engine_error)?);
         let cache = CodeCache::open(&config.cache_dir, &engines)
             .inspect_err(|error| {
                 let path = config.cache_dir.display();
@@ -209,7 +213,7 @@ impl Runtime {
         Ok(Self { host: Arc::new(host), artifacts, live_instances })
     }
 
-    /// Makes an artifact ready to start: checked, adapted if it is a core module, compiled apart or
+    /// Makes an artifact ready to start: checked and compiled in a subprocess or
     /// loaded from the disk, and linked. Done once per digest, however many ask.
     pub async fn prepare(&self, digest: &str, bytes: Bytes) -> Result<Arc<Artifact>, PrepareError> {
         self.artifacts.prepare(digest, bytes).await
@@ -248,6 +252,7 @@ impl Runtime {
             env: spec.env.into_iter().map(Arc::new).chain(spec.shared_env).collect(),
             mounts,
             memory_limit_bytes: spec.memory_limit_bytes,
+            has_gc_heap: spec.artifact.has_gc_heap,
             logs: spec.logs,
             remarks: remarks::Remarks::new(logs.clone()),
             input,
@@ -264,13 +269,14 @@ impl Runtime {
         let state = watch::Sender::new(State::Running { started_at: Timestamp::now() });
         let log = TrapLog::new(logs.clone());
         let traps = log.subscribe();
+        let weight = spec.artifact.weight;
         let kind = match &spec.artifact.entry {
             Entry::Http(component) => {
                 let (host, component, grants) = (self.host.clone(), component.clone(), grants.clone());
-                Kind::Http(HttpContainer::new(host, component, grants, log, spec.instances))
+                Kind::Http(HttpContainer::new(host, component, grants, log, spec.instances, weight))
             }
             Entry::Command(component) => {
-                let Some(instance) = self.host.instances.share(component.weight()).try_take() else {
+                let Some(instance) = self.host.instances.share(weight).try_take() else {
                     return Err(StartError::AtCapacity { live_instances: self.live_instances });
                 };
                 let (host, component) = (self.host.clone(), component.clone());
@@ -300,8 +306,17 @@ impl Runtime {
     }
 }
 
-fn engine_error(error: wasmtime::Error) -> RuntimeError {
-    RuntimeError::Engine(format!("{error:#}"))
+/// Engines for as many of `instances` as the kernel grants: without overcommit it charges for whole pools.
+fn start_engines(mut instances: u32) -> Result<(Arc<Engines>, u32), RuntimeError> {
+    let mut failure = RuntimeError::NoRoom;
+    while instances > 0 {
+        match Engines::new(instances) {
+            Ok(engines) => return Ok((Arc::new(engines), instances)),
+            Err(error) => failure = RuntimeError::Engine(format!("{error:#}")),
+        }
+        instances /= 4;
+    }
+    Err(failure)
 }
 
 #[cfg(test)]

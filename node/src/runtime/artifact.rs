@@ -1,4 +1,4 @@
-//! Artifacts made ready to run: inspected, adapted, compiled and linked once, then shared by all containers that
+//! Artifacts made ready to run: compiled and linked once, then shared by all containers that
 //! run the same bytes.
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -6,9 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use isopod_spec::component::{
-    self, Form, InspectError, MissingImport, Preview, World, inspect, missing_imports,
-};
+use isopod_spec::component::{self, InspectError, MissingImport, Preview, World};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 use wasmtime::component::{Component, InstancePre};
@@ -17,23 +15,27 @@ use wasmtime_wasi::p3::bindings as p3;
 use wasmtime_wasi_http::p2::bindings::ProxyPre;
 use wasmtime_wasi_http::p3::bindings::ServicePre;
 
-use super::adapt;
-use super::cache::{self, CodeCache};
+use super::cache::CodeCache;
+use super::code::{Binary, Code};
 use super::command::Process;
 use super::compiler::{self, Compiler};
 use super::digest::Digest;
-use super::engine::{self, Engines};
+use super::engine::Engines;
 use super::guest::Guest;
 use super::http::Linked;
+use super::precompile::compile_artifact;
 use super::preparations::Preparations;
 
 /// Artifacts kept although no container runs them now, because the next one is likely to be soon.
 const KEPT: usize = 32;
 
-/// A component that can be started.
+/// A component or core module that can be started.
 pub struct Artifact {
     digest: Digest,
     pub(super) entry: Entry,
+    /// See [`Code::weight`].
+    pub(super) weight: u32,
+    pub(super) has_gc_heap: bool,
 }
 
 /// Linked to everything but an instance.
@@ -97,7 +99,7 @@ pub enum PrepareError {
     /// It has no entry point that is known here.
     #[error(
         "the component exports no entry point (wasi:http/incoming-handler@0.2, wasi:http/handler@0.3, wasi:cli/run of \
-         either), but {}",
+         either, or _start of a core module), but {}",
         if .exports.is_empty() { "nothing".to_owned() } else { component::listed(.exports.iter()) }
     )]
     NoEntryPoint {
@@ -222,8 +224,8 @@ impl Artifacts {
         let (inner, digest) = (self.inner.clone(), digest.clone());
         // Hashing a large file would hold up a serving thread.
         let loaded = tokio::task::spawn_blocking(move || {
-            let component = inner.cache.as_ref()?.load(&inner.engines, &digest)?;
-            inner.link(digest, &component).ok()
+            let code = inner.cache.as_ref()?.load(&inner.engines, &digest)?;
+            inner.link(digest, &code).ok()
         });
         let loaded = loaded.await.ok().flatten();
         let Preparations { hits, misses, .. } = self.preparations();
@@ -273,13 +275,9 @@ impl Inner {
             let (expected, actual) = (digest.as_str().to_owned(), actual.as_str().to_owned());
             return Err(PrepareError::DigestMismatch { expected, actual });
         }
-        let adapted = checked(bytes)?;
-        let bytes = adapted.as_deref().unwrap_or(bytes);
-        let roomy = adapt::with_headroom(bytes);
-        let bytes = roomy.as_deref().unwrap_or(bytes);
         let code = match &self.how.compiler {
             Some(compiler) => self.compile_apart(compiler, bytes)?,
-            None => engine::precompile(bytes).map_err(invalid)?,
+            None => compile_artifact(bytes)?,
         };
         let kept = self.cache.as_ref().and_then(|cache| {
             let stored = cache.store(&digest, &code).inspect_err(|error| {
@@ -287,11 +285,13 @@ impl Inner {
             });
             stored.ok().and_then(|()| cache.load(&self.engines, &digest))
         });
-        let component = match kept {
-            Some(component) => component,
-            None => cache::load_fresh(&self.engines, &code).map_err(invalid)?,
+        #[allow(unsafe_code, reason = "native code cannot be verified")]
+        let loaded = match kept {
+            Some(loaded) => loaded,
+            // SAFETY: this node's own compiler has just produced the code.
+            None => unsafe { Code::load(&self.engines, &code, None) }.map_err(invalid)?,
         };
-        self.link(digest, &component)
+        self.link(digest, &loaded)
     }
 
     /// Blocks until a compiler has ended, or its time is over.
@@ -301,7 +301,17 @@ impl Inner {
         compiled.map_err(|_| PrepareError::TimedOut(time))?
     }
 
-    fn link(&self, digest: Digest, component: &Component) -> Result<Artifact, PrepareError> {
+    fn link(&self, digest: Digest, code: &Code) -> Result<Artifact, PrepareError> {
+        let entry = match &code.binary {
+            Binary::Component(component) => self.link_component(component)?,
+            Binary::Module(module) => {
+                Entry::Command(Process::P1(self.engines.link_module(module).map_err(invalid)?))
+            }
+        };
+        Ok(Artifact { digest, entry, weight: code.weight(), has_gc_heap: code.has_gc_heap })
+    }
+
+    fn link_component(&self, component: &Component) -> Result<Entry, PrepareError> {
         let exports: Vec<String> =
             component.component_type().exports(component.engine()).map(|(name, _)| name.to_owned()).collect();
         // Functions of an interface that is offered may still be newer than it.
@@ -309,7 +319,7 @@ impl Inner {
         let Some((world, preview)) = component::of_exports(exports.iter().map(String::as_str)) else {
             return Err(PrepareError::NoEntryPoint { exports });
         };
-        Ok(Artifact { digest, entry: Entry::new(world, preview, linked).map_err(invalid)? })
+        Entry::new(world, preview, linked).map_err(invalid)
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -338,29 +348,6 @@ impl Known {
                 Arc::strong_count(slot) > 1 || slot.try_lock().is_ok_and(|weak| weak.strong_count() > 0)
             });
         }
-    }
-}
-
-/// Refuses what cannot run before it is compiled. Returns the component a core module was made into.
-fn checked(bytes: &[u8]) -> Result<Option<Vec<u8>>, PrepareError> {
-    let mut outline = inspect(bytes)?;
-    let missing = missing_imports(&outline);
-    if !missing.is_empty() {
-        return Err(PrepareError::MissingImports(missing));
-    }
-    let mut adapted = None;
-    if outline.form == Form::CoreModule {
-        let component = adapt::adapt(bytes, &outline).map_err(PrepareError::Invalid)?;
-        outline = inspect(&component)?;
-        let missing = missing_imports(&outline);
-        if !missing.is_empty() {
-            return Err(PrepareError::MissingImports(missing));
-        }
-        adapted = Some(component);
-    }
-    match component::of_exports(outline.exports.iter().map(String::as_str)) {
-        Some(_) => Ok(adapted),
-        None => Err(PrepareError::NoEntryPoint { exports: outline.exports }),
     }
 }
 

@@ -11,8 +11,8 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
-use wasmtime::component::Component;
 
+use super::code::Code;
 use super::digest::{Digest, hex};
 use super::engine::Engines;
 
@@ -42,8 +42,8 @@ impl CodeCache {
         Ok(Self { folder })
     }
 
-    /// The component compiled earlier, if it is there and sound. What is not sound is removed. Blocks on the disk.
-    pub(super) fn load(&self, engines: &Engines, digest: &Digest) -> Option<Component> {
+    /// The code compiled earlier, if it is there and sound. What is not sound is removed. Blocks on the disk.
+    pub(super) fn load(&self, engines: &Engines, digest: &Digest) -> Option<Code> {
         let path = self.path(digest, "cwasm");
         let sum = fs::read_to_string(self.path(digest, "sum")).ok()?;
         let code = fs::read(&path).ok()?;
@@ -52,16 +52,15 @@ impl CodeCache {
             self.remove(digest);
             return None;
         }
-        drop(code);
         #[allow(
             unsafe_code,
             reason = "loading native code cannot be checked: this file was written by this user's node, in a folder \
                       nobody else can write, from an engine of the same compatibility hash, and is whole"
         )]
         // SAFETY: see the reason above; wasmtime itself checks its version, settings and processor features again.
-        let component = engines.load(|engine| unsafe { Component::deserialize_file(engine, &path) });
-        match component {
-            Ok(component) => Some(component),
+        let loaded = unsafe { Code::load(engines, &code, Some(&path)) };
+        match loaded {
+            Ok(loaded) => Some(loaded),
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "compiled code does not load; compiling again");
                 self.remove(digest);
@@ -120,16 +119,6 @@ impl CodeCache {
     }
 }
 
-/// The component whose code was compiled just now, where it cannot be kept on the disk.
-pub(super) fn load_fresh(engines: &Engines, code: &[u8]) -> wasmtime::Result<Component> {
-    #[allow(
-        unsafe_code,
-        reason = "loading native code cannot be checked: this comes from the compiler that this node started"
-    )]
-    // SAFETY: see the reason above; wasmtime itself checks its version, settings and processor features again.
-    engines.load(|engine| unsafe { Component::deserialize(engine, code) })
-}
-
 fn folder_name(compatibility: impl Hash) -> String {
     let mut hasher = DefaultHasher::new();
     compatibility.hash(&mut hasher);
@@ -155,7 +144,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::super::adapt::REVISION;
-    use super::super::engine::precompile;
+    use super::super::precompile::precompile;
     use super::*;
 
     /// `(component)`, the smallest there is.
@@ -205,7 +194,7 @@ mod tests {
     #[test]
     fn the_folder_is_another_for_other_settings_of_the_engine_and_for_other_adaptations() {
         let engines = engines();
-        let component = load_fresh(&engines, &precompile(EMPTY).unwrap()).unwrap();
+        let component = Code::from_text(&engines, "(component)").component();
         let name = |revision, engine: &wasmtime::Engine| {
             folder_name((revision, engine.precompile_compatibility_hash()))
         };

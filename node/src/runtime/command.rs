@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use wasmtime::{Engine, Store};
+use wasmtime::InstancePre;
 use wasmtime_wasi::I32Exit;
 use wasmtime_wasi::p2::bindings::CommandPre;
 use wasmtime_wasi::p3::bindings as p3;
@@ -17,6 +17,7 @@ use super::failure::Failure;
 use super::guest::{Grants, Guest};
 use super::host::Host;
 use super::memory::MemoryLimit;
+use super::preview1::{self, ModuleGuest};
 use super::traps::TrapLog;
 use crate::logs::LogSink;
 
@@ -31,9 +32,11 @@ const INTERRUPTED: i32 = 130;
 /// It could not be started at all.
 const NOT_STARTED: i32 = 128;
 
-/// A component that is run once, linked to everything but an instance.
+/// A program that is run once, linked to everything but an instance.
 #[derive(Clone)]
 pub(super) enum Process {
+    /// A core module that exports `_start`.
+    P1(InstancePre<ModuleGuest>),
     /// It exports `wasi:cli/run@0.2`.
     P2(CommandPre<Guest>),
     /// It exports `wasi:cli/run@0.3`.
@@ -41,30 +44,34 @@ pub(super) enum Process {
 }
 
 impl Process {
-    fn engine(&self) -> &Engine {
+    async fn run(&self, host: &Host, grants: Arc<Grants>) -> End {
+        let meter = grants.meter.clone();
         match self {
-            Self::P2(linked) => linked.engine(),
-            Self::P3(linked) => linked.engine(),
-        }
-    }
-
-    /// For how many usual instances it takes room.
-    pub(super) fn weight(&self) -> u32 {
-        super::engine::weight(match self {
-            Self::P2(linked) => linked.instance_pre().component(),
-            Self::P3(linked) => linked.instance_pre().component(),
-        })
-    }
-
-    async fn run(&self, store: &mut Store<Guest>) -> wasmtime::Result<Result<(), ()>> {
-        match self {
+            Self::P1(linked) => {
+                let mut store = match preview1::store(linked.module().engine(), &grants) {
+                    Ok(store) => store,
+                    Err(error) => return End::NotBegun(format!("{error:#}")),
+                };
+                let result = meter.cpu.run(&host.ticker, preview1::run(linked, &mut store)).await;
+                End::new(result.map(Ok), &store.data().memory)
+            }
             Self::P2(linked) => {
-                let command = linked.instantiate_async(&mut *store).await?;
-                command.wasi_cli_run().call_run(store).await
+                let mut store = Guest::store(linked.engine(), grants);
+                let run = async {
+                    let command = linked.instantiate_async(&mut store).await?;
+                    command.wasi_cli_run().call_run(&mut store).await
+                };
+                let result = meter.cpu.run(&host.ticker, run).await;
+                End::new(result, &store.data().memory)
             }
             Self::P3(linked) => {
-                let command = linked.instantiate_async(&mut *store).await?;
-                store.run_concurrent(async |guests| command.wasi_cli_run().call_run(guests).await).await?
+                let mut store = Guest::store(linked.engine(), grants);
+                let run = async {
+                    let command = linked.instantiate_async(&mut store).await?;
+                    store.run_concurrent(async |guests| command.wasi_cli_run().call_run(guests).await).await?
+                };
+                let result = meter.cpu.run(&host.ticker, run).await;
+                End::new(result, &store.data().memory)
             }
         }
     }
@@ -172,10 +179,7 @@ async fn execute(host: &Host, component: &Process, grants: Arc<Grants>) -> End {
     if let Err(error) = grants.fill_folders().await.and_then(|()| grants.check_folders()) {
         return End::NotBegun(format!("{error:#}"));
     }
-    let meter = grants.meter.clone();
-    let mut store = Guest::store(component.engine(), grants);
-    let result = meter.cpu.run(&host.ticker, component.run(&mut store)).await;
-    End::new(result, &store.data().memory)
+    component.run(host, grants).await
 }
 
 impl End {

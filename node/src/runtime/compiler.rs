@@ -10,16 +10,14 @@ use rustix::process::{
 };
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
-use wasmtime::OutOfMemory;
 
-use super::{PrepareError, engine};
+use super::PrepareError;
+use super::precompile::{Rejection, compile_artifact};
 
 /// Stack of a compiling thread: the compiler recurses on nested blocks.
 pub(super) const STACK_BYTES: usize = 16 << 20;
 /// Compiling gives way to serving, but not to all else that a machine may do: a first pod waits for it.
 const NICENESS: i32 = 5;
-/// What the compiler says when it gets no more memory, where that does not end it.
-const OUT_OF_MEMORY: &str = "out of memory";
 
 /// A program that does what [`work`] does.
 #[derive(Clone, Debug)]
@@ -35,8 +33,8 @@ pub struct Compiler {
 }
 
 impl Compiler {
-    /// Native code of a component. The process ends with the future.
-    pub(super) async fn compile(&self, component: &[u8]) -> Result<Vec<u8>, PrepareError> {
+    /// Native code of an artifact. The process ends with the future.
+    pub(super) async fn compile(&self, binary: &[u8]) -> Result<Vec<u8>, PrepareError> {
         let mut process = Command::new(&self.program)
             .args([self.verb, &self.memory.to_string()])
             .env_clear()
@@ -50,7 +48,7 @@ impl Compiler {
         let input = process.stdin.take();
         let send = async move {
             match input {
-                Some(mut input) => input.write_all(component).await,
+                Some(mut input) => input.write_all(binary).await,
                 None => Ok(()),
             }
         };
@@ -61,7 +59,11 @@ impl Compiler {
         let said = said.lines().next().unwrap_or_default();
         match status.code() {
             Some(0) => Ok(stdout),
-            Some(1) if said != OUT_OF_MEMORY => Err(PrepareError::Invalid(said.to_owned())),
+            Some(1) => Err(match serde_json::from_str(said) {
+                Ok(Rejection::OutOfMemory) => self.failed("out of memory"),
+                Ok(rejection) => rejection.into(),
+                Err(_) => self.failed(said),
+            }),
             _ => Err(self.failed(&format!("{status}, {said}"))),
         }
     }
@@ -71,7 +73,7 @@ impl Compiler {
     }
 }
 
-/// What a process does that compiles: it reads a component from its standard input, and writes native code to its standard
+/// What a process does that compiles: it reads an artifact from its standard input, and writes native code to its standard
 /// output. It takes `memory` bytes at most, and fails if that is too little. Its errors are for whoever started it.
 pub fn work(memory: u64) -> io::Result<()> {
     // Whoever started it keeps its time, and may be killed.
@@ -81,14 +83,15 @@ pub fn work(memory: u64) -> io::Result<()> {
     bound(Resource::Core, 0)?;
     give_way();
     let compiling = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(|| {
-        let mut component = Vec::new();
-        io::stdin().lock().read_to_end(&mut component)?;
-        let code = engine::precompile(&component).map_err(|error| match error.is::<OutOfMemory>() {
-            true => io::Error::other(OUT_OF_MEMORY),
-            // One line.
-            false => io::Error::other(format!("{error:#}").replace('\n', " ")),
-        })?;
-        io::stdout().lock().write_all(&code)
+        let mut binary = Vec::new();
+        io::stdin().lock().read_to_end(&mut binary)?;
+        match compile_artifact(&binary) {
+            Ok(code) => {
+                let mut output = io::stdout().lock();
+                output.write_all(&code).and_then(|()| output.flush())
+            }
+            Err(rejection) => Err(io::Error::other(serde_json::to_string(&rejection)?)),
+        }
     });
     compiling?.join().unwrap_or_else(|_| Err(io::Error::other("the compiler failed on it")))
 }

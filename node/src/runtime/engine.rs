@@ -6,17 +6,16 @@
 use std::hash::Hash;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use isopod_spec::component::{Outline, inspect};
-use wasmparser::{ElementItems, ElementKind, Parser, Payload};
 use wasmtime::component::{Component, InstancePre, Linker};
 use wasmtime::error::Context as _;
 use wasmtime::{
-    Config, Enabled, Engine, InstanceAllocationStrategy, OutOfMemory, PoolingAllocationConfig, Strategy,
+    Config, Enabled, Engine, InstanceAllocationStrategy, Module, PoolingAllocationConfig, Strategy,
     WasmBacktraceDetails, WasmFeatures,
 };
 
 use super::guest::Guest;
-use super::{adapt, offer, parts};
+use super::preview1::{self, ModuleGuest};
+use super::{adapt, offer};
 
 /// Written pages of a slot that are set back and kept instead of given to the kernel when its instance ends: all that a small guest
 /// or a JavaScript engine writes for a request, and what makes a fresh instance for each half as expensive.
@@ -26,30 +25,26 @@ const BLINDLY_KEPT_BYTES: usize = 64 * 1024;
 /// The same for tables.
 const KEPT_TABLE_BYTES: usize = 4096;
 /// Tables of a live component on average: its own, and that of its shims.
-const TABLES: u32 = 3;
+pub(super) const TABLES: u32 = 3;
 /// Core instances of one component at most. Interpreters come as some dozens of libraries.
 const CORE_INSTANCES_MAX: u32 = 256;
 /// Linear memories of one component at most; composed components have one each.
 pub(super) const MEMORIES_MAX: u32 = 16;
 /// Tables of one component at most.
 const TABLES_MAX: u32 = 32;
-/// Elements of a table at most. JavaScript engines need more than 20,000.
-const TABLE_ELEMENTS: usize = 32_768;
-/// Passive element segments of a component, and their items, at most. Toolchains write none.
-const PASSIVE_ELEMENTS: u64 = 1024;
+/// Elements of a table at most: enough for all the functions that an artifact may have.
+pub(super) const TABLE_ELEMENTS: usize = 1 << 18;
 /// One linear memory: all that 32 bits reach.
 pub(super) const MEMORY_BYTES: usize = 4 << 30;
-/// The host's record of one instance at most.
-const INSTANCE_BYTES: usize = 1 << 20;
-/// Stacks for each unit of [`weight`] with [`Abi::Async`]. A part lets no task in while one is blocked in it, so an instance needs
-/// one for each of its [`parts`], and one to hand them what they wait for.
+/// The host's record of one instance at most. It reserves 32 bytes for each function that is in a table.
+const INSTANCE_BYTES: usize = (1 << 20) + 32 * TABLE_ELEMENTS;
+/// Stacks for each unit of weight with [`Abi::Async`]. A part lets no task in while one is blocked in it, so an instance needs
+/// one for each of its [`super::parts`], and one to hand them what they wait for.
 const ASYNC_STACKS: u32 = 2;
-/// All that a guest may use, whatever wasmtime comes to turn on. Nothing would count the heap of collected objects and exceptions,
-/// shared memories, error contexts, or the stacks of threads, continuations and stackful tasks. `GC` without `GC_TYPES` has no heap.
-const FEATURES: WasmFeatures = WasmFeatures::WASM3
-    .difference(WasmFeatures::GC_TYPES.union(WasmFeatures::EXCEPTIONS).union(WasmFeatures::THREADS))
-    .union(WasmFeatures::COMPONENT_MODEL)
-    .union(WasmFeatures::CM_ASYNC);
+/// Wasmtime's default features. They are listed so that an upgrade enables nothing that the memory limit does not count, such as
+/// error contexts or the stacks of continuations.
+pub(super) const FEATURES: WasmFeatures =
+    WasmFeatures::WASM3.union(WasmFeatures::COMPONENT_MODEL).union(WasmFeatures::CM_ASYNC);
 
 /// How many engines a process may come to have, each with pools of its own.
 pub(super) const ENGINES: u64 = 2;
@@ -73,6 +68,8 @@ impl Abi {
 pub(super) struct Engines {
     live_instances: u32,
     synchronous: Linker<Guest>,
+    /// For core modules, in the synchronous engine.
+    preview1: wasmtime::Linker<ModuleGuest>,
     /// Made for the first component that needs it.
     asynchronous: OnceLock<Linker<Guest>>,
     /// Held meanwhile: there may be no room for its pools twice.
@@ -83,7 +80,14 @@ impl Engines {
     /// Each has room for so many live instances.
     pub(super) fn new(live_instances: u32) -> wasmtime::Result<Self> {
         let synchronous = offer::linker(&engine(Abi::Sync, live_instances)?)?;
-        Ok(Self { live_instances, synchronous, asynchronous: OnceLock::new(), making: Mutex::default() })
+        let preview1 = preview1::linker(synchronous.engine())?;
+        Ok(Self {
+            live_instances,
+            synchronous,
+            preview1,
+            asynchronous: OnceLock::new(),
+            making: Mutex::default(),
+        })
     }
 
     /// Differs between processes that cannot run each other's compiled code.
@@ -91,13 +95,12 @@ impl Engines {
         (adapt::REVISION, self.synchronous.engine().precompile_compatibility_hash())
     }
 
-    /// Loads compiled code into the engine that it was compiled for; the other one refuses it by its header. May block for
-    /// some milliseconds.
-    pub(super) fn load(
+    /// Links a loaded core module to WASI preview 1.
+    pub(super) fn link_module(
         &self,
-        deserialize: impl Fn(&Engine) -> wasmtime::Result<Component>,
-    ) -> wasmtime::Result<Component> {
-        deserialize(self.synchronous.engine()).or_else(|_| deserialize(self.linker(Abi::Async)?.engine()))
+        module: &Module,
+    ) -> wasmtime::Result<wasmtime::InstancePre<ModuleGuest>> {
+        self.preview1.instantiate_pre(module)
     }
 
     /// Links a loaded component to everything but an instance.
@@ -111,7 +114,8 @@ impl Engines {
         made.for_each(|linker| linker.engine().increment_epoch());
     }
 
-    fn linker(&self, abi: Abi) -> wasmtime::Result<&Linker<Guest>> {
+    /// The linker of an engine, which is started on first use.
+    pub(super) fn linker(&self, abi: Abi) -> wasmtime::Result<&Linker<Guest>> {
         if abi == Abi::Sync {
             return Ok(&self.synchronous);
         }
@@ -125,67 +129,14 @@ impl Engines {
     }
 }
 
-/// Native code of a component, for the synchronous engine if that can run it. Blocks for as long as it takes.
-pub(super) fn precompile(component: &[u8]) -> wasmtime::Result<Vec<u8>> {
-    let outline = inspect(component)?;
-    check_elements(component)?;
-    let changed = adapt::in_pieces(component);
-    let component = changed.as_deref().unwrap_or(component);
-    let weighed = parts::weighed(component)?;
-    let component = weighed.as_deref().unwrap_or(component);
-    let compile = |abi| engine(abi, 1)?.precompile_component(component);
-    if names_wasi_3(&outline) {
-        return compile(Abi::Async);
-    }
-    // Its parts may still call each other asynchronously, which only their validation finds.
-    match compile(Abi::Sync) {
-        Err(error) if !error.is::<OutOfMemory>() => compile(Abi::Async),
-        compiled => compiled,
-    }
-}
-
-/// The engine copies passive elements for each core instance, and asks no limit.
-fn check_elements(component: &[u8]) -> wasmtime::Result<()> {
-    let mut count = 0;
-    for payload in Parser::new(0).parse_all(component) {
-        let Payload::ElementSection(segments) = payload? else { continue };
-        for segment in segments {
-            let segment = segment?;
-            let items = match segment.items {
-                ElementItems::Functions(items) => items.count(),
-                ElementItems::Expressions(_, items) => items.count(),
-            };
-            count += if matches!(segment.kind, ElementKind::Passive) { 1 + u64::from(items) } else { 0 };
-        }
-    }
-    if count > PASSIVE_ELEMENTS {
-        wasmtime::bail!(
-            "it has {count} passive elements, and may have {PASSIVE_ELEMENTS}: make their segments active"
-        );
-    }
-    Ok(())
-}
-
-fn names_wasi_3(outline: &Outline) -> bool {
-    let mut names = outline.imports.iter().map(|import| &import.module).chain(&outline.exports);
-    names.any(|name| name.starts_with("wasi:") && name.contains("@0.3."))
-}
-
-/// For how many usual instances one of this component takes room in the pools.
-pub(super) fn weight(component: &Component) -> u32 {
-    let weight = component
-        .resources_required()
-        .map_or(MEMORIES_MAX, |needs| needs.num_memories.max(needs.num_tables.div_ceil(TABLES)));
-    weight.max(1)
-}
-
 /// An engine with room for so many live instances.
-fn engine(abi: Abi, live_instances: u32) -> wasmtime::Result<Engine> {
+pub(super) fn engine(abi: Abi, live_instances: u32) -> wasmtime::Result<Engine> {
     let sees_writes = PoolingAllocationConfig::is_pagemap_scan_available();
     let mut pool = PoolingAllocationConfig::new();
     pool.total_component_instances(live_instances)
         .total_core_instances(live_instances.saturating_mul(CORE_INSTANCES_MAX))
         .total_memories(live_instances)
+        .total_gc_heaps(live_instances)
         .total_tables(live_instances.saturating_mul(TABLES))
         .total_stacks(live_instances.saturating_mul(if abi == Abi::Async { ASYNC_STACKS } else { 1 }))
         .max_core_instances_per_component(CORE_INSTANCES_MAX)
@@ -214,15 +165,20 @@ fn engine(abi: Abi, live_instances: u32) -> wasmtime::Result<Engine> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::cache::load_fresh;
+    use super::super::code::Code;
+    use super::super::precompile::precompile;
     use super::*;
+
+    #[test]
+    fn features_are_the_defaults_of_wasmtime() {
+        assert_eq!(Engine::default().get_wasm_features(), FEATURES);
+    }
 
     #[test]
     fn a_component_has_the_engine_that_it_needs_and_no_other_is_made() {
         let engines = Engines::new(1).unwrap();
         let abi = |text: &str| {
-            let code = precompile(&wat::parse_str(text).unwrap()).unwrap();
-            let component = load_fresh(&engines, &code).unwrap();
+            let component = Code::from_text(&engines, text).component();
             engines.link(&component).unwrap();
             Abi::of(component.engine())
         };
@@ -242,7 +198,7 @@ mod tests {
             "(func $fill (memory.fill (i32.const 0) (i32.const 1) (i32.const 0x1000000))) (start $fill)";
         let text = format!("(component (core module (memory 256) {fill}) (core instance (instantiate 0)))");
         let engines = Engines::new(1).unwrap();
-        let component = load_fresh(&engines, &precompile(&wat::parse_str(text).unwrap()).unwrap()).unwrap();
+        let component = Code::from_text(&engines, &text).component();
         let mut store = wasmtime::Store::new(component.engine(), 0);
         store.epoch_deadline_callback(|mut looks| {
             *looks.data_mut() += 1;

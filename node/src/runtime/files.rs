@@ -24,7 +24,7 @@ use wasmtime_wasi::filesystem::{Descriptor, WasiFilesystem, WasiFilesystemView a
 use wasmtime_wasi::p2::bindings::filesystem::types as p2;
 use wasmtime_wasi::p3::bindings::filesystem::types as p3;
 
-use self::listing::Listing;
+pub(super) use self::listing::Listing;
 use self::mounts::Mounted;
 pub(super) use self::mounts::OpenMounts;
 use super::descriptors::Slot;

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use wasmtime::component::{HasData, Linker, Resource, ResourceTable};
 use wasmtime::{Engine, Store, UpdateDeadline};
-use wasmtime_wasi::filesystem::Descriptor;
+use wasmtime_wasi::filesystem::{Descriptor, FsPerms};
 use wasmtime_wasi::p2::bindings::filesystem::preopens;
 use wasmtime_wasi::p3::bindings as p3;
-use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
+use wasmtime_wasi::{WasiCtx, WasiCtxBuilder, WasiCtxView, WasiView};
 use wasmtime_wasi_config::WasiConfigVariables;
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
@@ -37,14 +37,14 @@ use crate::volumes::Held;
 
 /// Handles an instance may hold at once (streams, bodies, header sets, files): each costs the host memory that
 /// the instance's own limit does not count.
-const HANDLES: usize = 10_000;
+pub(super) const HANDLES: usize = 10_000;
 /// The same for the tasks, streams and futures of WASI 0.3, each of which takes several.
 const STREAM_HANDLES: usize = 10 * HANDLES;
 /// Handles that the parts of an instance may hold at once, those of their own resources too. Each part keeps the room for the most
 /// that it had: 2 MiB or so at worst.
 const PART_HANDLES: usize = 100_000;
 /// Bytes a guest may hand to the host in one call; they are copied. Streams take far less at a time.
-const CALL_BYTES: usize = 16 << 20;
+pub(super) const CALL_BYTES: usize = 16 << 20;
 /// For so long a guest may hand requests and headers to the host before these are counted.
 const UNCOUNTED: Duration = Duration::from_millis(2);
 /// Random bytes a guest may ask for in one call.
@@ -74,6 +74,15 @@ pub enum Access {
     ReadWrite,
 }
 
+impl Access {
+    pub(super) fn permissions(self) -> FsPerms {
+        match self {
+            Self::ReadOnly => FsPerms::ReadOnly,
+            Self::ReadWrite => FsPerms::ReadWrite,
+        }
+    }
+}
+
 /// The name and the value of an environment variable.
 pub type Variable = Arc<(String, String)>;
 
@@ -85,6 +94,8 @@ pub(super) struct Grants {
     pub(super) mounts: Vec<Mount>,
     pub(super) open_mounts: OpenMounts,
     pub(super) memory_limit_bytes: Option<u64>,
+    /// Whether its artifact uses garbage-collected objects or exceptions.
+    pub(super) has_gc_heap: bool,
     pub(super) logs: LogSink,
     /// Tells why requests got no response, those it sent and those it was sent.
     pub(super) remarks: Remarks,
@@ -105,6 +116,18 @@ pub(super) struct Grants {
 }
 
 impl Grants {
+    /// What every version of WASI gets alike: the standard streams and the limit on random bytes.
+    pub(super) fn wasi(self: &Arc<Self>) -> WasiCtxBuilder {
+        let mut wasi = WasiCtx::builder();
+        if let Some(input) = self.input.as_ref().and_then(Input::take) {
+            wasi.stdin(input);
+        }
+        wasi.stdout(Output::new(self, Stream::Stdout));
+        wasi.stderr(Output::new(self, Stream::Stderr));
+        wasi.max_random_size(RANDOM_BYTES);
+        wasi
+    }
+
     /// Fills the folders that no guest has looked for so far.
     pub(super) async fn fill_folders(&self) -> wasmtime::Result<()> {
         for filling in self.mounts.iter().filter_map(|mount| mount.filling.as_ref()) {
@@ -147,19 +170,12 @@ pub(super) struct Guest {
 impl Guest {
     /// A store for a new instance.
     pub(super) fn store(engine: &Engine, grants: Arc<Grants>) -> Store<Self> {
-        let mut wasi = WasiCtx::builder();
-        if let Some(input) = grants.input.as_ref().and_then(Input::take) {
-            wasi.stdin(input);
-        }
-        wasi.stdout(Output::new(&grants, Stream::Stdout));
-        wasi.stderr(Output::new(&grants, Stream::Stderr));
-        wasi.max_random_size(RANDOM_BYTES);
         let mut table = ResourceTable::new();
         table.set_max_capacity(HANDLES);
         let mut memory = MemoryLimit::new(grants.memory_limit_bytes, grants.meter.clone());
-        memory.has_streams = Abi::of(engine) == Abi::Async;
+        memory.has_long_copies = grants.has_gc_heap || Abi::of(engine) == Abi::Async;
         let outgoing = Outgoing::new(grants.clone());
-        let (wasi, mut http) = (wasi.build(), WasiHttpCtx::new());
+        let (wasi, mut http) = (grants.wasi().build(), WasiHttpCtx::new());
         http.set_field_size_limit(FIELDS_BYTES);
         let (open, streams) = (HashMap::new(), HashMap::new());
         let files = OpenFiles::default();

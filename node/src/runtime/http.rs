@@ -52,6 +52,8 @@ use crate::local::{Body, BoxError, CallError, Caller, HttpHandler, full_body};
 const CANCEL_WAIT: Duration = Duration::from_millis(10);
 /// What a guest may still do once its response has been taken, or nobody wants it any more.
 const FINISH_TIME: Duration = Duration::from_secs(30);
+/// Written to the container's log.
+const NO_RESPONSE: &str = "the handler returned without a response, and its instance was dropped";
 
 /// The instances of one container.
 pub(super) struct HttpContainer {
@@ -89,8 +91,8 @@ impl HttpContainer {
         grants: Arc<Grants>,
         traps: TrapLog,
         instances: Instances,
+        weight: u32,
     ) -> Arc<Self> {
-        let weight = component.weight();
         let pool = match instances {
             Instances::Fresh => None,
             Instances::Reused(reuse) => Some(Pool::new(reuse, CONCURRENT / weight as usize)),
@@ -265,7 +267,12 @@ impl HttpContainer {
             Err(_) => {
                 return match asking.end().await {
                     End::Untouched(request) => Box::pin(self.serve_reused(pool, *request, admitted)).await,
-                    End::Silent => Err(CallError::NoResponse),
+                    End::Silent => {
+                        self.grants.remarks.say(&format_args!(
+                            "{NO_RESPONSE}; if the component cannot be reused, remove the annotation isopod.dev/instance-requests"
+                        ));
+                        Err(CallError::NoResponse)
+                    }
                     End::Failed(failure) => Err(call_error(failure)),
                 };
             }
@@ -325,7 +332,10 @@ async fn respond(
     let response = match response.await? {
         Ok(Ok(response)) => response,
         Ok(Err(code)) => return Err(no_response(&guest.container.grants, &code)),
-        Err(_) => return Err(CallError::NoResponse),
+        Err(_) => {
+            guest.container.grants.remarks.say(&NO_RESPONSE);
+            return Err(CallError::NoResponse);
+        }
     };
     let (parts, body) = response.into_parts();
     let body = match has_ended {

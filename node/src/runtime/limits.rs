@@ -49,6 +49,28 @@ impl HostLimits {
     }
 }
 
+/// How many of `wanted` instances fit into the free address space. No limit reports its size: kernels for small ARM and
+/// RISC-V machines give a process 39 address bits, which is 512 GiB.
+pub(super) fn within_address_space(wanted: u32) -> u32 {
+    let mut instances = wanted;
+    // A quarter on top of the pools stays free for the rest of the process.
+    while instances > 0 && !can_reserve(u64::from(instances) * ENGINES * ADDRESS_SPACE_PER_INSTANCE / 4 * 5) {
+        instances -= instances.div_ceil(8);
+    }
+    instances
+}
+
+#[allow(unsafe_code, reason = "only mmap can tell how much address space is free")]
+fn can_reserve(bytes: u64) -> bool {
+    let Ok(bytes) = usize::try_from(bytes) else { return false };
+    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
+    // SAFETY: the kernel picks an unused range, which is never accessed and is unmapped at once.
+    unsafe {
+        let range = libc::mmap(std::ptr::null_mut(), bytes, libc::PROT_NONE, flags, -1, 0);
+        range != libc::MAP_FAILED && libc::munmap(range, bytes) == 0
+    }
+}
+
 /// How many files this process may have open, after it has asked for all it can: a shell and systemd begin with 1,024.
 pub(super) fn raise_open_files() -> usize {
     let maximum = getrlimit(Resource::Nofile).maximum;

@@ -32,7 +32,7 @@ const HUGE_BYTES: usize = 64 << 20;
 /// What the host holds up to this is an instance's own affair: that cannot wait for room, and no request shall fail for want of a few bytes.
 const OWN_HELD_BYTES: usize = 64 << 10;
 
-/// Counts what the instance's linear memories and tables take, with what the host holds for it, and refuses what is beyond
+/// Counts what the instance's linear memories, GC heap and tables take, with what the host holds for it, and refuses what is beyond
 /// the limit.
 pub(super) struct MemoryLimit {
     /// Of the container, which is told of all that its instances take and give back.
@@ -50,8 +50,9 @@ pub(super) struct MemoryLimit {
     pub(super) held_too_much: bool,
     /// How often a memory was let become large.
     large_memories: u32,
-    /// Whether its engine has streams.
-    pub(super) has_streams: bool,
+    /// Whether one uninterruptible step can cover much of a single memory: a WASI 0.3 stream, an instruction on a GC array, or a
+    /// preview-1 read or write.
+    pub(super) has_long_copies: bool,
     unwieldy: Option<Counted>,
 }
 
@@ -69,7 +70,7 @@ impl MemoryLimit {
             refused: false,
             held_too_much: false,
             large_memories: 0,
-            has_streams: false,
+            has_long_copies: false,
             unwieldy: None,
         }
     }
@@ -163,7 +164,9 @@ impl ResourceLimiterAsync for MemoryLimit {
         let is_granted = self.grow(desired.saturating_sub(current), current == 0, is_possible).await;
         let passes = |bytes| is_granted && current <= bytes && bytes < desired;
         self.large_memories += u32::from(passes(LARGE_BYTES));
-        if self.unwieldy.is_none() && (self.large_memories >= 2 || (self.has_streams && passes(HUGE_BYTES))) {
+        if self.unwieldy.is_none()
+            && (self.large_memories >= 2 || (self.has_long_copies && passes(HUGE_BYTES)))
+        {
             self.unwieldy = Some(Counted::begin(&self.meter, |meter| &meter.unwieldy).0);
             tokio::task::yield_now().await;
         }

@@ -254,6 +254,18 @@ fn again<T: 'static>(handle: &Resource<T>) -> Resource<T> {
 }
 
 impl Guest {
+    /// Refuses an IPv6 socket as a host without IPv6 does, which makes portable programs fall back to IPv4.
+    fn check_family(&self, is_ipv6: bool) -> Result<(), ErrorCode> {
+        if is_ipv6 {
+            let remarks = &self.grants.sockets().rules.begun.remarks;
+            remarks.say(
+                &"an IPv6 socket was refused: pods have IPv4 addresses only; use 0.0.0.0 instead of [::]",
+            );
+            return Err(ErrorCode::NotSupported);
+        }
+        Ok(())
+    }
+
     /// Room for one more socket, if there is some.
     fn permit(&mut self) -> Option<Permit> {
         self.files.sweep();

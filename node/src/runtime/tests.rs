@@ -7,10 +7,12 @@ mod console;
 mod hostile;
 mod http;
 mod prepare;
+mod preview1;
 mod preview3;
 mod reuse;
 mod sockets;
 mod specs;
+mod stock;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -69,10 +71,26 @@ impl Node {
 
     /// A container of a guest, changed as the test wants it.
     async fn start(&self, guest: &str, change: impl FnOnce(&mut ContainerSpec)) -> Container {
+        self.start_artifact(guest, self.artifact(guest).await, change)
+    }
+
+    /// The same for a guest in the text format.
+    async fn start_text(&self, text: &str, change: impl FnOnce(&mut ContainerSpec)) -> Container {
+        let bytes = wat::parse_str(text).unwrap();
+        let artifact = self.runtime.prepare(digest::Digest::of(&bytes).as_str(), bytes.into()).await.unwrap();
+        self.start_artifact("text", artifact, change)
+    }
+
+    fn start_artifact(
+        &self,
+        guest: &str,
+        artifact: Arc<Artifact>,
+        change: impl FnOnce(&mut ContainerSpec),
+    ) -> Container {
         let mut spec = ContainerSpec {
             pod: pod(),
             name: guest.to_owned(),
-            artifact: self.artifact(guest).await,
+            artifact,
             args: vec![],
             env: vec![],
             shared_env: vec![],

@@ -4,8 +4,10 @@
 //! its end, and what follows a call runs once for each frame of a recursion that unwinds. An empty loop is a check; this finds the places
 //! for them. It reads a function from its end and knows the costliest way on from each place, so a check that a branch can pass
 //! by does not count. Between two checks there are then two rows at most, and the short tails of the frames between them.
+//!
+//! An exception can arrive at its handler from anywhere, so every handler begins with a check.
 
-use wasmparser::{BinaryReaderError, FunctionBody, Operator};
+use wasmparser::{BinaryReaderError, Catch, FunctionBody, Operator};
 
 /// `loop end`.
 pub(super) const CHECK: [u8; 3] = [0x03, 0x40, 0x0b];
@@ -49,10 +51,19 @@ struct Label {
     otherwise: Ahead,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Block {
+    Plain,
+    Loop,
+    /// The target of a catch clause: the handler follows its end.
+    Caught,
+}
+
 struct Step<'a> {
     operator: Operator<'a>,
     cost: u32,
-    ends_loop: bool,
+    /// The block that it ends.
+    ends: Option<Block>,
     /// The offset of the next one.
     end: usize,
 }
@@ -65,7 +76,10 @@ pub(super) fn places(body: &FunctionBody<'_>, imported: u32) -> Result<Vec<usize
             step.operator,
             Operator::Call { .. } | Operator::CallIndirect { .. } | Operator::CallRef { .. }
         );
-        if ahead.row + step.cost >= ROW || (is_call && ahead.tail > Some(TAIL)) {
+        if ahead.row + step.cost >= ROW
+            || step.ends == Some(Block::Caught)
+            || (is_call && ahead.tail > Some(TAIL))
+        {
             places.push(step.end);
             ahead = Ahead::CHECKED;
         }
@@ -75,16 +89,32 @@ pub(super) fn places(body: &FunctionBody<'_>, imported: u32) -> Result<Vec<usize
 }
 
 fn steps<'a>(body: &FunctionBody<'a>, imported: u32) -> Result<Vec<Step<'a>>, BinaryReaderError> {
-    let (mut steps, mut are_loops) = (Vec::new(), Vec::new());
+    let (mut steps, mut blocks) = (Vec::new(), Vec::new());
     let mut operators = body.get_operators_reader()?;
     while !operators.eof() {
         let (operator, at) = operators.read_with_offset()?;
-        if matches!(operator, Operator::Block { .. } | Operator::If { .. } | Operator::Loop { .. }) {
-            are_loops.push(matches!(operator, Operator::Loop { .. }));
+        let mut ends = None;
+        match &operator {
+            Operator::Block { .. } | Operator::If { .. } => blocks.push(Block::Plain),
+            Operator::Loop { .. } => blocks.push(Block::Loop),
+            Operator::TryTable { try_table } => {
+                for catch in &try_table.catches {
+                    let (Catch::One { label, .. }
+                    | Catch::OneRef { label, .. }
+                    | Catch::All { label }
+                    | Catch::AllRef { label }) = *catch;
+                    // A loop begins with a check, and the function's own label only returns.
+                    if let Some(target @ Block::Plain) = blocks.iter_mut().nth_back(label as usize) {
+                        *target = Block::Caught;
+                    }
+                }
+                blocks.push(Block::Plain);
+            }
+            Operator::End => ends = blocks.pop(),
+            _ => {}
         }
-        let ends_loop = matches!(operator, Operator::End) && are_loops.pop() == Some(true);
         let cost = cost(&operator, body.as_bytes()[at - body.range().start], imported);
-        steps.push(Step { operator, cost, ends_loop, end: operators.original_position() });
+        steps.push(Step { operator, cost, ends, end: operators.original_position() });
     }
     Ok(steps)
 }
@@ -100,6 +130,8 @@ fn cost(operator: &Operator<'_>, opcode: u8, imported: u32) -> u32 {
         | Operator::CallRef { .. }
         | Operator::ReturnCallIndirect { .. }
         | Operator::ReturnCallRef { .. }
+        | Operator::Throw { .. }
+        | Operator::ThrowRef
         | Operator::MemoryGrow { .. }
         | Operator::TableGrow { .. } => HOST,
         // Tables, loads and stores, `ref.func`, and all with a prefix. The engine checks by itself before it fills or copies much.
@@ -127,7 +159,7 @@ fn before(step: &Step<'_>, after: Ahead, labels: &mut Vec<Label>) -> Result<Ahea
         }
         Operator::End => {
             labels.push(Label {
-                branch: if step.ends_loop { Ahead::CHECKED } else { after },
+                branch: if step.ends == Some(Block::Loop) { Ahead::CHECKED } else { after },
                 otherwise: after,
             });
             after
@@ -138,7 +170,7 @@ fn before(step: &Step<'_>, after: Ahead, labels: &mut Vec<Label>) -> Result<Ahea
             branch
         }
         Operator::If { .. } => after.or(labels.pop().unwrap_or_default().otherwise),
-        Operator::Block { .. } => {
+        Operator::Block { .. } | Operator::TryTable { .. } => {
             labels.pop();
             after
         }
@@ -147,6 +179,8 @@ fn before(step: &Step<'_>, after: Ahead, labels: &mut Vec<Label>) -> Result<Ahea
         Operator::Call { .. } | Operator::ReturnCall { .. } if step.cost < HOST => Ahead::CHECKED,
         Operator::Unreachable => Ahead::CHECKED,
         Operator::Return
+        | Operator::Throw { .. }
+        | Operator::ThrowRef
         | Operator::ReturnCall { .. }
         | Operator::ReturnCallIndirect { .. }
         | Operator::ReturnCallRef { .. } => Ahead::LEAVES,

@@ -12,7 +12,9 @@
 use std::collections::BTreeMap;
 
 use wasm_encoder::{BlockType, Function, InstructionSink, Module, RawSection, SectionId, ValType};
-use wasmparser::{BinaryReader, BinaryReaderError, CodeSectionReader, FunctionBody, MemoryType, Operator};
+use wasmparser::{
+    BinaryReader, BinaryReaderError, CodeSectionReader, FunctionBody, MemoryType, Operator, Parser,
+};
 
 use super::checks::{self, CHECK};
 use super::sections::{Census, encoded, is_debug_information, length, sections, with_entries, with_modules};
@@ -24,10 +26,9 @@ const BEHIND_MAX: usize = 8;
 const CALL: u8 = 0x10;
 const NOP: u8 = 0x01;
 
-/// The component with such calls and checks; `None` if it needs none.
-pub(in crate::runtime) fn in_pieces(component: &[u8]) -> Option<Vec<u8>> {
-    // What cannot be read is for the compiler to judge.
-    with_modules(component, in_module).ok().flatten()
+/// The component or core module with such calls and checks; `None` if it needs none.
+pub(in crate::runtime) fn in_pieces(binary: &[u8]) -> Result<Option<Vec<u8>>, BinaryReaderError> {
+    if Parser::is_core_wasm(binary) { in_module(binary) } else { with_modules(binary, in_module) }
 }
 
 fn in_module(module: &[u8]) -> Result<Option<Vec<u8>>, BinaryReaderError> {

@@ -33,7 +33,6 @@ pub(super) fn with_modules(component: &[u8], change: Change) -> Result<Option<Ve
 pub(super) struct Census {
     pub(super) types: u32,
     pub(super) functions: u32,
-    pub(super) globals: u32,
     /// By their indices.
     pub(super) memories: Vec<MemoryType>,
 }
@@ -55,14 +54,12 @@ impl Census {
                     for import in ImportSectionReader::new(reader)?.into_imports() {
                         match import?.ty {
                             TypeRef::Func(_) | TypeRef::FuncExact(_) => census.functions += 1,
-                            TypeRef::Global(_) => census.globals += 1,
                             TypeRef::Memory(memory) => census.memories.push(memory),
-                            TypeRef::Table(_) | TypeRef::Tag(_) => {}
+                            TypeRef::Global(_) | TypeRef::Table(_) | TypeRef::Tag(_) => {}
                         }
                     }
                 }
                 id if id == SectionId::Function as u8 => census.functions += reader.read_var_u32()?.min(most),
-                id if id == SectionId::Global as u8 => census.globals += reader.read_var_u32()?.min(most),
                 id if id == SectionId::Memory as u8 => {
                     for memory in MemorySectionReader::new(reader)? {
                         census.memories.push(memory?);

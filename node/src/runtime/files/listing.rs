@@ -19,7 +19,7 @@ const BATCH: usize = 64;
 type Entry = io::Result<(String, FileType)>;
 
 /// All but `.` and `..`, in the order of the file system. Reads nothing until it is asked.
-pub(super) struct Listing(BoxStream<'static, Entry>);
+pub(in crate::runtime) struct Listing(BoxStream<'static, Entry>);
 
 struct Reader {
     folder: Arc<File>,
@@ -30,7 +30,7 @@ struct Reader {
 }
 
 impl Listing {
-    pub(super) fn new(folder: Arc<File>, slot: Slot) -> Self {
+    pub(in crate::runtime) fn new(folder: Arc<File>, slot: Slot) -> Self {
         let reader = Reader { folder, names: None, has_ended: false, _slot: slot };
         let batches = stream::unfold(reader, |mut reader| async {
             if reader.has_ended {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use rustix::fs::{Mode, OFlags};
 use wasmtime::error::Context as _;
-use wasmtime_wasi::filesystem::{Dir, FsPerms, OpenMode};
+use wasmtime_wasi::filesystem::{Dir, OpenMode};
 
 use crate::runtime::descriptors::Slot;
 use crate::runtime::guest::{Access, Grants, Mount};
@@ -46,10 +46,10 @@ fn open(mount: &Mount) -> wasmtime::Result<Dir> {
     let how = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let folder = rustix::fs::open(&mount.host_path, how, Mode::empty())
         .with_context(|| format!("cannot open {}", mount.host_path.display()))?;
-    let (perms, mode) = match mount.access {
-        Access::ReadOnly => (FsPerms::ReadOnly, OpenMode::READ),
-        Access::ReadWrite => (FsPerms::ReadWrite, OpenMode::READ | OpenMode::WRITE),
+    let mode = match mount.access {
+        Access::ReadOnly => OpenMode::READ,
+        Access::ReadWrite => OpenMode::READ | OpenMode::WRITE,
     };
     // What is done in it must not block the thread that asks.
-    Ok(Dir::new(folder.into(), perms, mode, false))
+    Ok(Dir::new(folder.into(), mount.access.permissions(), mode, false))
 }

@@ -2,6 +2,8 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use http::{Request, Response, Uri, header, uri};
 use http_body_util::BodyExt as _;
@@ -37,14 +39,6 @@ impl Linked {
         }
     }
 
-    /// For how many usual instances one of it takes room.
-    pub(super) fn weight(&self) -> u32 {
-        crate::runtime::engine::weight(match self {
-            Self::P2(linked) => linked.instance_pre().component(),
-            Self::P3(linked) => linked.instance_pre().component(),
-        })
-    }
-
     /// Has a fresh instance answer one request, and do what it still wants to do afterwards.
     pub(super) async fn answer_once(
         &self,
@@ -55,7 +49,7 @@ impl Linked {
         match self {
             Self::P2(linked) => {
                 let proxy = linked.instantiate_async(&mut *store).await?;
-                answer_alone(&proxy, store, request, sender).await
+                answer_alone(&proxy, store, request, sender).await.map(drop)
             }
             Self::P3(linked) => {
                 let service = linked.instantiate_async(&mut *store).await?;
@@ -73,18 +67,26 @@ impl Linked {
     }
 }
 
-/// Has an instance of WASI 0.2 answer a request. It is done with it on return.
+/// Has an instance of WASI 0.2 answer a request. It is done with it on return. False if it set no response: the instance may
+/// still hold `sender` then, and must be dropped.
 pub(super) async fn answer_alone(
     proxy: &Proxy,
     store: &mut Store<Guest>,
     request: Request<Body>,
     sender: ResponseSender,
-) -> wasmtime::Result<()> {
+) -> wasmtime::Result<bool> {
     let scheme = scheme(&request);
     let mut http = store.data_mut().http();
     let request = http.new_incoming_request(scheme, request.map(incoming))?;
-    let out = http.new_response_outparam(sender)?;
-    proxy.wasi_http_incoming_handler().call_handle(store, request, out).await
+    let has_responded = Arc::new(AtomicBool::new(false));
+    let flag = has_responded.clone();
+    let out = http.new_response_outparam_from_callback(move |response| {
+        flag.store(true, Ordering::Relaxed);
+        // The caller may have gone.
+        let _ = sender.send(response);
+    })?;
+    proxy.wasi_http_incoming_handler().call_handle(store, request, out).await?;
+    Ok(has_responded.load(Ordering::Relaxed))
 }
 
 /// Has an instance of WASI 0.3 answer a request. On return it may still be writing the body, which keeps `kept` until it is dropped.

@@ -110,7 +110,11 @@ impl Worker<'_> {
     ) -> wasmtime::Result<()> {
         while let Some(Job { request, sender, turn, .. }) = self.next(jobs).await {
             self.tally.add();
-            answer_alone(proxy, store, request, sender).await?;
+            if !answer_alone(proxy, store, request, sender).await? {
+                self.pool.retire(self.id);
+                turn.answered();
+                break;
+            }
             self.retire_if_starved(store.data());
             turn.answered();
         }

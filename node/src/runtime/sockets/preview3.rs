@@ -66,6 +66,7 @@ fn at_once<T>(work: impl Future<Output = SocketResult<T>>) -> SocketResult<T> {
 
 impl Guest {
     fn create_tcp3(&mut self, family: IpAddressFamily) -> SocketResult<Resource<TcpSocket>> {
+        self.check_family(family == IpAddressFamily::Ipv6)?;
         let permit = self.permit().ok_or_else(too_many)?;
         let open = Open::new(permit);
         let mut ctx = self.grants.sockets().of_listener(open.listening.clone());
@@ -108,6 +109,7 @@ impl Guest {
     }
 
     async fn create_udp3(&mut self, family: IpAddressFamily) -> SocketResult<Resource<UdpSocket>> {
+        self.check_family(family == IpAddressFamily::Ipv6)?;
         let permit = self.permit().ok_or_else(too_many)?;
         let mut ctx = self.grants.sockets().ctx.clone();
         let mut sockets = WasiSocketsCtxView { ctx: &mut ctx, table: &mut self.table };

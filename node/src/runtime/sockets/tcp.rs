@@ -15,6 +15,7 @@ use crate::runtime::guest::Guest;
 
 impl Guest {
     fn create(&mut self, family: IpAddressFamily) -> SocketResult<Resource<TcpSocket>> {
+        self.check_family(family == IpAddressFamily::Ipv6)?;
         let permit = self.permit().ok_or(ErrorCode::NewSocketLimit)?;
         let mut ctx = self.grants.sockets().ctx.clone();
         let mut sockets = WasiSocketsCtxView { ctx: &mut ctx, table: &mut self.table };

@@ -36,6 +36,7 @@ impl Open {
 
 impl Guest {
     async fn create_udp(&mut self, family: IpAddressFamily) -> SocketResult<Resource<UdpSocket>> {
+        self.check_family(family == IpAddressFamily::Ipv6)?;
         let permit = self.permit().ok_or(ErrorCode::NewSocketLimit)?;
         let mut ctx = self.grants.sockets().ctx.clone();
         let mut sockets = WasiSocketsCtxView { ctx: &mut ctx, table: &mut self.table };

@@ -4,7 +4,7 @@ use super::hostile::end_within_16_mib;
 use super::*;
 
 fn compile(text: &str) -> wasmtime::Result<Vec<u8>> {
-    engine::precompile(&wat::parse_str(text).unwrap())
+    precompile::precompile(&wat::parse_str(text).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -47,8 +47,11 @@ fn a_component_weighs_as_much_as_it_has_parts_with_functions() {
     let memory = "(core module $heap (memory 0)) (core instance (instantiate $heap))";
     let weights = [(3, "", 1), (1, FUNCTION, 1), (3, FUNCTION, 9), (3, &format!("{FUNCTION} {memory}"), 9)];
     for (count, part, weight) in weights {
-        let component = cache::load_fresh(&engines, &compile(&squared(count, part)).unwrap()).unwrap();
-        assert_eq!(engine::weight(&component), weight, "{count} of {part}");
+        assert_eq!(
+            code::Code::from_text(&engines, &squared(count, part)).weight(),
+            weight,
+            "{count} of {part}"
+        );
     }
 }
 
@@ -72,8 +75,6 @@ fn what_nothing_counts_cannot_be_compiled() {
     let lifted = r#"(core module $main (func (export "run"))) (core instance $main (instantiate $main))
         (func async (canon lift (core func $main "run") async))"#;
     let uncounted = [
-        "(core module (type (struct)))",
-        "(core module (tag))",
         "(core module (memory 1 1 shared))",
         "(core module (type (func)) (type (cont 0)))",
         "(core func (canon thread.index))",

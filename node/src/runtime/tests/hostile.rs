@@ -192,9 +192,7 @@ pub(super) async fn end_within_16_mib(text: &str) -> (i32, Reason, String) {
 }
 
 async fn within_16_mib(node: &Node, text: &str) -> Container {
-    let bytes = wat::parse_str(text).unwrap();
-    let artifact = node.runtime.prepare(digest::Digest::of(&bytes).as_str(), bytes.into()).await.unwrap();
-    node.start("tool", |spec| (spec.artifact, spec.memory_limit_bytes) = (artifact, Some(16 << 20))).await
+    node.start_text(text, |spec| spec.memory_limit_bytes = Some(16 << 20)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

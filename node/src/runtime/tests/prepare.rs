@@ -32,12 +32,12 @@ async fn what_cannot_run_says_why() {
         // `(component)`
         (
             b"\0asm\x0d\0\x01\0",
-            "the component exports no entry point (wasi:http/incoming-handler@0.2, wasi:http/handler@0.3, wasi:cli/run of either), but nothing",
+            "the component exports no entry point (wasi:http/incoming-handler@0.2, wasi:http/handler@0.3, wasi:cli/run of either, or _start of a core module), but nothing",
         ),
         // `(module)`: no command, and no world of its own
         (
             b"\0asm\x01\0\0\0",
-            "the component exports no entry point (wasi:http/incoming-handler@0.2, wasi:http/handler@0.3, wasi:cli/run of either), but nothing",
+            "the component exports no entry point (wasi:http/incoming-handler@0.2, wasi:http/handler@0.3, wasi:cli/run of either, or _start of a core module), but nothing",
         ),
         (&[0; 1 << 20], "the artifact has 1048576 bytes; the limit is 524288"),
     ];
@@ -98,12 +98,47 @@ async fn compiling_leaves_the_thread_that_serves_alone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compiler_that_fails_says_how() {
     for (program, verb, said) in [
-        ("/bin/sleep", "x", "invalid WebAssembly: /bin/sleep: invalid time interval"),
+        (
+            "/bin/sleep",
+            "x",
+            "the compiler, which may take 3 MiB of memory, failed on it: /bin/sleep: invalid",
+        ),
         ("/nowhere", "x", "the compiler, which may take 3 MiB of memory, failed on it: it does not start: "),
     ] {
         let node = Node::with(|config| config.compiler = compiler(program, verb));
         let message = refused(&node.runtime, &wasm("hello")).await;
         assert!(message.starts_with(said), "{message}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_compiler_process_parses_an_artifact() {
+    let node = Node::with(|config| config.compiler = compiler("/nowhere", "x"));
+    for bytes in [&b"not WebAssembly"[..], &wasm("stranger"), &wasm("hello")[..100]] {
+        let message = refused(&node.runtime, bytes).await;
+        assert!(message.contains("it does not start"), "{message}");
+    }
+}
+
+#[tokio::test]
+async fn a_module_that_cannot_run_names_the_cause() {
+    let node = Node::new();
+    let fill = "(memory.fill (i32.const 0) (i32.const 0) (memory.size))";
+    for (item, expected) in [
+        ("(table 300000 funcref)", "a table has 300000 elements; the limit is 262144"),
+        ("(memory 1 1 shared)", "build it without threads"),
+        (r#"(import "wasi:io/poll@0.2.0" "poll" (func))"#, "wasm-tools component new"),
+        (r#"(import "wasi_snapshot_preview1" "sock_open" (func))"#, "sock_open"),
+        ("(memory i64 70000)", "exceeds the limit"),
+        // The rewriting would add the function that this calls.
+        (
+            &format!("(memory 1) (func {fill} (call 2 (i32.const 0) (i32.const 0) (i32.const 0)))"),
+            "unknown function 2",
+        ),
+    ] {
+        let bytes = wat::parse_str(format!(r#"(module {item} (func (export "_start")))"#)).unwrap();
+        let message = refused(&node.runtime, &bytes).await;
+        assert!(message.contains(expected), "{item}: {message}");
     }
 }
 

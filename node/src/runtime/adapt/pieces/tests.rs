@@ -8,7 +8,7 @@ use wasmparser::{Parser, Payload};
 use wasmtime::{Config, Engine, Instance, Store, Trap, UpdateDeadline, Val};
 
 use super::*;
-use crate::runtime::engine::precompile;
+use crate::runtime::precompile::precompile;
 
 const P: u64 = PIECE as u64;
 /// Of each memory of [`module`], and of its data.
@@ -131,7 +131,7 @@ fn looks_in(code: &str) -> u32 {
     let code = code.replace("$deep", &format!("(call 0 {deeper})"));
     let code = code.replace("$indirect", &format!("(call_indirect (param i32) {deeper} (i32.const 0))"));
     let text = format!(
-        r#"(module (memory 1) (table funcref (elem 0))
+        r#"(module (memory 1) (tag) (table funcref (elem 0))
         (func (export "run") (param i32) (br_if 0 (i32.eqz (local.get 0))) {code}))"#
     );
     let module = wat::parse_str(text).expect("valid");
@@ -159,6 +159,9 @@ fn a_recursion_can_be_interrupted_while_it_unwinds_unless_that_is_quick() {
         (format!("$deep (block (block (br_table 1 0 (i32.const 0))) (loop)) {STORE}"), 100),
         (format!("(loop $deep {STORE} (br_if 0 (i32.const 0)))"), 200),
         (format!("$deep {STORE} return (loop)"), 100),
+        (format!("$deep (block (try_table (br_if 1 (i32.const 1))) (loop)) {STORE}"), 100),
+        (format!("(block (try_table) $deep (br 0)) {STORE}"), 100),
+        (format!("$deep (block (br_if 0 (i32.const 1)) (try_table) (loop)) {STORE}"), 100),
         // None is added where there is one, or little to do.
         (format!("$deep (loop) {STORE}"), 100),
         (format!("{STORE} $deep (drop (local.get 0))"), 0),
@@ -166,6 +169,13 @@ fn a_recursion_can_be_interrupted_while_it_unwinds_unless_that_is_quick() {
     for (code, more) in cases {
         assert_eq!(looks_in(&code) - entries, more, "{code}");
     }
+}
+
+#[test]
+fn exception_handlers_can_be_interrupted() {
+    let rethrow = "(if (i32.lt_u (local.get 0) (i32.const 100)) (then (throw 0)))";
+    let code = format!("(block (try_table (catch_all 0) $deep) (loop)) {STORE} {rethrow}");
+    assert!(looks_in(&code) >= looks_in("$deep") + 100);
 }
 
 #[test]
@@ -286,8 +296,9 @@ fn modules_are_found_in_nested_components_and_deeper_ones_are_refused() {
         wat::parse_str(["(component ".repeat(depth), module.into(), ")".repeat(depth)].concat())
             .expect("valid")
     };
-    wasmparser::validate(&in_pieces(&nested(32)).expect("it is changed")).expect("it is valid");
+    wasmparser::validate(&in_pieces(&nested(32)).expect("it can be read").expect("it is changed"))
+        .expect("it is valid");
     let refused = precompile(&nested(33)).expect_err("too deep").to_string();
     assert!(refused.contains("components are nested to a depth of 33"), "{refused}");
-    assert_eq!(in_pieces(b"no component"), None);
+    assert!(in_pieces(b"no component").is_err());
 }
