@@ -3,6 +3,8 @@
 //! A socket belongs to the network namespace of the thread that opens it, and stays there whoever uses it. One thread
 //! of the process, which does nothing else, enters the namespace asked for and opens the socket.
 
+mod host_routes;
+mod raw_udp;
 mod routes;
 mod steering;
 
@@ -13,17 +15,23 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, OnceLock, mpsc};
 
+use ipnet::Ipv4Net;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::oneshot;
 
+pub use self::host_routes::HostRoutes;
+pub(crate) use self::raw_udp::RawUdp;
+use self::routes::Entry;
 pub(crate) use self::steering::Steering;
 
 /// Connections that wait to be accepted, for each listener.
 const BACKLOG: i32 = 128;
 /// Sockets that wait to be opened; who wants more waits.
 const QUEUE: usize = 256;
+/// How a caller without an IPv4 address appears to a pod: the dummy address of RFC 7600.
+const IPV6_CALLER: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 
 /// A network that is not the machine's own.
 #[derive(Debug)]
@@ -45,14 +53,14 @@ impl Namespace {
         own.within(|| Ok(())).await
     }
 
-    /// Connects to an address in there, from `source` if one is given.
+    /// Connects to an address in there. The pod sees `source`, which may be any address, but never sees 127.0.0.1.
     pub async fn connect(
         self: &Arc<Self>,
         addr: SocketAddr,
         source: Option<IpAddr>,
     ) -> io::Result<TcpStream> {
         let socket = self.within(move || tcp(addr)).await?;
-        if let Some(source) = source.filter(|source| source.is_ipv4() == addr.is_ipv4()) {
+        if let Some(source) = visible_source(addr, source) {
             socket.bind(&SocketAddr::new(source, 0).into())?;
         }
         let stream = TcpSocket::from_std_stream(socket.into()).connect(addr).await?;
@@ -74,23 +82,37 @@ impl Namespace {
         Steering::new(&self.file, own)
     }
 
-    /// Has connections to the world outside stay in there, where [`Steering`] leads them. They come from `own`.
-    pub(crate) async fn keep_all(self: &Arc<Self>, own: Ipv4Addr) -> io::Result<()> {
-        self.within(move || routes::to_itself(Ipv4Addr::UNSPECIFIED, 0, own)).await
+    /// Makes every IPv4 address local in there: [`Steering`] then gets all that the pod sends, and callers can have any
+    /// source address. The pod's programs send from `own`, except to 127.0.0.1.
+    pub(crate) async fn route_all_locally(self: &Arc<Self>, own: Ipv4Addr) -> io::Result<()> {
+        self.refuse_host()?;
+        self.within(move || {
+            if !own.is_loopback() {
+                Entry::address(own).add()?;
+            }
+            // The two halves override the kernel's route for 127.0.0.0/8, but not that for 127.0.0.1.
+            [([0; 4], 0), ([127, 0, 0, 0], 9), ([127, 128, 0, 0], 9)].into_iter().try_for_each(
+                |(first, bits)| Entry::local_route(Ipv4Net::new_assert(first.into(), bits), own, 0).add(),
+            )
+        })
+        .await
     }
 
-    /// Has programs in there speak as `own` with all loopback addresses but 127.0.0.1: that is who others know.
-    pub(crate) async fn speak_as(self: &Arc<Self>, own: Ipv4Addr) -> io::Result<()> {
-        // The kernel's own route for all of them is less exact, and that for 127.0.0.1 more so.
-        let halves = [Ipv4Addr::new(127, 0, 0, 0), Ipv4Addr::new(127, 128, 0, 0)];
-        self.within(move || halves.iter().try_for_each(|half| routes::to_itself(*half, 9, own))).await
+    /// Opens a sender of datagrams in there that occupies no port.
+    pub(crate) async fn raw_udp(self: &Arc<Self>) -> io::Result<RawUdp> {
+        self.within(RawUdp::open).await
+    }
+
+    fn refuse_host(&self) -> io::Result<()> {
+        if self.file.metadata()?.ino() == std::fs::metadata("/proc/self/ns/net")?.ino() {
+            return Err(io::Error::other("it is the machine's own network"));
+        }
+        Ok(())
     }
 
     /// Lets every user in there listen at all ports and send pings, as in a network that the Docker daemon makes.
     pub(crate) async fn open_to_all_users(self: &Arc<Self>) -> io::Result<()> {
-        if self.file.metadata()?.ino() == std::fs::metadata("/proc/self/ns/net")?.ino() {
-            return Err(io::Error::other("it is the machine's own network"));
-        }
+        self.refuse_host()?;
         // These files are those of the network of the thread that opens them.
         self.within(|| {
             std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
@@ -108,8 +130,7 @@ impl Namespace {
         UdpSocket::from_std(socket.into())
     }
 
-    /// A socket for datagrams to an address in there, from `source` if one is given. An answer is only taken from that address, so
-    /// not from 127.0.0.1, to which programs in there speak as 127.0.0.1.
+    /// A UDP socket connected to an address in there. `source` is as for [`Self::connect`].
     pub async fn datagrams_to(
         self: &Arc<Self>,
         addr: SocketAddr,
@@ -117,7 +138,7 @@ impl Namespace {
     ) -> io::Result<UdpSocket> {
         let any: IpAddr =
             if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        let source = source.filter(|source| source.is_ipv4() == addr.is_ipv4() && *source != LOCALHOST);
+        let source = visible_source(addr, source);
         let socket = self.datagrams(SocketAddr::new(source.unwrap_or(any), 0)).await?;
         socket.connect(addr).await?;
         Ok(socket)
@@ -139,6 +160,16 @@ impl Namespace {
         let gone = |_| io::Error::other("the thread that enters networks has ended");
         doorman()?.send(job).map_err(gone)?;
         opened.await.map_err(io::Error::other)?
+    }
+}
+
+/// The source address that a pod sees of a caller. Programs trust 127.0.0.1 to be their own pod, so a program of a node's
+/// host appears with the address that it called, as probes do.
+fn visible_source(to: SocketAddr, caller: Option<IpAddr>) -> Option<IpAddr> {
+    match caller?.to_canonical() {
+        LOCALHOST => Some(to.ip()),
+        caller if caller.is_ipv4() == to.is_ipv4() => Some(caller),
+        _ => to.is_ipv4().then_some(IPV6_CALLER.into()),
     }
 }
 
@@ -230,8 +261,7 @@ mod tests {
         steering.lead("127.43.0.9:80".parse().unwrap(), &service).unwrap();
         steering.lead_others(&others).unwrap();
         steering.refuse("127.43.0.10:80".parse().unwrap()).unwrap();
-        network.keep_all(own).await.unwrap();
-        network.speak_as(own).await.unwrap();
+        network.route_all_locally(own).await.unwrap();
         let listeners = [("program", program), ("service", service.clone()), ("others", others)];
         let _tasks = listeners.map(|(name, listener)| {
             tokio_util::task::AbortOnDropHandle::new(tokio::spawn(tell(name, listener)))
@@ -268,13 +298,28 @@ mod tests {
         assert_eq!(told(&network, "127.43.0.10:80").await.unwrap(), "others: 127.42.0.7 to 127.43.0.10:80");
     }
 
+    #[test]
+    fn no_caller_appears_as_localhost() {
+        for (caller, seen) in [
+            ("192.0.2.9", "192.0.2.9"),
+            ("::ffff:192.0.2.9", "192.0.2.9"),
+            ("127.0.0.1", "10.42.0.7"),
+            ("2001:db8::1", "192.0.0.8"),
+        ] {
+            assert_eq!(
+                visible_source("10.42.0.7:80".parse().unwrap(), caller.parse().ok()),
+                seen.parse().ok()
+            );
+        }
+    }
+
     #[tokio::test]
     async fn a_program_on_all_addresses_answers_datagrams_from_the_one_that_was_asked() {
         let Some((_inside, network)) = inside().await else { return };
         let own = Ipv4Addr::new(127, 42, 0, 7);
-        network.speak_as(own).await.unwrap();
+        network.route_all_locally(own).await.unwrap();
         let program = network.datagrams("0.0.0.0:53".parse().unwrap()).await.unwrap();
-        for source in [None, Some(LOCALHOST), Some([127, 42, 0, 8].into())] {
+        for source in [None, Some(LOCALHOST), Some([127, 42, 0, 8].into()), Some([192, 0, 2, 9].into())] {
             let client = network.datagrams_to(SocketAddr::new(own.into(), 53), source).await.unwrap();
             client.send(b"there").await.unwrap();
             let (_, from) = program.recv_from(&mut [0; 8]).await.unwrap();

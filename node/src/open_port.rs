@@ -2,19 +2,18 @@
 //! to where the pod's container takes them.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::datagrams;
 use crate::local::{DatagramPort, LocalPods, Taking};
-use crate::namespace::Namespace;
-use crate::proxy::{Sharing, bind};
+use crate::namespace::{HostRoutes, LOCALHOST, Namespace};
+use crate::proxy::{Sharing, bind, splice};
 use crate::traffic::{Stream, Traffic};
 
 /// Connections of one port at a time; more wait in the kernel.
@@ -44,19 +43,19 @@ pub enum Way {
 }
 
 impl Way {
-    async fn connect(&self, to: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
+    async fn connect(&self, to: SocketAddr, client: IpAddr, node: IpAddr) -> io::Result<TcpStream> {
         match self {
-            Self::Into(network) => network.connect(to, source).await,
-            Self::Here(local) if local.listens(to) => connect(to, source).await,
+            Self::Into(network) => network.connect(to, Some(client)).await,
+            Self::Here(local) if local.listens(to) => connect(to, guest_source(to, client, node)).await,
             Self::Here(_) => Err(io::ErrorKind::ConnectionRefused.into()),
         }
     }
 
-    async fn datagrams(&self, to: SocketAddr, source: Option<IpAddr>) -> io::Result<UdpSocket> {
+    async fn datagrams(&self, to: SocketAddr, client: IpAddr, node: IpAddr) -> io::Result<UdpSocket> {
         match self {
-            Self::Into(network) => network.datagrams_to(to, source).await,
+            Self::Into(network) => network.datagrams_to(to, Some(client)).await,
             Self::Here(local) if local.takes_datagrams(to) => {
-                let socket = UdpSocket::bind(SocketAddr::new(own(to, source), 0)).await?;
+                let socket = UdpSocket::bind(SocketAddr::new(guest_source(to, client, node), 0)).await?;
                 socket.connect(to).await?;
                 Ok(socket)
             }
@@ -65,16 +64,18 @@ impl Way {
     }
 }
 
-async fn connect(to: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
+async fn connect(to: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.bind(SocketAddr::new(own(to, source), 0))?;
+    socket.bind(SocketAddr::new(source, 0))?;
     socket.connect(to).await
 }
 
-/// The address to come from.
-fn own(to: SocketAddr, source: Option<IpAddr>) -> IpAddr {
-    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    source.filter(|source| source.is_ipv4() == to.is_ipv4()).unwrap_or(any)
+/// The source address that a guest sees. Its socket is on the host's network, so the address must be one of the host: the
+/// client's if that is local, else the node's, else the pod's own. Never 127.0.0.1.
+fn guest_source(to: SocketAddr, client: IpAddr, node: IpAddr) -> IpAddr {
+    let local = Some(client).filter(|client| client.is_loopback() || HostRoutes::cover(*client));
+    let is_usable = |source: &IpAddr| *source != LOCALHOST && source.is_ipv4() == to.is_ipv4();
+    local.into_iter().chain([node]).find(is_usable).unwrap_or(to.ip())
 }
 
 impl OpenPort {
@@ -89,9 +90,10 @@ impl OpenPort {
     pub fn take(at: &DatagramPort, to: SocketAddr, way: Way) -> io::Result<Self> {
         let socket = std::net::UdpSocket::bind(at.addr())?;
         socket.set_nonblocking(true)?;
+        let node = at.addr().ip();
         let carry = datagrams::carry(UdpSocket::from_std(socket)?, move |client| {
             let way = way.clone();
-            Box::pin(async move { way.datagrams(to, source(client.ip())).await })
+            Box::pin(async move { way.datagrams(to, client.ip(), node).await })
         });
         Ok(Self { _task: AbortOnDropHandle::new(tokio::spawn(carry)), _taking: Some(at.taking()) })
     }
@@ -137,20 +139,15 @@ async fn accept(listener: TcpListener, to: SocketAddr, way: Way, traffic: Arc<Tr
     }
 }
 
-async fn carry(mut client: TcpStream, from: IpAddr, to: SocketAddr, way: Way, traffic: Arc<Traffic>) {
+async fn carry(client: TcpStream, from: IpAddr, to: SocketAddr, way: Way, traffic: Arc<Traffic>) {
     let carried = async {
-        let mut pod = Stream::new(way.connect(to, source(from)).await?, Some(traffic));
+        let pod = Stream::new(way.connect(to, from, client.local_addr()?.ip()).await?, Some(traffic));
         client.set_nodelay(true)?;
-        copy_bidirectional(&mut client, &mut pod).await
+        splice::pass(client.into(), pod).await
     };
     if let Err(error) = carried.await {
         tracing::debug!(%from, %to, %error, "a connection into a pod ended early");
     }
-}
-
-/// Who calls, as the pod sees it: any loopback address is one of its network too.
-pub(crate) fn source(from: IpAddr) -> Option<IpAddr> {
-    Some(from).filter(IpAddr::is_loopback)
 }
 
 #[cfg(test)]
@@ -159,6 +156,23 @@ mod tests {
 
     use super::*;
     use crate::local::LocalPods;
+
+    #[test]
+    fn a_guest_never_sees_localhost() {
+        for (client, node, seen) in [
+            ("192.0.2.9", "192.0.2.1", "192.0.2.1"),
+            ("127.64.0.8", "192.0.2.1", "127.64.0.8"),
+            ("127.0.0.1", "127.0.0.1", "127.64.0.7"),
+            ("2001:db8::9", "2001:db8::1", "127.64.0.7"),
+        ] {
+            let source = guest_source(
+                "127.64.0.7:80".parse().unwrap(),
+                client.parse().unwrap(),
+                node.parse().unwrap(),
+            );
+            assert_eq!(source.to_string(), seen);
+        }
+    }
 
     #[tokio::test]
     async fn a_port_of_the_machine_leads_to_the_pod_only_while_its_container_listens() {

@@ -12,6 +12,8 @@ const DATAGRAM_BYTES: u16 = 1232;
 pub(crate) struct Answer {
     pub(crate) code: ResponseCode,
     pub(crate) records: Vec<Record>,
+    /// The SOA record of a negative answer, which lets clients cache it (RFC 2308).
+    pub(crate) soa: Option<Box<Record>>,
     /// What who asked will ask next.
     pub(crate) additionals: Vec<Record>,
 }
@@ -24,6 +26,11 @@ pub(crate) enum Transport {
 }
 
 impl Answer {
+    /// A temporary failure, after which clients ask again.
+    pub(crate) fn server_failure() -> Answer {
+        Answer { code: ResponseCode::ServFail, ..Answer::default() }
+    }
+
     /// That the name does not exist.
     pub(crate) fn no_such_name() -> Answer {
         Answer { code: ResponseCode::NXDomain, ..Answer::default() }
@@ -46,6 +53,10 @@ pub(crate) async fn answer<F: Future<Output = Answer>>(
         return Message::error_msg(id, OpCode::Query, ResponseCode::FormErr).to_vec().ok();
     };
     let found = match (question.metadata.op_code, &question.queries[..]) {
+        // RFC 6891 §6.1.3.
+        _ if question.edns.as_ref().is_some_and(|edns| edns.version() > 0) => {
+            Answer { code: ResponseCode::BADVERS, ..Answer::default() }
+        }
         (OpCode::Query, [query]) => find(query.clone()).await,
         (OpCode::Query, _) => Answer { code: ResponseCode::FormErr, ..Answer::default() },
         _ => Answer { code: ResponseCode::NotImp, ..Answer::default() },
@@ -66,6 +77,7 @@ pub(crate) async fn answer<F: Future<Output = Answer>>(
     });
     reply.queries = question.queries;
     reply.answers = found.records;
+    reply.authorities.extend(found.soa.map(|soa| *soa));
     reply.additionals = found.additionals;
     within(reply, usize::from(room))
 }

@@ -101,7 +101,7 @@ impl Steering {
 
     /// Whether connections to this address are among those, in any pod that does not have it itself.
     pub(crate) fn is_other(address: IpAddr) -> bool {
-        matches!(address, IpAddr::V4(address) if matches!(address.octets(), [127, 1..=255, _, _]))
+        matches!(address, IpAddr::V4(address) if !matches!(address.octets(), [127, 0, _, _]))
     }
 
     /// Refuses connections to `at`, as if nobody listened there.

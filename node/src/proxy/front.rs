@@ -1,5 +1,4 @@
-//! Connections from elsewhere on this machine to pods with a network of their own, at whatever port: by this way come the pods of
-//! its other nodes, to whom a Service names ports that no container declares.
+//! Connections from programs of this host to pods with a network of their own, at any port, declared or not.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,7 +13,6 @@ use super::listen::{Sharing, bind};
 use super::path::DataPath;
 use super::splice;
 use crate::namespace::{LOCALHOST, Namespace, Steering};
-use crate::open_port::source;
 use crate::traffic::Stream;
 
 /// Such connections at once; more wait in the kernel.
@@ -76,7 +74,7 @@ async fn accept(path: Arc<DataPath>, listener: Arc<TcpListener>, stop: Cancellat
 async fn enter(path: &DataPath, near: TcpStream, from: IpAddr) -> io::Result<()> {
     let to = near.local_addr()?;
     let network = path.local.network(to.ip()).ok_or(io::ErrorKind::ConnectionRefused)?;
-    match network.connect(to, source(from)).await {
+    match network.connect(to, Some(from)).await {
         Ok(far) => splice::pass(near.into(), Stream::new(far, path.local.traffic_of(to.ip()))).await,
         Err(error) => {
             near.set_zero_linger().ok();

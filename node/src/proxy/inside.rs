@@ -2,7 +2,7 @@
 //! elsewhere, through listeners opened in there.
 //!
 //! Level-driven as the listeners outside. Each network has one listener for connections to Services and to anywhere else, and one
-//! for each node port and each port that a WebAssembly container of the same pod answers. Only where the kernel cannot lead
+//! for each node port at a loopback address and each port that a WebAssembly container of the same pod answers. Only where the kernel cannot lead
 //! connections does each Service need its own: a hundred pods and two hundred Services then want 20,000 descriptors.
 
 mod guests;
@@ -25,7 +25,7 @@ use super::datagrams::to_service;
 use super::facts::Place;
 use super::front::Front;
 use super::name_server::NameServer;
-use super::others::{Datagrams, pass};
+use super::others::{UdpRelay, pass};
 use super::outbound::Out;
 use super::path::DataPath;
 use super::routes::{Routes, Side};
@@ -33,7 +33,7 @@ use super::seat::Seat;
 use crate::datagrams::carry;
 use crate::docker::NAME_SERVER;
 use crate::local::PodIdentity;
-use crate::namespace::{Namespace, Steering};
+use crate::namespace::{Namespace, RawUdp, Steering};
 use crate::traffic::Stream;
 
 /// What could not be opened is tried again after this, and containers of the same pod are looked for.
@@ -58,7 +58,7 @@ pub(crate) struct Inside {
 struct Services {
     /// Those that the listener for all others takes, where there is one.
     led: Vec<SocketAddr>,
-    /// Those that it does not, as node ports.
+    /// Those that it does not, as node ports at a loopback address.
     apart: Vec<SocketAddr>,
     /// Those without a pod that could answer.
     refused: HashSet<SocketAddr>,
@@ -72,7 +72,7 @@ impl Services {
                 (Side::Inside, true) => _ = all.refused.insert(addr),
                 // The node's address may be the pod's own too: its programs may have the port.
                 (Side::Outside, true) => {}
-                (Side::Inside, false) if Steering::is_other(addr.ip()) => all.led.push(addr),
+                (_, false) if Steering::is_other(addr.ip()) => all.led.push(addr),
                 (_, false) => all.apart.push(addr),
             }
         }
@@ -89,11 +89,13 @@ struct House {
     open: HashMap<SocketAddr, (DropGuard, Option<Seat>)>,
     /// Addresses of Services without a pod that could answer.
     refused: HashSet<SocketAddr>,
-    /// Where Services take datagrams.
+    /// Sockets for the UDP Services that the relay does not cover.
     datagrams: HashMap<SocketAddr, (AbortOnDropHandle<()>, Seat)>,
     guests: Guests,
     names: Option<[AbortOnDropHandle<()>; 2]>,
-    others: Option<(DropGuard, AbortOnDropHandle<()>)>,
+    others: Option<DropGuard>,
+    /// The sender of replies and the relay, where datagrams are steered.
+    udp: Option<(Arc<RawUdp>, AbortOnDropHandle<()>)>,
 }
 
 impl House {
@@ -116,6 +118,7 @@ impl House {
             guests: Guests::default(),
             names: None,
             others: None,
+            udp: None,
         }
     }
 
@@ -132,24 +135,40 @@ impl House {
     }
 
     /// Takes the connections that go to none of these, if the kernel can lead them.
-    async fn listen_for_others(&self, out: &Out) -> io::Result<Option<(TcpListener, AbortOnDropHandle<()>)>> {
+    async fn listen_for_others(&mut self, out: &Out) -> io::Result<Option<TcpListener>> {
         let IpAddr::V4(own) = self.pod.addr else { return Ok(None) };
-        self.network.speak_as(own).await?;
+        self.network.route_all_locally(own).await?;
         let Some(steering) = &self.steering else { return Ok(None) };
-        let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let (listener, socket) = (self.network.listen(UNLISTED).await?, self.network.datagrams(any).await?);
+        let listener = self.network.listen(UNLISTED).await?;
         steering.lead_others(&listener)?;
-        steering.lead_other_datagrams(&socket)?;
-        if out.outside.reaches_any(&self.pod) {
-            self.network.keep_all(own).await?;
+        match self.network.raw_udp().await.map(Arc::new) {
+            Ok(replies) => {
+                let socket = self.network.datagrams(UNLISTED).await?;
+                steering.lead_other_datagrams(&socket)?;
+                let relay = UdpRelay::new(out.clone(), Arc::clone(&self.pod), socket, Arc::clone(&replies))?;
+                self.udp = Some((replies, AbortOnDropHandle::new(tokio::spawn(relay.run()))));
+            }
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                tracing::warn!(
+                    pod = self.pod.name,
+                    "the pod reaches only Services by UDP: give the node CAP_NET_RAW"
+                );
+            }
+            Err(error) => return Err(error),
         }
-        let datagrams = Datagrams {
-            out: out.clone(),
-            pod: Arc::clone(&self.pod),
-            network: Arc::clone(&self.network),
-            steering: Arc::clone(steering),
+        Ok(Some(listener))
+    }
+
+    /// Opens the name server's sockets. Where traffic is steered, port 53 stays free for the pod's own programs.
+    async fn listen_for_dns(&self, addr: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
+        let (Some(steering), Some(_), SocketAddr::V4(at)) = (&self.steering, &self.udp, addr) else {
+            return Ok((self.network.datagrams(addr).await?, self.network.listen(addr).await?));
         };
-        Ok(Some((listener, AbortOnDropHandle::new(tokio::spawn(datagrams.carry(socket))))))
+        let (socket, listener) =
+            (self.network.datagrams(UNLISTED).await?, self.network.listen(UNLISTED).await?);
+        steering.lead_datagrams(at, &socket)?;
+        steering.lead(at, &listener)?;
+        Ok((socket, listener))
     }
 
     /// Takes datagrams at the address of a Service.
@@ -269,7 +288,8 @@ impl Inside {
         let routes = Arc::clone(&path.routes());
         house.datagrams.retain(|addr, _| routes.takers(*addr).is_some());
         for (addr, _, _) in routes.datagrams().filter(|(_, _, side)| *side == Side::Inside) {
-            if house.datagrams.contains_key(&addr) {
+            let is_relayed = house.udp.is_some() && Steering::is_other(addr.ip());
+            if is_relayed || house.datagrams.contains_key(&addr) {
                 continue;
             }
             match house.datagrams_as_service(addr).await {
@@ -285,21 +305,21 @@ impl Inside {
     async fn answer_names(&self, house: &mut House) {
         let Some(server) = house.names.is_none().then(|| NAME_SERVER.parse().ok()).flatten() else { return };
         let addr = SocketAddr::new(server, NAMES);
-        let opened = tokio::join!(house.network.datagrams(addr), house.network.listen(addr));
-        let (Ok(datagrams), Ok(connections)) = opened else { return };
+        let Ok((datagrams, connections)) = house.listen_for_dns(addr).await else { return };
+        let steered = house.udp.as_ref().map(|(replies, _)| (Arc::clone(replies), addr));
         let server = NameServer { out: self.out.clone(), pod: Arc::clone(&house.pod) };
         house.names = Some([
-            AbortOnDropHandle::new(tokio::spawn(server.clone().answer_datagrams(datagrams))),
+            AbortOnDropHandle::new(tokio::spawn(server.clone().answer_datagrams(datagrams, steered))),
             AbortOnDropHandle::new(tokio::spawn(server.answer_connections(connections))),
         ]);
     }
 
-    /// Takes connections to Services and other pods, and to hosts outside if the pod may reach any.
+    /// Takes connections to Services, other pods and hosts outside.
     async fn take_others(&self, house: &mut House) {
         if house.others.is_some() {
             return;
         }
-        let (listener, datagrams) = match house.listen_for_others(&self.out).await {
+        let listener = match house.listen_for_others(&self.out).await {
             Ok(Some(opened)) => opened,
             Ok(None) => return,
             Err(error) => {
@@ -322,7 +342,7 @@ impl Inside {
                     }
                 }
             });
-        house.others = Some((connections, datagrams));
+        house.others = Some(connections);
     }
 
     /// What needs a listener of its own: some addresses of Services, and those of WebAssembly containers of the same pod.

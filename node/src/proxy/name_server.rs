@@ -1,13 +1,14 @@
 //! The name server of pods that have a network of their own: the names of the cluster (Kubernetes DNS specification 1.1), and of
 //! the hosts outside that the pod may reach.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hickory_proto::op::Query;
-use hickory_proto::rr::rdata::{CNAME, PTR, SRV};
+use hickory_proto::op::{Query, ResponseCode};
+use hickory_proto::rr::rdata::{CNAME, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use rand::seq::SliceRandom as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -16,13 +17,16 @@ use tokio::task::JoinSet;
 
 use super::facts::Reach;
 use super::outbound::{MAX_ALIASES, Out, is_localhost};
-use super::routes::ServiceRoute;
+use super::routes::{Routes, ServiceRoute};
 use crate::local::PodIdentity;
 use crate::names::dns::{Answer, Transport, answer};
 use crate::names::{CLUSTER_DOMAIN, Lookup, lookup};
+use crate::namespace::RawUdp;
 
 /// The time that an answer may be kept, in seconds: a Service's pods come and go.
 const TTL: u32 = 5;
+/// The version of the Kubernetes DNS specification that is served.
+const SCHEMA_VERSION: &str = "1.1.0";
 /// Questions are small; what is longer is none.
 const QUESTION_BYTES: usize = 1024;
 /// Questions, and connections for questions, of one pod at a time; more wait.
@@ -40,8 +44,12 @@ pub(super) struct NameServer {
 }
 
 impl NameServer {
-    /// Takes questions as datagrams.
-    pub(super) async fn answer_datagrams(self, socket: UdpSocket) {
+    /// Takes questions as datagrams. If they are steered to `socket`, `steered` sends the replies, from that address.
+    pub(super) async fn answer_datagrams(
+        self,
+        socket: UdpSocket,
+        steered: Option<(Arc<RawUdp>, SocketAddr)>,
+    ) {
         let (socket, mut asked) = (Arc::new(socket), JoinSet::new());
         loop {
             let mut question = vec![0; QUESTION_BYTES];
@@ -51,11 +59,14 @@ impl NameServer {
             };
             question.truncate(length);
             has_room(&mut asked).await;
-            let (server, socket) = (self.clone(), socket.clone());
+            let (server, socket, steered) = (self.clone(), socket.clone(), steered.clone());
             asked.spawn(async move {
                 if let Some(answer) = server.answer(&question, Transport::Datagram).await {
                     // Who asked may be gone; then nobody misses it.
-                    socket.send_to(&answer, asker).await.ok();
+                    match steered {
+                        Some((replies, from)) => _ = replies.send(&answer, from, asker),
+                        None => _ = socket.send_to(&answer, asker).await,
+                    }
                 }
             });
         }
@@ -119,6 +130,9 @@ impl Out {
         }
         for _ in 0..MAX_ALIASES {
             let mut found = match self.known(pod, &name, kind) {
+                Known::Answer(answer) if answer.records.is_empty() && zone().zone_of(&name) => {
+                    Answer { soa: Some(Box::new(soa())), ..answer }
+                }
                 Known::Answer(answer) => answer,
                 Known::Outside => self.outside.records(pod, &name, kind).await,
                 Known::Alias(target) => {
@@ -130,7 +144,7 @@ impl Out {
                     continue;
                 }
             };
-            if !aliases.is_empty() {
+            if !aliases.is_empty() && found.code != ResponseCode::ServFail {
                 // The alias itself exists.
                 found.code = Answer::default().code;
                 found.records.splice(0..0, aliases);
@@ -141,7 +155,7 @@ impl Out {
     }
 
     fn known(&self, pod: &PodIdentity, name: &Name, kind: RecordType) -> Known {
-        let (routes, text) = (self.path.routes(), name.to_ascii());
+        let (routes, text) = (self.path.routes(), name.to_ascii().to_ascii_lowercase());
         let addresses = |addrs: Vec<IpAddr>| Known::Answer(addresses(name, kind, addrs));
         if is_localhost(&text) {
             return addresses(vec![pod.addr]);
@@ -159,7 +173,7 @@ impl Out {
         if let Some((port, protocol, service)) = service_port(&text)
             && let Lookup::Service(service) = lookup(service, &pod.namespace, &**routes)
         {
-            return Known::Answer(service.of_port(name, kind, port, protocol));
+            return Known::Answer(service.srv(name, kind, port, Some(protocol)));
         }
         match lookup(&text, &pod.namespace, &**routes) {
             Lookup::Service(service) => match &service.reach {
@@ -169,10 +183,12 @@ impl Out {
                         Known::Alias(target)
                     })
                 }
+                Reach::Headless if service.hosts.is_empty() => Known::Answer(Answer::no_such_name()),
+                _ if kind == RecordType::SRV => Known::Answer(service.srv(name, kind, None, None)),
                 Reach::Addresses(_) | Reach::Headless => addresses(service.resolved()),
             },
             Lookup::Host(_, addr) | Lookup::Pod(addr) => addresses(vec![addr]),
-            Lookup::NoSuchName => Known::Answer(Answer::no_such_name()),
+            Lookup::NoSuchName => zone_structure(name, &text, kind, pod, &routes),
             Lookup::Foreign => Known::Outside,
         }
     }
@@ -204,42 +220,95 @@ impl ServiceRoute {
         Name::from_ascii(format!("{host}{name}.{namespace}.svc.{CLUSTER_DOMAIN}.")).ok()
     }
 
-    /// Where one of its ports is served: at its own address, or if it has none, at those of its pods.
-    fn of_port(&self, name: &Name, kind: RecordType, port: &str, protocol: &str) -> Answer {
-        let places: Option<(u16, Vec<SocketAddr>)> = match protocol {
-            "_tcp" => self.ports.iter().find(|known| known.name.eq_ignore_ascii_case(port)).map(|port| {
-                (port.port, port.inside.endpoints.iter().map(|endpoint| endpoint.addr).collect())
-            }),
-            "_udp" => self
-                .datagrams
-                .iter()
-                .find(|known| known.name.eq_ignore_ascii_case(port))
-                .map(|port| (port.port, port.inside.iter().map(|(addr, _)| *addr).collect())),
-            _ => None,
-        };
-        let Some((port, pods)) = places else { return Answer::no_such_name() };
-        let mut answer = Answer::default();
-        if kind != RecordType::SRV {
-            return answer;
+    /// The SRV records of the ports with this name and protocol; `None` matches all. The target is the Service, or each
+    /// pod of a headless one.
+    fn srv(&self, name: &Name, kind: RecordType, port: Option<&str>, protocol: Option<&str>) -> Answer {
+        let tcp = self.ports.iter().map(|port| {
+            let pods: Vec<SocketAddr> = port.inside.endpoints.iter().map(|endpoint| endpoint.addr).collect();
+            (&*port.name, "tcp", port.port, pods)
+        });
+        let udp = self
+            .datagrams
+            .iter()
+            .map(|port| (&*port.name, "udp", port.port, port.inside.iter().map(|(addr, _)| *addr).collect()));
+        let mut targets = BTreeSet::new();
+        for (port_name, port_protocol, number, pods) in tcp.chain(udp) {
+            if port.is_some_and(|port| port != port_name)
+                || protocol.is_some_and(|wanted| wanted != port_protocol)
+            {
+                continue;
+            }
+            match self.reach {
+                Reach::Addresses(_) => _ = targets.insert((None, number)),
+                _ => targets.extend(pods.iter().map(|pod| (Some(pod.ip()), pod.port()))),
+            }
         }
-        let mut add = |target: Option<Name>, port: u16, addrs: &[IpAddr]| {
-            let Some(target) = target else { return };
-            answer.additionals.extend(addrs.iter().map(|addr| record(&target, RData::from(*addr))));
+        // Terminating pods may still get traffic, but have no name.
+        targets.retain(|(pod, _)| pod.is_none_or(|pod| self.hosts.iter().any(|host| host.addr == pod)));
+        match (targets.is_empty(), protocol) {
+            (true, Some(_)) => return Answer::no_such_name(),
+            // Peers also find each other through a headless Service without ports.
+            (true, None) => targets.extend(self.hosts.iter().map(|host| (Some(host.addr), 0))),
+            (false, _) => {}
+        }
+        let (mut answer, mut resolved) = (Answer::default(), BTreeSet::new());
+        for (pod, port) in targets.into_iter().filter(|_| kind == RecordType::SRV) {
+            let Some(target) = self.domain(pod) else { continue };
+            if resolved.insert(pod) {
+                let addrs = pod.map_or_else(|| self.resolved(), |pod| vec![pod]);
+                answer.additionals.extend(addrs.into_iter().map(|addr| record(&target, RData::from(addr))));
+            }
             answer.records.push(record(name, RData::SRV(SRV::new(0, 100, port, target))));
-        };
-        match &self.reach {
-            Reach::Addresses(addrs) => add(self.domain(None), port, addrs),
-            _ => pods.iter().for_each(|pod| add(self.domain(Some(pod.ip())), pod.port(), &[pod.ip()])),
         }
         answer
     }
 }
 
-/// The parts of a name like `_http._tcp.web.shop.svc.cluster.local.`
-fn service_port(name: &str) -> Option<(&str, &str, &str)> {
-    let (port, rest) = name.strip_prefix('_')?.split_once('.')?;
-    let (protocol, service) = rest.split_once('.')?;
-    protocol.starts_with('_').then_some((port, protocol, service))
+/// Port, protocol and Service of a name like `_http._tcp.web.shop.svc.cluster.local.` The port may be missing.
+fn service_port(name: &str) -> Option<(Option<&str>, &str, &str)> {
+    let (first, rest) = name.strip_prefix('_')?.split_once('.')?;
+    Some(match rest.strip_prefix('_').and_then(|rest| rest.split_once('.')) {
+        Some((protocol, service)) => (Some(first), protocol, service),
+        None => (None, first, rest),
+    })
+}
+
+/// Answers for a name of no Service or pod. One with names below it must exist: to resolvers, NXDOMAIN denies the whole
+/// subtree (RFC 8020).
+fn zone_structure(name: &Name, text: &str, kind: RecordType, pod: &PodIdentity, routes: &Routes) -> Known {
+    let exists = |namespace: &str| {
+        namespace == pod.namespace || routes.services().any(|service| *service.name.namespace == *namespace)
+    };
+    let labels: Option<Vec<&str>> = text
+        .trim_end_matches('.')
+        .strip_suffix(CLUSTER_DOMAIN)
+        .map(|rest| rest.split_terminator('.').collect());
+    match labels.as_deref() {
+        Some([]) => answered((kind == RecordType::SOA).then(soa)),
+        Some(["dns-version"]) => {
+            let version = RData::TXT(TXT::new(vec![SCHEMA_VERSION.to_owned()]));
+            answered((kind == RecordType::TXT).then(|| record(name, version)))
+        }
+        Some(["svc" | "pod"] | [_, "pod"]) => answered(None),
+        Some([namespace, "svc"]) if exists(namespace) => answered(None),
+        _ => Known::Answer(Answer::no_such_name()),
+    }
+}
+
+fn zone() -> Name {
+    in_zone("")
+}
+
+fn in_zone(prefix: &str) -> Name {
+    Name::from_ascii(format!("{prefix}{CLUSTER_DOMAIN}.")).expect("a valid constant name")
+}
+
+/// The zone is never transferred, so only the last number matters: the TTL of negative answers.
+fn soa() -> Record {
+    record(
+        &zone(),
+        RData::SOA(SOA::new(in_zone("ns.dns."), in_zone("hostmaster."), 1, 7200, 1800, 86400, TTL)),
+    )
 }
 
 fn answered(record: Option<Record>) -> Known {

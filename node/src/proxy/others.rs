@@ -1,27 +1,34 @@
-//! What a pod with a network of its own sends to others than itself and Services: other pods, and hosts outside.
+//! What a pod with a network of its own sends to other pods and to hosts outside, and its datagrams to Services.
 //!
-//! Its connections and datagrams arrive at one socket each, wherever they were to go (see [`Steering`]).
+//! Its connections and datagrams arrive at one socket each, wherever they were to go (see [`crate::namespace::Steering`]).
 
-use std::collections::VecDeque;
+use std::collections::HashMap;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
+use std::time::Duration;
 
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setsockopt, sockopt};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::time::{Instant, interval};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::datagrams::connected;
 use super::outbound::Out;
-use crate::datagrams::{LONGEST, REST, carry_on};
+use crate::datagrams::{IDLE, LONGEST, REST};
 use crate::local::{Outbound as _, OutboundError, PodIdentity};
-use crate::namespace::{Namespace, Steering};
+use crate::namespace::RawUdp;
 use crate::traffic::Stream;
 
-/// Places to which one pod sends datagrams at a time. One more takes the place of the oldest, which the next datagram opens again.
-const PLACES: usize = 256;
+/// UDP flows of one pod. One more replaces the least recently used, which its next datagram opens again.
+const FLOWS_PER_POD: usize = 1024;
+/// UDP flows of the process; each has a socket.
+static FLOWS: Semaphore = Semaphore::const_new(4096);
+/// How long a flow sends to its endpoint before the route is looked up again.
+const ROUTE_TTL: Duration = Duration::from_millis(250);
 
 /// Connects a pod to where its connection wanted to go. Where that fails it is reset, as it would be by a host that has nothing
 /// there.
@@ -39,12 +46,14 @@ pub(super) async fn pass(out: &Out, pod: &PodIdentity, near: Stream) -> Result<(
     }
 }
 
-/// Takes a pod's datagrams to places that no socket stands for yet.
-pub(super) struct Datagrams {
-    pub(super) out: Out,
-    pub(super) pod: Arc<PodIdentity>,
-    pub(super) network: Arc<Namespace>,
-    pub(super) steering: Arc<Steering>,
+/// Relays the datagrams that a pod sends, and their replies.
+pub(super) struct UdpRelay {
+    out: Out,
+    pod: Arc<PodIdentity>,
+    socket: UdpSocket,
+    replies: Arc<RawUdp>,
+    /// By source and destination, as the pod sees them.
+    flows: HashMap<(SocketAddr, SocketAddr), Flow>,
 }
 
 struct Datagram {
@@ -53,52 +62,103 @@ struct Datagram {
     to: SocketAddr,
 }
 
-impl Datagrams {
-    /// Opens a socket for each place that a datagram wants to go, for as long as it is polled.
-    pub(super) async fn carry(self, first: UdpSocket) {
-        if let Err(error) = setsockopt(&first, sockopt::Ipv4OrigDstAddr, &true) {
-            tracing::warn!(%error, "datagrams of pods reach no other pod");
-            return;
-        }
-        let mut places: VecDeque<(SocketAddr, AbortOnDropHandle<()>)> = VecDeque::new();
+struct Flow {
+    /// On the host's network, connected to `endpoint`.
+    socket: Arc<UdpSocket>,
+    endpoint: SocketAddr,
+    routed: Instant,
+    used: watch::Sender<Instant>,
+    replies: AbortOnDropHandle<io::Result<()>>,
+    _permit: SemaphorePermit<'static>,
+}
+
+impl UdpRelay {
+    /// `socket` is the one that the pod's datagrams will be steered to.
+    pub(super) fn new(
+        out: Out,
+        pod: Arc<PodIdentity>,
+        socket: UdpSocket,
+        replies: Arc<RawUdp>,
+    ) -> io::Result<Self> {
+        setsockopt(&socket, sockopt::Ipv4OrigDstAddr, &true)?;
+        Ok(Self { out, pod, socket, replies, flows: HashMap::new() })
+    }
+
+    /// Relays for as long as it is polled.
+    pub(super) async fn run(mut self) {
+        let mut sweep = interval(IDLE / 2);
         loop {
-            let datagram = match first.async_io(Interest::READABLE, || receive(&first)).await {
-                Ok(datagram) => datagram,
-                Err(error) => {
-                    tracing::debug!(%error, "datagrams are not received for a moment");
-                    tokio::time::sleep(REST).await;
+            // Cancel-safe: a datagram is read only by the branch that completes.
+            let received = tokio::select! {
+                received = self.socket.async_io(Interest::READABLE, || receive(&self.socket)) => received,
+                _ = sweep.tick() => {
+                    self.flows.retain(|_, flow| flow.used.borrow().elapsed() < IDLE);
+                    self.flows.keys().for_each(|(_, to)| self.out.outside.renew(&self.pod, to.ip()));
                     continue;
                 }
             };
-            places.retain(|(to, _)| *to != datagram.to);
-            if places.len() >= PLACES {
-                places.pop_front();
-            }
-            let to = datagram.to;
-            match self.open(datagram).await {
-                Ok(carry) => places.push_back((to, carry)),
-                Err(error) => tracing::debug!(pod = self.pod.name, %to, %error, "a datagram goes nowhere"),
+            match received {
+                Ok(datagram) => {
+                    if let Err(error) = self.forward(&datagram).await {
+                        tracing::debug!(pod = self.pod.name, to = %datagram.to, %error, "datagram dropped");
+                    }
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "cannot receive datagrams");
+                    tokio::time::sleep(REST).await;
+                }
             }
         }
     }
 
-    /// Stands for the place that the datagram wants to go, and carries it and those that follow.
-    async fn open(&self, datagram: Datagram) -> io::Result<AbortOnDropHandle<()>> {
-        let to = datagram.to;
-        // Who may not send there is not to have a socket either.
-        self.out.datagram(&self.pod, datagram.from.port(), to, None).map_err(io::Error::other)?;
-        let near = self.network.datagrams(to).await?;
-        if let SocketAddr::V4(at) = to {
-            self.steering.lead_datagrams(at, &near)?;
-        }
-        let (out, pod) = (self.out.clone(), Arc::clone(&self.pod));
-        let open = move |client: SocketAddr| -> crate::datagrams::Opening {
-            let real = out.datagram(&pod, client.port(), to, None).map_err(io::Error::other);
-            let source = pod.addr;
-            Box::pin(async move { connected(Some(source), real?).await })
+    /// A flow that fails is closed, so that its next datagram is routed again.
+    async fn forward(&mut self, datagram: &Datagram) -> io::Result<()> {
+        let (from, to) = (datagram.from, datagram.to);
+        let flow = match self.flows.remove(&(from, to)).filter(|flow| !flow.replies.is_finished()) {
+            Some(flow) if flow.routed.elapsed() < ROUTE_TTL => flow,
+            old => self.route(from, to, old).await?,
         };
-        let carry = carry_on(near, Some((datagram.bytes, datagram.from)), open, || ());
-        Ok(AbortOnDropHandle::new(tokio::spawn(carry)))
+        flow.socket.send(&datagram.bytes).await?;
+        flow.used.send_replace(Instant::now());
+        self.flows.insert((from, to), flow);
+        Ok(())
+    }
+
+    async fn route(&mut self, from: SocketAddr, to: SocketAddr, old: Option<Flow>) -> io::Result<Flow> {
+        let last = old.as_ref().map(|flow| flow.endpoint);
+        let endpoint = self.out.datagram(&self.pod, from.port(), to, last).map_err(io::Error::other)?;
+        let routed = Instant::now();
+        if let Some(flow) = old.filter(|flow| flow.endpoint == endpoint) {
+            return Ok(Flow { routed, ..flow });
+        }
+        if (self.flows.len() >= FLOWS_PER_POD || FLOWS.available_permits() == 0)
+            && let Some((&oldest, _)) = self.flows.iter().min_by_key(|(_, flow)| *flow.used.borrow())
+        {
+            self.flows.remove(&oldest);
+        }
+        let permit = FLOWS.try_acquire().map_err(|_| io::Error::other("too many UDP flows are open"))?;
+        let socket = Arc::new(connected(Some(self.pod.addr), endpoint).await?);
+        let used = watch::Sender::new(routed);
+        let replies = relay_replies(Arc::clone(&socket), Arc::clone(&self.replies), to, from, used.clone());
+        let replies = AbortOnDropHandle::new(tokio::spawn(replies));
+        Ok(Flow { socket, endpoint, routed, used, replies, _permit: permit })
+    }
+}
+
+async fn relay_replies(
+    socket: Arc<UdpSocket>,
+    pod: Arc<RawUdp>,
+    from: SocketAddr,
+    to: SocketAddr,
+    used: watch::Sender<Instant>,
+) -> io::Result<()> {
+    loop {
+        // An idle flow holds no buffer.
+        socket.peek_sender().await?;
+        let mut reply = Vec::with_capacity(LONGEST);
+        socket.recv_buf(&mut reply).await?;
+        used.send_replace(Instant::now());
+        pod.send(&reply, from, to)?;
     }
 }
 

@@ -7,7 +7,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{io, vec};
 
-use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{Name, RecordType};
 use hickory_resolver::TokioResolver;
 use http::header::{HOST, HeaderValue};
@@ -22,6 +21,7 @@ use isopod_spec::core::pod::egress::Egress;
 use moka::ops::compute::{CompResult, Op};
 use moka::sync::Cache;
 use rustls::{ClientConfig, RootCertStore};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 use tower::Service;
@@ -32,9 +32,14 @@ use super::report::{Report, Reporter, Subject};
 use super::spawn::Spawn;
 use crate::local::{Body, BoxError, OutboundError, PodIdentity};
 use crate::names::dns::Answer;
+use crate::namespace::HostRoutes;
 
 /// Time for the connection to a host that may be far away.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Idle time before the first TCP keepalive probe, and between probes. A pod's own keepalive ends at the node, and NAT
+/// gateways forget a silent connection after a few minutes.
+const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// How long a name may take to be found.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -91,6 +96,11 @@ impl Outside {
 
     /// Fails unless the pod may reach this host: because a rule allows it, or because it is the address of a name that one allows.
     pub(crate) fn check(&self, from: &PodIdentity, host: &str, port: u16) -> Result<(), OutboundError> {
+        if host.parse().is_ok_and(HostRoutes::cover) {
+            // A host program that listens on all addresses would answer.
+            let source = "no pod or Service has this cluster address and port".into();
+            return Err(OutboundError::Connect { host: format!("{host}:{port}"), source });
+        }
         let by_rule = |host: &str| self.egress.allows(host, port) || from.egress.allows(host, port);
         let by_name =
             |addr: IpAddr| self.names.get(&addr).is_some_and(|names| names.iter().any(|name| by_rule(name)));
@@ -101,6 +111,12 @@ impl Outside {
             self.tell_denied(from, &host);
             Err(OutboundError::Denied { host })
         }
+    }
+
+    /// Renews what a DNS answer allowed this pod: like a connection, a UDP flow in use outlives that answer.
+    pub(super) fn renew(&self, from: &PodIdentity, addr: IpAddr) {
+        let names = self.names.get(&addr).unwrap_or_default();
+        names.iter().filter(|name| self.knows(from, name)).for_each(|name| self.remember(addr, name));
     }
 
     /// From now on, refusals become events of their pods.
@@ -127,11 +143,6 @@ impl Outside {
         }
     }
 
-    /// Whether there is a host that the pod may reach.
-    pub(crate) fn reaches_any(&self, from: &PodIdentity) -> bool {
-        !self.egress.is_empty() || !from.egress.is_empty()
-    }
-
     /// Whether the pod may know where this host is.
     fn knows(&self, from: &PodIdentity, host: &str) -> bool {
         self.egress.knows(host) || from.egress.knows(host)
@@ -145,9 +156,7 @@ impl Outside {
         }
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
         let mut addrs: Vec<IpAddr> = match found {
-            Ok(Ok(found)) => {
-                found.map(|addr| addr.ip()).filter(|addr| Egress::allows_resolved(*addr)).collect()
-            }
+            Ok(Ok(found)) => found.map(|addr| addr.ip()).filter(|addr| is_external(*addr)).collect(),
             Ok(Err(error)) => {
                 tracing::debug!(host, %error, "a name outside is not found");
                 return None;
@@ -163,12 +172,17 @@ impl Outside {
 
     /// What the world outside has of a name. Of its addresses those of IPv4, as pods with a network of their own reach no others.
     pub(crate) async fn records(&self, from: &PodIdentity, name: &Name, kind: RecordType) -> Answer {
+        let found = tokio::time::timeout(LOOKUP_TIMEOUT, self.query(from, name, kind)).await;
+        found.unwrap_or_else(|_| Answer::server_failure())
+    }
+
+    async fn query(&self, from: &PodIdentity, name: &Name, kind: RecordType) -> Answer {
         let host = name.to_ascii();
         let host = host.trim_end_matches('.');
-        if matches!(kind, RecordType::A | RecordType::AAAA) {
-            let found = self.resolve(from, host).await;
-            let in_reach = |found: Vec<IpAddr>| found.into_iter().filter(IpAddr::is_ipv4).collect();
-            return found.map_or_else(Answer::no_such_name, |found| addresses(name, kind, in_reach(found)));
+        let wants_address = matches!(kind, RecordType::A | RecordType::AAAA);
+        // The host's resolver does not say why a lookup failed; the query below finds that out.
+        if wants_address && let Some(found) = self.resolve(from, host).await {
+            return addresses(name, kind, found.into_iter().filter(IpAddr::is_ipv4).collect());
         }
         // The name of an address is known by who may reach the address.
         let subject =
@@ -182,12 +196,16 @@ impl Outside {
             Err(error) => Err(error),
         };
         match found {
+            // The failure was transient. These addresses have not been checked, so the client has to ask again.
+            Ok(_) if wants_address => Answer::server_failure(),
             Ok(found) => Answer { records: found.answers().to_vec(), ..Answer::default() },
-            Err(error) if error.is_nx_domain() => Answer::no_such_name(),
-            Err(error) if error.is_no_records_found() => Answer::default(),
+            Err(error) if error.is_no_records_found() => {
+                let answer = if error.is_nx_domain() { Answer::no_such_name() } else { Answer::default() };
+                Answer { soa: error.into_soa().map(|soa| Box::new(soa.into_record_of_rdata())), ..answer }
+            }
             Err(error) => {
                 tracing::debug!(%name, %error, "a name outside is not found");
-                Answer { code: ResponseCode::ServFail, ..Answer::default() }
+                Answer::server_failure()
             }
         }
     }
@@ -227,7 +245,13 @@ impl Outside {
     /// Connects to a host. Whether it may be reached was [checked](Self::check).
     pub(crate) async fn connect(host: &str, port: u16) -> Result<TcpStream, OutboundError> {
         let shown = format!("{host}:{port}");
-        match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((host, port))).await {
+        let connect = async {
+            let stream = TcpStream::connect((host, port)).await?;
+            let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
+            SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+            io::Result::Ok(stream)
+        };
+        match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err(error)) => Err(OutboundError::Connect { host: shown, source: error.into() }),
             Err(_) => Err(OutboundError::Timeout { host: shown }),
@@ -240,6 +264,8 @@ impl Clients {
         let mut http = HttpConnector::new_with_resolver(Resolver);
         http.enforce_http(false);
         http.set_nodelay(true);
+        http.set_keepalive(Some(KEEPALIVE));
+        http.set_keepalive_interval(Some(KEEPALIVE));
         http.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let https = || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http();
         let builder = Client::builder(spawn.clone());
@@ -248,6 +274,11 @@ impl Clients {
             http_1: builder.build(https().enable_http1().wrap_connector(http)),
         }
     }
+}
+
+/// Whether an allowed name may resolve to this address.
+fn is_external(addr: IpAddr) -> bool {
+    Egress::allows_resolved(addr) && !HostRoutes::cover(addr)
 }
 
 /// Trusts the root certificates of this host. Where it has none, plain HTTP still works.
@@ -303,7 +334,7 @@ impl Service<dns::Name> for Resolver {
     fn call(&mut self, name: dns::Name) -> Self::Future {
         Box::pin(async move {
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
-            let allowed: Vec<_> = found.filter(|addr| Egress::allows_resolved(addr.ip())).collect();
+            let allowed: Vec<_> = found.filter(|addr| is_external(addr.ip())).collect();
             if allowed.is_empty() {
                 let why = "the name leads to this host or its link only";
                 return Err(io::Error::new(io::ErrorKind::PermissionDenied, why).into());

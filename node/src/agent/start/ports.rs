@@ -11,6 +11,7 @@ use crate::agent::events::Kind;
 use crate::agent::pod::{WaitingReason, spec};
 use crate::docker::Sandbox;
 use crate::local::{DatagramPort, HttpHandler, PodIdentity, Port, Registration};
+use crate::namespace::HostRoutes;
 use crate::open_port::{OpenPort, Way};
 
 /// Where an HTTP container answers that declares no port.
@@ -185,7 +186,7 @@ fn host_address(port: &ContainerPort, host: IpAddr) -> Result<IpAddr, IpAddr> {
     let is_own = match asked {
         // The ranges of Services and of all nodes' pods are somewhere in the rest of 127.0.0.0/8.
         IpAddr::V4(asked) if asked.is_loopback() => matches!(asked.octets(), [127, 0, 0, _]),
-        _ => UdpSocket::bind((asked, 0)).is_ok(),
+        _ => !HostRoutes::cover(asked) && UdpSocket::bind((asked, 0)).is_ok(),
     };
     if is_own { Ok(asked) } else { Err(asked) }
 }
