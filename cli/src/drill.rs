@@ -1,10 +1,11 @@
 //! `isopod drill`: a cluster of several members and nodes on this machine, the hello sample on it, and under steady
-//! load one process after the other killed, paused or asked to hand over; then what users would have noticed.
+//! load one process after the other killed, paused, partitioned or asked to hand over; then what users would have noticed.
 
 mod fault;
 mod fleet;
 mod folder;
 mod load;
+mod network;
 mod pods;
 mod report;
 mod show;
@@ -24,6 +25,7 @@ use self::fault::Word;
 use self::fleet::Fleet;
 use self::folder::Folder;
 use self::load::Seen;
+use self::network::Router;
 use self::report::Total;
 use self::show::Show;
 use crate::cluster::split;
@@ -36,7 +38,7 @@ const MANIFESTS: &str = "
 apiVersion: v1
 kind: Service
 metadata: {name: drill, namespace: hello}
-spec: {selector: {app: hello}, ports: [{port: 8080, targetPort: 80}]}
+spec: {type: TYPE, selector: {app: hello}, ports: [{port: 8080, targetPort: 80}]}
 ---
 apiVersion: v1
 kind: Namespace
@@ -64,6 +66,11 @@ pub(crate) struct Args {
     /// What is done, in this order
     #[arg(long, value_name = "FAULT,…", value_enum, value_delimiter = ',', default_values_t = Word::DEFAULT)]
     faults: Vec<Word>,
+    /// How long the long pauses and the partitions last, as 20s or 2m
+    #[arg(long, value_name = "TIME", value_parser = token::time, default_value = "20s")]
+    outage: Duration,
+    #[arg(long = network::FLAG, hide = true)]
+    in_namespace: bool,
     /// How often all of that is done
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=100))]
     rounds: u8,
@@ -89,8 +96,18 @@ pub(crate) struct Args {
 
 /// Runs the drill; fails when something that was acknowledged is gone, when the API failed in a way that no client tries
 /// again after, or when the cluster does not heal.
-pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     fault::check(&args.faults, args.members)?;
+    if !args.in_namespace && args.faults.iter().any(|fault| fault.is_partition()) {
+        let Err(cause) = network::restart_in_namespace().await;
+        let why = format!(
+            "partitions need network namespaces ({cause:#}): install util-linux and iproute2, and run as root or allow \
+             user namespaces"
+        );
+        ensure!(args.faults == Word::DEFAULT, why);
+        eprintln!("note: skipping the partitions; {why}");
+        args.faults.retain(|fault| !fault.is_partition());
+    }
     let folder = Folder::open(args.data_dir.as_deref())?;
     // Cancel-safe: dropping the drill kills its processes.
     let outcome = tokio::select! {
@@ -104,10 +121,11 @@ async fn drill(args: &Args, dir: &Path) -> anyhow::Result<()> {
     let started = Instant::now();
     let show = Show { started, quiet: args.output == Output::Json };
     let mut fleet = start(args, dir, show).await?;
-    let address = deploy(&fleet, show).await?;
+    let addresses = deploy(&fleet, show).await?;
+    let urls: Vec<String> = addresses.iter().map(|address| format!("http://{address}/")).collect();
     let (seen, stop) = (Seen::default(), CancellationToken::new());
-    let load = tokio::spawn(load::run(address, fleet.clients(), WRITES, seen.clone(), stop.clone()));
-    show.line(&format!("steady load on http://{address}/ and on the API"))?;
+    let load = tokio::spawn(load::run(addresses, fleet.clients(), WRITES, seen.clone(), stop.clone()));
+    show.line(&format!("steady load on {} and on the API", urls.join(", ")))?;
     let loaded = Instant::now();
     tokio::time::sleep(STEADY).await;
     let mut effects = Vec::new();
@@ -117,7 +135,7 @@ async fn drill(args: &Args, dir: &Path) -> anyhow::Result<()> {
             break;
         }
         for fault in fault::order(&args.faults, fleet.nodes.len(), args.seed.map(|seed| seed + round)) {
-            effects.push(Box::pin(fault::carry_out(fault, &mut fleet, &seen, show)).await?);
+            effects.push(Box::pin(fault::carry_out(fault, args.outage, &mut fleet, &seen, show)).await?);
         }
     }
     stop.cancel();
@@ -138,7 +156,9 @@ async fn drill(args: &Args, dir: &Path) -> anyhow::Result<()> {
 }
 
 async fn start(args: &Args, dir: &Path, show: Show) -> anyhow::Result<Fleet> {
-    let mut fleet = show.step("start the first member", Fleet::found(dir, &args.service_cidr)).await?;
+    let router = if args.in_namespace { Some(Router::new().await?) } else { None };
+    let mut fleet =
+        show.step("start the first member", Fleet::found(dir, &args.service_cidr, router)).await?;
     for number in 2..=args.members {
         show.step(&format!("let member {number} join"), fleet.grow()).await?;
     }
@@ -148,26 +168,36 @@ async fn start(args: &Args, dir: &Path, show: Show) -> anyhow::Result<Fleet> {
     Ok(fleet)
 }
 
-/// Deploys the sample, with two pods for each node; returns where it answers.
-async fn deploy(fleet: &Fleet, show: Show) -> anyhow::Result<SocketAddr> {
+/// Deploys the sample, with two pods for each node; returns where it answers: at its cluster address, or at the node
+/// ports if the nodes have their own namespaces.
+async fn deploy(fleet: &Fleet, show: Show) -> anyhow::Result<Vec<SocketAddr>> {
     let client = fleet.members[0].client.clone();
     let reference = push::Reference::parse(demo::IMAGE)?;
     show.step("store the hello sample", push::push(&client, demo::COMPONENT.to_vec(), &reference)).await?;
     let replicas = 2 * fleet.nodes.len();
     let sample = demo::MANIFESTS.replace("replicas: 3", &format!("replicas: {replicas}"));
+    let hosts: Vec<_> = fleet.nodes.iter().filter_map(|node| node.host.as_ref()).collect();
+    let manifests = MANIFESTS.replace("TYPE", if hosts.is_empty() { "ClusterIP" } else { "NodePort" });
     let apply = async {
         apply::manifests(&client, &sample).await?;
-        apply::manifests(&client, MANIFESTS).await
+        apply::manifests(&client, &manifests).await
     };
     show.step("apply it", apply).await?;
     let ready = Box::pin(demo::ready(&client));
     show.step(&format!("wait for its {replicas} pods to be ready"), ready).await?;
     let services: Api<Service> = Api::namespaced(client, demo::NAMESPACE);
-    let address = services.get(SERVICE).await?.spec.and_then(|spec| spec.cluster_ip);
-    let address = address.context("the Service has no address")?;
-    let address = SocketAddr::new(address.parse().context("the Service's address is none")?, PORT);
-    show.step(&format!("wait for an answer of {address}"), answers(address)).await?;
-    Ok(address)
+    let spec = services.get(SERVICE).await?.spec.unwrap_or_default();
+    let addresses = if let Some(port) = spec.ports.iter().flatten().find_map(|port| port.node_port) {
+        let port = u16::try_from(port)?;
+        hosts.iter().map(|host| SocketAddr::from((host.address, port))).collect()
+    } else {
+        let address = spec.cluster_ip.and_then(|address| address.parse().ok());
+        vec![SocketAddr::new(address.context("the Service has no address")?, PORT)]
+    };
+    for &address in &addresses {
+        show.step(&format!("wait for an answer of {address}"), answers(address)).await?;
+    }
+    Ok(addresses)
 }
 
 async fn answers(address: SocketAddr) -> anyhow::Result<()> {

@@ -9,7 +9,11 @@ use serde_json::Value;
 #[test]
 fn a_drill_kills_members_and_nodes_and_loses_no_acknowledged_write() {
     let ranges = Ranges::claim();
-    let drilled = run(Command::new(isopod()).args(["drill", "-o", "json"]).args(ranges.args()), "").ok();
+    // Without `unshare` on its path it cannot make namespaces, whoever runs it.
+    let args = ["drill", "-o", "json", "--outage", "2s"];
+    let drilled = run(Command::new(isopod()).env("PATH", "/nonexistent").args(args).args(ranges.args()), "");
+    assert!(drilled.stderr.contains("skipping the partitions"), "{}", drilled.stderr);
+    let drilled = drilled.ok();
     let drilled: Value = serde_json::from_str(&drilled).expect("one JSON object");
     let faults: Vec<&str> = drilled["faults"]
         .as_array()
@@ -17,8 +21,18 @@ fn a_drill_kills_members_and_nodes_and_loses_no_acknowledged_write() {
         .iter()
         .map(|fault| fault["what"].as_str().expect("a text"))
         .collect();
-    for kind in ["which leads", "which follows", "hand over", "SIGSTOP", "node-1", "node-2", "join", "remove"]
-    {
+    for kind in [
+        "which leads",
+        "which follows",
+        "hand over",
+        "SIGSTOP",
+        "pause all members",
+        "pause node-1",
+        "node-1",
+        "node-2",
+        "join",
+        "remove",
+    ] {
         assert!(faults.iter().any(|fault| fault.contains(kind)), "{kind}: {faults:?}");
     }
     assert_sound(&drilled);
@@ -32,6 +46,29 @@ fn a_drill_kills_members_and_nodes_and_loses_no_acknowledged_write() {
     // Only requests that a killed node had in hand may fail.
     let (sent, failed) = (&drilled["requests"]["sent"], &drilled["requests"]["failed"]);
     assert!(failed.as_u64() < sent.as_u64().map(|sent| sent / 20), "{drilled}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_drill_partitions_the_leader_and_a_node() {
+    let args = "drill -o json --outage 6s --faults partition-leader,partition-node,hand-over".split(' ');
+    let drilled = run(Command::new(isopod()).args(args), "").ok();
+    let drilled: Value = serde_json::from_str(&drilled).expect("one JSON object");
+    assert_sound(&drilled);
+    assert_eq!(drilled["faults"][0]["failed"], 0, "{drilled}");
+    // The partition was real: another member has taken over.
+    let leader = |fault: usize| {
+        drilled["faults"][fault]["what"].as_str().and_then(|what| what.split([' ', ',']).nth(1))
+    };
+    assert_ne!(leader(0), leader(2), "{drilled}");
+}
+
+#[test]
+#[ignore = "long"]
+fn long_outages_of_a_drill_end_with_a_working_cluster() {
+    let args = "drill -o json --outage 60s --faults pause-members,pause-node,partition-leader,partition-node";
+    let drilled = run(Command::new(isopod()).args(args.split(' ')), "").ok();
+    assert_sound(&serde_json::from_str(&drilled).expect("one JSON object"));
 }
 
 /// Nothing that was acknowledged is gone, and nothing failed that clients do not try again.
@@ -58,8 +95,10 @@ fn a_drill_does_not_begin_what_the_cluster_cannot_stand() {
     for (args, why) in [
         (["--members", "1", "--faults", "kill-leader"], "--members 3"),
         (["--members", "1", "--faults", "shrink"], "put grow before"),
+        (["--members", "3", "--faults", "partition-node"], "partitions need network namespaces"),
     ] {
-        let refused = run(Command::new(isopod()).arg("drill").args(args), "").err();
+        let refused =
+            run(Command::new(isopod()).env("PATH", "/nonexistent").arg("drill").args(args), "").err();
         assert!(refused.contains(why), "{refused}");
     }
 }

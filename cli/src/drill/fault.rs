@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use isopod_control::membership::protocol::{Done, HandOver, LEADER, MEMBERS};
 
-use super::fleet::Fleet;
+use super::fleet::{Fleet, Process};
 use super::load::Seen;
 use super::report::Effect;
 use super::show::Show;
@@ -31,6 +31,14 @@ pub(super) enum Word {
     PauseLeader,
     /// SIGKILL of each node in turn, until its pods are replaced elsewhere
     KillNodes,
+    /// SIGSTOP of all members, for the time of --outage
+    PauseMembers,
+    /// SIGSTOP of the first node, for the time of --outage
+    PauseNode,
+    /// The leader is cut off from members and nodes, for the time of --outage
+    PartitionLeader,
+    /// The first node is cut off from members and nodes, for the time of --outage
+    PartitionNode,
     /// Two more members join
     Grow,
     /// Two members are removed, the one that leads first
@@ -39,15 +47,23 @@ pub(super) enum Word {
 
 impl Word {
     /// What a drill does when nothing else is asked for.
-    pub(super) const DEFAULT: [Word; 7] = [
+    pub(super) const DEFAULT: [Word; 11] = [
         Word::KillLeader,
         Word::KillFollower,
         Word::HandOver,
         Word::PauseLeader,
         Word::KillNodes,
+        Word::PauseMembers,
+        Word::PauseNode,
+        Word::PartitionLeader,
+        Word::PartitionNode,
         Word::Grow,
         Word::Shrink,
     ];
+
+    pub(super) fn is_partition(self) -> bool {
+        matches!(self, Word::PartitionLeader | Word::PartitionNode)
+    }
 }
 
 impl std::fmt::Display for Word {
@@ -65,6 +81,10 @@ pub(super) enum Fault {
     HandOver,
     PauseLeader,
     KillNode(usize),
+    PauseMembers,
+    PauseNode,
+    PartitionLeader,
+    PartitionNode,
     Grow,
     Shrink,
 }
@@ -74,7 +94,7 @@ pub(super) fn check(faults: &[Word], members: u8) -> anyhow::Result<()> {
     let mut members = usize::from(members);
     for fault in faults {
         match fault {
-            Word::KillNodes => {}
+            Word::KillNodes | Word::PauseMembers | Word::PauseNode | Word::PartitionNode => {}
             Word::Grow => members += STEP,
             Word::Shrink => {
                 ensure!(members > STEP, "of {members} members, two cannot leave: put grow before shrink");
@@ -99,6 +119,10 @@ pub(super) fn order(words: &[Word], nodes: usize, seed: Option<u64>) -> Vec<Faul
             Word::HandOver => faults.push(Fault::HandOver),
             Word::PauseLeader => faults.push(Fault::PauseLeader),
             Word::KillNodes => faults.extend((0..nodes).map(Fault::KillNode)),
+            Word::PauseMembers => faults.push(Fault::PauseMembers),
+            Word::PauseNode => faults.push(Fault::PauseNode),
+            Word::PartitionLeader => faults.push(Fault::PartitionLeader),
+            Word::PartitionNode => faults.push(Fault::PartitionNode),
             Word::Grow => faults.push(Fault::Grow),
             Word::Shrink => faults.push(Fault::Shrink),
         }
@@ -122,16 +146,17 @@ pub(super) fn order(words: &[Word], nodes: usize, seed: Option<u64>) -> Vec<Faul
 /// Does it, and returns what users noticed when all is well again.
 pub(super) async fn carry_out(
     fault: Fault,
+    outage: Duration,
     fleet: &mut Fleet,
     seen: &Seen,
     show: Show,
 ) -> anyhow::Result<Effect> {
     let leader = fleet.leader().await?;
     let follower = (leader + 1) % fleet.members.len();
-    let what = describe(fault, fleet, leader, follower);
+    let what = describe(fault, outage, fleet, leader, follower);
     show.line(&what)?;
     let at = Instant::now();
-    act(fault, fleet, leader, follower).await?;
+    act(fault, outage, fleet, leader, follower).await?;
     let mut replaced = None;
     if let Fault::KillNode(node) = fault {
         let name = fleet.nodes[node].name.clone();
@@ -153,8 +178,9 @@ pub(super) async fn carry_out(
     Ok(effect)
 }
 
-fn describe(fault: Fault, fleet: &Fleet, leader: usize, follower: usize) -> String {
+fn describe(fault: Fault, outage: Duration, fleet: &Fleet, leader: usize, follower: usize) -> String {
     let name = |place: usize| &fleet.members[place].process.name;
+    let (node, seconds) = (&fleet.nodes[0].name, outage.as_secs());
     match fault {
         Fault::KillLeader => format!("kill -9 {}, which leads", name(leader)),
         Fault::KillFollower => format!("kill -9 {}, which follows", name(follower)),
@@ -163,6 +189,10 @@ fn describe(fault: Fault, fleet: &Fleet, leader: usize, follower: usize) -> Stri
         }
         Fault::HandOver => format!("let {} hand over to {}", name(leader), name(follower)),
         Fault::KillNode(node) => format!("kill -9 {}", fleet.nodes[node].name),
+        Fault::PauseMembers => format!("pause all members for {seconds} s (SIGSTOP)"),
+        Fault::PauseNode => format!("pause {node} for {seconds} s (SIGSTOP)"),
+        Fault::PartitionLeader => format!("partition {}, which leads, for {seconds} s", name(leader)),
+        Fault::PartitionNode => format!("partition {node} for {seconds} s"),
         Fault::Grow => format!("let {STEP} more members join, to {}", fleet.members.len() + STEP),
         Fault::Shrink => format!(
             "remove {STEP} members, {}, which leads, first; {} are left",
@@ -172,15 +202,23 @@ fn describe(fault: Fault, fleet: &Fleet, leader: usize, follower: usize) -> Stri
     }
 }
 
-async fn act(fault: Fault, fleet: &mut Fleet, leader: usize, follower: usize) -> anyhow::Result<()> {
+async fn act(
+    fault: Fault,
+    outage: Duration,
+    fleet: &mut Fleet,
+    leader: usize,
+    follower: usize,
+) -> anyhow::Result<()> {
     match fault {
         Fault::KillLeader => fleet.members[leader].process.kill().await,
         Fault::KillFollower => fleet.members[follower].process.kill().await,
-        Fault::PauseLeader => {
-            fleet.members[leader].process.pause()?;
-            tokio::time::sleep(PAUSE).await;
-            fleet.members[leader].process.resume()
+        Fault::PauseLeader => pause(vec![&fleet.members[leader].process], PAUSE).await,
+        Fault::PauseMembers => {
+            pause(fleet.members.iter().map(|member| &member.process).collect(), outage).await
         }
+        Fault::PauseNode => pause(vec![&fleet.nodes[0]], outage).await,
+        Fault::PartitionLeader => partition(&fleet.members[leader].process, outage).await,
+        Fault::PartitionNode => partition(&fleet.nodes[0], outage).await,
         Fault::HandOver => {
             let to = Some(fleet.members[follower].process.name.clone());
             let body = serde_json::to_vec(&HandOver { to })?;
@@ -203,6 +241,19 @@ async fn act(fault: Fault, fleet: &mut Fleet, leader: usize, follower: usize) ->
     }
 }
 
+async fn pause(processes: Vec<&Process>, time: Duration) -> anyhow::Result<()> {
+    processes.iter().try_for_each(|process| process.pause())?;
+    tokio::time::sleep(time).await;
+    processes.into_iter().try_for_each(Process::resume)
+}
+
+async fn partition(process: &Process, time: Duration) -> anyhow::Result<()> {
+    let host = process.host.as_ref().context("a partition needs network namespaces")?;
+    host.set_partitioned(true).await?;
+    tokio::time::sleep(time).await;
+    host.set_partitioned(false).await
+}
+
 /// Removes the member that leads, by asking another one as it goes on after.
 async fn shrink(fleet: &mut Fleet) -> anyhow::Result<()> {
     let leader = fleet.leader().await?;
@@ -220,16 +271,21 @@ async fn put_right(fault: Fault, fleet: &mut Fleet, leader: usize, follower: usi
         Fault::KillLeader => Some(&mut fleet.members[leader].process),
         Fault::KillFollower => Some(&mut fleet.members[follower].process),
         Fault::KillNode(node) => Some(&mut fleet.nodes[node]),
-        Fault::PauseLeader | Fault::HandOver | Fault::Grow | Fault::Shrink => None,
+        _ => None,
     };
     if let Some(process) = again {
         process.start(&dir).await?;
     }
     fleet.all_well().await?;
-    if let Fault::KillNode(_) = fault {
+    if let Fault::KillNode(_)
+    | Fault::PauseMembers
+    | Fault::PauseNode
+    | Fault::PartitionLeader
+    | Fault::PartitionNode = fault
+    {
         let client = fleet.client();
         pods::nodes_ready(&client, fleet.nodes.len()).await?;
-        // All pods are on the other nodes: new ones are spread again.
+        // A rollout spreads the pods again, and shows that every node still follows the API.
         pods::restart(&client).await?;
         demo::ready(&client).await?;
         pods::spread(&client, fleet.nodes.len()).await?;
@@ -239,10 +295,11 @@ async fn put_right(fault: Fault, fleet: &mut Fleet, leader: usize, follower: usi
 
 /// Waits until a write and a request went well that were begun after the fault.
 async fn recovered(what: &str, at: Instant, seen: &Seen, show: Show) -> anyhow::Result<Effect> {
+    let waiting = Instant::now();
     loop {
         match Effect::of(what, show.started, at, seen) {
             Some(effect) => return Ok(effect),
-            None if at.elapsed() > RECOVERY_TIMEOUT => {
+            None if waiting.elapsed() > RECOVERY_TIMEOUT => {
                 bail!("{what}: writes or requests did not go on within {} s", RECOVERY_TIMEOUT.as_secs())
             }
             None => tokio::time::sleep(LOOK_AGAIN).await,
@@ -257,12 +314,12 @@ mod tests {
     #[test]
     fn a_seed_mixes_the_faults_and_leaves_growth_in_its_place() {
         let plain = order(&Word::DEFAULT, 2, None);
-        assert_eq!(plain.len(), 8);
+        assert_eq!(plain.len(), 12);
         assert_eq!(order(&Word::DEFAULT, 2, Some(7)), order(&Word::DEFAULT, 2, Some(7)));
         let mixed: Vec<_> = (0..8).map(|seed| order(&Word::DEFAULT, 2, Some(seed))).collect();
         assert!(mixed.iter().any(|faults| *faults != plain));
         for faults in mixed {
-            assert_eq!(faults[6..], [Fault::Grow, Fault::Shrink]);
+            assert_eq!(faults[10..], [Fault::Grow, Fault::Shrink]);
             assert!(plain.iter().all(|fault| faults.contains(fault)));
         }
     }

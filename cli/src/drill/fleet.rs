@@ -1,5 +1,6 @@
 //! The processes of a drill: members and nodes of this binary, each with a folder of its own, ended by their ids.
 
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -14,6 +15,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 
+use super::network::{Host, Router};
 use crate::client::Connection;
 use crate::{member, token};
 
@@ -32,6 +34,8 @@ pub(super) struct Fleet {
     clients: watch::Sender<Vec<Client>>,
     /// Members that there were ever.
     named: usize,
+    /// Present if each process gets a network namespace.
+    router: Option<Router>,
 }
 
 /// A member and the way to its API.
@@ -49,13 +53,18 @@ pub(super) struct Process {
     /// What it is started with.
     args: Vec<String>,
     child: Option<Child>,
+    pub(super) host: Option<Host>,
 }
 
 impl Fleet {
     /// Founds a cluster of one member.
-    pub(super) async fn found(dir: &Path, service_cidr: &str) -> anyhow::Result<Fleet> {
+    pub(super) async fn found(
+        dir: &Path,
+        service_cidr: &str,
+        router: Option<Router>,
+    ) -> anyhow::Result<Fleet> {
         let (dir, clients) = (dir.to_owned(), watch::Sender::new(Vec::new()));
-        let mut fleet = Fleet { dir, members: Vec::new(), nodes: Vec::new(), clients, named: 0 };
+        let mut fleet = Fleet { dir, members: Vec::new(), nodes: Vec::new(), clients, named: 0, router };
         fleet.add_member(&["--init", "--service-cidr", service_cidr]).await?;
         fleet.tell();
         Ok(fleet)
@@ -92,6 +101,11 @@ impl Fleet {
         running.unwrap_or(&self.members[0]).client.clone()
     }
 
+    async fn add_host(&mut self) -> anyhow::Result<Option<Host>> {
+        let Some(router) = &mut self.router else { return Ok(None) };
+        router.add_host().await.map(Some)
+    }
+
     async fn add_member(&mut self, beginning: &[&str]) -> anyhow::Result<()> {
         self.named += 1;
         let name = format!("member-{}", self.named);
@@ -99,8 +113,10 @@ impl Fleet {
         args.extend(["--name", &name, "-o", "json"].map(str::to_owned));
         let mut first = args.clone();
         first.extend(beginning.iter().map(|word| (*word).to_owned()));
-        first.extend(["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"].map(str::to_owned));
-        let mut process = Process { name, args: first, child: None };
+        let host = self.add_host().await?;
+        let listen = format!("{}:0", host.as_ref().map_or(Ipv4Addr::LOCALHOST, |host| host.address));
+        first.extend(["--listen", &listen, "--peer-listen", &listen].map(str::to_owned));
+        let mut process = Process { name, args: first, child: None, host };
         let facts = process.start(&self.dir).await?;
         let text = |key: &str| facts[key].as_str().context("the banner lacks a fact").map(str::to_owned);
         let api = text("api")?.trim_start_matches("https://").to_owned();
@@ -122,10 +138,11 @@ impl Fleet {
         let args =
             ["node", "-o", "json", "--name", &name, "--server", &servers.join(","), "--pod-cidr", pod_cidr];
         let mut args = args.map(str::to_owned).to_vec();
-        args.extend(["--data-dir".to_owned(), self.folder(&name)]);
+        args.extend(["--docker", "none", "--data-dir", &self.folder(&name)].map(str::to_owned));
+        let host = self.add_host().await?;
         let mut first = args.clone();
         first.extend(["--token".to_owned(), made.token.to_string()]);
-        let mut process = Process { name, args: first, child: None };
+        let mut process = Process { name, args: first, child: None, host };
         process.start(&self.dir).await?;
         process.args = args;
         self.nodes.push(process);
@@ -194,7 +211,7 @@ impl Process {
         let file = std::fs::File::options().create(true).append(true).open(&log);
         let file = file.with_context(|| format!("cannot write {}", log.display()))?;
         let own = std::env::current_exe().context("cannot find this program")?;
-        let mut command = Command::new(own);
+        let mut command = self.host.as_ref().map_or_else(|| Command::new(&own), |host| host.command(&own));
         command.args(&self.args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(file).kill_on_drop(true);
         let mut child = command.spawn().with_context(|| format!("cannot start {}", self.name))?;
         let stdout = child.stdout.take().context("standard output is piped")?;

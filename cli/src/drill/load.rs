@@ -95,17 +95,17 @@ impl Seen {
     }
 }
 
-/// Sends requests to `address` and writes through `members`, in `namespace`, until it is stopped.
+/// Sends requests to `addresses` and writes through `members`, in `namespace`, until it is stopped.
 pub(super) async fn run(
-    address: SocketAddr,
+    addresses: Vec<SocketAddr>,
     members: watch::Receiver<Vec<Client>>,
     namespace: &'static str,
     seen: Seen,
     stop: CancellationToken,
 ) {
     let mut tasks = JoinSet::new();
-    for _ in 0..CLIENTS {
-        let work = send_requests(address, seen.clone(), stop.clone());
+    for client in 0..CLIENTS {
+        let work = send_requests(addresses.clone(), client, seen.clone(), stop.clone());
         tasks.spawn(work);
     }
     tasks.spawn(read_all(members.clone(), namespace, seen.clone(), stop.clone()));
@@ -113,18 +113,20 @@ pub(super) async fn run(
     while tasks.join_next().await.is_some() {}
 }
 
-async fn send_requests(address: SocketAddr, seen: Seen, stop: CancellationToken) {
+/// A request is never retried, but after a failure the client moves to the next address.
+async fn send_requests(addresses: Vec<SocketAddr>, mut current: usize, seen: Seen, stop: CancellationToken) {
     // A client of its own, so that each has its own connection, as different users have.
     let client = HttpClient::builder(TokioExecutor::new()).build_http::<Empty<bytes::Bytes>>();
     let mut turn = tokio::time::interval(REQUEST_EVERY);
     turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while stop.run_until_cancelled(turn.tick()).await.is_some() {
-        let sent = Instant::now();
+        let (sent, address) = (Instant::now(), addresses[current % addresses.len()]);
         let answered = tokio::time::timeout(REQUEST_TIMEOUT, send(&client, address)).await;
         let failure = match answered {
             Ok(answered) => answered.err(),
             Err(_) => Some(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs())),
         };
+        current += usize::from(failure.is_some());
         seen.lists().requests.push(Request { sent, ended: Instant::now(), failure });
     }
 }
