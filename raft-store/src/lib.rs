@@ -77,6 +77,7 @@ mod snapshot_file;
 pub mod state;
 pub mod store;
 mod sum;
+mod timing;
 pub mod transport;
 pub mod watch;
 mod wire;
@@ -95,4 +96,5 @@ pub use membership::{
 };
 pub use state::{Entry, KeyRange, Revision, Snapshot};
 pub use store::{Status, Store};
+pub use timing::{Timing, TimingError};
 pub use watch::{Event, EventKind, Watch, WatchEnd};

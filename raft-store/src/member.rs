@@ -22,7 +22,6 @@ mod snapshots;
 mod upkeep;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +39,7 @@ use crate::mutant::{self, Mutant};
 use crate::raft_logger;
 use crate::shared::{Input, Shared};
 use crate::snapshot_file::Meta;
+use crate::timing::Timing;
 use crate::transport::Letter;
 use asks::Asks;
 use compare::Sums;
@@ -54,14 +54,15 @@ use upkeep::Upkeep;
 pub(crate) use changes::change_of;
 pub(crate) use join::JOINING_FILE;
 
-/// Raft's clock: a heartbeat is sent every two of these; for ten after one, nobody votes for another leader.
+/// Raft's clock. By default a heartbeat is sent every two of these; for ten after one, nobody votes for another leader.
 pub(crate) const TICK: Duration = Duration::from_millis(20);
-const ELECTION_TICKS: usize = 10;
-/// An election begins after so many without a leader: later than the others may vote, also those whose clock began
-/// between two ticks, because a vote that is refused costs another such time.
-/// Spread as little as keeps two members from beginning together: half of the spread is what writers wait longer.
-const CAMPAIGN_TICKS: Range<usize> = ELECTION_TICKS + 2..ELECTION_TICKS + 7;
-const HEARTBEAT_TICKS: usize = 2;
+pub(crate) const ELECTION_TICKS: usize = 10;
+pub(crate) const HEARTBEAT_TICKS: usize = 2;
+#[cfg(test)]
+const CAMPAIGN_TICKS: std::ops::Range<usize> = Timing::DEFAULT.campaign_ticks();
+/// How long a new leader waits for its first responses. They take a round trip, which may exceed the election timeout; later
+/// ones arrive a heartbeat apart at any distance.
+const FIRST_RESPONSES: Duration = Duration::from_millis(600);
 /// From the second election in a row on, each gets twice the time of the one before, so often at most: votes wait for disks, and
 /// where these are slow none would ever be counted.
 const SLOWINGS_MAX: u64 = 3;
@@ -92,6 +93,7 @@ pub(crate) struct Parts {
 
 pub(crate) struct Member {
     node: RawNode<Log>,
+    timing: Timing,
     machine: Machine,
     shared: Arc<Shared>,
     cluster: ClusterId,
@@ -156,14 +158,19 @@ struct Written {
 }
 
 impl Member {
-    pub(crate) fn new(config: &Config, shared: Arc<Shared>, parts: Parts) -> Result<Self, raft::Error> {
+    pub(crate) fn new(
+        config: &Config,
+        timing: Timing,
+        shared: Arc<Shared>,
+        parts: Parts,
+    ) -> Result<Self, raft::Error> {
         let Parts { machine, log, meta, applied, conf_state, run, is_joining } = parts;
         let options = raft::Config {
             id: config.member.0,
-            election_tick: ELECTION_TICKS,
-            min_election_tick: CAMPAIGN_TICKS.start,
-            max_election_tick: CAMPAIGN_TICKS.end,
-            heartbeat_tick: HEARTBEAT_TICKS,
+            election_tick: timing.election_ticks,
+            min_election_tick: timing.campaign_ticks().start,
+            max_election_tick: timing.campaign_ticks().end,
+            heartbeat_tick: timing.heartbeat_ticks,
             applied: applied.index,
             max_size_per_msg: MESSAGE_BYTES,
             max_inflight_msgs: INFLIGHT_MESSAGES,
@@ -178,6 +185,7 @@ impl Member {
             led_term: node.raft.term,
             held_ticks: 0,
             node,
+            timing,
             machine,
             shared,
             cluster: meta.cluster,
@@ -276,6 +284,16 @@ impl Member {
         // Raft must not be touched while it waits for something to be written.
         if self.unwritten.is_none() && self.held_ticks >= 1 << slowings {
             self.held_ticks = 0;
+            let raft = &mut self.node.raft;
+            // Postpones the quorum check, on which neither reads nor writes rely. The same counter ends a transfer.
+            let is_new = self.now < self.leadership_changed_at + FIRST_RESPONSES;
+            if raft.state == StateRole::Leader
+                && is_new
+                && self.applied.term < raft.term
+                && raft.lead_transferee.is_none()
+            {
+                raft.election_elapsed = 0;
+            }
             self.node.tick();
         }
     }

@@ -37,6 +37,7 @@ const REPLAY_BYTES: u64 = 4 << 20;
 /// Opens what `disk` holds. `run` is a number that no other run of the member has, nearly.
 pub(crate) fn open(
     config: &Config,
+    timing: crate::Timing,
     disk: Arc<dyn Disk>,
     run: u64,
 ) -> Result<(Arc<Shared>, Member), OpenError> {
@@ -60,7 +61,7 @@ pub(crate) fn open(
     remove_leftovers(&*disk, meta.position.index, log.cut(meta.position.index))?;
     let is_joining = is_joining(&disk.list()?);
     let parts = Parts { machine, log, meta, applied, conf_state, run, is_joining };
-    let member = Member::new(config, shared.clone(), parts)
+    let member = Member::new(config, timing, shared.clone(), parts)
         .map_err(|error| OpenError::Raft { source: Box::new(error) })?;
     Ok((shared, member))
 }

@@ -20,6 +20,7 @@ use crate::open;
 use crate::shared::{NoFate, Shared};
 use crate::snapshot_file::Meta;
 use crate::state::{KeyRange, Revision, Snapshot};
+use crate::timing::Timing;
 use crate::transport::letter::{Reply, Request};
 use crate::transport::{Alone, MessageError, Transport};
 use crate::watch::{Watch, WatchEnd};
@@ -81,9 +82,18 @@ impl Store {
         config: Config,
         transport: Arc<dyn Transport>,
     ) -> Result<(Self, Driver), OpenError> {
+        Self::open_timed(config, Timing::DEFAULT, transport).await
+    }
+
+    /// As [`open_with`](Self::open_with), with another heartbeat interval and election timeout.
+    pub async fn open_timed(
+        config: Config,
+        timing: Timing,
+        transport: Arc<dyn Transport>,
+    ) -> Result<(Self, Driver), OpenError> {
         let opening = tokio::task::spawn_blocking(move || {
             let disk = LocalDisk::open(&config.dir)?;
-            Self::open_on(&config, Arc::new(disk), transport)
+            Self::assemble(&config, timing, Arc::new(disk), transport)
         });
         opening.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
     }
@@ -94,7 +104,16 @@ impl Store {
         disk: Arc<dyn Disk>,
         transport: Arc<dyn Transport>,
     ) -> Result<(Self, Driver), OpenError> {
-        let (shared, member) = open::open(config, disk.clone(), rand::random())?;
+        Self::assemble(config, Timing::DEFAULT, disk, transport)
+    }
+
+    fn assemble(
+        config: &Config,
+        timing: Timing,
+        disk: Arc<dyn Disk>,
+        transport: Arc<dyn Transport>,
+    ) -> Result<(Self, Driver), OpenError> {
+        let (shared, member) = open::open(config, timing, disk.clone(), rand::random())?;
         let driver = Driver::new(shared.clone(), member, disk, transport);
         Ok((Self { shared }, driver))
     }

@@ -1,7 +1,5 @@
 //! Who takes part and who leads: what the leader decides, and what every member applies.
 
-use std::time::Duration;
-
 use raft::eraftpb::Entry;
 use raft::{ProgressState, StateRole};
 
@@ -14,8 +12,8 @@ use crate::wire::Reader;
 /// A learner may be promoted when it lacks no more than what comes in during a few round trips.
 const BEHIND_MAX: u64 = 1_000;
 
-/// A member of which nothing came for this long is not counted on: many heartbeats, and the longest that an election takes.
-const SILENT_AFTER: Duration = Duration::from_millis(600);
+/// A member of which nothing came for this many election timeouts is not counted on: many heartbeats, and the longest that an election takes.
+const SILENT_AFTER_TIMEOUTS: u32 = 3;
 
 /// What the entry of a change says: who asked for it, and the change. The data of the entry is for Raft and is not read
 /// back.
@@ -129,9 +127,10 @@ impl Member {
     /// is answered.
     fn contact(&self, member: u64) -> Contact {
         let heard = self.heard_at.get(&MemberId(member));
-        if member == self.node.raft.id || heard.is_some_and(|at| self.now <= *at + SILENT_AFTER) {
+        let silent_after = self.timing.election_timeout() * SILENT_AFTER_TIMEOUTS;
+        if member == self.node.raft.id || heard.is_some_and(|at| self.now <= *at + silent_after) {
             Contact::Active
-        } else if self.now <= self.leadership_changed_at + SILENT_AFTER {
+        } else if self.now <= self.leadership_changed_at + silent_after {
             Contact::Awaited
         } else {
             Contact::Silent

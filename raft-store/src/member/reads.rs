@@ -26,7 +26,8 @@ const LEASE: Duration = Duration::from_millis((ELECTION_TICKS as u64 - 1) * TICK
 /// What a forced election says of itself.
 const TRANSFER: &[u8] = b"CampaignTransfer";
 
-/// A question without an answer is asked again: the leader may be gone, or too new to answer.
+/// A question without an answer is asked again: the leader may be gone, or too new to answer. The earlier one stays
+/// open, because the leader may also just be far away.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// How long a read waits for a leader to confirm it.
@@ -37,7 +38,8 @@ pub(super) struct Reads {
     run: u64,
     asked_count: u64,
     waiting: Vec<Waiting>,
-    asked: Option<Asked>,
+    /// Oldest first; at most one per [`ASK_AGAIN`], each for at most [`WAIT`].
+    asked: VecDeque<Asked>,
     /// Confirmed, and the index that must be applied.
     confirmed: VecDeque<(u64, Vec<Waiting>)>,
     lease: Option<Lease>,
@@ -71,7 +73,7 @@ impl Reads {
             run,
             asked_count: 0,
             waiting: Vec::new(),
-            asked: None,
+            asked: VecDeque::new(),
             confirmed: VecDeque::new(),
             lease: None,
             leaseless_term: 0,
@@ -84,40 +86,41 @@ impl Reads {
 
     /// The context of the question to ask now, if any.
     fn ask(&mut self, now: Duration, led_term: Option<u64>) -> Option<Vec<u8>> {
-        if let Some(asked) = self.asked.take_if(|asked| now >= asked.at + ASK_AGAIN) {
-            self.waiting.extend(asked.reads);
-        }
-        if self.asked.is_some() || self.waiting.is_empty() {
-            return None;
-        }
-        Some(self.next_question(now, led_term))
+        let has_reads = !self.waiting.is_empty() || self.asked.iter().any(|asked| !asked.reads.is_empty());
+        (has_reads && self.may_ask(now)).then(|| self.next_question(now, led_term))
+    }
+
+    fn may_ask(&self, now: Duration) -> bool {
+        self.asked.back().is_none_or(|last| now >= last.at + ASK_AGAIN)
     }
 
     /// The context of a question that makes the lease longer, when it will end soon.
     fn renew(&mut self, now: Duration, led_term: Option<u64>) -> Option<Vec<u8>> {
         let lasts = self.lease.is_some_and(|lease| now + LEASE / 2 < lease.until);
-        (!lasts && self.asked.is_none()).then(|| self.next_question(now, led_term))
+        (!lasts && self.may_ask(now)).then(|| self.next_question(now, led_term))
     }
 
     fn next_question(&mut self, at: Duration, led_term: Option<u64>) -> Vec<u8> {
         self.asked_count += 1;
         let reads = std::mem::take(&mut self.waiting);
-        self.asked = Some(Asked { number: self.asked_count, at, led_term, reads });
+        self.asked.push_back(Asked { number: self.asked_count, at, led_term, reads });
         let mut context = Vec::with_capacity(16);
         context.put_u64_le(self.run);
         context.put_u64_le(self.asked_count);
         context
     }
 
-    /// The question with this context was answered.
+    /// The question with this context was answered. That confirms every read that arrived before it was asked.
     pub(super) fn confirm(&mut self, mut context: &[u8], index: u64) {
         let number = (context.len() == 16 && context.get_u64_le() == self.run).then(|| context.get_u64_le());
-        if let Some(asked) = self.asked.take_if(|asked| Some(asked.number) == number) {
+        if let Some(position) = self.asked.iter().position(|asked| Some(asked.number) == number) {
+            let asked = &self.asked[position];
             if let Some(term) = asked.led_term.filter(|term| *term != self.leaseless_term) {
                 let times = if mutant::planted(Mutant::LeaseTooLong) { 10 } else { 1 };
                 self.lease = Some(Lease { term, until: asked.at + LEASE * times });
             }
-            self.confirmed.push_back((index, asked.reads));
+            let reads = self.asked.drain(..=position).flat_map(|asked| asked.reads).collect();
+            self.confirmed.push_back((index, reads));
         }
     }
 
@@ -137,11 +140,10 @@ impl Reads {
     /// Answers reads that wait for longer than they should.
     pub(super) fn refuse_old(&mut self, now: Duration) {
         let old = |read: &mut Waiting| now > read.since + WAIT;
-        let asked = self.asked.as_mut().map(|asked| &mut asked.reads);
-        let lists = [Some(&mut self.waiting), asked];
-        for list in lists.into_iter().flatten() {
+        for list in self.asked.iter_mut().map(|asked| &mut asked.reads).chain([&mut self.waiting]) {
             list.extract_if(.., old).for_each(|read| read.request.answer(Err(ReadError::NoLeader)));
         }
+        self.asked.retain(|asked| now <= asked.at + WAIT);
     }
 
     /// The same for those that are confirmed, on a member that cannot apply what they wait for.
@@ -153,9 +155,9 @@ impl Reads {
     }
 
     pub(super) fn refuse(&mut self, error: &ReadError) {
-        let asked = self.asked.take().map(|asked| asked.reads);
+        let asked = self.asked.drain(..).flat_map(|asked| asked.reads);
         let confirmed = self.confirmed.drain(..).flat_map(|(_, reads)| reads);
-        let all = self.waiting.drain(..).chain(asked.into_iter().flatten()).chain(confirmed);
+        let all = self.waiting.drain(..).chain(asked).chain(confirmed);
         all.for_each(|read| read.request.answer(Err(error.clone())));
     }
 }

@@ -1,6 +1,7 @@
 //! Three members in one thread.
 
 mod batches;
+mod distance;
 mod forwarding;
 mod growth;
 mod harness;

@@ -2,9 +2,8 @@
 
 use super::*;
 
-/// Seeds of all tests together, unless `ISOPOD_SEEDS` says how many: as many as a developer waits for, and those of
-/// `tests/run`, which builds for speed.
-const SEEDS: u64 = if cfg!(debug_assertions) { 200 } else { 1_000 };
+/// Seeds of all tests together, unless `ISOPOD_SEEDS` says how many.
+const SEEDS: u64 = 1_000;
 
 /// The seeds are dealt to so many tests, which may run at once.
 const PARTS: u64 = 4;

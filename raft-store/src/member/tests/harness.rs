@@ -34,6 +34,9 @@ pub(super) struct Cluster {
     pub(super) now: Duration,
     /// What the network does to a letter: how many of it arrive.
     pub(super) copies: Box<dyn FnMut(&Letter) -> usize>,
+    /// The one-way latency of the network.
+    pub(super) latency: Duration,
+    in_flight: VecDeque<(Duration, Letter)>,
 }
 
 /// A wait for an answer, polled by hand.
@@ -68,7 +71,12 @@ pub(super) fn config(id: u64) -> Config {
 
 impl Node {
     pub(super) fn open(config: Config, disk: MemoryDisk) -> Self {
-        let (shared, member) = open::open(&config, Arc::new(disk.clone()), rand::random()).expect("it opens");
+        Self::open_timed(config, Timing::DEFAULT, disk)
+    }
+
+    pub(super) fn open_timed(config: Config, timing: Timing, disk: MemoryDisk) -> Self {
+        let (shared, member) =
+            open::open(&config, timing, Arc::new(disk.clone()), rand::random()).expect("it opens");
         Self { config, disk, shared, member, cut_off: false, ended: None }
     }
 
@@ -141,7 +149,13 @@ impl Node {
 
 impl Cluster {
     pub(super) fn of(nodes: Vec<Node>) -> Self {
-        Self { nodes, now: Duration::ZERO, copies: Box::new(|_| 1) }
+        Self {
+            nodes,
+            now: Duration::ZERO,
+            copies: Box::new(|_| 1),
+            latency: Duration::ZERO,
+            in_flight: VecDeque::new(),
+        }
     }
 
     /// Three members that were founded together.
@@ -181,6 +195,9 @@ impl Cluster {
                     if node.cut_off || node.ended.is_some() { Vec::new() } else { letters }
                 })
                 .collect();
+            self.in_flight.extend(sent.into_iter().map(|letter| (self.now + self.latency, letter)));
+            let due = self.in_flight.partition_point(|(at, _)| *at <= self.now);
+            let sent: Vec<Letter> = self.in_flight.drain(..due).map(|(_, letter)| letter).collect();
             let busy = self.nodes.iter().any(|node| node.ended.is_none() && node.shared.inbox.len() > 0);
             if sent.is_empty() && !busy {
                 return;
