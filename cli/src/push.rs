@@ -111,7 +111,8 @@ fn config(wasm: &[u8]) -> anyhow::Result<serde_json::Value> {
         Form::CoreModule => "wasip1",
     };
     let mut config = json!({
-        "created": jiff::Timestamp::now().to_string(),
+        // Readers of this format expect the field. A fixed time gives the same file the same digest.
+        "created": "1970-01-01T00:00:00Z",
         "architecture": "wasm",
         "os": os,
         "layerDigests": [digest(wasm)],

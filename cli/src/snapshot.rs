@@ -70,12 +70,33 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             let restored = restored.await?.context("nothing was restored")?;
             let dir = data_dir.display();
             println!("restored {} keys as cluster {} in {dir}", restored.keys, restored.cluster);
+            note_missing(&data_dir);
             println!("try next:\n  isopod server --data-dir {dir}");
             Ok(())
         }
         Verb::Status { file, output } => {
             let saved = tokio::task::spawn_blocking(move || inspect(&file));
             show(&saved.await?.context("this is no snapshot, or a damaged one")?, output)
+        }
+    }
+}
+
+/// Names what a snapshot does not contain and the restored directory lacks.
+fn note_missing(data_dir: &Path) {
+    for (name, content, otherwise) in [
+        (
+            "pki",
+            "the cluster's keys",
+            "all kubeconfigs and tokens become invalid and every node must join again",
+        ),
+        ("registry", "pushed artifacts", "they must be pushed again"),
+    ] {
+        let path = data_dir.join(name);
+        if !path.exists() {
+            println!(
+                "note: a snapshot does not contain {content}. Copy the {name} directory of a former member to {} before the first start, or {otherwise}",
+                path.display()
+            );
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use isopod_tests::control_plane::{ControlPlane, Server};
+use isopod_tests::control_plane::{Begin, ControlPlane, Server};
 
 const HELLO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../samples/hello/hello.wasm");
 
@@ -31,4 +31,19 @@ fn has_hello(server: &Server) {
     let digest = manifest["layers"][0]["digest"].as_str().expect("a manifest has layers");
     let blob = server.kubectl_command().args(["get", "--raw", &format!("/v2/hello/blobs/{digest}")]).output();
     assert_eq!(blob.expect("kubectl runs").stdout.len() as u64, size, "at {}", server.name());
+}
+
+#[test]
+fn pushing_again_after_a_restore_gives_the_same_digest() {
+    let plane = ControlPlane::start(1);
+    let push = |server: &Server| server.isopod(&["push", HELLO, "registry.local/hello:v1"]).ok();
+    let (first, directory) = (&plane.servers[0], plane.new_dir());
+    let (pushed, file) = (push(first), directory.with_extension("snapshot").display().to_string());
+    first.isopod(&["snapshot", "save", &file]).ok();
+    let notes =
+        first.isopod(&["snapshot", "restore", &file, "--data-dir", &directory.to_string_lossy()]).ok();
+    assert!(notes.contains("the pki directory") && notes.contains("the registry directory"), "{notes}");
+    let restored = Server::start(&directory, &Begin::Again(Vec::new())).expect("it starts");
+    assert_eq!(push(&restored), pushed);
+    has_hello(&restored);
 }

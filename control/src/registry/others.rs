@@ -8,14 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
+use tokio::time::Instant;
 
 use super::blobs::Blobs;
 use super::error::{Error, whole};
@@ -27,6 +29,8 @@ use super::{Body, BoxError, serve};
 pub(super) const FROM_MEMBER: (&str, &str) = ("from", "member");
 /// How long a member may take to begin an answer. One that was stopped takes connections and never does.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Once a majority has responded, how long the other members are waited for.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 /// A blob under way may take this, and a second more for each [`BYTES_PER_SECOND`].
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const BYTES_PER_SECOND: u64 = 4 << 20;
@@ -95,10 +99,52 @@ pub(super) async fn ensure(
     name: &RepositoryName,
     digest: &Digest,
 ) -> bool {
-    ensure_from(others, &mut others.addresses(), blobs, name, digest).await
+    if touch(&blobs.path(digest)) {
+        return true;
+    }
+    let mut addresses = by_responsiveness(others, name, digest).await.concat();
+    ensure_from(others, &mut addresses, blobs, name, digest).await
 }
 
-/// The same of the members at `addresses`, from which those are taken that fail: they need not be asked for the next one.
+/// As [`ensure`], but without waiting for an unresponsive minority: for clients that upload the blob if it is missing.
+pub(super) async fn ensure_promptly(
+    others: &Arc<dyn Others>,
+    blobs: &Blobs,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> bool {
+    if touch(&blobs.path(digest)) {
+        return true;
+    }
+    let [mut responsive, _] = by_responsiveness(others, name, digest).await;
+    ensure_from(others, &mut responsive, blobs, name, digest).await
+}
+
+/// Probes all other members at once. Returns those that responded, fastest first, and those that did not.
+async fn by_responsiveness(
+    others: &Arc<dyn Others>,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> [Vec<String>; 2] {
+    let (mut responsive, mut silent) = (Vec::new(), others.addresses());
+    let needed = silent.len().div_ceil(2);
+    let mut probes = FuturesUnordered::new();
+    for address in silent.clone() {
+        let probe = others.ask(address.clone(), request(Method::HEAD, &blob_path(name, digest), empty()));
+        probes.push(async move { probe.await.is_ok().then_some(address) });
+    }
+    let mut deadline = Instant::now() + ANSWER_TIMEOUT;
+    while let Ok(Some(address)) = tokio::time::timeout_at(deadline, probes.next()).await {
+        responsive.extend(address);
+        if responsive.len() >= needed {
+            deadline = deadline.min(Instant::now() + STRAGGLER_TIMEOUT);
+        }
+    }
+    silent.retain(|address| !responsive.contains(address));
+    [responsive, silent]
+}
+
+/// As [`ensure`], from the members at `addresses`, from which those are taken that fail: they need not be asked for the next one.
 pub(super) async fn ensure_from(
     others: &Arc<dyn Others>,
     addresses: &mut Vec<String>,
@@ -162,34 +208,35 @@ async fn fetch(
     }
 }
 
-/// Returns when a majority of the members has all of the blobs.
+/// Returns when a majority of the members has all of the blobs. Unresponsive members are only tried if the majority needs
+/// them; otherwise they fetch the blobs later.
 pub(super) async fn spread(
     others: &Arc<dyn Others>,
     blobs: &Blobs,
     name: &RepositoryName,
     digests: &[Digest],
 ) -> Result<(), Error> {
-    let addresses = others.addresses();
-    let needed = addresses.len().div_ceil(2);
-    let mut giving = Vec::with_capacity(addresses.len());
-    for address in &addresses {
-        giving.push(give(others, address, blobs, name, digests));
+    let Some(first) = digests.first() else { return Ok(()) };
+    let groups = by_responsiveness(others, name, first).await;
+    let (mut holding, members) = (1, 1 + groups[0].len() + groups[1].len());
+    for addresses in &groups {
+        let mut giving = Vec::with_capacity(addresses.len());
+        for address in addresses {
+            giving.push(give(others, address, blobs, name, digests));
+        }
+        for (address, given) in addresses.iter().zip(join_all(giving).await) {
+            match given {
+                Ok(()) => holding += 1,
+                Err(error) => tracing::warn!(address, error, "registry: cannot give a blob to a member"),
+            }
+        }
+        if holding * 2 > members {
+            return Ok(());
+        }
     }
-    let given = join_all(giving).await;
-    let holding = given.iter().filter(|given| given.is_ok()).count();
-    for (address, error) in
-        addresses.iter().zip(&given).filter_map(|(a, given)| Some((a, given.as_ref().err()?)))
-    {
-        tracing::warn!(address, error, "registry: cannot give a blob to a member");
-    }
-    if holding < needed {
-        return Err(Error::unavailable(format!(
-            "only {} of {} members could store the content; try again when more of them are there",
-            holding + 1,
-            addresses.len() + 1
-        )));
-    }
-    Ok(())
+    Err(Error::unavailable(format!(
+        "only {holding} of {members} members could store the content; try again when more of them are there"
+    )))
 }
 
 /// Gives one member what it lacks. A blob that it refuses because it is damaged here is not here any more afterwards.

@@ -76,7 +76,11 @@ where
         }
         Operation::GetBlob { name, digest } => {
             if !query.is_from_member() {
-                others::ensure(&registry.others, &registry.blobs, &name, &digest).await;
+                let Registry { others, blobs, .. } = registry;
+                match parts.method {
+                    Method::HEAD => others::ensure_promptly(others, blobs, &name, &digest).await,
+                    _ => others::ensure(others, blobs, &name, &digest).await,
+                };
             }
             get_blob(registry, &digest, parts.method == Method::HEAD).await
         }
@@ -250,7 +254,7 @@ where
 {
     if let Some(mounted) = query.get("mount") {
         let digest = Digest::parse(&mounted)?;
-        if others::ensure(&registry.others, &registry.blobs, name, &digest).await {
+        if others::ensure_promptly(&registry.others, &registry.blobs, name, &digest).await {
             return Ok(created(&format!("/v2/{}/blobs/{digest}", name.as_str()), &digest));
         }
     }

@@ -327,3 +327,39 @@ async fn a_damaged_blob_is_replaced_by_that_of_the_member_that_leaves() {
         assert_eq!(std::fs::read(member.registry.blobs.path(&digest)).expect("it is there"), b"\0asm");
     }
 }
+
+/// As [`Near`], but requests to the first member are never answered. Counts those that run into their timeout.
+struct BlackHole(Near, Arc<std::sync::atomic::AtomicUsize>);
+
+impl Others for BlackHole {
+    fn addresses(&self) -> Vec<String> {
+        self.0.addresses()
+    }
+
+    fn ask(&self, address: String, request: Request<Body>) -> Asked {
+        if address != "0" {
+            return self.0.ask(address, request);
+        }
+        let waited = self.1.clone();
+        async move {
+            tokio::time::sleep(Duration::from_millis(4_900)).await;
+            waited.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            std::future::pending().await
+        }
+        .boxed()
+    }
+}
+
+#[tokio::test]
+async fn a_push_does_not_wait_for_a_black_holed_member() {
+    let (mut own, near) = (fixture(Limits::default()).await, fixture(Limits::default()).await);
+    let timeouts = Arc::default();
+    own.registry.others =
+        Arc::new(BlackHole(Near(vec![None, Some(near.registry.clone())]), Arc::clone(&timeouts)));
+    let layer = Digest::of(b"\0asm");
+    let missing = own.send("HEAD", &format!("/v2/app/blobs/{layer}"), &[], b"").await;
+    assert_eq!(missing.status(), StatusCode::NOT_FOUND);
+    own.push_app("v1").await;
+    assert!(near.registry.blobs.path(&layer).exists());
+    assert_eq!(timeouts.load(std::sync::atomic::Ordering::Relaxed), 0);
+}
