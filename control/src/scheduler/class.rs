@@ -100,7 +100,8 @@ impl Class {
             }
         }
         // One pod changes whole domains.
-        let has_rules = self.neighbours.has_rules() || self.spreading.has_rules() || self.needs.is_taken();
+        let has_rules =
+            self.neighbours.has_rules() || self.spreading.has_rules() || self.needs.is_contended();
         if !new.is_empty() && has_rules {
             self.weigh_all();
         }
@@ -141,7 +142,7 @@ impl Class {
     fn raw(&self, entry: &Entry) -> Option<Raw> {
         let (slot, load) = (entry.slot, entry.load?);
         let is_kept_out = self.spreading.obstacle(slot).is_some() || self.neighbours.obstacle(slot).is_some();
-        if is_kept_out || self.needs.is_taken() {
+        if is_kept_out || self.needs.obstacle(slot).is_some() {
             return None;
         }
         Some(Raw {
@@ -170,7 +171,7 @@ impl Class {
             return missing;
         }
         let rule = self.spreading.obstacle(slot).or_else(|| self.neighbours.obstacle(slot));
-        let rule = rule.or(self.needs.is_taken().then_some(Rejection::ClaimInUse));
+        let rule = rule.or_else(|| self.needs.obstacle(slot));
         rule.into_iter().collect()
     }
 
@@ -206,7 +207,7 @@ impl Class {
     }
 
     fn shift(&mut self, picture: &Picture, slot: usize, pod: &Wants, presence: Presence, number: i64) {
-        self.needs.shift(&self.wants, pod, number);
+        self.needs.shift(&self.wants, slot, pod, number);
         self.neighbours.shift(picture, &self.wants, slot, pod, number);
         self.spreading.shift(picture, slot, pod, presence, number);
     }

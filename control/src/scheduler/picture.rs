@@ -41,8 +41,8 @@ pub(super) struct Picture {
     tallies: Tallies,
     surroundings: Surroundings,
     volumes: Volumes,
-    /// How many pods use a claim, of those that are placed or for which room is kept.
-    users: HashMap<ObjectKey, usize>,
+    /// How many pods use a claim on each node, of those that are placed or for which room is kept.
+    users: HashMap<ObjectKey, super::volumes::Users>,
     recent: Recent,
 }
 
@@ -174,15 +174,15 @@ impl Picture {
 
     /// What the claims of such pods ask of a node.
     pub(super) fn needs(&self, wants: &Wants) -> Result<Needs, Rejection> {
-        self.volumes.needs(wants, |claim| self.users.get(claim).copied().unwrap_or(0))
+        self.volumes.needs(wants, |claim| self.users.get(claim).cloned().unwrap_or_default())
     }
 
-    fn count_users(&mut self, wants: &Wants, count: fn(&mut usize)) {
+    fn count_users(&mut self, slot: usize, wants: &Wants, number: i64) {
         for claim in &wants.claims {
             let key = ObjectKey::new(&wants.namespace, &claim.name);
             let users = self.users.entry(key.clone()).or_default();
-            count(users);
-            if *users == 0 {
+            users.shift(slot, number);
+            if users.total() == 0 {
                 self.users.remove(&key);
             }
         }
@@ -331,7 +331,7 @@ impl Picture {
 
     fn keep_room(&mut self, key: &ObjectKey, reservation: Reservation) {
         self.nodes[reservation.slot].add(&reservation.wants);
-        self.count_users(&reservation.wants, |users| *users += 1);
+        self.count_users(reservation.slot, &reservation.wants, 1);
         self.reserved.insert(key.clone(), reservation);
     }
 
@@ -343,7 +343,7 @@ impl Picture {
     fn take_reservation(&mut self, key: &ObjectKey) -> Option<Reservation> {
         let reservation = self.reserved.remove(key)?;
         self.nodes[reservation.slot].remove(&reservation.wants);
-        self.count_users(&reservation.wants, |users| *users = users.saturating_sub(1));
+        self.count_users(reservation.slot, &reservation.wants, -1);
         self.drop_if_gone(reservation.slot);
         Some(reservation)
     }
@@ -380,7 +380,7 @@ impl Picture {
         self.nodes[placed.slot].pods.insert(key.clone());
         *self.priorities.entry(wants.priority).or_default() += 1;
         self.tallies.add(placed.slot, wants, placed.presence, self.surroundings.namespaces());
-        self.count_users(&placed.wants, |users| *users += 1);
+        self.count_users(placed.slot, &placed.wants, 1);
         self.placed_by_label.set_labels(key, None, Some(&placed.wants.labels));
         self.placed.insert(key.clone(), placed);
     }
@@ -404,7 +404,7 @@ impl Picture {
             }
         }
         self.tallies.remove(slot, &wants, presence, self.surroundings.namespaces());
-        self.count_users(&wants, |users| *users = users.saturating_sub(1));
+        self.count_users(slot, &wants, -1);
         Some(slot)
     }
 

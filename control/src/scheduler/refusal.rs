@@ -38,6 +38,8 @@ pub(super) enum Rejection {
     ClaimUnbound,
     /// Another pod uses the claim, which only one may.
     ClaimInUse,
+    /// A pod on another node uses the claim, which only one node may.
+    ClaimOnOtherNode,
     /// The volume of a claim is gone.
     VolumeMissing(String),
     /// The volume is somewhere else.
@@ -90,6 +92,9 @@ impl Rejection {
             Rejection::ClaimInUse => {
                 "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode"
             }
+            Rejection::ClaimOnOtherNode => {
+                "node(s) cannot use a ReadWriteOnce volume that a pod on another node holds"
+            }
             Rejection::VolumeElsewhere => "node(s) didn't match PersistentVolume's node affinity",
             Rejection::NoVolume => "node(s) didn't find available persistent volumes to bind",
         };
@@ -105,6 +110,7 @@ impl Rejection {
             | Rejection::Skewed
             | Rejection::NotApart
             | Rejection::KeptAway
+            | Rejection::ClaimOnOtherNode
             | Rejection::ClaimInUse => true,
             Rejection::Unschedulable
             | Rejection::Tainted

@@ -21,6 +21,8 @@ use crate::controllers::volumes::{
 
 /// The mode of a claim that one pod at a time may use.
 const EXCLUSIVE: &str = "ReadWriteOncePod";
+/// The mode of a claim that one node at a time may use.
+const SINGLE_NODE: &str = "ReadWriteOnce";
 const DELAYED: &str = "WaitForFirstConsumer";
 
 /// A claim that a pod uses, by name.
@@ -69,6 +71,26 @@ pub(super) struct Needs {
     exclusive: Vec<String>,
     /// How often other pods use them.
     uses: i64,
+    /// Claims that one node at a time may use, with their users. Terminating pods count: a silent node may still run them.
+    single_node: Vec<(String, Users)>,
+}
+
+/// The number of pods that use a claim, by the slot of their node.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Users(BTreeMap<usize, i64>);
+
+impl Users {
+    pub(super) fn shift(&mut self, slot: usize, number: i64) {
+        let count = self.0.entry(slot).or_default();
+        *count += number;
+        if *count <= 0 {
+            self.0.remove(&slot);
+        }
+    }
+
+    pub(super) fn total(&self) -> i64 {
+        self.0.values().sum()
+    }
 }
 
 impl Volumes {
@@ -87,7 +109,7 @@ impl Volumes {
     pub(super) fn needs(
         &self,
         wants: &Wants,
-        users: impl Fn(&ObjectKey) -> usize,
+        users: impl Fn(&ObjectKey) -> Users,
     ) -> Result<Needs, Rejection> {
         let mut needs = Needs::default();
         for claim in &wants.claims {
@@ -103,8 +125,10 @@ impl Volumes {
             }
             let modes = found.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
             if modes.iter().any(|mode| mode == EXCLUSIVE) {
-                needs.uses += i64::try_from(users(&key)).expect("there are far fewer pods");
+                needs.uses += users(&key).total();
                 needs.exclusive.push(claim.name.clone());
+            } else if modes == [SINGLE_NODE] {
+                needs.single_node.push((claim.name.clone(), users(&key)));
             }
             needs.all.push(self.need(found)?);
         }
@@ -180,17 +204,28 @@ impl Needs {
         if offered.len() < wanted { Err(Rejection::NoVolume) } else { Ok(()) }
     }
 
-    /// True while another pod has a claim that only one may use.
-    pub(super) fn is_taken(&self) -> bool {
-        self.uses > 0
+    /// Whether other pods' use of the claims restricts the choice of a node.
+    pub(super) fn is_contended(&self) -> bool {
+        self.uses > 0 || self.single_node.iter().any(|(_, users)| !users.0.is_empty())
+    }
+
+    /// Why other pods' use of the claims rules out this node.
+    pub(super) fn obstacle(&self, slot: usize) -> Option<Rejection> {
+        if self.uses > 0 {
+            return Some(Rejection::ClaimInUse);
+        }
+        let is_elsewhere = |users: &Users| !users.0.is_empty() && !users.0.contains_key(&slot);
+        self.single_node.iter().any(|(_, users)| is_elsewhere(users)).then_some(Rejection::ClaimOnOtherNode)
     }
 
     /// Another pod came to a node (`number` is 1) or left it (-1).
-    pub(super) fn shift(&mut self, own: &Wants, other: &Wants, number: i64) {
-        for name in &self.exclusive {
-            if own.namespace == other.namespace && other.claims.iter().any(|claim| claim.name == *name) {
-                self.uses += number;
-            }
+    pub(super) fn shift(&mut self, own: &Wants, slot: usize, other: &Wants, number: i64) {
+        let is_used = |name: &str| {
+            own.namespace == other.namespace && other.claims.iter().any(|claim| claim.name == name)
+        };
+        self.uses += self.exclusive.iter().filter(|name| is_used(name)).map(|_| number).sum::<i64>();
+        for (_, users) in self.single_node.iter_mut().filter(|(name, _)| is_used(name)) {
+            users.shift(slot, number);
         }
     }
 }

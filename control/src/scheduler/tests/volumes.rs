@@ -160,3 +160,13 @@ fn who_matters_more_gets_a_claim_that_only_one_may_use() {
     assert!(one(&mut picture, using("next", "data")).contains("ReadWriteOncePod access mode"), "it is kept");
     assert_eq!(one(&mut picture, more()), "n2");
 }
+
+#[test]
+fn pods_that_share_a_read_write_once_claim_share_a_node() {
+    for (mode, is_same) in [("ReadWriteOnce", true), ("ReadWriteMany", false)] {
+        let shared = claim("data", json!({"accessModes": [mode]}), json!({}));
+        let mut picture = world(vec![shared, class("example.com/other", "WaitForFirstConsumer")]);
+        let found = decide(&mut picture, vec![using("a", "data"), using("b", "data")]);
+        assert_eq!(found[0] == found[1], is_same, "{mode}: {found:?}");
+    }
+}
