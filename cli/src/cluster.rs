@@ -6,23 +6,27 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use isopod_control::membership::local::LocalNodes;
+use isopod_control::membership::ranges::{PREFIX_MAX, parse};
 use isopod_control::run::{Beginning, Config, Limits, Member};
 use isopod_control::security::ca::LIFE;
 use isopod_node::agent::leave::Leave;
 use isopod_node::docker::Choice;
 use isopod_node::pressure::Thresholds;
 use isopod_node::proxy::Sharing;
-use isopod_node::run::{Config as NodeConfig, Node};
+use isopod_node::run::{Config as NodeConfig, Node, Options};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::banner::Banner;
-use crate::{compile, dev, logging, paths};
+use crate::{compile, dev, logging, paths, ranges};
 
 /// How long containers have to stop, as with `docker stop`.
 const STOP_CONTAINERS: Duration = Duration::from_secs(10);
 /// How long the whole cluster may take to stop before the process ends anyway.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+/// The pod range of a new cluster, which its nodes share evenly.
+const POD_CIDR: &str = "127.42.0.0/16";
 /// In the data folder: how many nodes its cluster has.
 const NODE_COUNT: &str = "nodes/count";
 
@@ -46,7 +50,9 @@ impl Cluster {
         let data_dir = std::path::absolute(args.data_dir.clone().unwrap_or_else(paths::data_dir))?;
         logging::to_file(&data_dir)?;
         let is_noted = check_nodes(&data_dir, args.nodes)?;
-        let member = Member::start(Config {
+        let pods = args.pod_cidr.as_deref().unwrap_or(POD_CIDR);
+        let parts = split(pods, args.nodes)?;
+        let config = Config {
             data_dir: data_dir.clone(),
             beginning: Beginning::Found,
             listen: args.listen,
@@ -56,8 +62,9 @@ impl Cluster {
             service_cidr: args.service_cidr.clone(),
             node_certificate_life: LIFE,
             limits: Limits::default(),
-        })
-        .await?;
+        };
+        ranges::check(&config, Some(parse(pods)?)).await?;
+        let member = Member::start(config).await?;
         let mut cluster = Cluster {
             started,
             api: member.api_address(),
@@ -69,10 +76,11 @@ impl Cluster {
             tasks: JoinSet::new(),
             shutdown: CancellationToken::new(),
         };
-        let configs = node_configs(&args, &data_dir, &member)?;
+        let configs = node_configs(&args, &data_dir, &member, parts)?;
+        let local = member.local_nodes();
         let member_shutdown = cluster.shutdown.clone();
         cluster.tasks.spawn(async move { member.run(member_shutdown).await.context("the member failed") });
-        cluster.start_nodes(configs).await?;
+        cluster.start_nodes(configs, &local, args.pod_cidr.is_some()).await?;
         if !is_noted {
             note_nodes(&data_dir, &cluster.nodes)?;
         }
@@ -80,12 +88,17 @@ impl Cluster {
         Ok(cluster)
     }
 
-    async fn start_nodes(&mut self, configs: Vec<NodeConfig>) -> anyhow::Result<()> {
+    async fn start_nodes(
+        &mut self,
+        configs: Vec<NodeConfig>,
+        member: &LocalNodes,
+        has_flag: bool,
+    ) -> anyhow::Result<()> {
         for config in configs {
             let name = config.name.clone();
             // Cancel-safe: a failed part ends the start, and nothing is polled again.
             let node = tokio::select! {
-                node = Node::start(config) => node.with_context(|| format!("node {name} did not start"))?,
+                node = Box::pin(start_node(config, member, has_flag)) => node.with_context(|| format!("node {name} did not start"))?,
                 Some(ended) = self.tasks.join_next() => return Err(ended?.err().unwrap_or_else(|| anyhow::anyhow!("the cluster ended while it started"))),
             };
             if let Some(ingress) = node.ingress() {
@@ -152,13 +165,35 @@ impl Cluster {
     }
 }
 
-fn node_configs(args: &dev::Args, data_dir: &Path, member: &Member) -> anyhow::Result<Vec<NodeConfig>> {
-    let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let ranges = split(&args.pod_cidr, args.nodes)?;
+/// Starts a node with the pod range that it had, or else the one in `config`. `has_flag` says that the user asked for the latter.
+async fn start_node(mut config: NodeConfig, member: &LocalNodes, has_flag: bool) -> anyhow::Result<Node> {
+    let (name, wanted) = (&config.name, parse(&config.pod_cidr)?);
+    let range = match member.adopt(name).await? {
+        Some(range) => range,
+        None => member.enroll(name, config.address, Some(wanted)).await?,
+    };
+    if has_flag && range != wanted {
+        logging::tell(format_args!(
+            "note: --pod-cidr has no effect: node {name} keeps {range}. Use another --data-dir for another range"
+        ));
+    }
+    config.pod_cidr = range.to_string();
+    let mut options = Options::default();
+    options.service_cidr = Some(member.service_cidr().parse()?);
+    Ok(Node::start_with(config, options).await?)
+}
+
+fn node_configs(
+    args: &dev::Args,
+    data_dir: &Path,
+    member: &Member,
+    ranges: Vec<String>,
+) -> anyhow::Result<Vec<NodeConfig>> {
     let sharing = if args.nodes > 1 { Sharing::WithOtherNodes } else { Sharing::Alone };
     let runtime = compile::runtime(data_dir.join("nodes").join("code"))?;
-    let configs = ranges.into_iter().enumerate().map(|(index, pod_cidr)| {
-        let name = if args.nodes == 1 { "isopod".to_owned() } else { format!("isopod-{}", index + 1) };
+    let configs = ranges.into_iter().zip(1..).map(|(pod_cidr, number)| {
+        let address = IpAddr::V4(Ipv4Addr::new(127, 0, 0, number));
+        let name = if args.nodes == 1 { "isopod".to_owned() } else { format!("isopod-{number}") };
         let (client, server) = member.node_identity(&name, address)?;
         let beside = member.beside(&client);
         Ok(NodeConfig {
@@ -172,7 +207,7 @@ fn node_configs(args: &dev::Args, data_dir: &Path, member: &Member) -> anyhow::R
             server_key_pem: server.key_pem,
             address,
             pod_cidr,
-            ingress: (index == 0).then_some(args.ingress),
+            ingress: (number == 1).then_some(args.ingress),
             sharing,
             runtime: runtime.clone(),
             docker: Choice::of(args.docker.as_deref()),
@@ -214,18 +249,12 @@ fn note_nodes(data_dir: &Path, names: &[String]) -> anyhow::Result<()> {
 
 /// Splits the pod range into one equal part for each node.
 pub(crate) fn split(cidr: &str, nodes: u8) -> anyhow::Result<Vec<String>> {
-    let wrong = || format!("{cidr:?} is not a range of addresses such as 127.42.0.0/16");
-    let (base, length) = cidr.split_once('/').with_context(wrong)?;
-    let (base, length): (Ipv4Addr, u32) =
-        (base.parse().with_context(wrong)?, length.parse().with_context(wrong)?);
-    let length = length + u32::from(nodes).next_power_of_two().trailing_zeros();
-    if !base.is_loopback() || length > 28 {
-        bail!("the pod range {cidr} must lie in 127.0.0.0/8 and give each node at least 16 addresses");
+    let range = parse(cidr).context("the range of pod addresses cannot be used")?;
+    let prefix = range.prefix_len() + u8::try_from(u32::from(nodes).next_power_of_two().trailing_zeros())?;
+    if prefix > PREFIX_MAX {
+        bail!("the pod range {cidr} must give each of {nodes} nodes at least 16 addresses");
     }
-    let step = 1u32 << (32 - length);
-    Ok((0..u32::from(nodes))
-        .map(|i| format!("{}/{length}", Ipv4Addr::from(u32::from(base) + i * step)))
-        .collect())
+    Ok(range.subnets(prefix)?.take(nodes.into()).map(|part| part.to_string()).collect())
 }
 
 #[cfg(test)]
@@ -242,8 +271,8 @@ mod tests {
     }
 
     #[test]
-    fn ranges_outside_loopback_or_too_small_are_refused() {
-        for bad in ["10.0.0.0/8", "127.42.0.0/30", "127.42.0.0", "x/16"] {
+    fn public_and_tiny_ranges_are_refused() {
+        for bad in ["203.0.113.0/24", "127.42.0.0/30", "127.42.0.0", "x/16"] {
             assert!(split(bad, 1).is_err(), "{bad}");
         }
     }

@@ -20,17 +20,17 @@ pub(crate) struct Args {
     /// Address that answers for every Service as http://<service>.<namespace>.localhost
     #[arg(long, env = "ISOPOD_INGRESS", value_name = "A", default_value = "127.0.0.1:8080")]
     pub(crate) ingress: SocketAddr,
-    /// How many nodes to run in this process
+    /// How many nodes to run in this process; node i has the address 127.0.0.i
     #[arg(long, env = "ISOPOD_NODES", value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=16))]
     pub(crate) nodes: u8,
     /// Socket of the Docker daemon that runs other images than WebAssembly, or none [default: /var/run/docker.sock if
     /// it is there]
     #[arg(long, env = "DOCKER_HOST", value_name = "SOCKET")]
     pub(crate) docker: Option<String>,
-    /// Range of pod addresses, inside 127.0.0.0/8
-    #[arg(long, env = "ISOPOD_POD_CIDR", value_name = "R", default_value = "127.42.0.0/16")]
-    pub(crate) pod_cidr: String,
-    /// Range of Service addresses, inside 127.0.0.0/8 [default: that of the folder's cluster, or 127.43.0.0/16]
+    /// Range of pod addresses, loopback or private [default: that of the folder's cluster, or 127.42.0.0/16]
+    #[arg(long, env = "ISOPOD_POD_CIDR", value_name = "R")]
+    pub(crate) pod_cidr: Option<String>,
+    /// Range of Service addresses, loopback or private [default: that of the folder's cluster, or 127.43.0.0/16]
     #[arg(long, env = "ISOPOD_SERVICE_CIDR", value_name = "R")]
     pub(crate) service_cidr: Option<String>,
     #[command(flatten)]

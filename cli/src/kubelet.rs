@@ -9,6 +9,7 @@ use crate::token;
 
 /// What follows from the end of the node.
 #[derive(clap::Args, Clone)]
+#[group(skip)]
 pub(crate) struct Args {
     /// How long pods have to end when the node is stopped, as 30s; others then take their place on other nodes. 0s
     /// ends the node at once, and its next run takes the pods up again

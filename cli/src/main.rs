@@ -24,6 +24,7 @@ mod network;
 mod node;
 mod paths;
 mod push;
+mod ranges;
 mod run;
 mod server;
 mod signals;
@@ -36,7 +37,7 @@ mod why;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 /// The heap grows and shrinks with bursts of pods; mimalloc gives pages back and is quick across threads.
 #[global_allocator]
@@ -57,7 +58,7 @@ enum Verb {
     /// Start a whole cluster in this process
     Dev(dev::Args),
     /// Start a member of the control plane
-    Server(server::Args),
+    Server(Box<server::Args>),
     /// Start a node that runs pods for a cluster of members
     Node(node::Args),
     /// Show, add and remove members of the control plane
@@ -93,11 +94,15 @@ enum Verb {
 
 fn main() -> ExitCode {
     without_huge_pages();
-    let cli = Cli::parse();
+    let matches = Cli::command().get_matches();
+    if let Some(Err(error)) = matches.subcommand_matches("server").map(server::check_node_flags) {
+        return failure::report(&error);
+    }
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let outcome = match cli.verb {
         Verb::Demo(args) => block_on(demo::run(args)),
         Verb::Dev(args) => block_on(dev::run(args)),
-        Verb::Server(args) => block_on(server::run(args)),
+        Verb::Server(args) => block_on(server::run(*args)),
         Verb::Node(args) => block_on(node::run(args)),
         Verb::Member(args) => block_on(member::run(args)),
         Verb::Token(args) => block_on(token::run(args)),

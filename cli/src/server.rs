@@ -1,19 +1,27 @@
-//! `isopod server`: one member of the control plane, without a node.
+//! `isopod server`: one member of the control plane, and with `--with-node` a node in the same process.
+//!
+//! The node starts after the member and stops before it, so that it can report the end of its pods.
+
+mod options;
+mod with_node;
 
 use std::io::Write as _;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use isopod_control::membership::local::LocalNodes;
+use isopod_control::membership::ranges::{Owner, PodRange};
 use isopod_control::membership::token::JoinToken;
-use isopod_control::run::{Began, Beginning, Config, Limits, Member, RunError};
+use isopod_control::run::{Began, Beginning, Config, Limits, Member, Options, RunError};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::with_node::check_node_flags;
+use crate::node::setup::Setup;
 use crate::version::Output;
-use crate::{logging, signals, token};
+use crate::{logging, node, ranges, signals, token};
 
 /// Arguments of `server`.
 #[derive(clap::Args)]
@@ -48,7 +56,7 @@ pub(crate) struct Args {
     /// Name of the member [default: member-<number>]
     #[arg(long, env = "ISOPOD_NAME", value_name = "N")]
     name: Option<String>,
-    /// Range of Service addresses [default: that of the cluster, 127.43.0.0/16 for a new one]
+    /// Range of Service addresses, loopback or private [default: that of the cluster, 127.43.0.0/16 for a new one]
     #[arg(long, env = "ISOPOD_SERVICE_CIDR", value_name = "R")]
     service_cidr: Option<String>,
     /// How long the certificates of nodes last, as 30m, 12h or 365d; a node renews its own after two thirds of it
@@ -63,6 +71,10 @@ pub(crate) struct Args {
     /// Form of the banner
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
+    #[command(flatten)]
+    cluster: options::ClusterFlags,
+    #[command(flatten)]
+    node: with_node::WithNode,
 }
 
 /// Every kind of caller needs at least one.
@@ -102,6 +114,7 @@ const SOUND_FOR: Duration = Duration::from_secs(600);
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let started = Instant::now();
     let beginning = args.beginning()?;
+    let options = args.cluster.options()?;
     logging::to_stderr();
     let mut config = Config {
         beginning: beginning.clone(),
@@ -114,13 +127,93 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         node_certificate_life: args.node_certificate_ttl,
         limits: Limits { reads: args.max_requests_inflight, writes: args.max_mutating_requests_inflight },
     };
-    let member = Member::start(config.clone()).await?;
+    let pods = options.pod_range.map(PodRange::cidr);
+    ranges::check(&config, pods).await?;
+    let setup = args.node.setup(&config.data_dir, config.name.clone())?;
+    let member = Member::start_with(config.clone(), options).await?;
     report(&member, &beginning);
     (config.listen, config.listen_peers) = (member.api_address(), member.peer_address());
-    let banner = Banner::of(&member);
-    let mut signal = pin!(signals::interrupted());
-    let tell = || banner.print(args.output, started.elapsed()).context("cannot write to standard output");
-    let mut outcome = live(member, signal.as_mut(), tell).await;
+    check_addresses(&member.local_nodes(), &config, pods).await?;
+    let [has_state, stopping, stop_member] = [(); 3].map(|()| CancellationToken::new());
+    let banner = Banner::of(&member, args.output, started);
+    let node = setup.map(|setup| (setup, member.local_nodes(), own_api(&config)));
+    // The end of either part, for whatever reason, stops the other.
+    let member = async {
+        let _guard = stopping.drop_guard_ref();
+        supervise(member, (config, options), &has_state, &stop_member).await
+    };
+    let foreground = async {
+        let _guard = stop_member.drop_guard_ref();
+        if let Some(node) = node {
+            return Box::pin(run_node(node, banner, &has_state, &stopping)).await;
+        }
+        if stopping.run_until_cancelled(has_state.cancelled()).await.is_some() {
+            banner.print().context("cannot write to standard output")?;
+        }
+        stopping.cancelled().await;
+        Ok(())
+    };
+    let signal = async {
+        stopping.run_until_cancelled(signals::interrupted()).await;
+        stopping.cancel();
+    };
+    let ((), member, foreground) = tokio::join!(signal, Box::pin(member), foreground);
+    member.and(foreground)
+}
+
+/// Checks the member's addresses and `--pod-cidr` against what the cluster uses.
+async fn check_addresses(
+    nodes: &LocalNodes,
+    config: &Config,
+    pods: Option<ipnet::Ipv4Net>,
+) -> anyhow::Result<()> {
+    let plan = nodes.address_plan();
+    for address in ranges::member_addresses(config).await {
+        // Earlier releases accepted ranges that contain localhost.
+        if address != Ipv4Addr::LOCALHOST {
+            plan.check_address(address)?;
+        }
+    }
+    Ok(pods.map_or(Ok(()), |pods| plan.check_range(&Owner::Pods, pods))?)
+}
+
+/// `host:port` at which the node in this process reaches the API. A new node takes the address that routes there.
+fn own_api(config: &Config) -> String {
+    if !config.listen.ip().is_unspecified() {
+        return config.listen.to_string();
+    }
+    let (host, port) = (config.advertise.as_deref().unwrap_or("127.0.0.1"), config.listen.port());
+    host.parse().map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string())
+}
+
+/// Starts the member's node and runs it until `stopping`.
+async fn run_node(
+    (setup, member, api): (Setup, LocalNodes, String),
+    mut banner: Banner,
+    has_state: &CancellationToken,
+    stopping: &CancellationToken,
+) -> anyhow::Result<()> {
+    let (name, drains) = (setup.name.clone(), setup.drains());
+    let start = async {
+        if setup.is_new() {
+            has_state.cancelled().await;
+        }
+        setup.start_with_member(member, api).await
+    };
+    let Some(node) = stopping.run_until_cancelled(Box::pin(start)).await.transpose()? else { return Ok(()) };
+    (banner.node, banner.ingress) = (Some(name.clone()), node.ingress());
+    banner.print().context("cannot write to standard output")?;
+    node::run_until(node.run(stopping.clone()), &name, drains, stopping.cancelled()).await
+}
+
+/// Runs a member until `stop`, and restarts it if it finds its state damaged.
+async fn supervise(
+    member: Member,
+    (mut config, options): (Config, Options),
+    has_state: &CancellationToken,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
+    let mut outcome = live(member, stop, || has_state.cancel()).await;
     let mut begun_again: Option<Instant> = None;
     while let Err(error) = &outcome {
         let remedy = error.downcast_ref::<RunError>().and_then(RunError::remedy);
@@ -130,46 +223,31 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         tracing::error!(error = &**error as &dyn std::error::Error, ?remedy, "this member begins again");
         begun_again = Some(Instant::now());
         config.beginning = remedy;
-        let member = Member::start(config.clone()).await?;
+        let member = Member::start_with(config.clone(), options).await?;
         let tell = || {
             tracing::info!("this member has its state again");
-            Ok(())
+            has_state.cancel();
         };
-        outcome = live(member, signal.as_mut(), tell).await;
+        outcome = live(member, stop, tell).await;
     }
     outcome
 }
 
-/// Runs a member until a signal or its end. `tell` is called when it can be used.
-async fn live(
-    member: Member,
-    mut signal: Pin<&mut impl Future<Output = ()>>,
-    tell: impl FnOnce() -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let has_state = member.has_state();
-    let shutdown = CancellationToken::new();
-    let stop = shutdown.clone();
-    let until_signal = async move {
-        // Cancel-safe: the signal is waited for again below.
-        tokio::select! {
-            () = has_state => tell()?,
-            () = signal.as_mut() => {
-                stop.cancel();
-                return Ok(());
-            }
-        }
-        signal.await;
-        stop.cancel();
-        anyhow::Ok(())
+/// Runs a member until `stop` or its end. `tell` is called when it can be used.
+async fn live(member: Member, stop: &CancellationToken, tell: impl FnOnce()) -> anyhow::Result<()> {
+    let (has_state, nodes, stop) = (member.has_state(), member.local_nodes(), stop.child_token());
+    let prepare = stop.run_until_cancelled(async {
+        has_state.await;
+        tell();
+        nodes.store_pod_range().await.inspect_err(|_| stop.cancel())
+    });
+    let running = async {
+        let _guard = stop.drop_guard_ref();
+        member.run(stop.clone()).await
     };
-    let running = member.run(shutdown);
-    let mut running = pin!(running);
-    // Cancel-safe: the member is pinned outside and awaited to its end.
-    tokio::select! {
-        outcome = running.as_mut() => return outcome.map_err(Into::into),
-        stopped = until_signal => stopped?,
-    }
-    running.await.map_err(Into::into)
+    let (ran, prepared) = tokio::join!(running, prepare);
+    ran?;
+    prepared.unwrap_or(Ok(())).context("cannot set the cluster's pod range")
 }
 
 /// Says what was done with the folder where that is not what was asked for, and what the person should know.
@@ -198,10 +276,14 @@ struct Banner {
     api: String,
     peers: Option<String>,
     kubeconfig: PathBuf,
+    node: Option<String>,
+    ingress: Option<SocketAddr>,
+    output: Output,
+    started: Instant,
 }
 
 impl Banner {
-    fn of(member: &Member) -> Banner {
+    fn of(member: &Member, output: Output, started: Instant) -> Banner {
         Banner {
             name: member.name().to_owned(),
             number: member.id().0,
@@ -213,17 +295,27 @@ impl Banner {
             api: format!("https://{}", member.api_address()),
             peers: member.peer_address().map(|address| address.to_string()),
             kubeconfig: member.kubeconfig().to_owned(),
+            node: None,
+            ingress: None,
+            output,
+            started,
         }
     }
 
-    fn print(self, output: Output, elapsed: Duration) -> anyhow::Result<()> {
-        let Banner { name, number, did, api, peers, kubeconfig } = self;
-        let ms = elapsed.as_millis();
+    fn print(self) -> anyhow::Result<()> {
+        let Banner { name, number, did, api, peers, kubeconfig, node, ingress, output, started } = self;
+        let ms = started.elapsed().as_millis();
         let mut out = std::io::stdout().lock();
         match output {
             Output::Text => {
                 writeln!(out, "member {name} {did} in {ms} ms\n  API      {api}")?;
                 writeln!(out, "  members  {}", peers.unwrap_or_default())?;
+                if let Some(node) = node {
+                    writeln!(out, "  node     {node}")?;
+                }
+                if let Some(ingress) = ingress {
+                    writeln!(out, "  services http://<service>.<namespace>.localhost:{}", ingress.port())?;
+                }
                 writeln!(
                     out,
                     "try next:\n  export KUBECONFIG={}\n  isopod member list",
@@ -233,7 +325,8 @@ impl Banner {
             Output::Json => {
                 let facts = json!({
                     "readyMs": ms, "api": api, "peers": peers, "kubeconfig": kubeconfig, "member": number,
-                    "name": name, "pid": std::process::id(),
+                    "name": name, "pid": std::process::id(), "node": node,
+                    "ingress": ingress.map(|ingress| format!("http://{ingress}")),
                 });
                 writeln!(out, "{facts}")?;
             }

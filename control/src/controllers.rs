@@ -51,6 +51,7 @@ use crate::leader::Config;
 pub(crate) use self::cluster_roles::rules as aggregated_rules;
 pub(crate) use self::cron_job::zone::is_unknown_zone;
 pub use self::node_lifecycle::Config as NodeConfig;
+pub use self::node_lifecycle::rate::EvictionRates;
 
 /// Starts every controller; they end with the feed. **A new controller is one line here.**
 pub(crate) fn spawn_all(tasks: &mut JoinSet<&'static str>, shell: &Shell, feed: &mut Feed, config: &Config) {
@@ -77,7 +78,7 @@ pub(crate) fn spawn_all(tasks: &mut JoinSet<&'static str>, shell: &Shell, feed: 
     starter.start(namespace_defaults::NamespaceDefaults::new(root_ca_pem));
     starter.start(token_secrets::TokenSecrets::new(config.tokens.clone(), root_ca_pem));
     starter.start(garbage::shell::GarbageCollector::default());
-    starter.start(node_lifecycle::shell::NodeLifecycle::new(config.nodes));
+    starter.start(node_lifecycle::shell::NodeLifecycle::new(config.nodes, config.eviction));
     starter.start(taint_eviction::TaintEviction::default());
     starter.start(pod_collector::PodCollector::default());
     starter.start(cluster_roles::ClusterRoles);

@@ -32,6 +32,8 @@ pub struct Config {
     pub member: MemberId,
     /// When a silent node is given up.
     pub nodes: controllers::NodeConfig,
+    /// How fast such nodes lose their pods.
+    pub(crate) eviction: controllers::EvictionRates,
     /// The objects that every cluster has.
     pub bootstrap: bootstrap::Config,
     /// Signs what Secrets of ServiceAccounts hold.

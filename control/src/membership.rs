@@ -6,15 +6,18 @@
 //! and takes out who shall leave. So a join or a removal that was interrupted goes on, whoever leads then.
 
 pub(crate) mod admit;
+pub(crate) mod allocations;
 pub(crate) mod cleaner;
 mod entry;
 pub mod folder;
 pub(crate) mod follow;
 pub mod join;
 pub(crate) mod keeper;
+pub mod local;
 mod nodes;
 pub(crate) mod presence;
 pub mod protocol;
+pub mod ranges;
 pub mod record;
 mod report;
 pub(crate) mod serve;
@@ -45,6 +48,9 @@ pub(crate) struct Membership {
     pub(crate) peers: Peers,
     pub(crate) authority: Arc<CertificateAuthority>,
     pub(crate) service_cidr: String,
+    /// The pod range that this member was started with.
+    pub(crate) pod_range: Option<ranges::PodRange>,
+    pub(crate) pod_range_stored: tokio::sync::OnceCell<()>,
     /// How long the certificates of nodes last.
     pub(crate) node_certificate_life: Duration,
     /// Where nodes are connected.

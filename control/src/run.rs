@@ -20,10 +20,13 @@ use tokio_util::sync::CancellationToken;
 pub use self::begin::{Began, Beginning};
 use crate::admission::{InvalidRange, ServiceRange};
 use crate::bootstrap;
+use crate::controllers::{EvictionRates, NodeConfig};
 pub use crate::fairness::Limits;
 use crate::leader::Singletons;
 use crate::membership::follow::Follower;
+use crate::membership::local::LocalNodes;
 use crate::membership::presence::Mourner;
+use crate::membership::ranges::PodRange;
 use crate::membership::record::Roll;
 use crate::membership::{folder, join};
 use crate::objects::Objects;
@@ -33,7 +36,7 @@ use crate::security::ca::{self, CertificateAuthority, IssuedCertificate};
 use crate::security::{Identity, tls};
 pub use crate::serve::Beside;
 use crate::serve::{self, Front};
-pub use isopod_raft_store::{Saved, inspect};
+pub use isopod_raft_store::{Saved, Timing, inspect};
 
 /// Name of the administrator's kubeconfig in the data folder.
 pub const KUBECONFIG_FILE: &str = "admin.kubeconfig";
@@ -59,6 +62,20 @@ pub struct Config {
     pub node_certificate_life: Duration,
     /// How many requests are worked on at once.
     pub limits: Limits,
+}
+
+/// Settings of a member that have defaults.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// Replaces the cluster's pod range; see [`LocalNodes::store_pod_range`].
+    pub pod_range: Option<PodRange>,
+    /// Raft's heartbeat interval and election timeout.
+    pub timing: Timing,
+    /// When a silent node is marked unreachable.
+    pub nodes: NodeConfig,
+    /// How fast unreachable nodes lose their pods.
+    pub eviction: EvictionRates,
 }
 
 /// Why a member did not start.
@@ -371,6 +388,11 @@ impl Member {
     /// The cluster's authority, PEM.
     pub fn authority_pem(&self) -> &str {
         self.authority.certificate_pem()
+    }
+
+    /// Enrols nodes that run in this process.
+    pub fn local_nodes(&self) -> LocalNodes {
+        LocalNodes(Arc::clone(&self.front.membership))
     }
 
     /// Its API for a node in this process, which is who its certificate says.

@@ -61,7 +61,7 @@ fn a_node_that_may_not_join_is_told_why() {
     let error = refused(&["--server", &api, "--token", &for_nodes, "--name", "N!"]);
     assert!(error.contains("cannot be the name of a node"), "{error}");
     let error = refused(&["--server", &api, "--token", &for_nodes, "--name", "n", "--address", "192.0.2.1"]);
-    assert!(error.contains("on one machine"), "{error}");
+    assert!(error.contains("is not an address of this machine"), "{error}");
     let error = refused(&["--server", "127.0.0.1:1", "--token", &for_nodes, "--name", "n"]);
     assert!(error.contains("cannot connect to 127.0.0.1:1"), "{error}");
     // A token of another cluster: its hash does not fit, and the secret is not even sent.

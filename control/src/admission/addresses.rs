@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use bytes::Bytes;
+use ipnet::Ipv4Net;
 use isopod_raft_store::{Compare, Op, Snapshot, Txn};
 use isopod_spec::field_error::{FieldErrors, Path, Shown};
 use k8s_openapi::api::core::v1::Service;
@@ -38,10 +39,7 @@ const PORT_KEYS: &str = "/registry/ranges/servicenodeports/";
 
 /// The addresses that Services get, such as `10.43.0.0/16`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ServiceRange {
-    base: u32,
-    prefix: u8,
-}
+pub struct ServiceRange(Ipv4Net);
 
 /// A text that is no usable range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -52,23 +50,23 @@ impl FromStr for ServiceRange {
     type Err = InvalidRange;
 
     fn from_str(text: &str) -> Result<ServiceRange, InvalidRange> {
-        let invalid = || InvalidRange(text.to_owned());
-        let (address, prefix) = text.split_once('/').ok_or_else(invalid)?;
-        let address: Ipv4Addr = address.parse().map_err(|_| invalid())?;
-        let prefix: u8 =
-            prefix.parse().ok().filter(|prefix| (8..=28).contains(prefix)).ok_or_else(invalid)?;
-        let mask = u32::MAX << (32 - u32::from(prefix));
-        Ok(ServiceRange { base: address.to_bits() & mask, prefix })
+        let range = text.parse::<Ipv4Net>().ok().filter(|range| (8..=28).contains(&range.prefix_len()));
+        range.map(|range| ServiceRange(range.trunc())).ok_or_else(|| InvalidRange(text.to_owned()))
     }
 }
 
 impl std::fmt::Display for ServiceRange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", Ipv4Addr::from_bits(self.base), self.prefix)
+        write!(f, "{}", self.0)
     }
 }
 
 impl ServiceRange {
+    /// The whole range.
+    pub fn cidr(self) -> Ipv4Net {
+        self.0
+    }
+
     /// The range that the cluster has [noted](Self::note), if it has.
     pub(crate) fn stored(state: &Snapshot) -> Option<ServiceRange> {
         std::str::from_utf8(&state.get(RANGE_KEY.as_bytes())?.value).ok()?.parse().ok()
@@ -82,12 +80,12 @@ impl ServiceRange {
 
     /// How many addresses can be given: all but the network's and the broadcast address.
     fn size(self) -> u32 {
-        (1 << (32 - u32::from(self.prefix))) - 2
+        self.0.hostmask().to_bits() - 1
     }
 
     /// The address at `offset`, which counts from 0.
     fn nth(self, offset: u32) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.base + 1 + offset)
+        Ipv4Addr::from_bits(self.0.network().to_bits() + 1 + offset)
     }
 
     /// The first address: the one of the API itself, `default/kubernetes`.
@@ -97,8 +95,7 @@ impl ServiceRange {
 
     /// Whether a Service may have this address.
     pub fn contains(self, address: Ipv4Addr) -> bool {
-        let offset = address.to_bits().wrapping_sub(self.base + 1);
-        offset < self.size()
+        self.0.network() < address && address < self.0.broadcast()
     }
 }
 

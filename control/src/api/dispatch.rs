@@ -50,7 +50,7 @@ pub(crate) async fn dispatch(api: &Api, route: &Route, call: &mut Call) -> Resul
 async fn about(api: &Api, route: &Route, call: &Call) -> Result<Reply, Status> {
     match route {
         Route::Metrics => Ok(api.metrics.answer(call.header(&http::header::ACCEPT).unwrap_or_default())),
-        Route::OpenIdConfiguration => Ok(openid::configuration(&api.address)),
+        Route::OpenIdConfiguration => Ok(openid::configuration()),
         Route::OpenIdKeys => Ok(openid::keys(api.access.tokens().key())),
         Route::Unknown | Route::Resource(_) => Err(Status::no_such_resource()),
         _ => described(api, route, call).await,

@@ -7,11 +7,11 @@ use super::reply::{Content, Reply};
 use crate::security::SigningKey;
 use crate::security::tokens::ISSUER;
 
-/// Answers `/.well-known/openid-configuration`; `address` is where clients reach the API.
-pub(crate) fn configuration(address: &str) -> Reply {
+/// Answers `/.well-known/openid-configuration`. The keys are at the issuer's own name, which every pod reaches.
+pub(crate) fn configuration() -> Reply {
     let body = json!({
         "issuer": ISSUER,
-        "jwks_uri": format!("https://{address}/openid/v1/jwks"),
+        "jwks_uri": format!("{ISSUER}/openid/v1/jwks"),
         "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"],
         "id_token_signing_alg_values_supported": ["ES256"],

@@ -11,6 +11,7 @@ use k8s_openapi::api::rbac::v1::{
     AggregationRule, ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef, Subject,
 };
 
+use crate::membership::allocations;
 use crate::security::rbac::escalation::full_authority;
 use crate::security::{Access, Attributes, Identity, ResourceAttributes};
 
@@ -79,8 +80,22 @@ impl Caller<'_> {
                 let why = format!("node {node:?} is not allowed to modify {what} {name:?}");
                 Err(Status::forbidden(kind, name, &why))
             }
-            false => Ok(()),
+            false => self.check_addresses(node, kind, object, None),
         }
+    }
+
+    /// Other nodes route by a Node's pod range and address, so a node may not claim those of others.
+    fn check_addresses(
+        &self,
+        node: &str,
+        kind: &Kind,
+        object: &dyn Object,
+        stored: Option<&dyn Object>,
+    ) -> Result<(), Status> {
+        let Some(new) = object.get::<Node>() else { return Ok(()) };
+        let old = stored.and_then(|stored| stored.get::<Node>());
+        allocations::check_node(&self.access.state(), node, old, new)
+            .map_err(|why| Status::forbidden(kind, node, &why))
     }
 
     /// May the caller change or delete this object, as it is stored?
@@ -113,6 +128,7 @@ impl Caller<'_> {
         }
         if let Some(node) = self.identity.node() {
             keeps_marks(node, kind, object, Some(stored))?;
+            self.check_addresses(node, kind, object, Some(stored))?;
         }
         self.may_grant(kind, stored.namespace(), object, Some(stored))
     }

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use isopod_raft_store::Store;
 use isopod_spec::core::pod::host_ports::{self, HostPort};
 use isopod_spec::core::service::balancer::{self, Balancer};
+use isopod_spec::node::LINK_PORT_ANNOTATION;
 use isopod_spec::status::Status;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Pod, Service, ServicePort};
@@ -58,7 +59,11 @@ struct Plan<'a> {
 }
 
 fn plan<'a>(services: &[&'a Service], nodes: &[&Node], pods: &[&Pod], members: &[Record]) -> Plan<'a> {
-    let addresses: BTreeSet<IpAddr> = nodes.iter().filter_map(|node| address(node)).collect();
+    let mut addresses: BTreeSet<IpAddr> = nodes.iter().filter_map(|node| address(node)).collect();
+    // A client on another machine would connect to itself.
+    if !addresses.iter().all(IpAddr::is_loopback) {
+        addresses.retain(|address| !address.is_loopback());
+    }
     let entry = |ip: &IpAddr| LoadBalancerIngress {
         ip: Some(ip.to_string()),
         ip_mode: Some("Proxy".to_owned()),
@@ -69,6 +74,11 @@ fn plan<'a>(services: &[&'a Service], nodes: &[&Node], pods: &[&Pod], members: &
     for member in members {
         let holder = Holder("member", ObjectKey::new("", &member.name));
         holders.extend(member_ports(member).map(|port| ((port, "TCP".to_owned()), holder.clone())));
+    }
+    for node in nodes {
+        let port = facts::annotation(&node.metadata, LINK_PORT_ANNOTATION).and_then(|port| port.parse().ok());
+        let holder = Holder("link of node", ObjectKey::of(&node.metadata));
+        holders.extend(port.map(|port| ((port, "TCP".to_owned()), holder)));
     }
     for &pod in pods {
         let holder = Holder("pod", ObjectKey::of(&pod.metadata));
@@ -161,7 +171,7 @@ fn protocol(port: &ServicePort) -> &str {
     port.protocol.as_deref().unwrap_or("TCP")
 }
 
-/// The address of a node that is ready: all that a plan sees of a node.
+/// The address of a node that is ready.
 fn address(node: &Node) -> Option<IpAddr> {
     let all = node.status.as_ref()?.addresses.as_ref()?;
     let own = all.iter().find(|address| address.type_ == "InternalIP")?;

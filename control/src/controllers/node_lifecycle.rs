@@ -8,6 +8,7 @@
 //! Pods have to leave a silent node only while there is another one that lives: when nobody is heard, the fault is more
 //! likely with who listens.
 
+pub(super) mod rate;
 pub(crate) mod shell;
 #[cfg(test)]
 mod tests;
@@ -85,7 +86,7 @@ pub(crate) enum Hearing {
 pub(crate) enum Refuge {
     /// Another node is ready, and was heard lately.
     Somewhere,
-    /// All are silent.
+    /// All are silent, or the rate limit holds this node back.
     Nowhere,
 }
 
@@ -175,6 +176,12 @@ fn taints(node: &Node, status: &NodeStatus, hearing: Hearing, now: Timestamp) ->
         }
     }
     taints
+}
+
+/// Whether the eviction of a silent node's pods has started.
+fn is_evicting(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    taints.any(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")
 }
 
 /// True for a taint that only conditions give and take.

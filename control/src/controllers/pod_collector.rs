@@ -1,5 +1,8 @@
 //! Pods that nobody else removes: those bound to a node that is gone, those that wait for a node although they are being
 //! deleted, and the oldest of too many that have ended.
+//!
+//! A silent node may still run its pods, so they keep their names and volumes until an operator vouches that it is off, by
+//! deleting the Node or by the taint [`OUT_OF_SERVICE`].
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -7,9 +10,10 @@ use std::time::Duration;
 
 use isopod_spec::status::Status;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::time::Instant;
 
+use super::node_lifecycle::shell::has_ready;
 use super::runner::{Controller, Planned, Shell};
 use super::{facts, outcome};
 use crate::cache::{Change, Delta, ObjectKey, View};
@@ -19,6 +23,19 @@ use crate::objects::DeleteOptions;
 const MISSING: Duration = Duration::from_secs(40);
 /// So many ended pods are kept, as by Kubernetes' `--terminated-pod-gc-threshold`.
 const ENDED_MAX: usize = 12_500;
+const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+
+/// As in Kubernetes, the taint does not count on a Ready node, which ends its pods itself.
+fn is_out_of_service(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    taints.any(|taint| taint.key == OUT_OF_SERVICE) && !has_ready(node, "True")
+}
+
+/// Whether the pod's deletion waits for a node that is out of service.
+fn is_stranded(pod: &Pod, view: &View) -> bool {
+    let node = || view.nodes.get(&ObjectKey::new("", facts::node_name(pod)?));
+    facts::is_terminating(&pod.metadata) && node().is_some_and(|node| is_out_of_service(node))
+}
 
 /// What becomes of a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,21 +105,28 @@ impl Controller for PodCollector {
                 let Some(pod) = &delta.new else { return };
                 let node = facts::node_name(pod);
                 let is_homeless = node.is_some_and(|node| !view.nodes.contains(&ObjectKey::new("", node)));
-                if is_homeless || node.is_none() && facts::is_terminating(&pod.metadata) {
+                if is_homeless
+                    || is_stranded(pod, view)
+                    || node.is_none() && facts::is_terminating(&pod.metadata)
+                {
                     wake(delta.key.clone());
                 }
             }
-            Change::Node(delta) if delta.new.is_none() => {
-                view.pods.in_place(delta.key.name()).for_each(|pod| wake(ObjectKey::of(&pod.metadata)));
+            Change::Node(delta) => {
+                if delta.new.is_some() {
+                    self.missing.remove(delta.key.name());
+                }
+                if delta.new.as_deref().is_none_or(is_out_of_service) {
+                    view.pods.in_place(delta.key.name()).for_each(|pod| wake(ObjectKey::of(&pod.metadata)));
+                }
             }
-            Change::Node(delta) => drop(self.missing.remove(delta.key.name())),
             _ => {}
         }
     }
 
     fn plan(&mut self, key: &ObjectKey, view: &View, _now: Timestamp) -> Planned<Arc<Pod>> {
         let Some(pod) = view.pods.get(key) else { return Planned::nothing() };
-        if self.surplus.contains(key) {
+        if self.surplus.contains(key) || is_stranded(pod, view) {
             return Planned { plan: Some(pod.clone()), again_after: None };
         }
         let gone = facts::node_name(pod).filter(|node| !view.nodes.contains(&ObjectKey::new("", node)));
@@ -118,7 +142,10 @@ impl Controller for PodCollector {
     async fn apply(shell: Shell, pod: Arc<Pod>) -> Result<(), Status> {
         let meta = &pod.metadata;
         if facts::node_name(&pod).is_some() && !facts::is_finished(&pod) {
-            shell.objects.mark_disrupted(&pod, "DeletionByPodGC", "PodGC: node no longer exists").await?;
+            shell
+                .objects
+                .mark_disrupted(&pod, "DeletionByPodGC", "PodGC: node no longer exists or is out of service")
+                .await?;
         }
         // No node will confirm that the pod has ended.
         let options = DeleteOptions {

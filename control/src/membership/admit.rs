@@ -38,6 +38,12 @@ impl Membership {
         entry.check_token(&state)?;
         entry.check_clock(request.time)?;
         check_range(request.service_cidr.as_deref(), &self.service_cidr).map_err(Status::bad_request)?;
+        let plan = self.address_plan(&state, "");
+        for address in [&request.api_address, &request.peer_address] {
+            // `reach` reports a host name that does not resolve.
+            let mut resolved = tokio::net::lookup_host(address).await.into_iter().flatten();
+            resolved.try_for_each(|address| plan.check_address(address.ip()))?;
+        }
         reach(&request.peer_address).await.map_err(Status::bad_request)?;
         self.take_out_the_lost(&request.peer_address).await?;
         for _ in 0..TRIES_MAX {

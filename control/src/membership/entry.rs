@@ -70,11 +70,14 @@ fn clock(theirs: i64, ours: i64) -> Result<(), String> {
 /// Whether `name` may be that of a `what`, member or node: one of a host.
 pub(super) fn check_name(name: &str, what: &str) -> Result<(), String> {
     let sound = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.');
-    if !name.is_empty() && name.len() <= NAME_BYTES_MAX && name.bytes().all(sound) {
+    // A node's name goes into a DNS name in its certificate.
+    let is_label = |label: &str| !label.is_empty() && !label.starts_with('-') && !label.ends_with('-');
+    let is_dns = what != "node" || name.split('.').all(is_label);
+    if !name.is_empty() && name.len() <= NAME_BYTES_MAX && name.bytes().all(sound) && is_dns {
         return Ok(());
     }
     Err(format!(
-        "{name:?} cannot be the name of a {what}: it must have lower-case letters, digits, - and . only; choose another with --name"
+        "{name:?} cannot be the name of a {what}: it must be a host name of lower-case letters, digits, - and . only; choose another with --name"
     ))
 }
 
@@ -101,9 +104,16 @@ mod tests {
     #[test]
     fn names_are_those_of_hosts() {
         let long = "a".repeat(NAME_BYTES_MAX + 1);
-        for (name, sound) in
-            [("b-1.example", true), ("12", true), ("", false), ("A", false), ("a b", false), (&*long, false)]
-        {
+        for (name, sound) in [
+            ("b-1.example", true),
+            ("12", true),
+            ("", false),
+            ("A", false),
+            ("a b", false),
+            ("a..b", false),
+            ("a-", false),
+            (&*long, false),
+        ] {
             assert_eq!(check_name(name, "node").is_ok(), sound, "{name:?}");
         }
     }

@@ -12,6 +12,7 @@ use crate::membership::SERVICE_ACCOUNT_KEY;
 use crate::membership::folder::Folder;
 use crate::membership::join;
 use crate::membership::protocol::{self, JoinAnswer, JoinRequest};
+use crate::membership::ranges::DEFAULT_SERVICE_CIDR;
 use crate::membership::token::{AuthorityHash, JoinToken};
 use crate::security::{CertificateAuthority, ca};
 
@@ -48,9 +49,6 @@ pub enum Began {
         warning: Option<String>,
     },
 }
-
-/// Service addresses of a cluster that is founded without saying which: as `isopod dev`, whose nodes are on one machine too.
-const SERVICE_CIDR: &str = "127.43.0.0/16";
 
 /// A member that is decided.
 pub(super) struct Identity {
@@ -102,13 +100,13 @@ fn go_on(config: &Config, mut folder: Folder) -> Result<Identity, StartError> {
         folder.founding = Founding::Reseed;
     }
     let told = config.service_cidr.as_ref().or(folder.service_cidr.as_ref());
-    let service_cidr = told.map_or(SERVICE_CIDR, String::as_str).to_owned();
+    let service_cidr = told.map_or(DEFAULT_SERVICE_CIDR, String::as_str).to_owned();
     let authority = CertificateAuthority::load_or_create(&config.data_dir)?;
     Ok(Identity { folder, service_cidr, authority, began: Began::Continued })
 }
 
 fn found(config: &Config) -> Result<Identity, StartError> {
-    let service_cidr = config.service_cidr.clone().unwrap_or_else(|| SERVICE_CIDR.to_owned());
+    let service_cidr = config.service_cidr.clone().unwrap_or_else(|| DEFAULT_SERVICE_CIDR.to_owned());
     let folder = Folder::founder(config.name.clone(), service_cidr.clone());
     let authority = CertificateAuthority::load_or_create(&config.data_dir)?;
     folder.write(&config.data_dir)?;

@@ -5,18 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use isopod_raft_store::{Driver, Founding, OpenError, Store};
+use isopod_raft_store::{Driver, Founding, OpenError, Store, Timing};
 use k8s_openapi::api::core::v1::Service;
 use prometheus_client::registry::Registry as Metrics;
 use tokio_util::sync::CancellationToken;
 
 use super::begin::{self, Beginning, Identity};
 use super::listen::{self, Listening};
-use super::{Config, KUBECONFIG_FILE, Member, StartError};
+use super::{Config, KUBECONFIG_FILE, Member, Options, StartError};
 use crate::admission::{Policy, ServiceRange};
 use crate::api::{self, Api};
 use crate::bootstrap;
-use crate::controllers::NodeConfig;
 use crate::controllers::runner::meters::WorkQueues;
 use crate::leader::{self, Singletons};
 use crate::membership::folder::Folder;
@@ -39,10 +38,15 @@ impl Member {
     /// kubeconfig. Nothing is served before [`Member::run`]. The addresses are bound first, so that a taken port changes
     /// nothing on disk.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Member, StartError>> {
-        Box::pin(Self::open(config))
+        Self::start_with(config, Options::default())
     }
 
-    async fn open(config: Config) -> Result<Member, StartError> {
+    /// As [`Member::start`], with other than the default options.
+    pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Member, StartError>> {
+        Box::pin(Self::open(config, options))
+    }
+
+    async fn open(config: Config, options: Options) -> Result<Member, StartError> {
         let asked = config.service_cidr.as_deref().map(str::parse::<ServiceRange>).transpose()?;
         let host = config.advertise.as_deref();
         let api = Listening::api(config.listen, host).await?;
@@ -57,7 +61,7 @@ impl Member {
         let (issuer, member) = (Arc::clone(&authority), folder.member.0);
         let peer_tls = tls::peers(&authority, Own::new(ca::LIFE, move || issuer.issue_peer(member))?)?;
         let peers = Peers::new(folder.member, peer_tls, advertised.clone().unwrap_or_default());
-        let (store, driver) = open_store(&config, &mut folder, peers.clone()).await?;
+        let (store, driver) = open_store(&config, options.timing, &mut folder, peers.clone()).await?;
         if listening.is_none() && store.members().borrow().voters != [folder.member] {
             return Err(StartError::NotAlone { dir: config.data_dir });
         }
@@ -83,7 +87,8 @@ impl Member {
         let draining = CancellationToken::new();
         let (presence, mourner) = presence::new(objects.clone(), draining.clone());
         let queues = WorkQueues::default();
-        let parts = Parts { config: &config, store, authority, peers, service_range, service_cidr, queues };
+        let parts =
+            Parts { config: &config, options, store, authority, peers, service_range, service_cidr, queues };
         Ok(Member {
             own: folder.member,
             name: folder.name,
@@ -112,6 +117,7 @@ impl Member {
 /// What most of a member is made of.
 struct Parts<'a> {
     config: &'a Config,
+    options: Options,
     store: Store,
     authority: Arc<CertificateAuthority>,
     peers: Peers,
@@ -140,7 +146,8 @@ impl Parts<'_> {
         let tokens = Arc::new(Tokens::new(SigningKey::load_or_create(&self.config.data_dir)?));
         let config = leader::Config {
             member: self.store.id(),
-            nodes: NodeConfig::default(),
+            nodes: self.options.nodes,
+            eviction: self.options.eviction,
             bootstrap,
             tokens,
             queues: self.queues.clone(),
@@ -186,6 +193,8 @@ impl Parts<'_> {
             peers: self.peers.clone(),
             authority: Arc::clone(&self.authority),
             service_cidr: self.service_cidr.clone(),
+            pod_range: self.options.pod_range,
+            pod_range_stored: tokio::sync::OnceCell::new(),
             node_certificate_life: self.config.node_certificate_life,
             presence,
             leader: LeaderClient::new(tls),
@@ -242,6 +251,7 @@ fn service_range(
 /// member the only one, when that is asked for and it is not.
 async fn open_store(
     config: &Config,
+    timing: Timing,
     folder: &mut Folder,
     peers: Peers,
 ) -> Result<(Store, Driver), StartError> {
@@ -252,7 +262,7 @@ async fn open_store(
         terms: objects::stored::terms,
         ..isopod_raft_store::Config::new(config.data_dir.join("store"))
     };
-    let opened = match Store::open_with(options.clone(), Arc::new(peers.clone())).await {
+    let opened = match Store::open_timed(options.clone(), timing, Arc::new(peers.clone())).await {
         Err(error @ OpenError::Damaged { .. })
             if !folder.introduced.is_empty() && config.beginning != Beginning::ForceNewCluster =>
         {
@@ -261,7 +271,7 @@ async fn open_store(
                 "everything is fetched again from the other members; what is damaged stays in the folder as *.aside"
             );
             let options = isopod_raft_store::Config { founding: Founding::Reseed, ..options.clone() };
-            Store::open_with(options, Arc::new(peers.clone())).await?
+            Store::open_timed(options, timing, Arc::new(peers.clone())).await?
         }
         opened => opened?,
     };
@@ -278,7 +288,7 @@ async fn open_store(
     folder.founding = Founding::Alone;
     folder.introduced.clear();
     folder.write(&config.data_dir)?;
-    Ok(Store::open_with(options, Arc::new(peers)).await?)
+    Ok(Store::open_timed(options, timing, Arc::new(peers)).await?)
 }
 
 fn write_kubeconfig(

@@ -63,6 +63,11 @@ impl Access {
         shutdown.run_until_cancelled(self.shared.follow()).await;
     }
 
+    /// This member's current state.
+    pub(crate) fn state(&self) -> isopod_raft_store::Snapshot {
+        self.shared.store.snapshot()
+    }
+
     /// Makes tokens, and knows those that it made.
     pub(crate) fn tokens(&self) -> &Tokens {
         &self.shared.tokens

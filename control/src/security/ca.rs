@@ -230,7 +230,10 @@ impl CertificateAuthority {
     ) -> Result<(IssuedCertificate, IssuedCertificate), Error> {
         let subject = Subject::node(name);
         let client = self.issue_client_for(&subject, life)?;
-        Ok((client, self.issue_server_for(&subject.user, &[address], &[], life)?))
+        Ok((
+            client,
+            self.issue_server_for(&subject.user, &[address], &[&isopod_spec::node::server_name(name)], life)?,
+        ))
     }
 
     fn issue_client_for(&self, subject: &Subject, life: Duration) -> Result<IssuedCertificate, Error> {

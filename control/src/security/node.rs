@@ -63,6 +63,8 @@ fn is_own(pods: &Pods, node: &str, on: &ResourceAttributes<'_>) -> bool {
     match (on.resource, on.subresource) {
         // A create names its object in the body.
         ("nodes", "") if on.verb == "create" => true,
+        // Every node routes to every other one.
+        ("nodes", "") if lists || on.verb == "get" => true,
         ("nodes", _) => on.name == node,
         ("leases", _) => on.namespace == "kube-node-lease" && (on.verb == "create" || on.name == node),
         ("pods", "") if lists => on.of_node == node,

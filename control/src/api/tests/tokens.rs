@@ -155,7 +155,7 @@ async fn only_the_token_that_pods_ask_for_outlives_its_hour() {
 async fn others_learn_how_to_check_tokens() {
     let member = Member::start().await;
     let configuration = member.get("/.well-known/openid-configuration").await.json();
-    assert_eq!(configuration["jwks_uri"], "https://127.0.0.1:6443/openid/v1/jwks");
+    assert_eq!(configuration["jwks_uri"], "https://kubernetes.default.svc.cluster.local/openid/v1/jwks");
     let keys = member.get("/openid/v1/jwks").await;
     assert_eq!(keys.header("content-type"), "application/jwk-set+json");
     assert_eq!(keys.json()["keys"][0]["alg"], "ES256");

@@ -120,3 +120,13 @@ fn ports_of_members_and_of_the_machine_s_own_programs_go_to_no_service() {
         assert!(said.is_none_or(|said| pending[0].1.contains(said)), "{pending:?}");
     }
 }
+
+#[test]
+fn real_addresses_replace_loopback_and_the_link_keeps_its_port() {
+    let mut nodes = [node("127.0.0.1", "True"), node("192.0.2.2", "True")];
+    nodes[1].metadata.annotations = Some([(LINK_PORT_ANNOTATION.to_owned(), "15008".to_owned())].into());
+    let mut services = [service("a", 0, &json!({})), service("b", 0, &json!({"ports": [{"port": 15008}]}))];
+    let (written, said) = settle(&mut services, &nodes);
+    assert_eq!(written, ["a=192.0.2.2"]);
+    assert!(said.contains("the link of node"), "{said}");
+}

@@ -9,7 +9,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeStatus, ObjectReference, Pod};
 use tokio::time::Instant;
 
-use super::{Config, Hearing, Plan, Refuge, plan};
+use super::rate::EvictionRates;
+use super::{Config, Hearing, Plan, Refuge, is_evicting, plan};
 use crate::cache::{Change, Delta, ObjectKey, View};
 use crate::controllers::runner::{Controller, Planned, Shell};
 use crate::controllers::{facts, outcome};
@@ -29,11 +30,17 @@ const LOOK: Duration = Duration::from_secs(5);
 const HELD_UP: Duration = Duration::from_secs(15);
 /// Whoever was heard within this time may take pods of others: a Lease is renewed twice in it.
 const LATELY: Duration = Duration::from_secs(20);
+/// The least grace for a node that disconnected before this member led. It could not reconnect without a leader, and may be
+/// restarting in the same process as a member.
+const AFTER_ELECTION: Duration = Duration::from_secs(15);
 
 /// Watches over nodes.
 #[derive(Debug)]
 pub(crate) struct NodeLifecycle {
     config: Config,
+    rates: EvictionRates,
+    /// When the eviction of each node that is still silent was allowed.
+    evicting: HashMap<ObjectKey, Instant>,
     /// The last that this member saw of each node.
     heard: HashMap<ObjectKey, Sign>,
     /// When this controller last did anything.
@@ -49,19 +56,21 @@ enum Sign {
     Alive(Instant),
     /// Its connection ended.
     Disconnected(Instant),
+    /// Its connection had already ended when this member became the leader.
+    FoundDisconnected(Instant),
 }
 
 impl Sign {
     fn at(self) -> Instant {
         match self {
-            Sign::Alive(at) | Sign::Disconnected(at) => at,
+            Sign::Alive(at) | Sign::Disconnected(at) | Sign::FoundDisconnected(at) => at,
         }
     }
 
     fn now(self) -> Sign {
         match self {
             Sign::Alive(_) => Sign::Alive(Instant::now()),
-            Sign::Disconnected(_) => Sign::Disconnected(Instant::now()),
+            Sign::Disconnected(_) | Sign::FoundDisconnected(_) => Sign::FoundDisconnected(Instant::now()),
         }
     }
 }
@@ -75,8 +84,15 @@ pub(crate) struct Job {
 }
 
 impl NodeLifecycle {
-    pub(crate) fn new(config: Config) -> Self {
-        NodeLifecycle { config, heard: HashMap::new(), worked: Instant::now(), new: HashSet::new() }
+    pub(crate) fn new(config: Config, rates: EvictionRates) -> Self {
+        NodeLifecycle {
+            config,
+            rates,
+            evicting: HashMap::new(),
+            heard: HashMap::new(),
+            worked: Instant::now(),
+            new: HashSet::new(),
+        }
     }
 
     /// Forgets how long nodes have been silent when this member could not hear them.
@@ -91,7 +107,10 @@ impl NodeLifecycle {
 
     fn hear_node(&mut self, delta: &Delta<Node>) {
         match (&delta.old, &delta.new) {
-            (_, None) => drop(self.heard.remove(&delta.key)),
+            (_, None) => {
+                self.heard.remove(&delta.key);
+                self.evicting.remove(&delta.key);
+            }
             // Its Lease may have been seen before.
             (None, Some(_)) => {
                 self.heard.entry(delta.key.clone()).or_insert_with(|| Sign::Alive(Instant::now()));
@@ -106,14 +125,28 @@ impl NodeLifecycle {
         let grace = match sign {
             Sign::Alive(_) => self.config.grace,
             Sign::Disconnected(_) => self.config.grace_disconnected,
+            Sign::FoundDisconnected(_) => self.config.grace_disconnected.max(AFTER_ELECTION),
         };
-        match grace.saturating_sub(sign.at().elapsed()) {
-            left if !left.is_zero() => Hearing::Heard(left),
-            _ if view.nodes.iter().any(|(other, node)| other != key && self.is_refuge(other, node)) => {
-                Hearing::Silent(Refuge::Somewhere)
-            }
-            _ => Hearing::Silent(Refuge::Nowhere),
+        let left = grace.saturating_sub(sign.at().elapsed());
+        if !left.is_zero() {
+            self.evicting.remove(key);
+            return Hearing::Heard(left);
         }
+        Hearing::Silent(if self.may_evict(key, view) { Refuge::Somewhere } else { Refuge::Nowhere })
+    }
+
+    /// Whether a silent node's pods may be evicted now. A node keeps its turn, so that a failed write can be repeated.
+    fn may_evict(&mut self, key: &ObjectKey, view: &View) -> bool {
+        if self.evicting.contains_key(key) || view.nodes.get(key).is_some_and(|node| is_evicting(node)) {
+            return true;
+        }
+        let healthy = view.nodes.iter().filter(|(other, node)| self.is_refuge(other, node)).count();
+        let since_last = self.evicting.values().max().map(Instant::elapsed);
+        let is_allowed = self.rates.allow(since_last, healthy, view.nodes.iter().count());
+        if is_allowed {
+            self.evicting.insert(key.clone(), Instant::now());
+        }
+        is_allowed
     }
 
     fn is_refuge(&self, key: &ObjectKey, node: &Node) -> bool {
@@ -143,7 +176,11 @@ impl Controller for NodeLifecycle {
                 let key = ObjectKey::new("", delta.key.name());
                 let is_over = delta.new.as_ref().is_some_and(|lease| presence::is_over(&lease.metadata));
                 let was_given_up = view.nodes.get(&key).is_some_and(|node| has_ready(node, "Unknown"));
-                let sign = if is_over { Sign::Disconnected } else { Sign::Alive };
+                let sign = match (is_over, &delta.old) {
+                    (false, _) => Sign::Alive,
+                    (true, Some(_)) => Sign::Disconnected,
+                    (true, None) => Sign::FoundDisconnected,
+                };
                 self.heard.insert(key.clone(), sign(Instant::now()));
                 // A renewal of a living node is the most frequent write of all and changes nothing.
                 if is_over || was_given_up {
@@ -232,4 +269,27 @@ async fn make_unready(shell: &Shell, pod: &Arc<Pod>) -> Result<(), Status> {
 fn tell(shell: &Shell, about: ObjectReference, level: Level, reason: &'static str, message: String) {
     let component = NodeLifecycle::NAME;
     shell.recorder.record(Occurrence { component, about, level, reason, message });
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::controllers::tests::stage::Stage;
+
+    #[tokio::test]
+    async fn a_new_leader_gives_a_disconnected_node_time_to_restart() {
+        let view = Stage::new().await.view().await;
+        let lease = json!({"metadata": {"annotations": {"isopod.dev/connection": "over"}}});
+        let lease = Some(Arc::new(serde_json::from_value(lease).unwrap()));
+        for (old, is_silent) in [(None, false), (Some(Arc::default()), true)] {
+            let config = Config { grace_disconnected: Duration::ZERO, ..Config::default() };
+            let mut controller = NodeLifecycle::new(config, EvictionRates::default());
+            let delta = Delta { key: ObjectKey::new(LEASES, "n"), old, new: lease.clone() };
+            controller.wakes(&Change::Lease(delta), &view, &mut drop);
+            let hearing = controller.hearing(&ObjectKey::new("", "n"), &view);
+            assert_eq!(matches!(hearing, Hearing::Silent(_)), is_silent);
+        }
+    }
 }

@@ -71,6 +71,7 @@ impl Cluster {
         let config = leader::Config {
             member: objects.store().id(),
             nodes: NodeConfig { grace, grace_disconnected: SHORT_GRACE },
+            eviction: crate::controllers::EvictionRates::default(),
             bootstrap: bootstrap::Config {
                 api: "0.0.0.0:6443".parse().unwrap(),
                 service_address,

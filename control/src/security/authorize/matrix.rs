@@ -279,7 +279,7 @@ fn monitors_read_the_metrics_of_nodes_and_no_object() {
 #[test]
 fn nodes_reach_what_their_pods_name_and_other_nodes_do_not() {
     const OF_ALL: &Rights = &[
-        (READ, "", "services"),
+        (READ, "", "nodes services"),
         (READ, "discovery.k8s.io", "endpointslices"),
         ("create patch update", "", "events"),
         ("create patch update", "events.k8s.io", "events"),
@@ -289,8 +289,7 @@ fn nodes_reach_what_their_pods_name_and_other_nodes_do_not() {
         // Which node's is in the body, as with a lease; the verb looks at it.
         ("create", "", "nodes"),
     ];
-    const OF_ITSELF: &Rights =
-        &[("get list patch update watch", "", "nodes"), ("get patch update", "", "nodes/status")];
+    const OF_ITSELF: &Rights = &[("patch update", "", "nodes"), ("get patch update", "", "nodes/status")];
     const OF_ITS_POD: &Rights = &[
         ("delete get", "", "pods"),
         ("get patch update", "", "pods/status"),

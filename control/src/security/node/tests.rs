@@ -110,8 +110,11 @@ fn a_node_touches_its_own_node_and_lease_only() {
     for (verb, resource, name, expected) in [
         ("patch", "nodes/status", "n1", true),
         ("patch", "nodes/status", "n2", false),
-        ("get", "nodes", "n2", false),
-        ("list", "nodes", "", false),
+        ("get", "nodes", "n2", true),
+        ("list", "nodes", "", true),
+        ("watch", "nodes", "", true),
+        ("patch", "nodes", "n2", false),
+        ("get", "nodes/proxy", "n2", false),
         ("delete", "nodes", "n1", false),
         ("create", "nodes", "", true),
         ("create", "pods", "", false),
