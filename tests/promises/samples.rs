@@ -11,7 +11,7 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const COMMITTED_BYTES_MAX: u64 = 300_000;
 
 #[track_caller]
-fn build(out: &Path, names: &[&str]) {
+pub(crate) fn build(out: &Path, names: &[&str]) {
     let mut command = Command::new(format!("{ROOT}/samples/build"));
     // The sample's own toolchain, not the one that cargo runs this test with.
     for variable in ["RUSTUP_TOOLCHAIN", "CARGO", "RUSTFLAGS", "CARGO_TARGET_DIR"] {
@@ -43,7 +43,7 @@ fn samples_and_guests_build_from_their_sources() {
 
 /// Pushes what was built of a sample, deploys it, and waits until it is there.
 #[track_caller]
-fn deploy(cluster: &Cluster, built: &Path, sample: &str) {
+pub(crate) fn deploy(cluster: &Cluster, built: &Path, sample: &str) {
     let component = built.join(format!("{sample}.wasm")).display().to_string();
     cluster.isopod(&["push", &component, &format!("registry.local/{sample}:v1")]).ok();
     cluster.kubectl(&["apply", "-f", &format!("{ROOT}/samples/{sample}/{sample}.yaml")]).ok();
