@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
+use tokio::io::Interest;
 use tokio::net::UdpSocket;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -31,26 +33,88 @@ pub(crate) const LONGEST: usize = 65_535;
 pub(crate) const REST: Duration = Duration::from_millis(50);
 
 /// The socket of a new session, connected to where its datagrams go.
-pub(crate) type Opening = BoxFuture<'static, io::Result<UdpSocket>>;
+pub(crate) type Opening<F = UdpSocket> = BoxFuture<'static, io::Result<F>>;
+
+/// Datagrams that wait in one relayed session; more are dropped.
+const QUEUE: usize = 64;
+
+/// Where the datagrams of a session go.
+pub(crate) enum Far {
+    Socket(UdpSocket),
+    /// To a task, whose end is the end of the session.
+    Relay(Box<dyn FnOnce(mpsc::Receiver<Bytes>, Replies) -> Opening<()> + Send>),
+}
+
+impl Far {
+    pub(crate) fn relayed<F>(relay: impl FnOnce(mpsc::Receiver<Bytes>, Replies) -> F + Send + 'static) -> Far
+    where
+        F: Future<Output = io::Result<()>> + Send + 'static,
+    {
+        Far::Relay(Box::new(|outgoing, replies| Box::pin(relay(outgoing, replies))))
+    }
+}
+
+impl From<UdpSocket> for Far {
+    fn from(socket: UdpSocket) -> Far {
+        Far::Socket(socket)
+    }
+}
+
+/// Sends datagrams back to the client of a session.
+pub(crate) struct Replies {
+    socket: Arc<UdpSocket>,
+    client: SocketAddr,
+    used: Arc<AtomicU64>,
+    start: Instant,
+}
+
+impl Replies {
+    pub(crate) async fn send(&self, datagram: &[u8]) {
+        self.used.store(since(self.start), Ordering::Relaxed);
+        // The client may have gone.
+        self.socket.send_to(datagram, self.client).await.ok();
+    }
+}
+
+enum Outlet {
+    Socket(Arc<UdpSocket>),
+    Queue(mpsc::Sender<Bytes>),
+}
+
+impl Outlet {
+    async fn send(&self, datagram: &[u8]) -> io::Result<()> {
+        match self {
+            Outlet::Socket(socket) => _ = socket.send(datagram).await?,
+            Outlet::Queue(queue) => {
+                if queue.capacity() == 0 {
+                    // In a burst, the relay may only be waiting for this thread.
+                    tokio::task::yield_now().await;
+                }
+                queue.try_send(Bytes::copy_from_slice(datagram)).ok();
+            }
+        }
+        Ok(())
+    }
+}
 
 struct Session {
-    far: Arc<UdpSocket>,
+    far: Outlet,
     /// When something passed last, in milliseconds since the beginning.
     used: Arc<AtomicU64>,
-    _back: AbortOnDropHandle<()>,
+    back: AbortOnDropHandle<()>,
     _room: SemaphorePermit<'static>,
 }
 
 /// Carries the datagrams that arrive at `near`, for as long as it is polled. `open` says where those of a client go.
-pub(crate) async fn carry(near: UdpSocket, open: impl Fn(SocketAddr) -> Opening) {
+pub(crate) async fn carry<F: Into<Far>>(near: UdpSocket, open: impl Fn(SocketAddr) -> Opening<F>) {
     carry_on(near, None, open, || ()).await;
 }
 
 /// The same, after a datagram that has arrived already, with the client that sent it. `carried` is told of each.
-pub(crate) async fn carry_on(
+pub(crate) async fn carry_on<F: Into<Far>>(
     near: UdpSocket,
     mut first: Option<(Vec<u8>, SocketAddr)>,
-    open: impl Fn(SocketAddr) -> Opening,
+    open: impl Fn(SocketAddr) -> Opening<F>,
     carried: impl Fn(),
 ) {
     let (near, start) = (Arc::new(near), Instant::now());
@@ -79,7 +143,8 @@ pub(crate) async fn carry_on(
                 continue;
             }
         };
-        if !sessions.contains_key(&client) {
+        if sessions.get(&client).is_none_or(|session| session.back.is_finished()) {
+            sessions.remove(&client);
             make_room(&mut sessions);
             match begin(&near, client, start, open(client)).await {
                 Ok(session) => sessions.insert(client, session),
@@ -118,29 +183,54 @@ async fn begin(
     near: &Arc<UdpSocket>,
     client: SocketAddr,
     start: Instant,
-    opening: Opening,
+    opening: Opening<impl Into<Far>>,
 ) -> io::Result<Session> {
-    let room = ROOM.try_acquire().map_err(|_| io::Error::other("too many sessions of datagrams are open"))?;
-    let far = Arc::new(opening.await?);
+    let room = reserve_session()?;
     let used = Arc::new(AtomicU64::new(since(start)));
-    let (from, to, last) = (far.clone(), near.clone(), used.clone());
+    let replies = Replies { socket: Arc::clone(near), client, used: Arc::clone(&used), start };
+    let (far, back): (Outlet, Opening<()>) = match opening.await?.into() {
+        Far::Socket(socket) => {
+            let socket = Arc::new(socket);
+            (
+                Outlet::Socket(Arc::clone(&socket)),
+                Box::pin(async move {
+                    loop {
+                        replies.send(&receive(&socket).await?.0).await;
+                    }
+                }),
+            )
+        }
+        Far::Relay(relay) => {
+            let (queue, outgoing) = mpsc::channel(QUEUE);
+            (Outlet::Queue(queue), relay(outgoing, replies))
+        }
+    };
     let back = tokio::spawn(async move {
-        // An error is that of a datagram sent before, and is seen by who sends the next.
-        while let Ok((datagram, _)) = receive(&from).await {
-            last.store(since(start), Ordering::Relaxed);
-            // Who asked may have gone.
-            to.send_to(&datagram, client).await.ok();
+        if let Err(error) = back.await {
+            tracing::debug!(%client, %error, "UDP session failed");
         }
     });
-    Ok(Session { far, used, _back: AbortOnDropHandle::new(back), _room: room })
+    Ok(Session { far, used, back: AbortOnDropHandle::new(back), _room: room })
 }
 
-/// The next datagram. Memory for it is taken once there is one: most sockets are idle.
-async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
+/// Counts one session against the limit of the process.
+pub(crate) fn reserve_session() -> io::Result<SemaphorePermit<'static>> {
+    ROOM.try_acquire().map_err(|_| io::Error::other("too many UDP sessions are open"))
+}
+
+/// The next datagram, or the error of one that was sent. Memory is taken once there is one: most sockets are idle.
+pub(crate) async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     loop {
-        socket.readable().await?;
-        let mut datagram = Vec::with_capacity(LONGEST);
-        match socket.try_recv_buf_from(&mut datagram) {
+        let mut datagram = Vec::new();
+        let received = if socket.ready(Interest::READABLE | Interest::ERROR).await?.is_error() {
+            socket.try_io(Interest::ERROR, || {
+                Err(socket.take_error()?.unwrap_or(io::ErrorKind::WouldBlock.into()))
+            })
+        } else {
+            datagram.reserve(LONGEST);
+            socket.try_recv_buf_from(&mut datagram)
+        };
+        match received {
             Ok((_, from)) => return Ok((datagram, from)),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),

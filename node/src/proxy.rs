@@ -3,7 +3,8 @@
 //! [`Proxy`] follows Services and EndpointSlices and compiles them to [`routes::Routes`], swapped whole. It
 //! listens on every address that a Service or a pod of this node has, and on the ingress address. Requests to
 //! pods of this node are calls in this process. The parts, in the order a request meets them: `listen`,
-//! `connection`, `ingress` or `outbound`, `forward`, `balance`, then `remote` if the pod is elsewhere.
+//! `connection`, `ingress` or `outbound`, `forward`, `balance`, then `link` for a handler on another node, or `remote`
+//! and `dial` for an endpoint that listens on a socket.
 //!
 //! Invariants: requests take no lock; nothing is bound but single addresses; a request is tried again
 //! only while nothing of it was given away; what belongs to the proxy ends before [`Proxy::run`] does.
@@ -15,6 +16,7 @@ pub(crate) mod changes;
 mod compile;
 mod connection;
 mod datagrams;
+mod dial;
 mod endpoint;
 mod facts;
 mod forward;
@@ -22,6 +24,8 @@ mod front;
 pub(crate) mod headers;
 mod ingress;
 mod inside;
+mod interim;
+mod link;
 mod listen;
 mod metrics;
 mod name_server;
@@ -40,12 +44,14 @@ mod spawn;
 pub(crate) mod splice;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use isopod_spec::core::pod::egress::Egress;
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
@@ -53,6 +59,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::inside::Inside;
+pub(crate) use self::link::Tunnel;
 pub use self::listen::Sharing;
 pub(crate) use self::listen::bind;
 pub use self::range::{InvalidRange, Range};
@@ -141,6 +148,9 @@ pub struct Proxy {
     path: Arc<DataPath>,
     out: Out,
     ingress: Option<TcpListener>,
+    link: Option<link::Listener>,
+    /// What is wrong with the links to other nodes.
+    problems: watch::Sender<Option<String>>,
     handle: Handle,
     synced: watch::Sender<bool>,
 }
@@ -160,24 +170,51 @@ impl Proxy {
     pub fn new(config: Config, local: LocalPods, registry: &mut Registry) -> Result<Proxy, Error> {
         let ingress = config.ingress.map(open_ingress).transpose()?;
         let ingress_addr = ingress.as_ref().and_then(|listener| listener.local_addr().ok());
-        let path = Arc::new(DataPath::new(local, Metrics::registered(registry), config.pod_range));
-        let outside = Outside::new(config.egress.clone(), Spawn(path.tasks.clone()));
+        let path =
+            Arc::new(DataPath::new(local, Metrics::registered(registry), config.pod_range, config.node_addr));
+        let outside = Outside::new(config.egress.clone(), Spawn(path.pooled.clone()));
         let server = Arc::new(Server::new(&path));
         let out = Out {
             path: Arc::clone(&path),
             outside: Arc::new(outside),
             server,
-            doors: Arc::new(Doors::default()),
+            doors: Arc::new(Doors::egress()),
+            relays: Arc::new(Doors::cluster()),
         };
         let (synced, is_synced) = watch::channel(false);
         let handle =
             Handle { ingress_addr, link_port: None, outbound: Arc::new(out.clone()), synced: is_synced };
-        Ok(Proxy { config, path, out, ingress, handle, synced })
+        Ok(Proxy {
+            config,
+            path,
+            out,
+            ingress,
+            link: None,
+            problems: watch::Sender::new(None),
+            handle,
+            synced,
+        })
     }
 
     /// Joins the network between nodes.
     pub(crate) fn join(&mut self, network: Network) -> Result<(), crate::server::Error> {
-        self.handle.link_port = network.link_port;
+        let (connector, acceptor) = link::tls(&network)?;
+        let own = self.config.node_addr;
+        // Several nodes may share a loopback address.
+        let default_port = if own.is_loopback() { 0 } else { isopod_spec::node::LINK_PORT };
+        let address = SocketAddr::new(own, network.link_port.unwrap_or(default_port));
+        let socket = bind(address, Sharing::Alone).map_err(|error| {
+            let remedy =
+                format!("{error}; other nodes connect there: choose another --link-port or --address");
+            crate::server::Error::Listen { address, source: io::Error::new(error.kind(), remedy) }
+        })?;
+        self.handle.link_port = socket.local_addr().ok().map(|address| address.port());
+        self.link = Some(link::Listener { socket, tls: acceptor });
+        let (tasks, close) = (self.path.pooled.clone(), CancellationToken::new());
+        self.path
+            .peers
+            .dialer
+            .get_or_init(|| Arc::new(link::Dialer { tls: connector, address: own, tasks, close }));
         Ok(())
     }
 
@@ -195,15 +232,20 @@ impl Proxy {
     /// [`Proxy::run`] with the caller's watches.
     pub(crate) async fn run_on(self, changes: Changes, client: kube::Client, shutdown: CancellationToken) {
         let (reporter, writer) = report::events(client.clone(), &self.config.node_name);
+        let condition = self
+            .link
+            .is_some()
+            .then(|| link::publish(client, self.config.node_name.clone(), self.problems.subscribe()));
         // The writer ends when the last reporter is gone, or with the proxy.
         tokio::join!(
             self.run_with(changes, reporter, shutdown.clone()),
-            shutdown.run_until_cancelled(writer.run())
+            shutdown.run_until_cancelled(writer.run()),
+            shutdown.run_until_cancelled(OptionFuture::from(condition))
         );
     }
 
     async fn run_with(self, changes: Changes, reporter: Arc<dyn Reporter>, shutdown: CancellationToken) {
-        let Proxy { config, path, out, ingress, synced, .. } = self;
+        let Proxy { config, path, out, ingress, link, problems, synced, .. } = self;
         let stop = shutdown.child_token();
         out.outside.report_to(Arc::clone(&reporter));
         let datagrams = DatagramListeners {
@@ -220,6 +262,11 @@ impl Proxy {
         let observer = Observer::new(Arc::clone(&path), config.node_name, config.node_addr, synced);
         path.tasks.spawn(listeners.run());
         path.tasks.spawn(datagrams.run());
+        if let Some(listener) = link {
+            path.tasks.spawn(listener.run(Arc::clone(&path), stop.clone()));
+            let monitor = link::Monitor { path: Arc::clone(&path), problems };
+            path.tasks.spawn(stop.clone().run_until_cancelled_owned(monitor.run()));
+        }
         let inside = Inside { out, stop: stop.clone() };
         path.tasks.spawn(inside.run());
         let _ = shutdown.run_until_cancelled(observer.run(changes)).await;
@@ -227,6 +274,10 @@ impl Proxy {
         path.tasks.close();
         if tokio::time::timeout(DRAIN, path.tasks.wait()).await.is_err() {
             tracing::warn!(open = path.tasks.len(), "connections cut off at shutdown");
+        }
+        path.endpoints.close_idle(|_| true);
+        if let Some(dialer) = path.peers.dialer.get() {
+            dialer.close.cancel();
         }
     }
 }

@@ -12,8 +12,10 @@ use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio_util::either::Either;
 
 use crate::local::Body;
+use crate::proxy::Tunnel;
 
 /// The counters of one pod.
 #[derive(Debug, Default)]
@@ -66,30 +68,40 @@ impl Traffic {
 
 /// A connection that the node carries. Where its other end is a pod, what is read here was sent by the pod.
 pub struct Stream {
-    connection: TcpStream,
+    connection: Either<TcpStream, Box<Tunnel>>,
     pod: Option<Arc<Traffic>>,
 }
 
 impl Stream {
     /// Counts for `pod`, if the other end is one of this node.
     pub(crate) fn new(connection: TcpStream, pod: Option<Arc<Traffic>>) -> Stream {
-        Stream { connection, pod }
+        Stream { connection: Either::Left(connection), pod }
+    }
+
+    /// None for a tunnel through the link.
+    pub(crate) fn socket(&self) -> Option<&TcpStream> {
+        match &self.connection {
+            Either::Left(socket) => Some(socket),
+            Either::Right(_) => None,
+        }
     }
 
     /// Sends at once what is written.
     pub(crate) fn set_nodelay(&self) -> io::Result<()> {
-        self.connection.set_nodelay(true)
+        self.socket().map_or(Ok(()), |socket| socket.set_nodelay(true))
     }
 
     /// The address of this end.
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.connection.local_addr()
+        self.socket().ok_or(io::ErrorKind::Unsupported)?.local_addr()
     }
 
     /// Ends it as a host does that has nothing there.
     pub(crate) fn reset(self) {
         // Otherwise it ends as any other.
-        self.connection.set_zero_linger().ok();
+        if let Some(socket) = self.socket() {
+            socket.set_zero_linger().ok();
+        }
     }
 
     fn count(&self, way: fn(&Traffic, u64), bytes: usize) {
@@ -102,6 +114,12 @@ impl Stream {
 impl From<TcpStream> for Stream {
     fn from(connection: TcpStream) -> Stream {
         Stream::new(connection, None)
+    }
+}
+
+impl From<Tunnel> for Stream {
+    fn from(tunnel: Tunnel) -> Stream {
+        Stream { connection: Either::Right(Box::new(tunnel)), pod: None }
     }
 }
 

@@ -114,8 +114,7 @@ impl Hosts {
 
     /// Drops this share of the packets that arrive at a host.
     pub fn lose(&self, host: u8, percent: u8) {
-        // The low byte of a sequence number or checksum would repeat in a retransmission; the IP id does not.
-        self.drop_incoming(host, &format!("ip id & 31 < {}", u32::from(percent).div_ceil(3)));
+        self.drop_incoming(host, &format!("numgen random mod 100 < {percent}"));
     }
 
     /// Nothing passes between `host` and `others`.

@@ -36,6 +36,7 @@ pub(super) fn sentences(facts: &Facts, now: Timestamp) -> Vec<String> {
     let obstacles = obstacles(facts);
     said.extend(obstacles.iter().map(Obstacle::sentence));
     said.extend(nodes(facts));
+    said.extend(links(facts));
     said.extend(warning(facts, now));
     let reasons = obstacles.iter().map(|obstacle| obstacle.reason.as_str());
     let advice = reasons.filter_map(|reason| ADVICE.iter().find(|(known, _)| *known == reason));
@@ -71,6 +72,13 @@ fn state(facts: &Facts) -> String {
             };
             format!("{shown} is {phase} {ready}.")
         }
+        "Node" => match condition(object, "Ready") {
+            Some(ready) if ready["status"] == "True" => format!("{shown} is Ready."),
+            ready => {
+                let why = ready.and_then(|ready| ready["message"].as_str()).unwrap_or("it has not reported");
+                format!("{shown} is not ready: {}.", why.trim_end_matches('.'))
+            }
+        },
         "Service" => {
             let endpoints: Vec<&Value> =
                 facts.slices.iter().flat_map(|slice| items(&slice["endpoints"])).collect();
@@ -189,8 +197,11 @@ fn reasons(pod: &Value) -> Vec<(String, String)> {
 
 /// Nodes of the pods that are not ready themselves.
 fn nodes(facts: &Facts) -> Vec<String> {
-    let unready =
-        facts.nodes.iter().filter(|node| condition(node, "Ready").is_none_or(|c| c["status"] != "True"));
+    let unready = facts
+        .nodes
+        .iter()
+        .filter(|node| hosts_a_pod(facts, node))
+        .filter(|node| condition(node, "Ready").is_none_or(|c| c["status"] != "True"));
     unready
         .map(|node| {
             let why =
@@ -198,6 +209,27 @@ fn nodes(facts: &Facts) -> Vec<String> {
             format!("Its node/{} is not ready: {}.", name_of(node), why.trim_end_matches('.'))
         })
         .collect()
+}
+
+fn hosts_a_pod(facts: &Facts, node: &Value) -> bool {
+    facts.pods.iter().any(|pod| pod["spec"]["nodeName"] == name_of(node))
+}
+
+/// The broken links from and to the object's nodes; the first few, since all nodes may report the same.
+fn links(facts: &Facts) -> Vec<String> {
+    let is_object = |node| kind_of(&facts.object) == "Node" && name_of(&facts.object) == name_of(node);
+    let own: Vec<&str> =
+        facts.nodes.iter().filter(|node| is_object(node) || hosts_a_pod(facts, node)).map(name_of).collect();
+    let broken = facts.nodes.iter().filter_map(|node| {
+        let report = condition(node, isopod_spec::node::PEERS_REACHABLE)
+            .filter(|report| report["status"] == "False")?;
+        let message = report["message"].as_str()?;
+        let is_relevant =
+            own.iter().any(|own| *own == name_of(node) || message.contains(&format!("node {own} ")));
+        is_relevant
+            .then(|| format!("node/{} reports: {}.", name_of(node), message.replace(char::is_control, " ")))
+    });
+    broken.take(3).collect()
 }
 
 /// The newest warning about the object or its pods.

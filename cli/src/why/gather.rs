@@ -23,7 +23,7 @@ pub(super) struct Facts {
     pub(super) pods: Vec<Value>,
     /// Events about the object and its pods, oldest first.
     pub(super) events: Vec<Value>,
-    /// Nodes that its pods are bound to.
+    /// All nodes, if it is one or has pods on any.
     pub(super) nodes: Vec<Value>,
     /// Endpoint slices, when it is a Service.
     pub(super) slices: Vec<Value>,
@@ -39,7 +39,7 @@ pub(super) async fn facts(
     let owners = owners(client, namespace, &object).await?;
     let pods = pods(client, namespace, &object).await?;
     let events = events(client, namespace, &object, &pods).await?;
-    let nodes = nodes(client, &pods).await?;
+    let nodes = nodes(client, &object, &pods).await?;
     let slices = match kind_of(&object) {
         "Service" => slices(client, namespace, name).await?,
         _ => Vec::new(),
@@ -107,16 +107,11 @@ async fn events(
     Ok(events)
 }
 
-async fn nodes(client: &Client, pods: &[Value]) -> anyhow::Result<Vec<Value>> {
-    let mut names: Vec<&str> = pods.iter().filter_map(|pod| pod["spec"]["nodeName"].as_str()).collect();
-    names.sort_unstable();
-    names.dedup();
-    if names.is_empty() {
+async fn nodes(client: &Client, object: &Value, pods: &[Value]) -> anyhow::Result<Vec<Value>> {
+    if kind_of(object) != "Node" && !pods.iter().any(|pod| pod["spec"]["nodeName"].is_string()) {
         return Ok(Vec::new());
     }
-    let mut all = list(client, &Kind::of::<Node>().collection(None)).await?;
-    all.retain(|node| names.contains(&name_of(node)));
-    Ok(all)
+    list(client, &Kind::of::<Node>().collection(None)).await
 }
 
 async fn slices(client: &Client, namespace: &str, service: &str) -> anyhow::Result<Vec<Value>> {

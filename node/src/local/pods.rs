@@ -120,8 +120,12 @@ impl LocalPods {
     /// of the machine listens on that port of all addresses.
     pub(crate) fn has_socket(&self, addr: SocketAddr) -> bool {
         let is_open = |slot: Arc<Slot>| slot.is_listening() || slot.is_opened();
-        let on_host = self.shared.on_host.read().unwrap_or_else(PoisonError::into_inner).contains(&addr.ip());
-        on_host || self.shared.existing(addr).is_some_and(is_open)
+        self.is_on_host(addr.ip()) || self.shared.existing(addr).is_some_and(is_open)
+    }
+
+    /// Whether the pod with this address has `hostNetwork`.
+    pub(crate) fn is_on_host(&self, addr: IpAddr) -> bool {
+        self.shared.on_host.read().unwrap_or_else(PoisonError::into_inner).contains(&addr)
     }
 
     /// The pod of this address has the machine's network for its own (`hostNetwork`), until the address is released.
@@ -205,6 +209,12 @@ impl LocalPods {
     pub(crate) fn lease_of(&self, addr: IpAddr, uid: &str) -> Option<CancellationToken> {
         let leases = self.shared.leases.read().unwrap_or_else(PoisonError::into_inner);
         leases.get(&addr).filter(|(holder, _)| **holder == *uid).map(|(_, lease)| lease.clone())
+    }
+
+    /// The uid of the pod that has this address.
+    pub(crate) fn uid_at(&self, addr: IpAddr) -> Option<Arc<str>> {
+        let leases = self.shared.leases.read().unwrap_or_else(PoisonError::into_inner);
+        leases.get(&addr).map(|(uid, _)| Arc::clone(uid))
     }
 
     /// The address may be another pod's from now on.

@@ -45,7 +45,7 @@ impl Drop for Open {
 }
 
 impl Answer {
-    /// The response of a pod that runs in process.
+    /// A response that holds no pooled connection, such as that of a pod that runs in process.
     pub(crate) fn local(body: Body, in_flight: InFlight) -> Answer {
         Answer { source: Source::Local(body), _in_flight: Some(in_flight), _open: None }
     }

@@ -13,9 +13,10 @@ use super::connection::{Target, passes_bytes, serve};
 use super::endpoint::Endpoint;
 use super::outbound::{Destination, Out};
 use super::outside::Outside;
+use super::remote::ConnectError;
 use super::routes::Route;
-use super::splice;
-use crate::local::{Connected, OutboundError, PodIdentity};
+use super::splice::{self, Backend};
+use crate::local::{Caller, Connected, OutboundError, PodIdentity};
 use crate::traffic::Stream;
 
 impl Out {
@@ -57,8 +58,9 @@ impl Out {
             return Ok(self.served(Target::Service(to), peer, CancellationToken::new()));
         }
         match splice::connect(&self.path, &route, peer).await {
-            Some((far, in_flight)) => Ok(passed_on(far, in_flight)),
-            None => {
+            Backend::Socket(far, in_flight) => Ok(passed_on(far, in_flight)),
+            Backend::Handler => Ok(self.served(Target::Service(to), peer, CancellationToken::new())),
+            Backend::None => {
                 Err(refused(to, format!("no pod of service {} takes the connection", route.port.service)))
             }
         }
@@ -78,7 +80,10 @@ impl Out {
             return Err(refused(endpoint.addr, "the pod does not listen there".to_owned()));
         }
         let in_flight = endpoint.enter();
-        match self.path.connector.open(endpoint.addr, self.path.source_for(peer.ip())).await {
+        match self.path.open(&endpoint, Caller { addr: peer.ip() }).await {
+            Err(ConnectError::HttpOnly) => {
+                Ok(self.served(Target::Pod(endpoint), peer, CancellationToken::new()))
+            }
             Ok(far) => Ok(passed_on(far, in_flight)),
             Err(error) => {
                 Err(OutboundError::Connect { host: endpoint.addr.to_string(), source: error.into() })

@@ -10,17 +10,18 @@ use std::sync::Arc;
 
 use super::endpoint::Endpoint;
 use super::facts::{
-    AppProtocol, EndpointFacts, EndpointState, NotReady, Place, Policy, PortFacts, Reach, ServiceFacts,
-    ServiceName, SliceFacts, SlicePort,
+    AppProtocol, Distance, EndpointFacts, EndpointState, NotReady, Place, Policy, PortFacts, Reach,
+    ServiceFacts, ServiceName, SliceFacts, SlicePort,
 };
 use super::metrics::ServiceStats;
 use super::routes::{Backends, DatagramRoute, Host, PortRoute, ServiceRoute, Takers};
 
-/// Compiles the route of one Service. `intern` gives the live endpoint of an address.
+/// Compiles the route of one Service for a node in `zone`. `intern` gives the live endpoint of an address.
 pub(crate) fn compile(
     name: &Arc<ServiceName>,
     service: &ServiceFacts,
     slices: &[&SliceFacts],
+    zone: Option<&str>,
     stats: &Arc<ServiceStats>,
     intern: &mut dyn FnMut(SocketAddr, Place) -> Arc<Endpoint>,
 ) -> ServiceRoute {
@@ -30,7 +31,7 @@ pub(crate) fn compile(
             .ports
             .iter()
             .map(|port| {
-                let (protocol, candidates) = candidates(port, service, slices, |slice| &slice.ports);
+                let (protocol, candidates) = candidates(port, service, slices, zone, |slice| &slice.ports);
                 Arc::new(PortRoute {
                     service: Arc::clone(name),
                     name: port.name.clone(),
@@ -51,7 +52,7 @@ pub(crate) fn compile(
         reach: service.reach.clone(),
         is_balanced: service.is_balanced,
         ports,
-        datagrams: datagrams(name, service, slices),
+        datagrams: datagrams(name, service, slices, zone),
         hosts: hosts(service, slices),
     }
 }
@@ -60,10 +61,19 @@ fn datagrams(
     name: &Arc<ServiceName>,
     service: &ServiceFacts,
     slices: &[&SliceFacts],
+    zone: Option<&str>,
 ) -> Vec<Arc<DatagramRoute>> {
     let route = |port: &PortFacts| {
-        let (_, candidates) = candidates(port, service, slices, |slice| &slice.datagrams);
-        let takers = |policy| Takers::from(chosen(&candidates, policy));
+        let (_, candidates) = candidates(port, service, slices, zone, |slice| &slice.datagrams);
+        let takers = |policy| -> Takers {
+            let chosen = chosen(&candidates, policy);
+            let nearest = chosen.iter().map(|(_, _, distance)| *distance).min();
+            chosen
+                .iter()
+                .filter(|(_, _, distance)| Some(*distance) == nearest)
+                .map(|(addr, place, _)| (*addr, *place))
+                .collect()
+        };
         Arc::new(DatagramRoute {
             service: Arc::clone(name),
             name: port.name.clone(),
@@ -82,12 +92,13 @@ fn datagrams(
 
 /// The endpoints of a port by address. One that is in two slices for a moment, as it moves from one to the
 /// other, counts once, in its better state.
-type Candidates = BTreeMap<SocketAddr, (EndpointState, Place)>;
+type Candidates = BTreeMap<SocketAddr, (EndpointState, Place, Distance)>;
 
 fn candidates(
     port: &PortFacts,
     service: &ServiceFacts,
     slices: &[&SliceFacts],
+    zone: Option<&str>,
     ports: fn(&SliceFacts) -> &[SlicePort],
 ) -> (AppProtocol, Candidates) {
     let mut protocol = AppProtocol::Unsaid;
@@ -96,13 +107,23 @@ fn candidates(
         let Some(target) = ports(slice).iter().find(|target| target.name == port.name) else { continue };
         protocol = protocol.or(target.protocol);
         for endpoint in &slice.endpoints {
-            let found = (state(endpoint, service), endpoint.place);
+            let found = (state(endpoint, service), endpoint.place, distance(endpoint, service, zone));
             all.entry(SocketAddr::new(endpoint.addr, target.port))
                 .and_modify(|known| *known = if found.0 < known.0 { found } else { *known })
                 .or_insert(found);
         }
     }
     (protocol, all)
+}
+
+/// Distances that the Service does not tell apart count as the same.
+fn distance(endpoint: &EndpointFacts, service: &ServiceFacts, zone: Option<&str>) -> Distance {
+    let is_same_zone = zone.is_some() && endpoint.zone.as_deref() == zone;
+    match service.preferred {
+        Distance::Node if endpoint.place == Place::Here => Distance::Node,
+        Distance::Node | Distance::Zone if is_same_zone => Distance::Zone,
+        _ => Distance::Cluster,
+    }
 }
 
 fn state(endpoint: &EndpointFacts, service: &ServiceFacts) -> EndpointState {
@@ -117,16 +138,20 @@ fn backends(
     policy: Policy,
     intern: &mut dyn FnMut(SocketAddr, Place) -> Arc<Endpoint>,
 ) -> Backends {
-    let endpoints = chosen(candidates, policy).into_iter().map(|(addr, place)| intern(addr, place)).collect();
-    Backends { endpoints, of: candidates.len(), policy }
+    let mut chosen = chosen(candidates, policy);
+    chosen.sort_by_key(|(_, _, distance)| *distance);
+    let preferred = [Distance::Node, Distance::Zone]
+        .map(|limit| chosen.partition_point(|(_, _, distance)| *distance <= limit));
+    let endpoints = chosen.into_iter().map(|(addr, place, _)| intern(addr, place)).collect();
+    Backends { endpoints, preferred, of: candidates.len(), policy }
 }
 
-fn chosen(candidates: &Candidates, policy: Policy) -> Vec<(SocketAddr, Place)> {
+fn chosen(candidates: &Candidates, policy: Policy) -> Vec<(SocketAddr, Place, Distance)> {
     let of_state = |wanted: EndpointState| -> Vec<_> {
-        let fit = candidates.iter().filter(|(_, (state, place))| {
+        let fit = candidates.iter().filter(|(_, (state, place, _))| {
             *state == wanted && (policy == Policy::Cluster || *place == Place::Here)
         });
-        fit.map(|(addr, (_, place))| (*addr, *place)).collect()
+        fit.map(|(addr, (_, place, distance))| (*addr, *place, *distance)).collect()
     };
     let ready = of_state(EndpointState::Ready);
     if ready.is_empty() { of_state(EndpointState::Draining) } else { ready }

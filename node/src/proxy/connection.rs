@@ -4,13 +4,17 @@
 //! Time limits are kept by one timer per connection, which looks now and then at what happened since: a timer
 //! per request would cost the hot path two turns through the runtime's timer wheel.
 
+mod body;
+mod socket;
+
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use http::{Request, Response, StatusCode};
+use http::header::{CONNECTION, EXPECT, UPGRADE};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
@@ -18,15 +22,20 @@ use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto;
 use tokio_util::sync::CancellationToken;
 
+use self::body::RequestBody;
+use self::socket::ClientSocket;
 use super::answer::{Answer, Open, text};
 use super::endpoint::Endpoint;
 use super::facts::AppProtocol;
-use super::headers::asks_to_leave_http;
+use super::headers::{ForProxy, asks_to_leave_http};
+use super::ingress;
+use super::interim::Interim;
 use super::path::DataPath;
 use super::routes::Route;
 use super::spawn::Spawn;
-use super::{ingress, splice};
-use crate::local::{Caller, empty_body};
+use super::splice::{self, Backend};
+use super::upgrade::{Offer, Switched};
+use crate::local::{Body, Caller, empty_body};
 use crate::traffic::Stream;
 
 /// A connection that has not brought a whole request head by now is closed.
@@ -80,6 +89,9 @@ struct Connection {
     open: Arc<AtomicU32>,
     /// Requests since the beginning; may wrap.
     seen: AtomicU32,
+    interim: Interim,
+    /// Set by the response with which the connection leaves HTTP.
+    switched: OnceLock<Switched>,
 }
 
 /// Serves a connection to its end, or gracefully to an earlier one once `stop` is cancelled.
@@ -93,14 +105,47 @@ pub(crate) async fn serve(
 ) {
     // Answers are written whole; waiting for more to send would only delay them.
     let _ = stream.set_nodelay();
-    if let Target::Service(addr) = &target
-        && let Some(route) = path.routes().by_addr(*addr).filter(|route| passes_bytes(route)).cloned()
+    let route = |addr| path.routes().by_addr(addr).cloned();
+    if let Target::Service(addr) = target
+        && let Some(first) = route(addr)
     {
-        return splice::splice(&path, route, stream, peer, stop).await;
+        let mut is_bytes = passes_bytes(&first);
+        // `appProtocol: grpc` is also written on ports that speak TLS.
+        if matches!(first.port.protocol, AppProtocol::Http | AppProtocol::Http2) {
+            let Some(is_tls) = stop.run_until_cancelled(begins_tls(&stream)).await.flatten() else { return };
+            is_bytes = is_tls;
+        }
+        if is_bytes {
+            match Box::pin(splice::connect(&path, &route(addr).unwrap_or(first), peer)).await {
+                Backend::Socket(server, _in_flight) => {
+                    return splice::until_stopped(splice::pass(stream, server), stop).await;
+                }
+                Backend::Handler => {}
+                Backend::None => return,
+            }
+        }
     }
-    let connection =
-        Arc::new(Connection { path, target, peer, open: Arc::default(), seen: AtomicU32::new(0) });
-    serve_http(connection, server, stream, stop).await;
+    let connection = Arc::new(Connection {
+        path,
+        target,
+        peer,
+        open: Arc::default(),
+        seen: AtomicU32::new(0),
+        interim: Interim::default(),
+        switched: OnceLock::new(),
+    });
+    serve_http(Arc::clone(&connection), server, stream, stop.clone()).await;
+    if let Some(switched) = connection.switched.get() {
+        splice::until_stopped(switched.clone().relay(), stop).await;
+    }
+}
+
+/// Whether the client's first byte begins a TLS handshake; None if it sends nothing.
+async fn begins_tls(stream: &Stream) -> Option<bool> {
+    const HANDSHAKE_RECORD: u8 = 22;
+    let mut first = [0];
+    tokio::time::timeout(FIRST_REQUEST, stream.socket()?.peek(&mut first)).await.ok()?.ok()?;
+    Some(first == [HANDSHAKE_RECORD])
 }
 
 /// Whether the bytes of a connection are to be passed on unread.
@@ -113,9 +158,11 @@ pub(crate) fn passes_bytes(route: &Route) -> bool {
         // least say so.
         AppProtocol::Unsaid => {
             !endpoints.is_empty()
-                && endpoints
-                    .iter()
-                    .all(|endpoint| endpoint.is_connected_to() && !endpoint.answers_in_process())
+                && endpoints.iter().all(|endpoint| {
+                    endpoint.is_connected_to()
+                        && !endpoint.answers_in_process()
+                        && !endpoint.is_remote_handler()
+                })
         }
     }
 }
@@ -124,9 +171,12 @@ async fn serve_http(connection: Arc<Connection>, server: &Server, stream: Stream
     let requests = Arc::clone(&connection);
     let service = service_fn(move |request| {
         let connection = Arc::clone(&requests);
-        async move { Ok::<_, Infallible>(connection.answer(request).await) }
+        connection.seen.fetch_add(1, Ordering::Relaxed);
+        let open = Open::new(Arc::clone(&connection.open));
+        async move { Ok::<_, Infallible>(connection.answer(request).await.map(|answer| answer.counted(open))) }
     });
-    let mut serving = std::pin::pin!(server.0.serve_connection(TokioIo::new(stream), service));
+    let socket = ClientSocket::new(stream, Arc::clone(&connection.open), connection.interim.clone());
+    let mut serving = std::pin::pin!(server.0.serve_connection_with_upgrades(TokioIo::new(socket), service));
     let mut timer = std::pin::pin!(tokio::time::sleep(FIRST_REQUEST));
     let mut seen_before = 0;
     let mut ending = false;
@@ -160,20 +210,45 @@ async fn serve_http(connection: Arc<Connection>, server: &Server, stream: Stream
 
 impl Connection {
     async fn answer(&self, request: Request<Incoming>) -> Response<Answer> {
-        self.seen.fetch_add(1, Ordering::Relaxed);
-        let open = Open::new(Arc::clone(&self.open));
-        self.dispatch(request).await.map(|answer| answer.counted(open))
+        let is_http_1 = request.version() != Version::HTTP_2;
+        let expects = is_http_1 && !request.body().is_end_stream() && request.headers().contains_key(EXPECT);
+        let awaits_continue = expects.then(|| Arc::new(AtomicBool::new(true)));
+        let request = request.map(|body| match body.is_end_stream() {
+            true => empty_body(),
+            false if is_http_1 => {
+                RequestBody::new(body, awaits_continue.clone(), self.path.tasks.clone()).boxed_unsync()
+            }
+            false => body.map_err(Into::into).boxed_unsync(),
+        });
+        let mut response = self.dispatch(request).await;
+        self.interim.finish().await;
+        // In both cases the client may never send the rest of its body.
+        let is_abandoned = awaits_continue.is_some_and(|awaits| awaits.load(Ordering::Relaxed))
+            || (is_http_1 && response.status() == StatusCode::PAYLOAD_TOO_LARGE);
+        if let Some(switched) = response.extensions_mut().remove() {
+            self.switched.set(switched).ok();
+        } else if is_abandoned {
+            response.headers_mut().try_insert(CONNECTION, HeaderValue::from_static("close")).ok();
+        }
+        response
     }
 
-    async fn dispatch(&self, request: Request<Incoming>) -> Response<Answer> {
-        if asks_to_leave_http(&request) {
-            let line = "CONNECT and upgrades to other protocols are not offered here";
+    async fn dispatch(&self, mut request: Request<Body>) -> Response<Answer> {
+        let may_be_proxy = request.version() != Version::HTTP_2 && !matches!(self.target, Target::Ingress);
+        if request.method() == Method::CONNECT && !may_be_proxy {
+            let line = "CONNECT is passed on only over HTTP/1 at the address of a Service";
             return text(StatusCode::NOT_IMPLEMENTED, line.to_owned());
         }
-        let caller = Caller { addr: self.peer.ip() };
-        let request = request.map(|body| {
-            if body.is_end_stream() { empty_body() } else { body.map_err(Into::into).boxed_unsync() }
-        });
+        if may_be_proxy && request.uri().authority().is_some() {
+            request.extensions_mut().insert(ForProxy);
+        }
+        if asks_to_leave_http(&request) {
+            let offer = Offer(request.headers().get(UPGRADE).cloned());
+            request.extensions_mut().insert(offer);
+        } else if request.version() == Version::HTTP_11 {
+            request.extensions_mut().insert(self.interim.clone());
+        }
+        let caller = Caller { addr: self.peer.ip().to_canonical() };
         match &self.target {
             Target::Service(addr) => {
                 let route = self.path.routes().by_addr(*addr).cloned();

@@ -1,7 +1,7 @@
 //! Datagrams: to Services from anywhere, and from pods to wherever they may send.
 //!
 //! A pod's own datagrams take no way through here: it is told the address of who takes them, and sends by its own socket,
-//! so that the other side sees who it is. Everybody else sends to the address of a Service, where a session leads to one
+//! so that the other side sees who it is; where that socket cannot reach, it is given a relay instead. Everybody else sends to the address of a Service, where a session leads to one
 //! of its pods. Which one is a hash of both ends, so that a client keeps its pod for as long as that one is there.
 
 use std::collections::HashMap;
@@ -23,18 +23,21 @@ use super::outbound::Out;
 use super::path::DataPath;
 use super::report::{Report, Reporter, Subject};
 use super::seat::Seat;
-use crate::datagrams::{IDLE, Opening, carry, carry_on};
-use crate::local::{OutboundError, PodIdentity};
+use crate::datagrams::{Far, IDLE, Opening, carry, carry_on};
+use crate::local::{Caller, OutboundError, PodIdentity};
 
 /// Hosts outside to which the pods of this node send datagrams at a time.
 const DOORS: usize = 256;
 /// Those of one pod.
 const DOORS_OF_POD: usize = 64;
+/// The same two limits for cluster addresses that need a relay.
+const RELAYS: usize = 4096;
+const RELAYS_OF_POD: usize = 1024;
 
 /// What an address is to datagrams.
 enum Taker {
     /// That of a pod: its own, or one of the Service's that has the address.
-    Pod(SocketAddr),
+    Pod(SocketAddr, Place),
     /// Nobody takes datagrams there now.
     Nobody,
     /// None of the cluster.
@@ -45,11 +48,15 @@ impl DataPath {
     /// `last` is the pod that the client had: the hash alone would move some clients to a pod that is new.
     fn taker(&self, client: SocketAddr, at: SocketAddr, last: Option<SocketAddr>) -> Taker {
         let routes = self.routes();
-        let takes = |addr: SocketAddr, place| place == Place::Elsewhere || self.local.takes_datagrams(addr);
+        let takes = |addr: SocketAddr, place| place != Place::Here || self.takes_datagrams(addr);
         if let Some((takers, port)) = routes.takers(at) {
             let state = |index: usize| {
                 let (addr, place) = takers[index];
-                if takes(addr, place) { balance::State::Fit(0) } else { balance::State::Unusable }
+                match takes(addr, place) {
+                    true if self.is_node_down(addr, place) => balance::State::Ejected(0),
+                    true => balance::State::Fit(0),
+                    false => balance::State::Unusable,
+                }
             };
             let session = match port.affinity {
                 Affinity::None => client.port().into(),
@@ -59,10 +66,10 @@ impl DataPath {
             let by_hash = || balance::by_client(takers.len(), client, |index| takers[index].0, state);
             let kept = takers.iter().position(|&(addr, place)| Some(addr) == last && takes(addr, place));
             let chosen = kept.or_else(by_hash);
-            return chosen.map_or(Taker::Nobody, |index| Taker::Pod(takers[index].0));
+            return chosen.map_or(Taker::Nobody, |index| Taker::Pod(takers[index].0, takers[index].1));
         }
-        match routes.taker(at).or(self.is_pod_address(at.ip()).then_some(Place::Here)) {
-            Some(place) if takes(at, place) => Taker::Pod(at),
+        match routes.taker(at).or_else(|| self.place_of(at.ip())) {
+            Some(place) if takes(at, place) => Taker::Pod(at, place),
             Some(_) => Taker::Nobody,
             None => Taker::Outside,
         }
@@ -79,26 +86,44 @@ impl Out {
         last: Option<SocketAddr>,
     ) -> Result<SocketAddr, OutboundError> {
         let to = from.meant(to);
+        let failed = |error: io::Error| OutboundError::Connect { host: to.to_string(), source: error.into() };
         match self.path.taker(SocketAddr::new(from.addr, port), to, last) {
-            Taker::Pod(addr) => Ok(addr),
+            Taker::Pod(addr, place) => {
+                let is_direct = match place {
+                    Place::Here => self.path.local.takes_datagrams(addr),
+                    _ => addr.ip().is_loopback() && matches!(self.path.peer_for(addr, place), Ok(None)),
+                };
+                // A client of the relay keeps the pod that its session there has.
+                if is_direct
+                    && last.is_none_or(|last| last == addr || !self.relays.is_at(from.addr, to, last))
+                {
+                    return Ok(addr);
+                }
+                self.relays.to(from.addr, to, to_service(&self.path, to, None)).map_err(failed)
+            }
             Taker::Nobody => {
                 let source = "nobody takes datagrams there".into();
                 Err(OutboundError::Connect { host: to.to_string(), source })
             }
             Taker::Outside => {
                 self.outside.check(from, &to.ip().to_string(), to.port())?;
-                let failed =
-                    |error: io::Error| OutboundError::Connect { host: to.to_string(), source: error.into() };
-                self.doors.to(from.addr, to).map_err(failed)
+                let open = move |_| -> Opening<Far> {
+                    Box::pin(async move { Ok(connected(None, to).await?.into()) })
+                };
+                self.doors.to(from.addr, to, open).map_err(failed)
             }
         }
     }
 }
 
-/// Ways to hosts outside, to which a socket bound to a pod's address cannot send: one for each pod and host, at an
-/// address that it can send to.
-#[derive(Default)]
-pub(super) struct Doors(Mutex<HashMap<(IpAddr, SocketAddr), Door>>);
+/// Relays to destinations that a socket bound to a pod's address cannot reach: one for each pod and destination.
+pub(super) struct Doors {
+    open: Mutex<HashMap<(IpAddr, SocketAddr), Door>>,
+    per_node: usize,
+    per_pod: usize,
+    /// The destinations, for errors.
+    what: &'static str,
+}
 
 struct Door {
     at: SocketAddr,
@@ -108,33 +133,58 @@ struct Door {
 }
 
 impl Doors {
-    fn to(&self, pod: IpAddr, to: SocketAddr) -> io::Result<SocketAddr> {
-        let mut doors = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    /// For hosts outside the cluster.
+    pub(super) fn egress() -> Doors {
+        Doors { open: Mutex::default(), per_node: DOORS, per_pod: DOORS_OF_POD, what: "hosts outside" }
+    }
+
+    /// For pods and Services.
+    pub(super) fn cluster() -> Doors {
+        Doors {
+            open: Mutex::default(),
+            per_node: RELAYS,
+            per_pod: RELAYS_OF_POD,
+            what: "addresses on other nodes",
+        }
+    }
+
+    fn is_at(&self, pod: IpAddr, to: SocketAddr, at: SocketAddr) -> bool {
+        self.open
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&(pod, to))
+            .is_some_and(|door| door.at == at)
+    }
+
+    fn to(
+        &self,
+        pod: IpAddr,
+        to: SocketAddr,
+        session: impl Fn(SocketAddr) -> Opening<Far> + Send + 'static,
+    ) -> io::Result<SocketAddr> {
+        let Doors { per_node, per_pod, what, .. } = *self;
+        let mut doors = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(door) = doors.get_mut(&(pod, to)) {
             door.used.send_replace(Instant::now());
             return Ok(door.at);
         }
         doors.retain(|_, door| door.used.borrow().elapsed() < IDLE);
-        if doors.keys().filter(|(of, _)| *of == pod).count() >= DOORS_OF_POD {
-            return Err(io::Error::other(format!("the pod sends datagrams to {DOORS_OF_POD} hosts outside")));
+        if doors.keys().filter(|(of, _)| *of == pod).count() >= per_pod {
+            return Err(io::Error::other(format!("the pod sends datagrams to {per_pod} {what}")));
         }
-        if doors.len() >= DOORS {
-            return Err(io::Error::other(format!(
-                "pods of this node send datagrams to {DOORS} hosts outside"
-            )));
+        if doors.len() >= per_node {
+            return Err(io::Error::other(format!("pods of this node send datagrams to {per_node} {what}")));
         }
         let near = open(SocketAddr::new(pod, 0), Sharing::Alone)?;
         let at = near.local_addr()?;
         let used = watch::Sender::new(Instant::now());
         let sent = used.clone();
-        let open = move |client: SocketAddr| -> Opening {
-            Box::pin(async move {
-                // Others of this machine may find the door; it is not theirs.
-                if client.ip() != pod {
-                    return Err(io::ErrorKind::PermissionDenied.into());
-                }
-                connected(None, to).await
-            })
+        let open = move |client: SocketAddr| -> Opening<Far> {
+            // Others of this machine may find the door; it is not theirs.
+            if client.ip() != pod {
+                return Box::pin(async { Err(io::ErrorKind::PermissionDenied.into()) });
+            }
+            session(client)
         };
         let carry = carry_on(near, None, open, move || _ = sent.send_replace(Instant::now()));
         let carry = AbortOnDropHandle::new(tokio::spawn(carry));
@@ -165,14 +215,14 @@ pub(super) fn to_service(
     path: &Arc<DataPath>,
     at: SocketAddr,
     pod: Option<IpAddr>,
-) -> impl Fn(SocketAddr) -> Opening + use<> {
+) -> impl Fn(SocketAddr) -> Opening<Far> + use<> {
     let path = Arc::clone(path);
     move |client| {
         let client = SocketAddr::new(pod.unwrap_or(client.ip()), client.port());
-        let (taker, source) = (path.taker(client, at, None), path.source_for(client.ip()));
+        let path = Arc::clone(&path);
         Box::pin(async move {
-            match taker {
-                Taker::Pod(to) => connected(source, to).await,
+            match path.taker(client, at, None) {
+                Taker::Pod(to, place) => path.open_datagrams(to, place, Caller { addr: client.ip() }).await,
                 Taker::Nobody | Taker::Outside => Err(io::Error::other("no pod takes datagrams")),
             }
         })

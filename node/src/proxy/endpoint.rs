@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -46,6 +46,8 @@ pub(crate) struct Endpoint {
     pub(crate) slot: Arc<Slot>,
     /// Connections to it that wait for a request.
     pub(crate) pool: Pool,
+    /// Its node, another one, has said that it is a `wasi:http` handler.
+    is_remote_handler: AtomicBool,
     in_flight: AtomicU32,
     failures: AtomicU32,
     ejected_until_ms: AtomicU64,
@@ -58,6 +60,7 @@ impl Endpoint {
             place,
             slot,
             pool: Pool::default(),
+            is_remote_handler: AtomicBool::new(false),
             in_flight: AtomicU32::new(0),
             failures: AtomicU32::new(0),
             ejected_until_ms: AtomicU64::new(0),
@@ -92,7 +95,7 @@ impl Endpoint {
 
     /// Whether it is reached over TCP: it is on another node, or has a network or a socket of its own on this one.
     pub(crate) fn is_connected_to(&self) -> bool {
-        self.place == Place::Elsewhere || self.slot.is_housed() || self.slot.is_claimed()
+        self.place != Place::Here || self.slot.is_housed() || self.slot.is_claimed()
     }
 
     /// Whether something in this process answers its requests.
@@ -104,6 +107,15 @@ impl Endpoint {
     /// since the endpoint was chosen.
     pub(crate) fn is_called_in_process(&self) -> bool {
         self.answers_in_process() || !self.is_connected_to() || self.is_silent()
+    }
+
+    /// Whether it is known to be a `wasi:http` handler on another node.
+    pub(crate) fn is_remote_handler(&self) -> bool {
+        self.is_remote_handler.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_remote_handler(&self, is_handler: bool) {
+        self.is_remote_handler.store(is_handler, Ordering::Relaxed);
     }
 
     /// Notes that the endpoint could not be reached: it is left alone for a while.
@@ -153,11 +165,11 @@ impl Drop for InFlight {
     }
 }
 
-/// All endpoints that a route names, by address and place: one address is not in two places for longer than
-/// news of a move takes.
+/// All endpoints that a route names, by address and whether it is here: one address is not in two places for longer
+/// than news of a move takes.
 pub(crate) struct Endpoints {
     local: LocalPods,
-    known: Mutex<HashMap<(SocketAddr, Place), Weak<Endpoint>>>,
+    known: Mutex<HashMap<(SocketAddr, bool), Weak<Endpoint>>>,
 }
 
 impl Endpoints {
@@ -168,18 +180,19 @@ impl Endpoints {
     /// The endpoint of this address; the same one as long as anybody holds it.
     pub(crate) fn intern(&self, addr: SocketAddr, place: Place) -> Arc<Endpoint> {
         let mut known = self.known();
-        if let Some(endpoint) = known.get(&(addr, place)).and_then(Weak::upgrade) {
+        let key = (addr, place == Place::Here);
+        if let Some(endpoint) = known.get(&key).and_then(Weak::upgrade).filter(|known| known.place == place) {
             return endpoint;
         }
         let endpoint = Arc::new(Endpoint::new(addr, place, self.local.slot(addr)));
-        known.insert((addr, place), Arc::downgrade(&endpoint));
+        known.insert(key, Arc::downgrade(&endpoint));
         endpoint
     }
 
     /// The endpoint of this address, if it is known.
     pub(crate) fn get(&self, addr: SocketAddr) -> Option<Arc<Endpoint>> {
         let known = self.known();
-        [Place::Here, Place::Elsewhere].iter().find_map(|place| known.get(&(addr, *place))?.upgrade())
+        [true, false].iter().find_map(|is_here| known.get(&(addr, *is_here))?.upgrade())
     }
 
     /// Forgets endpoints that no route names any more, and closes connections that nobody used for `idle`.
@@ -192,7 +205,15 @@ impl Endpoints {
         });
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<(SocketAddr, Place), Weak<Endpoint>>> {
+    /// Closes the idle connections of some endpoints.
+    pub(crate) fn close_idle(&self, of: impl Fn(&Endpoint) -> bool) {
+        let all: Vec<_> = self.known().values().filter_map(Weak::upgrade).collect();
+        all.iter()
+            .filter(|endpoint| of(endpoint))
+            .for_each(|endpoint| endpoint.pool.close_idle(Duration::ZERO));
+    }
+
+    fn known(&self) -> MutexGuard<'_, HashMap<(SocketAddr, bool), Weak<Endpoint>>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -11,6 +11,8 @@ use isopod_spec::core::service::balancer::{self, Balancer};
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
+use super::link::PodId;
+
 /// The label that ties an EndpointSlice to its Service.
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
@@ -46,6 +48,8 @@ pub(crate) struct ServiceFacts {
     pub(crate) internal: Policy,
     /// Which endpoints serve requests that come through a node port.
     pub(crate) external: Policy,
+    /// Endpoints within this distance are preferred (`trafficDistribution`).
+    pub(crate) preferred: Distance,
     pub(crate) not_ready: NotReady,
     /// It is a load balancer that was given its ports at the nodes' addresses.
     pub(crate) is_balanced: bool,
@@ -131,6 +135,7 @@ pub(crate) struct EndpointFacts {
     pub(crate) addr: IpAddr,
     pub(crate) hostname: Option<Box<str>>,
     pub(crate) place: Place,
+    pub(crate) zone: Option<Box<str>>,
     pub(crate) state: EndpointState,
 }
 
@@ -138,7 +143,24 @@ pub(crate) struct EndpointFacts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Place {
     Here,
+    /// A particular pod of another node.
+    Pod(PodId),
+    /// Whatever has the address: a pod of another node, or a host outside the cluster.
     Elsewhere,
+}
+
+impl Place {
+    pub(crate) fn pod(self) -> Option<PodId> {
+        if let Place::Pod(pod) = self { Some(pod) } else { None }
+    }
+}
+
+/// How far away an endpoint is, nearest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Distance {
+    Node,
+    Zone,
+    Cluster,
 }
 
 /// Whether an endpoint takes new requests. The order is that of preference.
@@ -169,6 +191,11 @@ impl ServiceFacts {
             },
             internal: Policy::of(spec.internal_traffic_policy.as_deref()),
             external: Policy::of(spec.external_traffic_policy.as_deref()),
+            preferred: match spec.traffic_distribution.as_deref() {
+                Some("PreferSameNode") => Distance::Node,
+                Some("PreferSameZone" | "PreferClose") => Distance::Zone,
+                _ => Distance::Cluster,
+            },
             not_ready: match spec.publish_not_ready_addresses {
                 Some(true) => NotReady::Published,
                 _ => NotReady::Hidden,
@@ -238,8 +265,20 @@ impl EndpointFacts {
             (false, true, true) => EndpointState::Draining,
             _ => EndpointState::NotReady,
         };
-        let place = if endpoint.node_name.as_deref() == Some(node) { Place::Here } else { Place::Elsewhere };
-        Some(EndpointFacts { addr, hostname: endpoint.hostname.as_deref().map(Into::into), place, state })
+        let pod = endpoint.target_ref.as_ref().filter(|target| target.kind.as_deref() == Some("Pod"));
+        let place = match (endpoint.node_name.as_deref(), pod.and_then(|pod| pod.uid.as_deref())) {
+            (Some(name), _) if name == node => Place::Here,
+            (Some(_), Some(uid)) => Place::Pod(PodId::of(uid)),
+            _ => Place::Elsewhere,
+        };
+        let zone = endpoint.zone.as_deref().map(Into::into);
+        Some(EndpointFacts {
+            addr,
+            hostname: endpoint.hostname.as_deref().map(Into::into),
+            place,
+            zone,
+            state,
+        })
     }
 }
 

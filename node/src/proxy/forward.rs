@@ -1,6 +1,6 @@
 //! One request: pick an endpoint, call it, try elsewhere what was not sent.
 //!
-//! A request is tried again only while nothing of it was given away, so its body is never replayed. Where
+//! A request is tried again only while no pod has read any of it. Where
 //! every endpoint known is gone or refuses, as happens for some milliseconds of a rolling update when pods
 //! change faster than the news of it, the request waits for better routes.
 
@@ -15,10 +15,11 @@ use tokio::time::{Instant, timeout};
 use super::answer::{Answer, text};
 use super::endpoint::Endpoint;
 use super::facts::Policy;
-use super::headers::{strip_connection, strip_request};
+use super::headers::{is_grpc, strip_request, strip_response};
 use super::path::DataPath;
 use super::remote::{ConnectError, Failed, Wire};
 use super::routes::Route;
+use super::upgrade::Offer;
 use crate::local::{Body, CallError, Caller};
 use crate::traffic::Traffic;
 
@@ -27,7 +28,7 @@ const MAX_ATTEMPTS: usize = 3;
 
 /// How long a request waits for an endpoint that takes it. Longer than news takes to arrive, shorter than a
 /// client's patience.
-const LONGEST_HOLD: Duration = Duration::from_secs(1);
+pub(super) const LONGEST_HOLD: Duration = Duration::from_secs(1);
 
 /// How often a waiting request looks again, besides at each change of the routes: a container that restarts
 /// at the same address changes no route.
@@ -58,7 +59,7 @@ impl DataPath {
         strip_request(&mut request);
         let stats = Arc::clone(&route.port.stats);
         let mut response = self.answer(route, caller, request).await;
-        strip_connection(response.headers_mut());
+        strip_response(&mut response);
         stats.answered(response.status());
         response
     }
@@ -90,7 +91,7 @@ impl DataPath {
     }
 
     /// Waits for a change of the routes, or a moment; the route as it is then.
-    async fn hold(&self, route: Route) -> Route {
+    pub(super) async fn hold(&self, route: Route) -> Route {
         let mut swaps = self.swaps();
         // Either way it is time to look again.
         let _ = timeout(HOLD_TICK, swaps.changed()).await;
@@ -112,7 +113,7 @@ impl DataPath {
             let line = format!("{about} is the address of a service, not of a pod");
             return Outcome::Answered(text(StatusCode::LOOP_DETECTED, line));
         }
-        self.call_remote(endpoint, route.port.wire(), about, caller, request).await
+        Box::pin(self.call_remote(endpoint, route.port.wire(), about, caller, request)).await
     }
 
     /// One request to one pod, whatever Services there are.
@@ -128,7 +129,7 @@ impl DataPath {
         let outcome = if endpoint.is_called_in_process() {
             self.call_local(endpoint, about, caller, request).await
         } else {
-            self.call_remote(endpoint, Wire::Http1, about, caller, request).await
+            Box::pin(self.call_remote(endpoint, Wire::Http1, about, caller, request)).await
         };
         let mut response = match outcome {
             Outcome::Answered(response) => response,
@@ -137,8 +138,21 @@ impl DataPath {
             }
             Outcome::Unsent(_, Setback::Connect(error)) => no_connection(&format!("{about}"), &error),
         };
-        strip_connection(response.headers_mut());
+        strip_response(&mut response);
         response
+    }
+
+    /// One request from another node to a handler of this one. None if the handler did not take it.
+    pub(super) async fn call_handler(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        caller: Caller,
+        request: Request<Body>,
+    ) -> Option<Response<Answer>> {
+        let outcome = self.call_local(endpoint, About::Pod(endpoint), caller, request).await;
+        let Outcome::Answered(mut response) = outcome else { return None };
+        strip_response(&mut response);
+        Some(response)
     }
 
     async fn call_local(
@@ -151,6 +165,9 @@ impl DataPath {
         let in_flight = endpoint.enter();
         let registered = endpoint.slot.registered();
         let (call, traffic) = match registered.as_ref() {
+            Some(_) if request.extensions().get::<Offer>().is_some() => {
+                return Outcome::Answered(no_upgrade(about));
+            }
             Some(local) => {
                 let traffic = Arc::clone(&local.pod.traffic);
                 let request = request.map(|body| traffic.count(body, Traffic::received));
@@ -176,15 +193,20 @@ impl DataPath {
         caller: Caller,
         request: Request<Body>,
     ) -> Outcome {
-        let in_flight = endpoint.enter();
-        let source = self.source_for(caller.addr);
-        match self.connector.exchange(&in_flight, wire, source, request).await {
+        match self.send(endpoint, wire, about, caller, request).await {
             Ok(response) => {
                 endpoint.reached();
-                Outcome::Answered(response.map(|body| Answer::remote(body, in_flight)))
+                Outcome::Answered(response)
+            }
+            Err(Failed::Connect(request, ConnectError::Unavailable)) => {
+                // What takes the port next may not be a handler.
+                endpoint.set_remote_handler(false);
+                Outcome::Unsent(*request, Setback::Refused)
             }
             Err(Failed::Connect(request, error)) => {
-                self.eject(endpoint);
+                if error.ejects() {
+                    self.eject(endpoint);
+                }
                 Outcome::Unsent(*request, Setback::Connect(error))
             }
             Err(Failed::Lost(error)) => {
@@ -194,13 +216,43 @@ impl DataPath {
             }
         }
     }
+
+    /// Sends over a connection to the pod, or as a request on the link once its node has said that it is a handler.
+    async fn send(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        wire: Wire,
+        about: About<'_>,
+        caller: Caller,
+        mut request: Request<Body>,
+    ) -> Result<Response<Answer>, Failed> {
+        let in_flight = endpoint.enter();
+        if request.extensions().get::<Offer>().is_some() {
+            return match Box::pin(self.upgrade(endpoint, caller, request)).await {
+                Err(Failed::Connect(_, ConnectError::HttpOnly)) => Ok(no_upgrade(about)),
+                sent => Ok(sent?.map(|body| Answer::local(body, in_flight))),
+            };
+        }
+        if !endpoint.is_remote_handler() {
+            let wire = if is_grpc(&request) { Wire::Http2 } else { wire };
+            match self.exchange(&in_flight, wire, caller, request).await {
+                Err(Failed::Connect(unsent, ConnectError::HttpOnly)) => request = *unsent,
+                sent => return Ok(sent?.map(|body| Answer::remote(body, in_flight))),
+            }
+        }
+        let Ok(Some(peer)) = self.peer_for(endpoint.addr, endpoint.place) else {
+            return Err(Failed::Connect(Box::new(request), ConnectError::Unavailable));
+        };
+        let response = peer.request(self.envelope(endpoint.addr, endpoint.place, caller), request).await?;
+        Ok(response.map(|body| Answer::local(body, in_flight)))
+    }
 }
 
 /// Whether waiting may help: there are endpoints, and not just some that cannot be connected to.
 fn may_hold(route: &Route, setback: &Setback) -> bool {
     let endpoints = &route.backends().endpoints;
     match setback {
-        Setback::Refused => !endpoints.is_empty(),
+        Setback::Refused | Setback::Connect(ConnectError::Link(_)) => !endpoints.is_empty(),
         Setback::Connect(_) => endpoints.iter().any(|endpoint| !endpoint.is_connected_to()),
     }
 }
@@ -235,10 +287,17 @@ fn failed_call(about: About<'_>, error: &CallError) -> Response<Answer> {
     text(status, format!("{about} {what}"))
 }
 
+fn no_upgrade(about: About<'_>) -> Response<Answer> {
+    let line = format!(
+        "{about} is a wasi:http handler, which cannot take CONNECT or upgrades; serve them from a pod that listens on a socket"
+    );
+    text(StatusCode::NOT_IMPLEMENTED, line)
+}
+
 fn no_connection(about: &str, error: &ConnectError) -> Response<Answer> {
     match error {
         ConnectError::Timeout => text(StatusCode::GATEWAY_TIMEOUT, format!("{about}: timed out connecting")),
-        ConnectError::Io(_) | ConnectError::Handshake(_) => {
+        _ => {
             let cause =
                 std::error::Error::source(error).map(|cause| format!(": {cause}")).unwrap_or_default();
             text(StatusCode::BAD_GATEWAY, format!("{about}: {error}{cause}"))

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use http::header::{
-    CONNECTION, CONTENT_LENGTH, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE,
-    PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue,
+    PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
 };
-use http::{Method, Request, Uri, Version};
+use http::{Method, Request, Response, StatusCode, Uri, Version};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 
@@ -75,7 +75,37 @@ pub(crate) fn strip_request<B: http_body::Body>(request: &mut Request<B>) {
     if request.method() == Method::GET && is_streamed(request.headers()) {
         request.extensions_mut().insert(Chunked);
     }
-    strip_connection(request.headers_mut());
+    let is_for_proxy =
+        request.uri().authority().is_some() && request.extensions().get::<ForProxy>().is_some();
+    strip_except(request.headers_mut(), is_for_proxy.then_some(PROXY_AUTHORIZATION));
+}
+
+/// Marks a request whose client takes the pod for a forward proxy. Its target and credentials are for the pod.
+#[derive(Clone, Copy)]
+pub(crate) struct ForProxy;
+
+/// [`strip_connection`] for a response that is handed on.
+pub(crate) fn strip_response<B>(response: &mut Response<B>) {
+    match response.status() {
+        StatusCode::SWITCHING_PROTOCOLS => {}
+        StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
+            strip_except(response.headers_mut(), Some(PROXY_AUTHENTICATE))
+        }
+        _ => strip_connection(response.headers_mut()),
+    }
+}
+
+fn strip_except(headers: &mut HeaderMap, kept: Option<HeaderName>) {
+    let Some(name) = kept else { return strip_connection(headers) };
+    let values: Vec<_> = headers.get_all(&name).iter().map(|value| (name.clone(), value.clone())).collect();
+    strip_connection(headers);
+    headers.extend(values);
+}
+
+/// Whether it is a gRPC call, which needs HTTP/2 up to the pod.
+pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
+    let subtype = || request.headers().get(CONTENT_TYPE)?.as_bytes().strip_prefix(b"application/grpc");
+    request.version() == Version::HTTP_2 && subtype().is_some_and(|rest| !rest.starts_with(b"-"))
 }
 
 fn of_connection(name: &HeaderName) -> bool {
@@ -134,7 +164,7 @@ pub(crate) fn to_origin_form<B>(request: &mut Request<B>) {
     {
         request.headers_mut().insert(HOST, host);
     }
-    if request.uri().authority().is_some() || request.uri().scheme().is_some() {
+    if request.uri().authority().is_some() && request.extensions().get::<ForProxy>().is_none() {
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
         *request.uri_mut() = path.parse().unwrap_or_else(|_| Uri::from_static("/"));
     }
@@ -173,7 +203,10 @@ async fn first_filled(body: &mut Body) -> Option<Frame<Bytes>> {
 /// Says for a guest that it takes trailers: over HTTP/1.1 another node sends none otherwise. A guest's request is known by its
 /// whole URI; clients of HTTP/1.1 send a path, and speak for themselves.
 pub(crate) fn ask_for_trailers<B>(request: &mut Request<B>) {
-    if request.version() == Version::HTTP_11 && request.uri().scheme().is_some() {
+    if request.version() == Version::HTTP_11
+        && request.uri().scheme().is_some()
+        && request.extensions().get::<ForProxy>().is_none()
+    {
         request.headers_mut().insert(TE, HeaderValue::from_static("trailers"));
     }
 }

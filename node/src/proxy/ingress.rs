@@ -3,6 +3,8 @@
 //! Names below `localhost` lead to the loopback address on every system that follows RFC 6761, so they work
 //! in browsers and with curl without any set-up. A label in front picks a port by name or number.
 
+use std::time::Duration;
+
 use http::header::HOST;
 use http::uri::Authority;
 use http::{Request, Response, StatusCode, Version};
@@ -17,6 +19,9 @@ use crate::local::{Body, Caller};
 /// Hosts listed to a caller that named none of them; a page, not a dump.
 const MAX_LISTED: usize = 100;
 
+/// How long a request waits for the first routes after a start.
+const STARTUP_WAIT: Duration = Duration::from_secs(5);
+
 /// Where a host name leads.
 #[derive(Debug)]
 enum Found {
@@ -28,7 +33,17 @@ enum Found {
 /// Answers a request that came in at the ingress address.
 pub(crate) async fn answer(path: &DataPath, caller: Caller, mut request: Request<Body>) -> Response<Answer> {
     let host = host(&request).map(str::to_owned);
-    let found = find(&path.routes(), host.as_deref(), request.version());
+    let look_up = |version| find(&path.routes(), host.as_deref(), version, caller);
+    let mut found = look_up(request.version());
+    if matches!(found, Found::Nothing(..)) {
+        let mut swaps = path.swaps();
+        if Box::pin(tokio::time::timeout(STARTUP_WAIT, swaps.wait_for(|swaps| *swaps > 0))).await.is_err() {
+            let line =
+                "this node has not loaded the cluster's Services yet; its log says what it is waiting for";
+            return text(StatusCode::SERVICE_UNAVAILABLE, line.to_owned());
+        }
+        found = look_up(request.version());
+    }
     match found {
         Found::Route(route) => {
             // First, or the client could name what is added as a header of its connection, and so have it removed.
@@ -48,7 +63,14 @@ fn host(request: &Request<Body>) -> Option<&str> {
     }
 }
 
-fn find(routes: &Routes, host: Option<&str>, version: Version) -> Found {
+fn find(routes: &Routes, host: Option<&str>, version: Version, caller: Caller) -> Found {
+    let hosts = |routes| {
+        if caller.addr.is_loopback() {
+            hosts(routes)
+        } else {
+            "Use <service>.<namespace>.localhost.".to_owned()
+        }
+    };
     let Some(host) = host.filter(|host| !host.is_empty()) else {
         let status =
             if version == Version::HTTP_10 { StatusCode::NOT_FOUND } else { StatusCode::BAD_REQUEST };

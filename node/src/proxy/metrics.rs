@@ -27,6 +27,8 @@ pub(crate) struct Metrics {
     pub(crate) listeners: Gauge,
     /// Addresses that should be listened on and cannot be.
     pub(crate) listeners_failed: Gauge,
+    /// Other nodes whose link is down.
+    pub(crate) peers_down: Gauge,
 }
 
 /// The answered requests, and who counts them: one for each Service, so that a Service deleted and made again
@@ -48,7 +50,7 @@ impl Metrics {
     /// Metrics that `registry` exposes.
     pub(crate) fn registered(registry: &mut Registry) -> Metrics {
         let metrics = Metrics::default();
-        let Metrics { requests, retries, ejections, connections, listeners, listeners_failed } =
+        let Metrics { requests, retries, ejections, connections, listeners, listeners_failed, peers_down } =
             metrics.clone();
         registry.register(
             "requests",
@@ -64,6 +66,7 @@ impl Metrics {
             "Addresses that should be listened on and cannot be",
             listeners_failed,
         );
+        registry.register("peers_down", "Other nodes whose link is down", peers_down);
         metrics
     }
 

@@ -1,4 +1,4 @@
-//! Follows Services and EndpointSlices, and keeps the routes as they say.
+//! Follows Services, EndpointSlices and Nodes, and keeps the routes and the peers as they say.
 //!
 //! The first change after a quiet time is compiled at once; in a storm of changes, compiling takes at most a
 //! tenth of the time. Only Services that a change concerns are compiled anew. Without news from the API the
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::StreamExt;
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::runtime::watcher::Event;
 use tokio::sync::watch;
@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep_until};
 use super::changes::Changes;
 use super::compile::compile;
 use super::facts::{ServiceFacts, ServiceName, SliceFacts, service_of};
+use super::link::NodeFacts;
 use super::metrics::ServiceStats;
 use super::path::DataPath;
 use super::routes::{Routes, ServiceRoute};
@@ -35,11 +36,17 @@ const SWEEP: Duration = Duration::from_secs(30);
 /// Connections to endpoints that nobody used for this long are closed: sooner than servers commonly do.
 const POOL_IDLE: Duration = Duration::from_secs(45);
 
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+
 /// Keeps the routes of a data path.
 pub(crate) struct Observer {
     path: Arc<DataPath>,
     node: String,
     node_addr: IpAddr,
+    /// The zone of this node.
+    zone: Option<String>,
+    nodes: Listed<String, NodeFacts>,
+    have_nodes_changed: bool,
     services: Listed<Arc<ServiceName>, Known>,
     slices: Listed<SliceKey, (Arc<ServiceName>, SliceFacts)>,
     /// The slices of each Service, also of one that is not known (yet).
@@ -99,6 +106,9 @@ impl Observer {
             path,
             node,
             node_addr,
+            zone: None,
+            nodes: Listed::new(),
+            have_nodes_changed: false,
             services: Listed::new(),
             slices: Listed::new(),
             of_service: HashMap::new(),
@@ -123,6 +133,10 @@ impl Observer {
                     Some(event) => self.slice_event(event),
                     None => return,
                 },
+                event = changes.nodes.next() => match event {
+                    Some(event) => self.node_event(event),
+                    None => return,
+                },
                 // Comes after the streams: all that is there goes into one table.
                 () = sleep_until(next_compile), if self.has_work() => {
                     let started = Instant::now();
@@ -137,7 +151,30 @@ impl Observer {
     /// Nothing is compiled from a part: a Service without its slices would look as if it had no endpoints.
     fn has_work(&self) -> bool {
         let complete = self.services.complete && self.slices.complete;
-        complete && (!self.dirty.is_empty() || !*self.synced.borrow())
+        complete && (!self.dirty.is_empty() || self.have_nodes_changed || !*self.synced.borrow())
+    }
+
+    fn node_event(&mut self, event: Event<Node>) {
+        match event {
+            Event::Init => self.nodes.begin(),
+            Event::InitApply(node) | Event::Apply(node) => {
+                let name = node.metadata.name.clone().unwrap_or_default();
+                let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE_LABEL));
+                if name == self.node && zone != self.zone.as_ref() {
+                    self.zone = zone.cloned();
+                    self.dirty.extend(self.services.all.keys().cloned());
+                }
+                self.nodes.show(&name);
+                self.set_node(name, NodeFacts::of(&node));
+            }
+            Event::InitDone => self.nodes.end().into_iter().for_each(|gone| self.set_node(gone, None)),
+            Event::Delete(node) => self.set_node(node.metadata.name.unwrap_or_default(), None),
+        }
+    }
+
+    fn set_node(&mut self, name: String, facts: Option<NodeFacts>) {
+        self.have_nodes_changed |= self.nodes.all.remove(&name) != facts;
+        self.nodes.all.extend(facts.map(|facts| (name, facts)));
     }
 
     fn service_event(&mut self, event: Event<Service>) {
@@ -229,13 +266,17 @@ impl Observer {
     }
 
     fn compile(&mut self) {
+        if std::mem::take(&mut self.have_nodes_changed) {
+            self.path.peers.update(&self.node, &self.nodes.all);
+        }
         for name in std::mem::take(&mut self.dirty) {
             let Some(known) = self.services.all.get_mut(&name) else { continue };
             let keys = self.of_service.get(&name).into_iter().flatten();
             let slices: Vec<_> = keys.filter_map(|key| Some(&self.slices.all.get(key)?.1)).collect();
             let endpoints = &self.path.endpoints;
             let mut intern = |addr, place| endpoints.intern(addr, place);
-            let route = compile(&name, &known.facts, &slices, &known.stats, &mut intern);
+            let route =
+                compile(&name, &known.facts, &slices, self.zone.as_deref(), &known.stats, &mut intern);
             known.route = Some(Arc::new(route));
         }
         let compiled = self.services.all.values().filter_map(|known| known.route.clone());

@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use super::connection::Server;
 use super::datagrams::Doors;
 use super::endpoint::Endpoint;
-use super::facts::{Place, Reach};
+use super::facts::Reach;
 use super::outside::Outside;
 use super::path::DataPath;
 use super::routes::{Route, Routes, ServiceRoute, Side};
@@ -31,6 +31,7 @@ pub(crate) struct Out {
     /// Speaks HTTP with pods that open a connection by themselves.
     pub(crate) server: Arc<Server>,
     pub(super) doors: Arc<Doors>,
+    pub(super) relays: Arc<Doors>,
 }
 
 /// Where a request or a connection goes.
@@ -161,12 +162,10 @@ impl Out {
         if let Some(route) = self.path.routes().by_addr(addr) {
             return Destination::Service(route.clone());
         }
-        match self.path.endpoints.get(addr) {
+        // No Service may name it, and it may answer all the same.
+        let unnamed = || Some(self.path.endpoints.intern(addr, self.path.place_of(addr.ip())?));
+        match self.path.endpoints.get(addr).or_else(unnamed) {
             Some(endpoint) => Destination::Pod(endpoint),
-            // No Service names it, and it may answer all the same.
-            None if self.path.is_pod_address(addr.ip()) => {
-                Destination::Pod(self.path.endpoints.intern(addr, Place::Here))
-            }
             None => Destination::Outside { host: addr.ip().to_string(), port: addr.port() },
         }
     }

@@ -2,36 +2,35 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
-use super::balance;
+use super::balance::{self, State};
 use super::endpoint::{Clock, Endpoint, Endpoints};
-use super::facts::{Affinity, AppProtocol};
+use super::facts::{Affinity, AppProtocol, Place};
+use super::link::Peers;
 use super::metrics::Metrics;
 use super::range::Range;
-use super::remote::{Connector, Wire};
-use super::routes::{PortRoute, Route, Routes};
+use super::remote::Wire;
+use super::routes::{Backends, PortRoute, Route, Routes};
 use super::sessions::Sessions;
 use crate::local::{Caller, LocalPods};
-
-/// A connection that is not made in this time is tried elsewhere: within a data centre it takes a
-/// hundredth of it.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the data path works with. Reading the routes takes no lock.
 pub(crate) struct DataPath {
     pub(crate) local: LocalPods,
     pub(crate) endpoints: Endpoints,
-    pub(crate) connector: Connector,
+    pub(super) peers: Peers,
+    pub(super) node_addr: IpAddr,
     pub(crate) metrics: Metrics,
     pub(crate) clock: Clock,
     pub(super) sessions: Sessions,
-    /// Owns every task of the proxy.
+    /// Owns the tasks that shutdown waits for.
     pub(crate) tasks: TaskTracker,
+    /// Owns the tasks of outgoing connections, which may be idle.
+    pub(super) pooled: TaskTracker,
     /// Addresses of this node's pods, from which connections to others are made.
     pod_range: Option<Range>,
     routes: ArcSwap<Routes>,
@@ -40,11 +39,18 @@ pub(crate) struct DataPath {
 }
 
 impl DataPath {
-    pub(crate) fn new(local: LocalPods, metrics: Metrics, pod_range: Option<Range>) -> DataPath {
+    pub(crate) fn new(
+        local: LocalPods,
+        metrics: Metrics,
+        pod_range: Option<Range>,
+        node_addr: IpAddr,
+    ) -> DataPath {
         let tasks = TaskTracker::new();
         DataPath {
             endpoints: Endpoints::new(local.clone()),
-            connector: Connector { local: local.clone(), tasks: tasks.clone(), timeout: CONNECT_TIMEOUT },
+            peers: Peers::default(),
+            node_addr,
+            pooled: TaskTracker::new(),
             local,
             metrics,
             clock: Clock::start(),
@@ -74,23 +80,28 @@ impl DataPath {
 
     /// Picks the endpoint for a request, leaving out those tried before.
     pub(crate) fn pick(&self, route: &Route, caller: Caller, tried: &[SocketAddr]) -> Option<Arc<Endpoint>> {
-        let endpoints = &route.backends().endpoints;
+        let Backends { endpoints, preferred, .. } = route.backends();
         let state = |index: usize| {
             let endpoint = &endpoints[index];
-            if tried.contains(&endpoint.addr) {
-                balance::State::Unusable
-            } else {
-                endpoint.state(|| self.clock.now_ms())
+            match endpoint.state(|| self.clock.now_ms()) {
+                _ if tried.contains(&endpoint.addr) => State::Unusable,
+                State::Fit(_) | State::Ejected(_) if self.is_node_down(endpoint.addr, endpoint.place) => {
+                    State::Ejected(u32::MAX)
+                }
+                state => state,
             }
         };
-        let index = match route.port.affinity {
-            Affinity::None => balance::least_loaded(endpoints.len(), rand::random(), state)?,
+        let among_first = |count| match route.port.affinity {
+            Affinity::None => balance::least_loaded(count, rand::random(), state),
             Affinity::ClientIp(idle) => {
                 let session = self.sessions.number(&route.port.service, caller.addr, idle);
-                let client = (caller.addr, session);
-                balance::by_client(endpoints.len(), client, |index| endpoints[index].addr, state)?
+                balance::by_client(count, (caller.addr, session), |index| endpoints[index].addr, state)
             }
         };
+        let mut near = preferred.iter().copied().filter(|count| *count > 0).filter_map(among_first);
+        let index = near
+            .find(|index| matches!(state(*index), State::Fit(_)))
+            .or_else(|| among_first(endpoints.len()))?;
         Some(Arc::clone(&endpoints[index]))
     }
 
@@ -101,9 +112,13 @@ impl DataPath {
         tracing::debug!(endpoint = %endpoint.addr, "endpoint ejected");
     }
 
-    /// The address from which to connect on a caller's behalf: its own, if it is a pod of this node.
-    pub(crate) fn source_for(&self, caller: IpAddr) -> Option<IpAddr> {
-        self.pod_range.filter(|range| range.contains(caller)).map(|_| caller)
+    /// Where the pod with this address would run; None if it is in no node's range.
+    pub(crate) fn place_of(&self, addr: IpAddr) -> Option<Place> {
+        if self.is_pod_address(addr) {
+            Some(Place::Here)
+        } else {
+            self.peers.owner(addr).map(|_| Place::Elsewhere)
+        }
     }
 
     /// Whether the address is one that the proxy itself answers for a Service: never an endpoint, or

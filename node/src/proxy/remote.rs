@@ -4,7 +4,7 @@
 //! that the called one sees who it is. What fails before anything was sent gives the request back.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
@@ -16,17 +16,16 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpSocket;
 use tokio::time::Instant;
-use tokio_util::task::TaskTracker;
 
 use super::endpoint::{Endpoint, InFlight};
 use super::headers::{ask_for_trailers, drop_repeated_host, keep_body_of_get, to_origin_form};
+use super::interim;
+use super::path::DataPath;
 use super::spawn::Spawn;
-use crate::local::{Body, BoxError, LocalPods, empty_body};
-use crate::traffic::Stream;
+use crate::local::{Body, BoxError, Caller, empty_body};
 
-/// Connections an endpoint keeps idle; more are closed. A caller with more requests at once than this opens
+/// Connections an endpoint keeps idle; beyond, the oldest is closed. A caller with more requests at once than this opens
 /// some anew.
 const MAX_IDLE: usize = 64;
 
@@ -45,7 +44,7 @@ pub(crate) struct Pool {
 }
 
 struct Idle {
-    source: Option<IpAddr>,
+    source: IpAddr,
     since: Instant,
     sender: Sender,
 }
@@ -53,15 +52,6 @@ struct Idle {
 enum Sender {
     Http1(http1::SendRequest<Body>),
     Http2(http2::SendRequest<Body>),
-}
-
-/// Makes connections, and owns the tasks that drive them.
-#[derive(Clone)]
-pub(crate) struct Connector {
-    /// The way into pods of this node that have networks of their own.
-    pub(crate) local: LocalPods,
-    pub(crate) tasks: TaskTracker,
-    pub(crate) timeout: Duration,
 }
 
 /// Why there is no response.
@@ -81,6 +71,20 @@ pub(crate) enum ConnectError {
     Io(#[from] io::Error),
     #[error("the connection failed at once")]
     Handshake(#[from] hyper::Error),
+    /// The endpoint's node cannot be reached.
+    #[error("{0}")]
+    Link(Arc<str>),
+    #[error("the pod does not listen there")]
+    Unavailable,
+    #[error("the pod takes only HTTP requests")]
+    HttpOnly,
+}
+
+impl ConnectError {
+    /// Whether it counts against the endpoint's health. That of its node is tracked by the link.
+    pub(crate) fn ejects(&self) -> bool {
+        matches!(self, ConnectError::Timeout | ConnectError::Io(_) | ConnectError::Handshake(_))
+    }
 }
 
 impl Pool {
@@ -90,7 +94,7 @@ impl Pool {
     }
 
     /// A connection from this source that can take a request at once.
-    fn take(&self, source: Option<IpAddr>, wire: Wire) -> Option<Sender> {
+    fn take(&self, source: IpAddr, wire: Wire) -> Option<Sender> {
         let mut idle = self.idle();
         idle.retain(|idle| !idle.sender.is_closed());
         let found = idle.iter().rposition(|idle| {
@@ -101,12 +105,15 @@ impl Pool {
             idle[found].since = Instant::now();
             return Some(Sender::Http2(shared));
         }
-        Some(idle.swap_remove(found).sender)
+        Some(idle.remove(found).sender)
     }
 
-    fn put(&self, source: Option<IpAddr>, sender: Sender) {
+    fn put(&self, source: IpAddr, sender: Sender) {
         let mut idle = self.idle();
-        if idle.len() < MAX_IDLE && !sender.is_closed() {
+        if !sender.is_closed() {
+            if idle.len() >= MAX_IDLE {
+                idle.remove(0);
+            }
             idle.push(Idle { source, since: Instant::now(), sender });
         }
     }
@@ -154,40 +161,41 @@ impl Sender {
     }
 }
 
-impl Connector {
+impl DataPath {
     /// Sends a request to the endpoint that `in_flight` counts it for.
     pub(crate) async fn exchange(
         &self,
         in_flight: &InFlight,
         wire: Wire,
-        source: Option<IpAddr>,
+        caller: Caller,
         mut request: Request<Body>,
     ) -> Result<Response<Received>, Failed> {
-        let endpoint = in_flight.endpoint();
-        if wire == Wire::Http1 {
-            ask_for_trailers(&mut request);
-            to_origin_form(&mut request);
-            keep_body_of_get(&mut request).await;
-        } else {
-            drop_repeated_host(&mut request);
+        let (endpoint, source) = (in_flight.endpoint(), caller.addr);
+        if self.is_node_down(endpoint.addr, endpoint.place) {
+            endpoint.pool.close_idle(Duration::ZERO);
         }
         while let Some(mut sender) = endpoint.pool.take(source, wire) {
+            prepare(&mut request, wire).await;
             let again = repeatable(&request);
             match sender.send(request).await {
                 Ok(response) => return Ok(received(response, endpoint, source, sender)),
                 // The server closed the connection just as it was to be used again, as servers may at any
                 // time (RFC 9112 §9.3.1): try the next.
                 Err((_, Some(unsent))) => request = unsent,
-                Err((error, None)) => match again {
-                    Some(again) if is_closed_by_server(&error) => request = again,
-                    _ => return Err(Failed::Lost(error.into())),
-                },
+                // What was sent is repeated once, on a new connection (RFC 9110 §9.2.2).
+                Err((error, None)) => {
+                    request = again
+                        .filter(|_| is_closed_by_server(&error))
+                        .ok_or_else(|| Failed::Lost(error.into()))?;
+                    break;
+                }
             }
         }
-        let mut sender = match self.connect(endpoint.addr, source, wire).await {
+        let mut sender = match Box::pin(self.connect(endpoint, caller, wire)).await {
             Ok(sender) => sender,
             Err(error) => return Err(Failed::Connect(Box::new(request), error)),
         };
+        prepare(&mut request, wire).await;
         if let Sender::Http2(shared) = &sender {
             endpoint.pool.put(source, Sender::Http2(shared.clone()));
         }
@@ -198,47 +206,32 @@ impl Connector {
         }
     }
 
-    /// Opens a TCP connection, from the source address if there is one.
-    pub(crate) async fn open(
-        &self,
-        addr: SocketAddr,
-        source: Option<IpAddr>,
-    ) -> Result<Stream, ConnectError> {
-        let pod = self.local.traffic_of(addr.ip());
-        if let Some(network) = self.local.network(addr.ip()) {
-            let connected = tokio::time::timeout(self.timeout, network.connect(addr, source)).await;
-            return Ok(Stream::new(connected.map_err(|_| ConnectError::Timeout)??, pod));
-        }
-        let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        if let Some(source) = source.filter(|source| source.is_ipv4() == addr.is_ipv4()) {
-            socket.bind(SocketAddr::new(source, 0))?;
-        }
-        let stream = tokio::time::timeout(self.timeout, socket.connect(addr))
-            .await
-            .map_err(|_| ConnectError::Timeout)??;
-        stream.set_nodelay(true)?;
-        Ok(Stream::new(stream, pod))
-    }
-
-    async fn connect(
-        &self,
-        addr: SocketAddr,
-        source: Option<IpAddr>,
-        wire: Wire,
-    ) -> Result<Sender, ConnectError> {
-        let io = TokioIo::new(self.open(addr, source).await?);
+    async fn connect(&self, endpoint: &Endpoint, caller: Caller, wire: Wire) -> Result<Sender, ConnectError> {
+        let io = TokioIo::new(self.open(endpoint, caller).await?);
         Ok(match wire {
             Wire::Http1 => {
                 let (sender, connection) = http1::handshake(io).await?;
-                self.tasks.spawn(connection);
+                self.pooled.spawn(connection);
                 Sender::Http1(sender)
             }
             Wire::Http2 => {
-                let (sender, connection) = http2::handshake(Spawn(self.tasks.clone()), io).await?;
-                self.tasks.spawn(connection);
+                let (sender, connection) = http2::handshake(Spawn(self.pooled.clone()), io).await?;
+                self.pooled.spawn(connection);
                 Sender::Http2(sender)
             }
         })
+    }
+}
+
+/// Gives a request the form that the connection needs. Idempotent.
+async fn prepare(request: &mut Request<Body>, wire: Wire) {
+    if wire == Wire::Http1 {
+        ask_for_trailers(request);
+        to_origin_form(request);
+        keep_body_of_get(request).await;
+        interim::relay(request);
+    } else {
+        drop_repeated_host(request);
     }
 }
 
@@ -262,6 +255,9 @@ fn repeatable(request: &Request<Body>) -> Option<Request<Body>> {
     *copy.uri_mut() = request.uri().clone();
     *copy.version_mut() = request.version();
     *copy.headers_mut() = request.headers().clone();
+    if request.uri().authority().is_some() {
+        *copy.extensions_mut() = request.extensions().clone();
+    }
     Some(copy)
 }
 
@@ -276,14 +272,14 @@ pub(crate) struct Received {
 /// An HTTP/1 connection, which has one request at a time. (HTTP/2 connections stay in the pool.)
 struct Lease {
     endpoint: Arc<Endpoint>,
-    source: Option<IpAddr>,
+    source: IpAddr,
     sender: http1::SendRequest<Body>,
 }
 
 fn received(
     response: Response<Incoming>,
     endpoint: &Arc<Endpoint>,
-    source: Option<IpAddr>,
+    source: IpAddr,
     sender: Sender,
 ) -> Response<Received> {
     let lease = match sender {

@@ -97,8 +97,10 @@ pub(crate) type Takers = Arc<[(SocketAddr, Place)]>;
 /// The endpoints that new requests go to.
 #[derive(Debug, Clone)]
 pub(crate) struct Backends {
-    /// In the order of their addresses.
+    /// The preferred ones first, then in the order of their addresses.
     pub(crate) endpoints: Arc<[Arc<Endpoint>]>,
+    /// How many of the first are preferred for being on this node, and for being in its zone.
+    pub(crate) preferred: [usize; 2],
     /// How many endpoints there are in all, ready or not, here or not.
     pub(crate) of: usize,
     pub(crate) policy: Policy,

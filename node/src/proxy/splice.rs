@@ -6,10 +6,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::io::copy_bidirectional_with_sizes;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::endpoint::InFlight;
+use super::forward::LONGEST_HOLD;
 use super::path::DataPath;
+use super::remote::ConnectError;
 use super::routes::Route;
 use crate::local::Caller;
 use crate::traffic::Stream;
@@ -19,60 +22,87 @@ const MAX_ATTEMPTS: usize = 3;
 
 /// Bytes under way in each direction: enough for a fast link, little beside the kernel's own buffers.
 const BUFFER_BYTES: usize = 16 * 1024;
+/// The same through the link, where each read becomes a frame.
+const TUNNEL_BUFFER_BYTES: usize = 64 * 1024;
 
 /// How long a connection goes on once its listener is gone.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// Connects to an endpoint of the route and passes bytes on.
-pub(crate) async fn splice(
-    path: &DataPath,
-    route: Route,
-    client: Stream,
-    peer: SocketAddr,
+/// Runs a relay to its end, or until some time after `stop`.
+pub(super) async fn until_stopped<E: std::fmt::Display>(
+    relay: impl Future<Output = Result<(), E>>,
     stop: CancellationToken,
 ) {
-    let Some((server, _in_flight)) = connect(path, &route, peer).await else { return };
     // Dropping it closes both connections, which is what an end by force means.
     tokio::select! {
-        ended = pass(client, server) => {
+        ended = relay => {
             if let Err(error) = ended {
-                tracing::debug!(%peer, %error, "connection ended early");
+                tracing::debug!(%error, "connection ended early");
             }
         }
         () = async { stop.cancelled().await; tokio::time::sleep(GRACE).await } => {}
     }
 }
 
-/// Passes bytes on, both ways, until both ends are done.
+/// Passes bytes on, both ways, until both ends are done. If one fails the other is reset, so that a truncated
+/// stream does not look complete.
 pub(crate) async fn pass(mut client: Stream, mut server: Stream) -> io::Result<()> {
-    copy_bidirectional_with_sizes(&mut client, &mut server, BUFFER_BYTES, BUFFER_BYTES).await.map(|_| ())
+    let size =
+        if client.socket().and(server.socket()).is_some() { BUFFER_BYTES } else { TUNNEL_BUFFER_BYTES };
+    let copied = copy_bidirectional_with_sizes(&mut client, &mut server, size, size).await;
+    if copied.is_err() {
+        client.reset();
+        server.reset();
+    }
+    copied.map(|_| ())
 }
 
-/// Connects to an endpoint of the route, if one takes the connection.
-pub(crate) async fn connect(path: &DataPath, route: &Route, peer: SocketAddr) -> Option<(Stream, InFlight)> {
-    let caller = Caller { addr: peer.ip() };
-    let mut tried = Vec::new();
-    while tried.len() < MAX_ATTEMPTS
-        && let Some(endpoint) = path.pick(route, caller, &tried)
-    {
-        let in_flight = endpoint.enter();
-        if path.is_service_address(endpoint.addr) {
+/// What connecting to a Service found.
+pub(super) enum Backend {
+    Socket(Stream, InFlight),
+    /// A `wasi:http` handler: the connection is to be served as HTTP.
+    Handler,
+    None,
+}
+
+/// Connects to an endpoint of the route. If its pods have just gone, waits a moment for newer routes.
+pub(super) async fn connect(path: &DataPath, route: &Route, peer: SocketAddr) -> Backend {
+    let (caller, mut route) = (Caller { addr: peer.ip() }, route.clone());
+    let mut held_since = None;
+    loop {
+        let (mut tried, mut may_hold) = (Vec::new(), false);
+        while tried.len() < MAX_ATTEMPTS
+            && let Some(endpoint) = path.pick(&route, caller, &tried)
+        {
             tried.push(endpoint.addr);
-            continue;
-        }
-        match path.connector.open(endpoint.addr, path.source_for(caller.addr)).await {
-            Ok(stream) => {
-                endpoint.reached();
-                return Some((stream, in_flight));
+            if endpoint.answers_in_process() {
+                return Backend::Handler;
             }
-            Err(error) => {
-                path.eject(&endpoint);
-                path.metrics.retries.inc();
-                tracing::debug!(service = %route.port.service, endpoint = %endpoint.addr, %error, "cannot connect");
-                tried.push(endpoint.addr);
+            if path.is_service_address(endpoint.addr) {
+                continue;
+            }
+            let in_flight = endpoint.enter();
+            match path.open(&endpoint, caller).await {
+                Ok(stream) => {
+                    endpoint.reached();
+                    return Backend::Socket(stream, in_flight);
+                }
+                Err(ConnectError::HttpOnly) => return Backend::Handler,
+                Err(error) => {
+                    if error.ejects() {
+                        path.eject(&endpoint);
+                    } else {
+                        may_hold = true;
+                    }
+                    path.metrics.retries.inc();
+                    tracing::debug!(service = %route.port.service, endpoint = %endpoint.addr, %error, "cannot connect");
+                }
             }
         }
+        if !may_hold || held_since.get_or_insert_with(Instant::now).elapsed() >= LONGEST_HOLD {
+            tracing::debug!(service = %route.port.service, "no endpoint takes the connection");
+            return Backend::None;
+        }
+        route = path.hold(route).await;
     }
-    tracing::debug!(service = %route.port.service, "no endpoint takes the connection");
-    None
 }

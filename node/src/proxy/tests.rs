@@ -5,9 +5,12 @@ mod bodies;
 mod datagrams;
 mod ingress;
 mod limits;
+mod link;
 mod listeners;
 mod names;
 mod outbound;
+mod pair;
+mod relay;
 mod remote;
 mod updates;
 
@@ -24,7 +27,7 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::runtime::watcher::Event;
 use prometheus_client::registry::Registry;
@@ -52,6 +55,8 @@ struct Cluster {
     reports: Arc<Reports>,
     services: mpsc::UnboundedSender<Event<Service>>,
     slices: mpsc::UnboundedSender<Event<EndpointSlice>>,
+    nodes: mpsc::UnboundedSender<Event<Node>>,
+    problems: watch::Receiver<Option<String>>,
     shutdown: CancellationToken,
     running: JoinHandle<()>,
 }
@@ -72,6 +77,10 @@ impl Cluster {
     }
 
     async fn start_with(configure: impl FnOnce(&mut Config)) -> Cluster {
+        Cluster::start_on(None, configure).await
+    }
+
+    async fn start_on(network: Option<Network>, configure: impl FnOnce(&mut Config)) -> Cluster {
         static NEXT: AtomicU8 = AtomicU8::new(0);
         // Other test processes of this machine have other second bytes, most of the time.
         let second = 50 + u8::try_from(std::process::id() % 200).unwrap();
@@ -81,13 +90,20 @@ impl Cluster {
         config.ingress = Some(([127, 0, 0, 1], 0).into());
         configure(&mut config);
         let local = LocalPods::default();
-        let proxy = Proxy::new(config, local.clone(), &mut Registry::default()).unwrap();
+        let mut proxy = Proxy::new(config, local.clone(), &mut Registry::default()).unwrap();
+        if let Some(network) = network {
+            proxy.join(network).unwrap();
+        }
+        let problems = proxy.problems.subscribe();
         let (handle, path, out) = (proxy.handle(), Arc::clone(&proxy.path), proxy.out.clone());
         let (services, service_events) = mpsc::unbounded_channel();
         let (slices, slice_events) = mpsc::unbounded_channel();
-        let nodes =
-            futures::stream::iter([Event::Init, Event::InitDone]).chain(futures::stream::pending()).boxed();
-        let changes = Changes { services: stream(service_events), slices: stream(slice_events), nodes };
+        let (nodes, node_events) = mpsc::unbounded_channel();
+        let changes = Changes {
+            services: stream(service_events),
+            slices: stream(slice_events),
+            nodes: stream(node_events),
+        };
         let reports = Arc::new(Reports::default());
         let shutdown = CancellationToken::new();
         let running = tokio::spawn(proxy.run_with(
@@ -95,7 +111,20 @@ impl Cluster {
             Arc::clone(&reports) as Arc<dyn Reporter>,
             shutdown.clone(),
         ));
-        let cluster = Cluster { net, local, handle, path, out, reports, services, slices, shutdown, running };
+        let cluster = Cluster {
+            net,
+            local,
+            handle,
+            path,
+            out,
+            reports,
+            services,
+            slices,
+            nodes,
+            problems,
+            shutdown,
+            running,
+        };
         cluster.list(Vec::new(), Vec::new());
         cluster.handle.synced().await;
         cluster

@@ -34,6 +34,7 @@ fn compiled(name: &str, spec: Value, status: Value, slices: &[Value]) -> Arc<Ser
         &name,
         &ServiceFacts::of(&service),
         &slices.iter().collect::<Vec<_>>(),
+        None,
         &Metrics::default().service(&name),
         &mut |addr, place| endpoints.intern(addr, place),
     );
