@@ -286,7 +286,7 @@ fn zone_structure(name: &Name, text: &str, kind: RecordType, pod: &PodIdentity, 
     match labels.as_deref() {
         Some([]) => answered((kind == RecordType::SOA).then(soa)),
         Some(["dns-version"]) => {
-            let version = RData::TXT(TXT::new(vec![SCHEMA_VERSION.to_owned()]));
+            let version = RData::TXT(TXT::try_from(SCHEMA_VERSION.to_owned()).expect("it is short"));
             answered((kind == RecordType::TXT).then(|| record(name, version)))
         }
         Some(["svc" | "pod"] | [_, "pod"]) => answered(None),
