@@ -1,5 +1,5 @@
 //! Pods that nobody else removes: those bound to a node that is gone, those that wait for a node although they are being
-//! deleted, and the oldest of too many that have ended.
+//! deleted, replicas ended by a node shutdown, and the oldest of too many that have ended.
 //!
 //! A silent node may still run its pods, so they keep their names and volumes until an operator vouches that it is off, by
 //! deleting the Node or by the taint [`OUT_OF_SERVICE`].
@@ -35,6 +35,14 @@ fn is_out_of_service(node: &Node) -> bool {
 fn is_stranded(pod: &Pod, view: &View) -> bool {
     let node = || view.nodes.get(&ObjectKey::new("", facts::node_name(pod)?));
     facts::is_terminating(&pod.metadata) && node().is_some_and(|node| is_out_of_service(node))
+}
+
+/// Whether a node shutdown ended this pod of a ReplicaSet, which replaces such pods but never deletes them.
+fn is_shut_down_replica(pod: &Pod) -> bool {
+    facts::is_finished(pod)
+        && !facts::is_terminating(&pod.metadata)
+        && pod.status.as_ref().is_some_and(|status| status.reason.as_deref() == Some("Terminated"))
+        && facts::controller_of(&pod.metadata).is_some_and(|owner| owner.kind == "ReplicaSet")
 }
 
 /// What becomes of a pod.
@@ -107,6 +115,7 @@ impl Controller for PodCollector {
                 let is_homeless = node.is_some_and(|node| !view.nodes.contains(&ObjectKey::new("", node)));
                 if is_homeless
                     || is_stranded(pod, view)
+                    || is_shut_down_replica(pod)
                     || node.is_none() && facts::is_terminating(&pod.metadata)
                 {
                     wake(delta.key.clone());
@@ -126,7 +135,7 @@ impl Controller for PodCollector {
 
     fn plan(&mut self, key: &ObjectKey, view: &View, _now: Timestamp) -> Planned<Arc<Pod>> {
         let Some(pod) = view.pods.get(key) else { return Planned::nothing() };
-        if self.surplus.contains(key) || is_stranded(pod, view) {
+        if self.surplus.contains(key) || is_stranded(pod, view) || is_shut_down_replica(pod) {
             return Planned { plan: Some(pod.clone()), again_after: None };
         }
         let gone = facts::node_name(pod).filter(|node| !view.nodes.contains(&ObjectKey::new("", node)));

@@ -38,7 +38,15 @@ pub(super) fn statuses(pod: &PodState, now: Timestamp) -> Statuses {
 }
 
 fn status(pod: &PodState, slot: Slot, container: &ContainerState, now: Timestamp) -> ContainerStatus {
-    let (state, last) = states(pod, container, now);
+    let (mut state, last) = states(pod, container, now);
+    // kubectl prefers a container's reason to the pod's, and would show an interrupted pod as Completed.
+    if let (Some(failure), Some(end)) = (&pod.failure, &mut state.terminated)
+        && failure.cause.is_disruption()
+        && container.role == Role::Main
+        && end.exit_code == 0
+    {
+        end.reason = Some(failure.cause.as_str().to_owned());
+    }
     let running = state.running.is_some();
     let ready = match container.role {
         Role::Init => matches!(&container.phase, Phase::Terminated(end) if end.exit_code == 0),
