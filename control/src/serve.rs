@@ -31,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 use self::strangers::Strangers;
 use crate::api::{self, Api};
 use crate::membership::{self, Membership};
+use crate::node_client::Tunnels;
 use crate::registry::{self, Registry};
 use crate::security::identity::ANONYMOUS;
 use crate::security::{Access, Attributes, Decision, Identity};
@@ -144,7 +145,22 @@ where
     let path = request.uri().path();
     let is_registry = path == "/v2" || path.starts_with("/v2/");
     let is_membership = path.starts_with("/isopod/");
+    // Without this, a node's watches would resume here and miss what the majority writes.
+    if identity.node().is_some()
+        && front.membership.presence.is_isolated()
+        && !is_registry
+        && !Tunnels::is_requested(request.headers())
+    {
+        return std::future::ready(membership::serve::isolated()).boxed();
+    }
     if !is_registry && !is_membership {
+        if identity.node().is_some()
+            && request.uri().query().is_some_and(|query| query.contains("watch=true"))
+        {
+            let presence = front.membership.presence.clone();
+            let response = api::handle(Arc::clone(&front.api), identity, request);
+            return response.map(move |response| response.map(|body| presence.until_isolated(body))).boxed();
+        }
         return api::handle(Arc::clone(&front.api), identity, request).boxed();
     }
     let (access, method) = (front.access.clone(), request.method().clone());
@@ -169,7 +185,7 @@ where
             Decision::Allow if is_registry => registry.handle(request).await,
             Decision::Deny(reason) if is_registry => registry::denied(&reason),
             Decision::Deny(reason) if !is_open => membership::serve::denied(&reason),
-            _ => membership::serve::handle(membership, request).await,
+            _ => membership::serve::handle(membership, &identity, request).await,
         };
         if is_known {
             response.extensions_mut().insert(api::Known);

@@ -61,6 +61,7 @@ use self::pods::Pods;
 use self::start::Starter;
 use self::supervise::Report;
 use self::timers::Timers;
+use crate::cache::Cache;
 use crate::health;
 use crate::volumes::Outgrown;
 
@@ -103,6 +104,9 @@ pub struct Agent {
     listing: Option<HashSet<Uid>>,
     /// Nothing is begun before all pods are known once: an address may not be given away that another has.
     listed: bool,
+    /// Whether the leftovers of earlier runs have been removed.
+    cleaned_up: bool,
+    cache: Cache,
 }
 
 /// What came of a task.
@@ -159,12 +163,19 @@ impl Agent {
             asked,
             listing: None,
             listed: false,
+            cleaned_up: false,
+            cache: Cache::default(),
         }
     }
 
     /// Heeds how the node is when another pod comes.
     pub fn with_health(self, health: health::Shared) -> Self {
         Self { health, ..self }
+    }
+
+    /// Records its pods in `cache`, and starts from there if no member is reachable.
+    pub(crate) fn with_cache(self, cache: Cache) -> Self {
+        Self { cache, ..self }
     }
 
     /// Does so with its pods when the node ends.
@@ -183,7 +194,7 @@ impl Agent {
             () = shutdown.cancelled() => return,
         }
         self.mind_volumes();
-        let mut changes = bound::changes(self.client.clone(), &self.node_name);
+        let mut changes = bound::changes(&self.client, &self.cache, &self.node_name);
         while self.wait(&mut changes, &leave, &shutdown).await.is_some() {
             self.take_what_is_ready(&mut changes);
             self.settle();
@@ -225,6 +236,12 @@ impl Agent {
             biased;
             () = shutdown.cancelled() => return None,
             () = leave.cancelled(), if round.is_none() => match self.leave {
+                // No controller would learn of their end and replace them, so the next run takes them up again.
+                Leave::EndPods { period, .. } if self.cache.is_offline() => {
+                    tracing::warn!("no member is reachable: stopping containers, keeping pods for the next start");
+                    self.leave = Leave::StopContainers { period };
+                    return None;
+                }
                 Leave::EndPods { .. } => self.leave(),
                 Leave::StopContainers { .. } | Leave::AtOnce => return None,
             },

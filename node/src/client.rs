@@ -2,6 +2,7 @@
 //! are, and the certificate that is shown to them, may change while the node runs: connections that there are go on. A member in
 //! the same process is asked without a connection.
 
+mod deadline;
 mod servers;
 mod shown;
 
@@ -15,7 +16,7 @@ use futures::future::BoxFuture;
 use http::{Request, Response, Uri};
 use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -29,6 +30,7 @@ pub use self::servers::ServerList;
 use self::servers::Servers;
 pub use self::shown::Shown;
 
+const CLIENT_CERTIFICATE: &str = "the node's client certificate";
 /// A connection on which nothing moves is asked for a sign of life this often ...
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// ... and given up when none comes: a member that was stopped keeps its connections.
@@ -139,21 +141,10 @@ pub fn api_client(
     authority_pem: &str,
     identity: &Identity,
 ) -> Result<ApiClient, TlsError> {
-    const WHAT: &str = "the node's client certificate";
     if servers.is_empty() {
         return Err(TlsError::NoServer);
     }
-    let shown = Arc::new(Shown::new(identity, WHAT)?);
-    let tls = ClientConfig::builder_with_provider(shown::provider())
-        .with_safe_default_protocol_versions()
-        .map_err(|source| TlsError::Unusable { what: WHAT, source })?
-        .with_root_certificates(roots(authority_pem)?)
-        .with_client_cert_resolver(shown.clone());
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    let connector =
-        HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http2().wrap_connector(tcp);
+    let shown = Arc::new(Shown::new(identity, CLIENT_CERTIFICATE)?);
     let http = HttpClient::builder(TokioExecutor::new())
         .timer(TokioTimer::new())
         .http2_only(true)
@@ -162,7 +153,7 @@ pub fn api_client(
         .http2_keep_alive_interval(KEEP_ALIVE)
         .http2_keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .http2_keep_alive_while_idle(true)
-        .build(InTime(connector));
+        .build(InTime::new(authority_pem, shown.clone(), b"h2")?);
     let servers = ServerList::new(servers.to_vec());
     let client = kube::Client::new(Servers { list: servers.clone(), http, beside }, "default");
     Ok(ApiClient { client, servers, shown })
@@ -170,7 +161,25 @@ pub fn api_client(
 
 /// Connects, or fails after [`CONNECT_TIMEOUT`].
 #[derive(Clone)]
-struct InTime(HttpsConnector<HttpConnector>);
+pub(crate) struct InTime(HttpsConnector<HttpConnector>);
+
+impl InTime {
+    /// A connector to members that negotiates this ALPN protocol.
+    pub(crate) fn new(authority_pem: &str, shown: Arc<Shown>, protocol: &[u8]) -> Result<InTime, TlsError> {
+        let mut tls = ClientConfig::builder_with_provider(shown::provider())
+            .with_safe_default_protocol_versions()
+            .map_err(|source| TlsError::Unusable { what: CLIENT_CERTIFICATE, source })?
+            .with_root_certificates(roots(authority_pem)?)
+            .with_client_cert_resolver(shown);
+        tls.alpn_protocols = vec![protocol.to_vec()];
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        let mut connector = HttpsConnector::from((tcp, tls));
+        connector.enforce_https();
+        Ok(InTime(connector))
+    }
+}
 
 impl Service<Uri> for InTime {
     type Response = <HttpsConnector<HttpConnector> as Service<Uri>>::Response;

@@ -3,6 +3,7 @@
 //! An ordinary API client: it knows the control plane only by HTTP.
 
 pub mod agent;
+mod cache;
 mod causes;
 pub mod client;
 mod coalesce;
@@ -28,6 +29,7 @@ pub mod proxy;
 mod query;
 pub mod register;
 mod renewal;
+mod retry;
 pub mod run;
 pub mod runtime;
 pub mod server;
@@ -38,6 +40,7 @@ pub mod traffic;
 mod upgrade;
 pub mod usage;
 pub mod volumes;
+mod watches;
 
 /// The wasmtime release line that runs WebAssembly: an LTS, see `Cargo.toml`.
 pub const WASMTIME_VERSION: &str = "48";

@@ -7,13 +7,13 @@ use futures::StreamExt;
 use http::Uri;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, Event, watcher};
+use kube::runtime::watcher::{self, Event};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::ServerList;
 use crate::known::Known;
+use crate::watches;
 
 /// Follows the members.
 pub(crate) struct Members {
@@ -29,13 +29,10 @@ impl Members {
     pub(crate) async fn run(self, shutdown: CancellationToken) {
         let slices: Api<EndpointSlice> = Api::namespaced(self.client.clone(), "default");
         let api = watcher::Config::default().labels("kubernetes.io/service-name=kubernetes");
-        let mut changes = watcher(slices, api).default_backoff().boxed();
+        let mut changes = watches::watch(slices, api);
         let mut seen = Seen::default();
         while let Some(Some(change)) = shutdown.run_until_cancelled(changes.next()).await {
-            match change {
-                Ok(change) => seen.take(change),
-                Err(error) => tracing::debug!(%error, "watching the members is interrupted"),
-            }
+            seen.take(change);
             if seen.is_whole {
                 self.use_servers(&seen.urls());
             }

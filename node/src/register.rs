@@ -19,31 +19,27 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerImage, Node};
 use kube::Api;
 use kube::api::PostParams;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, Event, watcher};
+use kube::runtime::watcher::{self, Event};
 use serde_json::{Value, json};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::events::{Events, Kind};
+use crate::causes::chain;
 use crate::docker::Docker;
 use crate::health;
 use crate::images::Images;
 use crate::machine::Machine;
+use crate::retry::Retry;
+use crate::watches;
 
 /// The Lease is renewed this often, a quarter of the time it lasts.
 const RENEW: Duration = Duration::from_secs(10);
-/// A renewal that failed is tried again after this: a new cluster has no namespace for Leases in its first moments.
-const RENEW_RETRY: Duration = Duration::from_secs(1);
 /// The object is written this often though nothing changed.
 const REPORT: Duration = Duration::from_secs(300);
 /// Looks whether something changed: images come and go.
 const LOOK: Duration = Duration::from_secs(10);
-
-/// How long the API may take to be ready when the node starts.
-const API_PATIENCE: Duration = Duration::from_secs(60);
-const API_RETRY: Duration = Duration::from_millis(100);
 
 /// What this node says of itself.
 #[derive(Clone, Debug)]
@@ -79,6 +75,8 @@ pub struct Registration {
     events: Events,
     health: health::Shared,
     uid: String,
+    link_port: Option<u16>,
+    is_registered: bool,
     /// The status as last written, without conditions.
     reported: Value,
 }
@@ -94,19 +92,62 @@ impl Registration {
         events: Events,
         health: &health::Shared,
     ) -> Result<Self, Box<kube::Error>> {
+        let mut registration = Self::new(facts, client, images, docker, events, health);
+        registration.complete().await?;
+        Ok(registration)
+    }
+
+    /// A registration that has not contacted the API yet.
+    pub(crate) fn new(
+        facts: Facts,
+        client: &kube::Client,
+        images: Images,
+        docker: Option<Docker>,
+        events: Events,
+        health: &health::Shared,
+    ) -> Self {
         let (client, health) = (client.clone(), health.clone());
-        let (uid, reported) = (String::new(), Value::Null);
-        let mut registration = Self { facts, client, images, docker, events, health, uid, reported };
-        registration.look_at_docker().await;
-        let give_up = Instant::now() + API_PATIENCE;
-        while let Err(error) = registration.introduce().await {
-            if !may_pass(&error) || Instant::now() >= give_up {
+        Self {
+            facts,
+            client,
+            images,
+            docker,
+            events,
+            health,
+            uid: String::new(),
+            link_port: None,
+            is_registered: false,
+            reported: Value::Null,
+        }
+    }
+
+    /// Publishes the port of the link between nodes.
+    pub(crate) fn with_link_port(self, link_port: Option<u16>) -> Self {
+        Self { link_port, ..self }
+    }
+
+    pub(crate) fn is_registered(&self) -> bool {
+        self.is_registered
+    }
+
+    /// Registers unless that is done, waiting for the API without limit. Fails if the API refuses. Cancel-safe.
+    pub(crate) async fn complete(&mut self) -> Result<(), Box<kube::Error>> {
+        if self.is_registered {
+            return Ok(());
+        }
+        self.look_at_docker().await;
+        let mut retry = Retry::default();
+        while let Err(error) = self.introduce().await {
+            if !may_pass(&error) {
                 return Err(Box::new(error));
             }
-            tracing::debug!(%error, "the API does not take the node yet");
-            tokio::time::sleep(API_RETRY).await;
+            if retry.should_log() {
+                tracing::warn!(error = chain(&error), "waiting for the API to register the node");
+            }
+            retry.wait().await;
         }
-        Ok(registration)
+        self.is_registered = true;
+        Ok(())
     }
 
     async fn introduce(&mut self) -> Result<(), kube::Error> {
@@ -114,11 +155,17 @@ impl Registration {
         let api: Api<Node> = Api::all(client.clone());
         let known = match api.get_opt(&facts.name).await? {
             Some(known) => {
-                patch(client, &facts.name, "", "application/merge-patch+json", &object::labels(facts))
-                    .await?;
+                patch(
+                    client,
+                    &facts.name,
+                    "",
+                    "application/merge-patch+json",
+                    &object::labels(facts, self.link_port),
+                )
+                .await?;
                 known
             }
-            None => api.create(&PostParams::default(), &object::node(facts)).await?,
+            None => api.create(&PostParams::default(), &object::node(facts, self.link_port)).await?,
         };
         let starting = "Starting the node agent of isopod.".to_owned();
         self.events.node(&facts.name, Kind::Normal, "Starting", starting);
@@ -132,64 +179,46 @@ impl Registration {
     }
 
     /// Keeps Lease and object up to date, and a connection, until `shutdown`.
-    pub async fn run(self, shutdown: CancellationToken) {
-        let (told, connection) = watch::channel(None);
-        let connected =
-            connection::keep(self.client.clone(), self.facts.name.clone(), told, shutdown.clone());
-        // What is being told is cut off: the member may be gone already.
-        tokio::join!(connected, shutdown.run_until_cancelled(self.keep(connection)));
-    }
-
-    async fn keep(mut self, mut connection: watch::Receiver<Option<String>>) {
-        let (mut renew_at, mut reported_at) = (Instant::now(), Instant::now());
-        let mut look = tokio::time::interval(LOOK);
-        let mut health = self.health.changes();
-        let own = watcher::Config::default().fields(&format!("metadata.name={}", self.facts.name));
-        let mut changes = watcher(Api::all(self.client.clone()), own).default_backoff().boxed();
-        loop {
-            // The next renewal is kept here, ticks and changes by their streams.
-            let reported = tokio::select! {
-                () = tokio::time::sleep_until(renew_at) => {
-                    let number = connection.borrow_and_update().clone();
-                    renew_at = Instant::now() + self.renew(number.as_deref()).await;
-                    continue;
-                }
-                // A new connection is told at once; the sender lives as long as this loop.
-                Ok(()) = connection.changed() => {
-                    renew_at = Instant::now();
-                    continue;
-                }
-                Some(change) = changes.next() => match given_up(change) {
-                    // A node that leaves is not ready, by its own word.
-                    Some(known) if !self.health.now().leaving => self.report(&known).await,
-                    _ => continue,
-                },
-                // The sender is in `self`.
-                Ok(()) = health.changed() => self.report_again().await,
-                _ = look.tick() => match self.changed().await || reported_at.elapsed() >= REPORT {
-                    true => self.report_again().await,
-                    false => continue,
-                },
-            };
-            match reported {
-                Ok(()) => reported_at = Instant::now(),
-                Err(error) => {
-                    tracing::warn!(%error, "the node's status is not written");
-                    // So that the next look tries again.
-                    self.reported = Value::Null;
-                }
-            }
+    pub async fn run(mut self, shutdown: CancellationToken) {
+        while let Some(Err(error)) = shutdown.run_until_cancelled(self.complete()).await {
+            tracing::error!(error = chain(&*error), "the API refuses to register the node; retrying");
+            shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await;
         }
+        let (client, name, uid) = (self.client.clone(), self.facts.name.clone(), self.uid.clone());
+        let (told, connection) = watch::channel(None);
+        let not_ready = Notify::new();
+        // Separate loops: a slow status write or Docker daemon delays neither the Lease nor the watch.
+        let all = futures::future::join4(
+            connection::keep(client.clone(), name.clone(), told, shutdown.clone()),
+            keep_lease(&client, &name, &uid, connection),
+            watch_readiness(&client, &name, &not_ready),
+            self.keep_status(&not_ready),
+        );
+        shutdown.run_until_cancelled(Box::pin(all)).await;
     }
 
-    /// Renews the Lease; returns how long it is until the next time.
-    async fn renew(&self, connection: Option<&str>) -> Duration {
-        match lease::renew(&self.client, &self.facts.name, &self.uid, connection).await {
-            Ok(()) => RENEW,
-            Err(error) => {
-                tracing::warn!(%error, "the node's lease is not renewed");
-                RENEW_RETRY
+    async fn keep_status(mut self, not_ready: &Notify) {
+        let mut reported_at = Instant::now();
+        let mut health = self.health.changes();
+        loop {
+            // Cancel-safe: a notification or change that loses stays pending.
+            let is_due = tokio::select! {
+                // A node that leaves is not ready, by its own word.
+                () = not_ready.notified() => !self.health.now().leaving,
+                Ok(()) = health.changed() => true,
+                () = tokio::time::sleep(LOOK) => reported_at.elapsed() >= REPORT,
+            };
+            if !is_due && !self.changed().await {
+                continue;
             }
+            let mut retry = Retry::default();
+            while let Err(error) = self.report_again().await {
+                if retry.should_log() {
+                    tracing::warn!(error = chain(&error), "the node's status is not written");
+                }
+                retry.wait().await;
+            }
+            reported_at = Instant::now();
         }
     }
 
@@ -240,14 +269,40 @@ fn may_pass(error: &kube::Error) -> bool {
     }
 }
 
-/// The node, if the cluster does not hold it for ready.
-fn given_up(change: Result<Event<Node>, watcher::Error>) -> Option<Node> {
-    match change {
-        Ok(Event::Apply(node) | Event::InitApply(node)) => Some(node).filter(|node| !object::is_ready(node)),
-        Ok(Event::Init | Event::InitDone | Event::Delete(_)) => None,
-        Err(error) => {
-            tracing::debug!(%error, "watching the node's own object is interrupted");
-            None
+/// Renews the Lease periodically, and at once for a new connection.
+async fn keep_lease(
+    client: &kube::Client,
+    name: &str,
+    uid: &str,
+    mut connection: watch::Receiver<Option<String>>,
+) {
+    let mut retry = Retry::default();
+    loop {
+        let number = connection.borrow_and_update().clone();
+        let renewed = lease::renew(client, name, uid, number.as_deref()).await;
+        match &renewed {
+            Ok(()) => retry = Retry::default(),
+            Err(error) if retry.should_log() => {
+                tracing::warn!(error = chain(error), "the node's lease is not renewed")
+            }
+            Err(_) => {}
+        }
+        // Cancel-safe: these only wait.
+        tokio::select! {
+            () = tokio::time::sleep(RENEW) => {}
+            () = retry.wait(), if renewed.is_err() => {}
+            Ok(()) = connection.changed() => {}
+        }
+    }
+}
+
+/// Notifies whenever the cluster considers the node not ready.
+async fn watch_readiness(client: &kube::Client, name: &str, not_ready: &Notify) {
+    let own = watcher::Config::default().fields(&format!("metadata.name={name}"));
+    let mut changes = watches::watch(Api::<Node>::all(client.clone()), own);
+    while let Some(change) = changes.next().await {
+        if matches!(change, Event::Apply(node) | Event::InitApply(node) if !object::is_ready(&node)) {
+            not_ready.notify_one();
         }
     }
 }

@@ -1,26 +1,31 @@
 //! The node's certificates are renewed before they end: after two thirds of their life the node, by showing those it has,
-//! asks for new ones.
+//! asks for new ones. A server certificate that lacks the node's DNS name is renewed at start.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Request, header};
+use isopod_spec::node::server_name;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
+use crate::causes::chain;
 use crate::client::{Identity, Shown, TlsError};
 use crate::known::Known;
 use crate::metrics::kubelet::Work;
+use crate::retry::Retry;
 
 /// A machine may sleep, and its clock be set: the time is looked at this often.
 const LOOK: Duration = Duration::from_secs(600);
 /// A renewal that failed is tried again after this share of the time that is left, and not sooner than the other.
 const RETRY_SHARE: i64 = 20;
 const RETRY_MIN: Duration = Duration::from_secs(1);
+/// How often to ask again a member that issues certificates without the node's name.
+const NAME_RETRY: Duration = Duration::from_secs(30);
 
 /// Renews the certificates.
 pub(crate) struct Renewal {
@@ -60,6 +65,7 @@ enum Error {
 impl Renewal {
     /// Works until `shutdown`.
     pub(crate) async fn run(self, shutdown: CancellationToken) {
+        shutdown.run_until_cancelled(self.obtain_name()).await;
         let mut wait = Duration::ZERO;
         while shutdown.run_until_cancelled(tokio::time::sleep(wait)).await.is_some() {
             let life = Life::of(&self.known.borrow().client);
@@ -87,6 +93,34 @@ impl Renewal {
         }
     }
 
+    /// Renews until the server certificate has the name by which members and other nodes verify it.
+    async fn obtain_name(&self) {
+        let name = server_name(&self.name);
+        let is_named = || has_name(&self.known.borrow().server, &name);
+        let mut retry = Retry::default();
+        while !is_named() {
+            match self.renew().await {
+                Ok(()) if is_named() => return,
+                Ok(()) => {
+                    tracing::warn!(
+                        name,
+                        "the renewed certificate lacks the node's name: upgrade the members"
+                    );
+                    tokio::time::sleep(NAME_RETRY).await;
+                }
+                Err(error) => {
+                    if retry.should_log() {
+                        tracing::warn!(
+                            error = chain(&error),
+                            "waiting for a certificate with the node's name"
+                        );
+                    }
+                    retry.wait().await;
+                }
+            }
+        }
+    }
+
     async fn renew(&self) -> Result<(), Error> {
         let body = serde_json::to_vec(&Asked { address: self.address }).expect("an address is text");
         let request = Request::post(format!("/isopod/v1/nodes/{}/certificates", self.name))
@@ -104,6 +138,15 @@ impl Renewal {
         tracing::info!("the node's certificates are renewed");
         Ok(())
     }
+}
+
+fn has_name(identity: &Identity, name: &str) -> bool {
+    let certificates = identity.certificates("the node's server certificate").unwrap_or_default();
+    let Some(Ok((_, certificate))) = certificates.first().map(|der| X509Certificate::from_der(der)) else {
+        return false;
+    };
+    let names = certificate.subject_alternative_name().ok().flatten();
+    names.is_some_and(|names| names.value.general_names.contains(&GeneralName::DNSName(name)))
 }
 
 /// Until the certificate ends; negative if it has. `None` if it is none.

@@ -28,7 +28,8 @@ use crate::agent::services::{ServiceWatch, Services};
 use crate::agent::sources::Sources;
 use crate::agent::start::Starter;
 use crate::agent::{self, Agent, Ask};
-use crate::client::{ApiClient, Beside, Identity, Shown, api_client};
+use crate::cache::Cache;
+use crate::client::{ApiClient, Beside, Identity, api_client};
 use crate::docker::{Choice, Docker};
 use crate::health;
 use crate::images::{self, Images};
@@ -39,11 +40,12 @@ use crate::machine::Machine;
 use crate::members::Members;
 use crate::metrics::{self, certificates::Certificates, kubelet::Work};
 use crate::pressure;
+use crate::proxy::changes::Changes;
 use crate::proxy::{self, Proxy, Range, Sharing};
 use crate::register::{Facts, Registration};
 use crate::renewal::Renewal;
 use crate::runtime::Runtime;
-use crate::server::{self, Numbers, Server};
+use crate::server::{self, Numbers, Server, Tunnels};
 use crate::streams::Consoles;
 use crate::usage::Usage;
 use crate::volumes::{Claims, Refresher, Volumes};
@@ -117,12 +119,11 @@ pub struct Options {
     pub service_cidr: Option<Range>,
 }
 
-/// A node that has registered. Nothing runs before [`Node::run`].
+/// A node that has registered, or that starts from its cache. Nothing runs before [`Node::run`].
 pub struct Node {
     name: String,
     client: kube::Client,
     server_address: SocketAddr,
-    ingress: Option<SocketAddr>,
     usage: Usage,
     monitor: pressure::Monitor,
     proxy: Proxy,
@@ -136,6 +137,7 @@ pub struct Node {
     health: health::Shared,
     leave: Leave,
     ties: Ties,
+    cache: Cache,
 }
 
 /// What keeps the node a part of its cluster while that changes.
@@ -143,6 +145,8 @@ struct Ties {
     members: Members,
     renewal: Renewal,
     keeper: Keeper,
+    /// None for a node whose only member is in the same process.
+    tunnels: Option<Tunnels>,
 }
 
 impl Ties {
@@ -150,10 +154,12 @@ impl Ties {
         config: &Config,
         told: Vec<Uri>,
         api: ApiClient,
-        to_members: Arc<Shown>,
+        server: &Server,
         known: watch::Sender<Known>,
         work: Work,
-    ) -> Ties {
+    ) -> Result<Ties, Error> {
+        let tunnels =
+            config.beside.is_none().then(|| Tunnels::new(&config.name, &api, &config.authority_pem, server));
         let ApiClient { client, servers, shown: to_api } = api;
         let receiver = known.subscribe();
         let renewal = Renewal {
@@ -161,15 +167,16 @@ impl Ties {
             name: config.name.clone(),
             address: config.address,
             to_api,
-            to_members,
+            to_members: server.shown(),
             known: known.clone(),
             work,
         };
-        Ties {
+        Ok(Ties {
+            tunnels: tunnels.transpose()?,
             members: Members { client, servers, told, known },
             renewal,
             keeper: Keeper { known: receiver, keep: config.keep.clone() },
-        }
+        })
     }
 }
 
@@ -183,7 +190,7 @@ fn pod_addresses(config: &Config) -> Result<(Range, Addresses), Error> {
 /// Keeps the other users of the machine from what pods have: their Secrets and tokens, files, logs and private images.
 /// Returns where each is, by its name.
 fn close_to_others(data_dir: &Path) -> Result<impl Fn(&str) -> PathBuf, Error> {
-    for name in ["claims", "images", "logs", "volumes"] {
+    for name in ["cache", "claims", "images", "logs", "volumes"] {
         let folder = data_dir.join(name);
         let closed = fs::create_dir_all(&folder)
             .and_then(|()| fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)));
@@ -193,7 +200,8 @@ fn close_to_others(data_dir: &Path) -> Result<impl Fn(&str) -> PathBuf, Error> {
 }
 
 impl Node {
-    /// Opens everything, and registers at the API.
+    /// Opens everything, and registers at the API. If no member is reachable, a node with cached state returns
+    /// unregistered after a few seconds; any other waits.
     ///
     /// Boxed, as [`Node::run`] is, so that it is compiled here, and not again in each program that waits for it.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self, Error>> {
@@ -202,7 +210,17 @@ impl Node {
 
     /// [`Node::start`] with other than the default options.
     pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Self, Error>> {
-        Box::pin(Self::open(config, options))
+        Box::pin(async move {
+            let mut node = Box::pin(Self::open(config, options)).await?;
+            // Cancel-safe: the running node completes its registration.
+            tokio::select! {
+                registered = node.registration.complete() => registered?,
+                () = node.cache.needed() => {
+                    tracing::warn!("no member is reachable: serving the last pods and routes from disk");
+                }
+            }
+            Ok(node)
+        })
     }
 
     async fn open(config: Config, options: Options) -> Result<Self, Error> {
@@ -211,20 +229,20 @@ impl Node {
         let api = api_client(&told, config.beside.clone(), &config.authority_pem, &client_identity(&config))?;
         let client = api.client.clone();
         let data = close_to_others(&config.data_dir)?;
+        let cache = open_cache(&config, &api, data("cache")).await?;
         let (logs, local) = (Logs::new(data("logs")), LocalPods::default());
         let images = open_images(&config, client.clone()).await?;
         let docker = docker(&config, &local).await?;
         let (mut registry, work, known) = counters(&config);
-        let counted = registry.sub_registry_with_prefix("isopod_proxy");
-        let mut proxy = proxy(&config, range, local.clone(), counted)?;
-        let claims = Claims::new(client.clone(), &config.name, &data("claims"));
-        let consoles = Consoles::default();
-        let (ask, asked) = agent::questions();
+        let mut proxy = proxy(&config, range, local.clone(), &mut registry)?;
+        let claims = Claims::new(cache.reading(&client), &config.name, &data("claims"));
+        let (consoles, (ask, asked)) = (Consoles::default(), agent::questions());
         let usage = Usage::new(&config.name, ask.clone());
-        let (machine, sources) = (Machine::read(&config.data_dir), Sources::new(client.clone()));
+        let (machine, sources) = (Machine::read(&config.data_dir), Sources::new(cache.reading(&client)));
         let host = host(&config, &machine);
         let volumes =
-            Volumes::new(data("volumes"), sources.clone(), claims.clone(), images.clone(), host.clone());
+            Volumes::new(data("volumes"), sources.clone(), claims.clone(), images.clone(), host.clone())
+                .with_cache(cache.clone());
         let numbers = numbers(&config, registry, &machine, &work, &volumes, usage.clone(), client.clone());
         let server = server_config(&config, range, local.clone());
         let server = Server::bind(server, logs.clone(), consoles.clone(), claims.clone(), numbers).await?;
@@ -252,13 +270,15 @@ impl Node {
         .with_work(work.clone());
         let monitor =
             monitor(&config, (&health, &events), (usage.clone(), ask), pressure::Files::of(&starter)).await;
-        let registration = Registration::register(facts, &client, images, docker, events, &health).await?;
+        let registration = Registration::new(facts, &client, images, docker, events, &health)
+            .with_link_port(proxy.handle().link_port());
         let agent = Agent::new(config.name.clone(), client.clone(), Arc::new(starter), addresses, asked)
             .with_health(health.clone())
+            .with_cache(cache.clone())
             .with_leave(config.leave);
         Ok(Self {
-            ties: Ties::new(&config, told, api, server.shown(), known, work),
-            ingress: proxy.handle().ingress_addr(),
+            ties: Ties::new(&config, told, api, &server, known, work)?,
+            cache,
             agent,
             health,
             leave: config.leave,
@@ -277,9 +297,14 @@ impl Node {
         })
     }
 
+    /// False if the node starts from its cache because no member is reachable.
+    pub fn is_registered(&self) -> bool {
+        self.registration.is_registered()
+    }
+
     /// Where Services answer by host name, with the port that the kernel chose.
     pub fn ingress(&self) -> Option<SocketAddr> {
-        self.ingress
+        self.proxy.handle().ingress_addr()
     }
 
     /// Where members ask for logs, with the port that the kernel chose.
@@ -296,17 +321,22 @@ impl Node {
     async fn run_parts(self, shutdown: CancellationToken) -> Result<(), Error> {
         let [leave, traffic, work, rest] = [(); 4].map(|()| CancellationToken::new());
         let mut parts = Parts::default();
-        parts.spawn("proxy", self.proxy.run(self.client, traffic.clone()));
+        if let Some(tunnels) = self.ties.tunnels {
+            parts.spawn("tunnels", tunnels.run(rest.clone()));
+        }
+        let changes = Changes::cached(&self.client, &self.cache);
+        parts.spawn("proxy", self.proxy.run_on(changes, self.client, traffic.clone()));
         parts.spawn("server", self.server.run(traffic.clone()));
         parts.spawn("agent", self.agent.run(leave.clone(), work.clone()));
         parts.spawn("measurer", self.usage.run(work.clone()));
         parts.spawn("watch of what is left", self.monitor.run(work.clone()));
-        parts.spawn("watch of Services", self.service_watch.run(work.clone()));
+        parts.spawn("watch of Services", self.service_watch.run_cached(self.cache.clone(), work.clone()));
         parts.spawn("refresher of volumes", self.refresher.run(work.clone()));
         parts.spawn("registration", self.registration.run(work.clone()));
         parts.spawn("watch of members", self.ties.members.run(work.clone()));
         parts.spawn("renewal of certificates", self.ties.renewal.run(work.clone()));
         parts.spawn("memory of the cluster", self.ties.keeper.run(work.clone()));
+        parts.spawn("cache writer", self.cache.run(rest.clone()));
         parts.spawn("log writer", self.flusher.run(rest.clone()));
         parts.spawn("event writer", self.event_writer.run(rest.clone()));
         tracing::info!(node = self.name, "node runs");
@@ -321,7 +351,7 @@ impl Node {
         work.cancel();
         parts.all_of(&WORK).await;
         rest.cancel();
-        parts.all_of(&["log writer", "event writer"]).await;
+        parts.all_of(&["tunnels", "cache writer", "log writer", "event writer"]).await;
         match ended {
             Some(part) => Err(Error::Ended { part }),
             None => Ok(()),
@@ -364,6 +394,17 @@ fn server_identity(config: &Config) -> Identity {
 
 fn pod_range(text: &str) -> Result<Range, Error> {
     text.parse().map_err(|_| Error::PodRange { text: text.to_owned() })
+}
+
+/// A node whose only member is in the same process never starts without it, and needs no cache.
+async fn open_cache(config: &Config, api: &ApiClient, directory: PathBuf) -> Result<Cache, Error> {
+    if config.beside.is_some() {
+        return Ok(Cache::default());
+    }
+    let owner = format!("{} {} {}", config.name, config.pod_cidr, config.authority_pem);
+    let (path, servers) = (directory.clone(), api.servers.clone());
+    let opened = tokio::task::spawn_blocking(move || Cache::open(&directory, &owner, servers)).await;
+    opened.map_err(io::Error::other).flatten().map_err(|source| Error::Data { path, source })
 }
 
 async fn open_images(config: &Config, client: kube::Client) -> Result<Images, Error> {
@@ -453,7 +494,7 @@ fn proxy(config: &Config, range: Range, local: LocalPods, registry: &mut Registr
     settings.pod_range = Some(range);
     settings.sharing = config.sharing;
     settings.egress = config.egress.clone();
-    Ok(Proxy::new(settings, local, registry)?)
+    Ok(Proxy::new(settings, local, registry.sub_registry_with_prefix("isopod_proxy"))?)
 }
 
 #[expect(clippy::too_many_arguments, reason = "each is a part of the node")]

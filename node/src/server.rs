@@ -7,6 +7,7 @@
 mod caller;
 mod log;
 mod numbers;
+mod tunnels;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -21,10 +22,13 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -38,12 +42,15 @@ use crate::streams::{Consoles, Streams, Verb};
 use crate::volumes::Claims;
 
 pub use self::numbers::Numbers;
+pub(crate) use self::tunnels::Tunnels;
 
 const WHAT: &str = "the node's server certificate";
 /// Connections that are being greeted may take this long.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// At the end, answers under way may take this long.
 const DRAIN: Duration = Duration::from_secs(2);
+/// Tunnel streams that wait to be accepted.
+const TUNNEL_BACKLOG: usize = 64;
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
@@ -66,6 +73,8 @@ pub struct Config {
 /// The server, listening but not yet answering.
 pub struct Server {
     listener: TcpListener,
+    tunnel_streams: mpsc::Receiver<OnUpgrade>,
+    tunnel_sender: mpsc::Sender<OnUpgrade>,
     tls: TlsAcceptor,
     shown: Arc<Shown>,
     groups: Arc<BTreeSet<String>>,
@@ -122,7 +131,18 @@ impl Server {
         let listener = TcpListener::bind(config.listen).await.map_err(listen_error)?;
         let told = Told { logs, claims, numbers: Arc::new(numbers) };
         let pods = Doors { range: config.pods, local: config.local };
-        Ok(Self { listener, tls, shown, groups: Arc::new(config.groups), pods, consoles, told })
+        let (tunnel_sender, tunnel_streams) = mpsc::channel(TUNNEL_BACKLOG);
+        Ok(Self {
+            listener,
+            tunnel_streams,
+            tunnel_sender,
+            tls,
+            shown,
+            groups: Arc::new(config.groups),
+            pods,
+            consoles,
+            told,
+        })
     }
 
     /// What the server shows itself as, to be replaced.
@@ -136,15 +156,26 @@ impl Server {
     }
 
     /// Answers until `shutdown`.
-    pub async fn run(self, shutdown: CancellationToken) {
+    pub async fn run(mut self, shutdown: CancellationToken) {
         let connections = TaskTracker::new();
         let sessions = Sessions {
             forwarding: Forwarding::new(self.pods.clone(), shutdown.clone()),
             streams: Streams::new(self.consoles.clone(), shutdown.clone()),
         };
-        while let Some(accepted) = shutdown.run_until_cancelled(self.listener.accept()).await {
+        loop {
+            // Cancel-safe: the listener and the channel keep what was not taken.
+            let accepted = tokio::select! {
+                () = shutdown.cancelled() => break,
+                accepted = self.listener.accept() => accepted,
+                Some(upgrade) = self.tunnel_streams.recv() => {
+                    let stream = async { upgrade.await.map(TokioIo::new).map_err(io::Error::other) };
+                    connections.spawn(self.connection(stream, sessions.clone(), shutdown.clone()));
+                    continue;
+                }
+            };
             match accepted {
                 Ok((stream, _)) => {
+                    let stream = std::future::ready(stream.set_nodelay(true).map(|()| stream));
                     let connection = self.connection(stream, sessions.clone(), shutdown.clone());
                     connections.spawn(connection);
                 }
@@ -164,15 +195,16 @@ impl Server {
         tokio::time::timeout(DRAIN, ended).await.ok();
     }
 
-    fn connection(
+    fn connection<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         &self,
-        stream: TcpStream,
+        stream: impl Future<Output = io::Result<S>> + 'static,
         sessions: Sessions,
         shutdown: CancellationToken,
     ) -> impl Future<Output = ()> + 'static {
         let (tls, groups, told) = (self.tls.clone(), self.groups.clone(), self.told.clone());
         async move {
-            let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE, tls.accept(stream)).await else { return };
+            let handshake = async { tls.accept(stream.await?).await };
+            let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE, handshake).await else { return };
             let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let allowed = certificate.is_some_and(|certificate| caller::is_in(certificate, &groups));
             let service = service_fn(move |mut request| {

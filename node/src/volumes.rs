@@ -38,7 +38,9 @@ use thiserror::Error;
 
 use self::beneath::Missing;
 pub use self::beneath::{Held, Takes};
+pub(crate) use self::claims::claim_names;
 pub use self::claims::{Claims, FOLDER};
+pub(crate) use self::content::references;
 use self::made::{Made, Table};
 pub use self::message::MessageFile;
 pub(crate) use self::mounted::{ClaimUse, Measured, Plugin};
@@ -50,6 +52,7 @@ pub use self::usage::{Outgrown, Taken};
 use crate::agent::env::{self, Host, Inputs};
 use crate::agent::events::Events;
 use crate::agent::sources::Sources;
+use crate::cache::Cache;
 use crate::images::Images;
 use crate::metrics::volumes::Operations;
 use crate::runtime::{Access, Filling, Mount};
@@ -75,6 +78,7 @@ pub struct Volumes {
     mounted: Mounted,
     operations: Operations,
     read_only: ReadOnly,
+    cache: Cache,
 }
 
 /// Why a volume is not ready.
@@ -102,7 +106,24 @@ impl Volumes {
         let (table, limited, mounted, operations) = Default::default();
         let (root, sources, host) = (Arc::new(root), Arc::new(sources), Arc::new(host));
         let read_only = ReadOnly::new(root.clone());
-        Self { root, sources, claims, images, host, table, limited, mounted, operations, read_only }
+        Self {
+            root,
+            sources,
+            claims,
+            images,
+            host,
+            table,
+            limited,
+            mounted,
+            operations,
+            read_only,
+            cache: Cache::default(),
+        }
+    }
+
+    /// Lets guests do without a first token while `cache` says that no member is reachable.
+    pub(crate) fn with_cache(self, cache: Cache) -> Self {
+        Self { cache, ..self }
     }
 
     /// Has `registry` tell what is done for volumes.
@@ -301,11 +322,15 @@ impl Volumes {
     /// A volume that is made when a guest first looks for its folders.
     fn filled_late(&self, folder: PathBuf, made: Arc<Made>, mount: &VolumeMount) -> Mount {
         let (sources, host, table) = (self.sources.clone(), self.host.clone(), self.table.clone());
+        let cache = self.cache.clone();
         let filling = Filling::new(move || {
+            let cache = cache.clone();
             let (made, sources, host, table) = (made.clone(), sources.clone(), host.clone(), table.clone());
             Box::pin(async move {
                 let Err(reason) = made.make(&sources, &host).await else { return Ok(()) };
-                if !made.has_files() {
+                // Failing would also keep the guest from its other volumes for the whole outage.
+                let is_usable = made.has_files() || (cache.is_offline() && made.create_empty().is_ok());
+                if !is_usable {
                     return Err(VolumeError::SetUp { volume: made.name().to_owned(), reason }.to_string());
                 }
                 // As any other, it keeps its last files, and the refresher tries again.

@@ -6,7 +6,8 @@
 //! place: the member replaces it by [`OVER`], and the node controller, wherever it runs, gives the node up after a short
 //! while unless it connects again. So the members exchange nothing while all is well, and renewals can be rare.
 //!
-//! A member that stops itself says nothing about its nodes: they connect to another one.
+//! A member that stops or loses its quorum ends these requests and says nothing about its nodes: they connect to
+//! another one.
 
 use std::time::Duration;
 
@@ -14,16 +15,17 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http::{HeaderValue, Response, header};
 use http_body::Frame;
-use http_body_util::{BodyExt as _, StreamBody};
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use isopod_spec::status::Status;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{BoxError, ResponseBody};
 use crate::controllers::outcome;
+use crate::node_client::Tunnels;
 use crate::objects::Objects;
 
 /// The annotation of a node's Lease that names its connection.
@@ -39,6 +41,8 @@ const RETRY: Duration = Duration::from_millis(200);
 const TRIES_MAX: usize = 25;
 /// Ended connections that wait to be looked at. More at once and the rest is found by its silence.
 const ENDED_MAX: usize = 4096;
+/// A member that has known no leader for this long sends its nodes to other members.
+const ISOLATED_AFTER: Duration = Duration::from_secs(2);
 
 /// Whether the Lease says that its node's connection has ended.
 pub(crate) fn is_over(lease: &ObjectMeta) -> bool {
@@ -56,6 +60,8 @@ struct Connection {
     ended: mpsc::Sender<Ended>,
     /// This member stops: it ends its connections itself.
     stopping: CancellationToken,
+    /// This member ended the connection because it has no quorum.
+    dismissed: bool,
 }
 
 /// A connection that has ended.
@@ -67,7 +73,7 @@ struct Ended {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if self.stopping.is_cancelled() {
+        if self.dismissed || self.stopping.is_cancelled() {
             return;
         }
         let (node, number) = (std::mem::take(&mut self.node), std::mem::take(&mut self.number));
@@ -80,12 +86,15 @@ impl Drop for Connection {
 /// Takes connections of nodes.
 #[derive(Clone)]
 pub(crate) struct Presence {
+    tunnels: Tunnels,
+    isolated: watch::Receiver<bool>,
     ended: mpsc::Sender<Ended>,
     stopping: CancellationToken,
 }
 
 /// Looks after connections that have ended.
 pub(crate) struct Mourner {
+    isolated: watch::Sender<bool>,
     objects: Objects,
     ended: mpsc::Receiver<Ended>,
 }
@@ -93,16 +102,39 @@ pub(crate) struct Mourner {
 /// `stopping` ends all connections.
 pub(crate) fn new(objects: Objects, stopping: CancellationToken) -> (Presence, Mourner) {
     let (sender, ended) = mpsc::channel(ENDED_MAX);
-    (Presence { ended: sender, stopping }, Mourner { objects, ended })
+    let (isolated, tunnels) = (watch::Sender::new(false), Tunnels::new(stopping.clone()));
+    (
+        Presence { tunnels, isolated: isolated.subscribe(), ended: sender, stopping },
+        Mourner { isolated, objects, ended },
+    )
 }
 
 impl Presence {
+    /// The tunnels that nodes have opened to this member.
+    pub(crate) fn tunnels(&self) -> Tunnels {
+        self.tunnels.clone()
+    }
+
+    /// Whether this member has been without a leader for longer than an election takes.
+    pub(crate) fn is_isolated(&self) -> bool {
+        *self.isolated.borrow()
+    }
+
+    /// Ends a node's watch when this member becomes isolated, so that it resumes at another.
+    pub(crate) fn until_isolated(&self, body: ResponseBody) -> ResponseBody {
+        let mut isolated = self.isolated.clone();
+        let isolation = async move { isolated.wait_for(|isolated| *isolated).await.is_ok() };
+        StreamBody::new(BodyStream::new(body).take_until(isolation)).boxed_unsync()
+    }
+
     /// An answer that begins with the connection's number, on a line of its own, and ends with the connection.
     pub(super) fn connect(&self, node: &str) -> Response<ResponseBody> {
         let number = format!("{:016x}", rand::random::<u64>());
         let first = Bytes::from(format!("{number}\n"));
         let stopping = self.stopping.clone();
-        let connection = Connection {
+        let mut isolated = self.isolated.clone();
+        let mut connection = Connection {
+            dismissed: false,
             node: node.to_owned(),
             number,
             ended: self.ended.clone(),
@@ -111,7 +143,8 @@ impl Presence {
         let frames = futures::stream::once(std::future::ready(Ok::<_, BoxError>(Frame::data(first))));
         // The body owns the connection: it is dropped with it.
         let rest = futures::stream::once(async move {
-            stopping.cancelled().await;
+            let isolation = isolated.wait_for(|isolated| *isolated);
+            connection.dismissed = stopping.run_until_cancelled(isolation).await.is_some();
             drop(connection);
         });
         let frames = frames.chain(rest.filter_map(|()| std::future::ready(None)));
@@ -125,6 +158,7 @@ impl Mourner {
     /// Works until `shutdown`.
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
         let mut waiting = JoinSet::new();
+        waiting.spawn(follow_quorum(self.objects.clone(), self.isolated.clone()));
         loop {
             // Cancel-safe: channel and set keep what they hold.
             tokio::select! {
@@ -133,6 +167,23 @@ impl Mourner {
                 Some(_) = waiting.join_next() => {}
             }
         }
+    }
+}
+
+/// Keeps `isolated` up to date until the store closes.
+async fn follow_quorum(objects: Objects, isolated: watch::Sender<bool>) {
+    let mut leadership = objects.store().leadership();
+    while leadership.wait_for(|now| now.leader.is_none()).await.is_ok() {
+        if tokio::time::timeout(ISOLATED_AFTER, leadership.wait_for(|now| now.leader.is_some()))
+            .await
+            .is_err()
+        {
+            isolated.send_replace(true);
+        }
+        if leadership.wait_for(|now| now.leader.is_some()).await.is_err() {
+            return;
+        }
+        isolated.send_replace(false);
     }
 }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body;
 use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::upgrade::OnUpgrade;
 use isopod_raft_store::{Compare, MemberId, MembershipChange, MembershipError, TransferError};
 use isopod_spec::status::{GroupResource, Reason, Status};
 use percent_encoding::percent_decode_str;
@@ -18,7 +19,8 @@ use super::protocol::{self, Done, HandOver, JOIN, MemberList, MemberRole, Member
 use super::record::{self, Roll, Standing};
 use super::{Membership, admit, snapshot};
 use crate::api::{BoxError, ResponseBody};
-use crate::security::ResourceAttributes;
+use crate::node_client::Tunnels;
+use crate::security::{Identity, ResourceAttributes};
 
 /// The API group by which roles name what is answered here.
 pub(crate) const GROUP: &str = "isopod.dev";
@@ -52,13 +54,17 @@ pub(crate) fn attributes<'a>(method: &Method, path: &'a str) -> ResourceAttribut
     ResourceAttributes { verb, group: GROUP, resource, name, subresource, ..ResourceAttributes::default() }
 }
 
-/// Answers a request of a caller who may ask it.
-pub(crate) async fn handle<B>(membership: Arc<Membership>, request: Request<B>) -> Response<ResponseBody>
+/// Answers a request of a caller who may ask it. `peer` is the identity in the connection's certificate.
+pub(crate) async fn handle<B>(
+    membership: Arc<Membership>,
+    peer: &Identity,
+    request: Request<B>,
+) -> Response<ResponseBody>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    let answer = answer(&membership, request).await;
+    let answer = answer(&membership, peer, request).await;
     answer.unwrap_or_else(|status| {
         json(StatusCode::from_u16(status.code).unwrap_or_default(), status.to_json())
     })
@@ -70,12 +76,21 @@ pub(crate) fn denied(why: &str) -> Response<ResponseBody> {
     json(StatusCode::FORBIDDEN, status.to_json())
 }
 
-async fn answer<B>(membership: &Membership, request: Request<B>) -> Result<Response<ResponseBody>, Status>
+/// The response that makes a node turn to another member.
+pub(crate) fn isolated() -> Response<ResponseBody> {
+    json(StatusCode::SERVICE_UNAVAILABLE, Status::unavailable("this member has no quorum").to_json())
+}
+
+async fn answer<B>(
+    membership: &Membership,
+    peer: &Identity,
+    request: Request<B>,
+) -> Result<Response<ResponseBody>, Status>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     let decoded = |word| percent_decode_str(word).decode_utf8_lossy();
     let words =
         parts.uri.path().strip_prefix(PREFIX).map(|rest| rest.split('/').map(decoded).collect::<Vec<_>>());
@@ -83,6 +98,14 @@ where
     match (&parts.method, &*words) {
         (&Method::POST, ["join"]) => Ok(ok(&membership.admit(read(body).await?).await?)),
         (&Method::POST, ["nodes"]) => Ok(ok(&membership.enroll(read(body).await?).await?)),
+        (&Method::GET, ["nodes", node, "connection"]) if Tunnels::is_requested(&parts.headers) => {
+            if peer.node() != Some(*node) {
+                return Ok(denied("only a node itself may open its tunnel"));
+            }
+            let upgrade = parts.extensions.remove::<OnUpgrade>();
+            let upgrade = upgrade.ok_or_else(|| Status::bad_request("a tunnel needs HTTP/1.1"))?;
+            Ok(membership.presence.tunnels().accept(node, upgrade))
+        }
         (&Method::GET, ["nodes", node, "connection"]) => Ok(membership.presence.connect(node)),
         (&Method::POST, ["nodes", node, "certificates"]) => {
             Ok(ok(&membership.renew(node, &read(body).await?).await?))

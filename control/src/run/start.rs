@@ -23,7 +23,7 @@ use crate::membership::follow::Follower;
 use crate::membership::presence::{self, Presence};
 use crate::membership::record::{Record, Roll, Standing};
 use crate::membership::{LeaderClient, Membership};
-use crate::node_client::NodeClient;
+use crate::node_client::{NodeClient, Tunnels};
 use crate::objects::{self, Objects};
 use crate::peers::{PeerMetrics, Peers};
 use crate::registry::{self, OverTls, Registry};
@@ -86,9 +86,18 @@ impl Member {
         let objects = Objects::new(store.clone(), Policy { service_range });
         let draining = CancellationToken::new();
         let (presence, mourner) = presence::new(objects.clone(), draining.clone());
-        let queues = WorkQueues::default();
-        let parts =
-            Parts { config: &config, options, store, authority, peers, service_range, service_cidr, queues };
+        let (queues, tunnels) = (WorkQueues::default(), presence.tunnels());
+        let parts = Parts {
+            config: &config,
+            options,
+            store,
+            authority,
+            peers,
+            service_range,
+            service_cidr,
+            queues,
+            tunnels,
+        };
         Ok(Member {
             own: folder.member,
             name: folder.name,
@@ -124,6 +133,7 @@ struct Parts<'a> {
     service_range: ServiceRange,
     service_cidr: String,
     queues: WorkQueues,
+    tunnels: Tunnels,
 }
 
 impl Parts<'_> {
@@ -160,7 +170,10 @@ impl Parts<'_> {
     fn node_client(&self) -> Result<Arc<NodeClient>, StartError> {
         let issuer = Arc::clone(&self.authority);
         let own = Own::new(ca::LIFE, move || issuer.issue_client(&Subject::towards_nodes()))?;
-        Ok(Arc::new(NodeClient::new(tls::client(self.authority.certificate_pem(), own)?)))
+        Ok(Arc::new(NodeClient::new(
+            tls::client(self.authority.certificate_pem(), own)?,
+            self.tunnels.clone(),
+        )))
     }
 
     fn registry(&self, tls: rustls::ClientConfig) -> Result<Registry, StartError> {

@@ -13,6 +13,7 @@ use super::pod::{Cause, ContainerState, Failure, Phase, PodState, Slot};
 use super::start::Request;
 use super::supervise::{Drain, Order, Stop};
 use super::{Agent, Outcome, RESYNC};
+use crate::cache::is_exclusive;
 use crate::status;
 
 /// Without a free address a pod is tried again after this.
@@ -59,7 +60,7 @@ impl Agent {
         self.tell_waits(uid, now);
         self.write_status(uid, now);
         self.clean(uid);
-        if remove {
+        if remove && !self.cache.is_restored() {
             self.remove(uid, now);
         }
         if let Some(again) = self.pods.outline(uid).and_then(|entry| entry.rest(now)) {
@@ -99,7 +100,14 @@ impl Agent {
     fn start(&mut self, uid: &Uid, slot: Slot, now: Timestamp) {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         let Some(address) = entry.state.address else { return };
-        let declared = entry.state.declared(slot).into_owned();
+        let mut declared = entry.state.declared(slot).into_owned();
+        // The registry may be the API itself. A container that has run here was already allowed its image.
+        if self.cache.is_restored()
+            && declared.image_pull_policy.as_deref() == Some("Always")
+            && !entry.state.container(slot).image_id.is_empty()
+        {
+            declared.image_pull_policy = Some("IfNotPresent".to_owned());
+        }
         let beside = entry.state.target(slot);
         let pod = entry.state.pod.clone();
         let once = entry.state.runs_once(entry.state.container(slot).role);
@@ -208,6 +216,10 @@ impl Agent {
     /// Writes the status if it differs from what the API holds. One write at a time for each pod: what changes
     /// meanwhile goes with the next.
     fn write_status(&mut self, uid: &Uid, now: Timestamp) {
+        // The first list from the API marks every pod again.
+        if self.cache.is_restored() {
+            return;
+        }
         let host = self.host();
         let Some(entry) = self.pods.get_mut(uid) else { return };
         if let Writing::Idle { not_before, .. } = &mut entry.writing {
@@ -225,11 +237,16 @@ impl Agent {
         let status = status::pod_status(&entry.state, host, &entry.written, now);
         if let Some(patch) = status::patch(&entry.written, &status, &entry.name.uid) {
             entry.writing = Writing::UnderWay { failures };
+            let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+            let cache = (has_ended && is_exclusive(&entry.state.pod)).then(|| self.cache.clone());
             let write = Box::new(Write { status, patch });
             let (client, name, turns) = (self.client.clone(), entry.name.clone(), self.writes.clone());
             let uid = uid.clone();
             self.tasks.spawn(async move {
                 let _turn = turns.acquire().await.expect("the semaphore is never closed");
+                if let Some(cache) = cache {
+                    Box::pin(cache.release(&uid)).await;
+                }
                 let result = Box::pin(api::patch_status(&client, &name, write.patch.clone())).await;
                 Outcome::Wrote(uid, write, result)
             });
@@ -251,10 +268,14 @@ impl Agent {
             Removing::No { .. } => {}
         }
         entry.removing = Removing::UnderWay;
+        let cache = is_exclusive(&entry.state.pod).then(|| self.cache.clone());
         let (client, name, turns) = (self.client.clone(), entry.name.clone(), self.writes.clone());
         let uid = uid.clone();
         self.tasks.spawn(async move {
             let _turn = turns.acquire().await.expect("the semaphore is never closed");
+            if let Some(cache) = cache {
+                Box::pin(cache.release(&uid)).await;
+            }
             let result = Box::pin(api::remove(&client, &name)).await;
             Outcome::Removed(uid, result)
         });

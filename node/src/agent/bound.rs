@@ -1,33 +1,30 @@
 //! Follows the pods that are bound to this node. Who owns which of their fields is passed over unread: the agent has no use for
 //! it, and it is a tree of as many objects as the pod has fields.
 
-use std::borrow::Cow;
+use std::borrow::{Borrow, Cow};
 
-use futures::StreamExt as _;
-use futures::stream::BoxStream;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::runtime::WatchStreamExt as _;
-use kube::runtime::watcher::{self, Event, watcher};
+use kube::runtime::watcher;
 use kube::{Api, Resource};
-use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 
-/// What the API says of a pod, or why it says nothing for now.
-pub(super) type Change = Result<Event<Bound>, watcher::Error>;
+use crate::cache::Cache;
+use crate::watches::{Watch, watch};
 
 /// First all pods, then each change. It does not end.
-pub(super) type Changes = BoxStream<'static, Change>;
+pub(super) type Changes = Watch<Bound>;
 
 /// Of the pods of the node `node_name`.
-pub(super) fn changes(client: kube::Client, node_name: &str) -> Changes {
+pub(super) fn changes(client: &kube::Client, cache: &Cache, node_name: &str) -> Changes {
     let config = watcher::Config::default().fields(&format!("spec.nodeName={node_name}"));
-    watcher(Api::all(client), config).default_backoff().boxed()
+    cache.or_restored_pods(|| cache.record(watch(Api::all(client.clone()), config.clone())))
 }
 
 /// A pod without `managedFields`. Boxed, since it takes kilobytes and is moved through a row of streams.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "Fields")]
 pub(super) struct Bound(pub Box<Pod>);
 
@@ -49,6 +46,12 @@ struct Metadata {
 impl From<Fields> for Bound {
     fn from(Fields { metadata, spec, status }: Fields) -> Self {
         Self(Box::new(Pod { metadata: metadata.rest, spec, status }))
+    }
+}
+
+impl Borrow<Pod> for Bound {
+    fn borrow(&self) -> &Pod {
+        &self.0
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinError;
 
 use super::api::WriteError;
-use super::bound::{Bound, Change};
+use super::bound::Bound;
 use super::entry::{Entry, Removing, Uid, Write, Writing};
 use super::events::{Events, Kind};
 use super::last_words::LastWords;
@@ -63,25 +63,24 @@ fn begin_run(
 
 impl Agent {
     /// The API changed a pod, or lists all of them.
-    pub(super) fn changed(&mut self, change: Change) {
+    pub(super) fn changed(&mut self, change: Event<Bound>) {
         match change {
-            Ok(Event::Init) => self.listing = Some(HashSet::new()),
-            Ok(Event::InitApply(Bound(pod))) => {
+            Event::Init => self.listing = Some(HashSet::new()),
+            Event::InitApply(Bound(pod)) => {
                 let uid = self.observe(*pod);
                 if let (Some(listing), Some(uid)) = (&mut self.listing, uid) {
                     listing.insert(uid);
                 }
             }
-            Ok(Event::InitDone) => self.all_listed(),
-            Ok(Event::Apply(Bound(pod))) => {
+            Event::InitDone => self.all_listed(),
+            Event::Apply(Bound(pod)) => {
                 self.observe(*pod);
             }
-            Ok(Event::Delete(Bound(pod))) => {
+            Event::Delete(Bound(pod)) => {
                 if let Some(uid) = pod.metadata.uid {
                     self.gone(&Uid::from(uid));
                 }
             }
-            Err(error) => tracing::warn!(%error, "watching pods is interrupted"),
         }
     }
 
@@ -101,6 +100,9 @@ impl Agent {
     fn add(&mut self, pod: Pod) -> Option<()> {
         let now = Timestamp::now();
         let (uid, mut entry) = Entry::new(pod, now)?;
+        if !entry.state.is_ending() {
+            self.cache.reclaim(&uid);
+        }
         // An address that two pods claim belongs to the one seen first; the other gets a new one.
         if entry.state.address.is_some_and(|address| !self.addresses.reserve(address)) {
             entry.state.address = None;
@@ -153,7 +155,9 @@ impl Agent {
         for uid in gone {
             self.gone(&uid);
         }
-        if !std::mem::replace(&mut self.listed, true) {
+        self.listed = true;
+        // The cache may lack pods, so only a list from the API shows what is left over.
+        if !self.cache.is_restored() && !std::mem::replace(&mut self.cleaned_up, true) {
             self.clean_up_after_earlier_runs();
         }
     }

@@ -6,14 +6,15 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Service;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, Event, watcher};
+use kube::runtime::watcher::{self, Event};
 use kube::{Api, ResourceExt};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::env::{Link, LinkPort, links};
+use crate::cache::Cache;
 use crate::runtime::Variable;
+use crate::watches;
 
 /// A Service's name is a label of DNS (RFC 1035 §2.3.4).
 const NAME_BYTES_MAX: usize = 63;
@@ -108,14 +109,16 @@ fn find<'a>(services: &'a BTreeMap<String, Vec<Variable>>, name: &str) -> Option
 impl ServiceWatch {
     /// Follows the cluster until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
+        self.run_cached(Cache::default(), shutdown).await;
+    }
+
+    /// The same, starting from the Services that the proxy has recorded if no member is reachable.
+    pub(crate) async fn run_cached(self, cache: Cache, shutdown: CancellationToken) {
         let api: Api<Service> = Api::all(self.client.clone());
-        let mut changes = watcher(api, watcher::Config::default()).default_backoff().boxed();
+        let mut changes = cache.or_restored(|| watches::watch(api.clone(), watcher::Config::default()));
         let mut listed = HashMap::new();
         while let Some(Some(change)) = shutdown.run_until_cancelled(changes.next()).await {
-            match change {
-                Ok(change) => self.take(change, &mut listed),
-                Err(error) => tracing::warn!(%error, "watching Services is interrupted"),
-            }
+            self.take(change, &mut listed);
         }
     }
 

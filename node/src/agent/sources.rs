@@ -192,8 +192,12 @@ impl Sources {
     /// The ConfigMap with the cluster's authority, which a controller makes just after its namespace.
     pub async fn await_root_ca(&self, namespace: &str) {
         let deadline = Instant::now() + NEW_NAMESPACE;
-        while Instant::now() < deadline && !matches!(self.config_map(namespace, ROOT_CA).await, Ok(Some(_))) {
-            tokio::time::sleep(LOOK_AGAIN).await;
+        while Instant::now() < deadline {
+            match self.config_map(namespace, ROOT_CA).await {
+                Ok(Some(_)) => return,
+                Err(error) if !is_refusal(&error) => return,
+                _ => tokio::time::sleep(LOOK_AGAIN).await,
+            }
         }
     }
 

@@ -1,46 +1,46 @@
 //! The watches from which the proxy builds its routes.
 
-use futures::stream::{BoxStream, StreamExt};
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, Event, watcher};
+use kube::runtime::watcher::Config;
 use kube::{Api, Client};
+use serde::Serialize;
 
-use crate::causes::chain;
+use crate::cache::Cache;
+use crate::watches::{Watch, Watched, watch};
 
 /// The objects, as they change.
 pub(crate) struct Changes {
-    pub(crate) services: BoxStream<'static, Event<Service>>,
-    pub(crate) slices: BoxStream<'static, Event<EndpointSlice>>,
-    pub(crate) nodes: BoxStream<'static, Event<Node>>,
+    pub(crate) services: Watch<Service>,
+    pub(crate) slices: Watch<EndpointSlice>,
+    pub(crate) nodes: Watch<Node>,
 }
 
 impl Changes {
-    /// The changes in all namespaces of a cluster. The streams begin again by themselves after errors, with
-    /// back-off, and never end.
+    /// The changes in all namespaces of a cluster.
     pub(crate) fn of_cluster(client: &Client) -> Changes {
+        Changes::cached(client, &Cache::default())
+    }
+
+    /// The same, starting from `cache` if no member is reachable.
+    pub(crate) fn cached(client: &Client, cache: &Cache) -> Changes {
         Changes {
-            services: endless(Api::all(client.clone())),
-            slices: endless(Api::all(client.clone())),
-            nodes: endless(Api::all(client.clone())),
+            services: all(client, cache, |_| {}),
+            slices: all(client, cache, |_| {}),
+            nodes: all(client, cache, |node: &mut Node| {
+                if let Some(status) = &mut node.status {
+                    status.images = None;
+                }
+            }),
         }
     }
 }
 
-fn endless<K>(api: Api<K>) -> BoxStream<'static, Event<K>>
-where
-    K: kube::Resource + Clone + std::fmt::Debug + Send + serde::de::DeserializeOwned + 'static,
-    K::DynamicType: Default,
-{
-    let kind = K::kind(&K::DynamicType::default()).into_owned();
-    watcher(api, watcher::Config::default().streaming_lists())
-        .default_backoff()
-        .filter_map(move |event| {
-            let event = event
-                .inspect_err(|error| tracing::warn!(kind, error = %chain(error), "watch interrupted"))
-                .ok();
-            std::future::ready(event)
-        })
-        .boxed()
+fn all<K: Watched + Serialize>(client: &Client, cache: &Cache, trim: fn(&mut K)) -> Watch<K> {
+    let open = || {
+        let events = watch(Api::all(client.clone()), Config::default().streaming_lists());
+        cache.record(events.map(move |event| event.modify(trim)).boxed())
+    };
+    cache.or_restored(open)
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use isopod_spec::component::{OFFERED, offered};
+use isopod_spec::node::LINK_PORT_ANNOTATION;
 use isopod_spec::node::runtime_class::{DOCKER, WASM};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerImage, Node, NodeCondition};
@@ -19,8 +20,12 @@ use crate::volumes::FOLDER;
 const IMAGES: usize = 50;
 
 /// What the node sets on an object that exists already.
-pub(super) fn labels(facts: &Facts) -> Value {
-    json!({"metadata": {"annotations": {FOLDER: facts.volumes, OFFERED: offered()}, "labels": {
+pub(super) fn labels(facts: &Facts, link_port: Option<u16>) -> Value {
+    let mut annotations = json!({FOLDER: facts.volumes, OFFERED: offered()});
+    if let Some(port) = link_port {
+        annotations[LINK_PORT_ANNOTATION] = json!(port.to_string());
+    }
+    json!({"metadata": {"annotations": annotations, "labels": {
         "kubernetes.io/hostname": facts.name,
         "kubernetes.io/os": "linux",
         "kubernetes.io/arch": facts.machine.architecture,
@@ -30,8 +35,8 @@ pub(super) fn labels(facts: &Facts) -> Value {
 }
 
 /// The object to create.
-pub(super) fn node(facts: &Facts) -> Node {
-    let mut node = labels(facts);
+pub(super) fn node(facts: &Facts, link_port: Option<u16>) -> Node {
+    let mut node = labels(facts, link_port);
     node["metadata"]["name"] = json!(facts.name);
     node["spec"] = json!({"podCIDR": facts.pod_cidr, "podCIDRs": [facts.pod_cidr]});
     serde_json::from_value(node).expect("built with the fields of a Node")
@@ -237,12 +242,17 @@ mod tests {
         assert_eq!(sizes.collect::<Vec<_>>(), [9, 7, 3]);
         let runtimes = status.runtime_handlers.unwrap().into_iter().filter_map(|runtime| runtime.name);
         assert_eq!(runtimes.collect::<Vec<_>>(), ["wasm", "docker"]);
-        assert_eq!(node(&facts()).spec.unwrap().pod_cidr.as_deref(), Some("127.42.0.0/16"));
+        assert_eq!(node(&facts(), None).spec.unwrap().pod_cidr.as_deref(), Some("127.42.0.0/16"));
     }
 
     #[test]
     fn a_node_says_which_interfaces_it_offers() {
-        assert_eq!(node(&facts()).metadata.annotations.unwrap()[OFFERED], offered());
+        assert_eq!(node(&facts(), None).metadata.annotations.unwrap()[OFFERED], offered());
+    }
+
+    #[test]
+    fn a_node_is_created_with_its_link_port() {
+        assert_eq!(node(&facts(), Some(7)).metadata.annotations.unwrap()[LINK_PORT_ANNOTATION], "7");
     }
 
     #[test]

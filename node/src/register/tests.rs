@@ -112,12 +112,12 @@ async fn registered() -> Fixture {
 #[tokio::test]
 async fn a_renewal_that_failed_is_tried_again_soon() {
     let fixture = registered().await;
-    assert_eq!(fixture.registration.renew(None).await, RENEW);
     // The namespace of Leases is not there yet.
     *fixture.api.leases.lock().unwrap() = StatusCode::NOT_FOUND;
-    assert_eq!(fixture.registration.renew(None).await, RENEW_RETRY);
-    *fixture.api.leases.lock().unwrap() = StatusCode::OK;
-    assert_eq!(fixture.registration.renew(None).await, RENEW);
+    let running = tokio::spawn(fixture.registration.run(CancellationToken::new()));
+    // At the regular interval, this many would outlast the wait.
+    fixture.api.asked("PATCH /apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n", 8).await;
+    running.abort();
 }
 
 #[tokio::test]

@@ -51,6 +51,12 @@ pub(super) fn wanted(pod: &Pod, volume: &Volume) -> Option<Wanted> {
     Some(Wanted { namespace, name, read_only: false, owner: meta.uid.clone() })
 }
 
+/// The names of all claims of a pod.
+pub(crate) fn claim_names(pod: &Pod) -> impl Iterator<Item = String> {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.filter_map(|volume| Some(wanted(pod, volume)?.name))
+}
+
 impl Claims {
     /// The claims of pods on the node `node`, which makes volumes below `root`.
     pub fn new(client: kube::Client, node: &str, root: &Path) -> Self {

@@ -105,7 +105,7 @@ pub(super) async fn files(volume: &Volume, inputs: &Inputs<'_>, sources: &Source
 }
 
 /// The objects that the volume is made of.
-pub(super) fn references(volume: &Volume) -> Vec<Reference> {
+pub(crate) fn references(volume: &Volume) -> Vec<Reference> {
     let mut found = Vec::new();
     found.extend(volume.config_map.iter().map(|map| Reference::ConfigMap(map.name.clone())));
     let secret = volume.secret.iter().flat_map(|secret| &secret.secret_name);

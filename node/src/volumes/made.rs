@@ -168,6 +168,11 @@ impl Made {
         written.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| error.to_string())
     }
 
+    /// Creates the directory, to be filled later.
+    pub(super) fn create_empty(&self) -> io::Result<()> {
+        std::fs::create_dir_all(&self.folder)
+    }
+
     /// Whether the folder shows files, however old.
     pub(super) fn has_files(&self) -> bool {
         swap::current(&self.folder).exists()

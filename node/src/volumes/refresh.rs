@@ -11,8 +11,7 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::{Metadata, Resource, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::core::PartialObjectMeta;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, Event, watcher};
+use kube::runtime::watcher::{self, Event};
 use kube::{Api, ResourceExt};
 use tokio_util::sync::CancellationToken;
 
@@ -20,6 +19,7 @@ use super::made::{Made, Table};
 use super::{VolumeError, Volumes};
 use crate::agent::env::Reference;
 use crate::agent::events::{Events, Kind};
+use crate::watches::watch;
 
 /// Volumes that are made again at a time.
 const AT_A_TIME: usize = 8;
@@ -98,17 +98,14 @@ where
     K: Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + 'static,
 {
     let api: Api<PartialObjectMeta<K>> = Api::all(client.clone());
-    let mut changes = watcher(api, watcher::Config::default()).default_backoff().boxed();
+    let mut changes = watch(api, watcher::Config::default());
     while let Some(change) = changes.next().await {
         match change {
             // After an interruption all are listed: whatever was missed meanwhile is looked at.
-            Ok(Event::InitApply(object) | Event::Apply(object) | Event::Delete(object)) => {
+            Event::InitApply(object) | Event::Apply(object) | Event::Delete(object) => {
                 table.object_changed(&(object.namespace().unwrap_or_default(), reference(object.name_any())));
             }
-            Ok(Event::Init | Event::InitDone) => {}
-            Err(error) => {
-                tracing::warn!(kind = K::KIND, %error, "watching for changes of volumes is interrupted")
-            }
+            Event::Init | Event::InitDone => {}
         }
     }
 }
