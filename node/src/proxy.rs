@@ -77,6 +77,7 @@ use self::report::Reporter;
 use self::spawn::Spawn;
 use crate::client::Shown;
 use crate::local::{LocalPods, Outbound};
+use crate::namespace::HostRoutes;
 
 /// How long requests may take to end once the proxy is told to.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -148,6 +149,7 @@ pub struct Proxy {
     path: Arc<DataPath>,
     out: Out,
     ingress: Option<TcpListener>,
+    host_routes: Option<HostRoutes>,
     link: Option<link::Listener>,
     /// What is wrong with the links to other nodes.
     problems: watch::Sender<Option<String>>,
@@ -189,6 +191,7 @@ impl Proxy {
             path,
             out,
             ingress,
+            host_routes: None,
             link: None,
             problems: watch::Sender::new(None),
             handle,
@@ -198,6 +201,15 @@ impl Proxy {
 
     /// Joins the network between nodes.
     pub(crate) fn join(&mut self, network: Network) -> Result<(), crate::server::Error> {
+        let ranges: Vec<Range> = self.config.pod_range.into_iter().chain(network.service_range).collect();
+        let routes = HostRoutes::install(&ranges).map_err(|source| {
+            let private = ranges.iter().map(Range::first).find(|first| !first.is_loopback());
+            crate::server::Error::Listen {
+                address: (private.unwrap_or(self.config.node_addr), 0).into(),
+                source,
+            }
+        })?;
+        self.host_routes = Some(routes);
         let (connector, acceptor) = link::tls(&network)?;
         let own = self.config.node_addr;
         // Several nodes may share a loopback address.
@@ -245,7 +257,8 @@ impl Proxy {
     }
 
     async fn run_with(self, changes: Changes, reporter: Arc<dyn Reporter>, shutdown: CancellationToken) {
-        let Proxy { config, path, out, ingress, link, problems, synced, .. } = self;
+        let Proxy { config, path, out, ingress, link, problems, synced, host_routes: _host_routes, .. } =
+            self;
         let stop = shutdown.child_token();
         out.outside.report_to(Arc::clone(&reporter));
         let datagrams = DatagramListeners {

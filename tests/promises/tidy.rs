@@ -164,3 +164,15 @@ fn raft_wasmtime_and_http_types_stay_in_their_rooms() {
     }
     complain("types outside their room", &wrong);
 }
+
+#[test]
+#[should_panic(expected = "overflow")]
+fn integer_overflow_panics_in_tests() {
+    std::hint::black_box(std::hint::black_box(i32::MAX) + 1);
+}
+
+#[test]
+#[should_panic(expected = "debug assertions run")]
+fn debug_assertions_run_in_tests() {
+    debug_assert!(std::hint::black_box(false), "debug assertions run");
+}
