@@ -63,6 +63,7 @@ def call(mode, host, port, source=0):
         sock.send(b"hi\n" if mode == "tcp" else b"hi")
         reply = sock.makefile("rb").readline() if mode == "tcp" else sock.recv(1000)
         assert reply, "closed without a reply"
+        assert not reply.startswith(b"HTTP/"), "the proxy replied: the Service has no endpoint yet"
         print(reply.decode().strip())
 
 
