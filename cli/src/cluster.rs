@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use isopod_control::membership::local::LocalNodes;
 use isopod_control::membership::ranges::{PREFIX_MAX, parse};
 use isopod_control::run::{Beginning, Config, Limits, Member};
-use isopod_control::security::ca::LIFE;
+use isopod_control::security::ca::{IssuedCertificate, LIFE};
 use isopod_node::agent::leave::Leave;
 use isopod_node::docker::Choice;
 use isopod_node::pressure::Thresholds;
@@ -194,7 +194,11 @@ fn node_configs(
     let configs = ranges.into_iter().zip(1..).map(|(pod_cidr, number)| {
         let address = IpAddr::V4(Ipv4Addr::new(127, 0, 0, number));
         let name = if args.nodes == 1 { "isopod".to_owned() } else { format!("isopod-{number}") };
-        let (client, server) = member.node_identity(&name, address)?;
+        let given = member.local_nodes().identity(&name, parse(&pod_cidr)?)?;
+        let client = IssuedCertificate {
+            certificate_pem: given.client_certificate_pem,
+            key_pem: given.client_key_pem,
+        };
         let beside = member.beside(&client);
         Ok(NodeConfig {
             data_dir: data_dir.join("nodes").join(&name),
@@ -203,8 +207,8 @@ fn node_configs(
             authority_pem: member.authority_pem().to_owned(),
             client_certificate_pem: client.certificate_pem,
             client_key_pem: client.key_pem,
-            server_certificate_pem: server.certificate_pem,
-            server_key_pem: server.key_pem,
+            server_certificate_pem: given.server_certificate_pem,
+            server_key_pem: given.server_key_pem,
             address,
             pod_cidr,
             ingress: (number == 1).then_some(args.ingress),

@@ -106,6 +106,23 @@ fn a_node_lists_all_nodes_but_claims_only_its_own_range() {
 }
 
 #[test]
+fn a_node_at_the_address_of_a_member_is_certified_for_its_name_only() {
+    let plane = ControlPlane::start(1);
+    let server = &plane.servers[0];
+    let joined = join(server, &token(server, "node"), "kubernetes", "127.0.0.1").unwrap();
+    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "kubernetes"}});
+    server.kubectl_with(&words("create --validate=false -f -"), &node.to_string()).ok();
+    let renew = words("create --raw /isopod/v1/nodes/kubernetes/certificates -f -");
+    let renewed = server.kubectl_with(&renew, r#"{"address": "127.0.0.1"}"#).ok();
+    for response in [joined, serde_json::from_str(&renewed).unwrap()] {
+        let certificate = response["serverCertificatePem"].as_str().unwrap();
+        let names =
+            run(Command::new("openssl").args(words("x509 -noout -ext subjectAltName")), certificate).ok();
+        assert_eq!(names.lines().nth(1).map(str::trim), Some("DNS:kubernetes.node.isopod.internal"));
+    }
+}
+
+#[test]
 fn bad_flags_are_refused_before_a_cluster_is_founded() {
     let directory = tempfile::tempdir().unwrap();
     for (flags, expected) in [

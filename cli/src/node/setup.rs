@@ -151,7 +151,7 @@ impl Setup {
                 (address, range.context("the node cannot join the cluster")?, Vec::new())
             }
         };
-        let mut given = member.identity(&self.name, address, range)?;
+        let mut given = member.identity(&self.name, range)?;
         drop(member);
         // A member that is fetching its state again knows no others yet.
         if given.servers.is_empty() {

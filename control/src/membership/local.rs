@@ -60,8 +60,8 @@ impl LocalNodes {
     }
 
     /// New certificates for an enrolled node, and what it needs to know of the cluster. Needs no quorum.
-    pub fn identity(&self, name: &str, address: IpAddr, range: Ipv4Net) -> Result<NodeAnswer, Status> {
-        self.0.identity(name, address, range)
+    pub fn identity(&self, name: &str, range: Ipv4Net) -> Result<NodeAnswer, Status> {
+        self.0.identity(name, range)
     }
 }
 

@@ -29,7 +29,7 @@ impl Membership {
         entry.check_clock(request.time)?;
         let wanted = request.pod_cidr.as_deref().map(ranges::parse).transpose()?;
         let range = self.assign(&request.name, request.address, wanted, Some(&entry)).await?;
-        self.identity(&request.name, request.address, range)
+        self.identity(&request.name, range)
     }
 
     /// Assigns a pod range to a new node. `token` is `None` for a node in this process.
@@ -101,13 +101,13 @@ impl Membership {
     }
 
     /// New certificates for a node that shows its old ones. One whose object was deleted has to join again.
-    pub(super) async fn renew(&self, name: &str, request: &RenewalRequest) -> Result<RenewalAnswer, Status> {
+    pub(super) async fn renew(&self, name: &str, _: &RenewalRequest) -> Result<RenewalAnswer, Status> {
         if self.newest().await?.get(&registry::kind_of::<Node>().key("", name)).is_none() {
             return Err(Status::bad_request(format!(
                 "there is no node {name} any more: remove node.json from its data folder (keep the rest: claims/ has the data of its volumes), and join again with a new token"
             )));
         }
-        let issued = self.authority.issue_node(name, request.address, self.node_certificate_life);
+        let issued = self.authority.issue_node_by_name(name, self.node_certificate_life);
         let (client, server) = issued.map_err(Status::internal)?;
         tracing::info!(node = name, "the certificates of a node are renewed");
         Ok(RenewalAnswer {
@@ -118,8 +118,8 @@ impl Membership {
         })
     }
 
-    pub(super) fn identity(&self, name: &str, address: IpAddr, range: Ipv4Net) -> Result<NodeAnswer, Status> {
-        let issued = self.authority.issue_node(name, address, self.node_certificate_life);
+    pub(super) fn identity(&self, name: &str, range: Ipv4Net) -> Result<NodeAnswer, Status> {
+        let issued = self.authority.issue_node_by_name(name, self.node_certificate_life);
         let (client, server) = issued.map_err(Status::internal)?;
         Ok(NodeAnswer {
             authority_pem: self.authority.certificate_pem().to_owned(),

@@ -85,7 +85,7 @@ pub struct NodeRequest {
     pub token: String,
     /// The name of its Node object.
     pub name: String,
-    /// The address at which members ask it for logs.
+    /// Its address, which must lie outside the cluster's ranges.
     pub address: IpAddr,
     /// Its clock: seconds since 1970.
     pub time: i64,
@@ -120,7 +120,7 @@ pub struct NodeAnswer {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RenewalRequest {
-    /// The address at which members ask it for logs.
+    /// Its address. Only members of earlier releases put it into the certificate.
     pub address: IpAddr,
 }
 

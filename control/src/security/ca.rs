@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use isopod_spec::node::server_name;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
@@ -220,20 +221,35 @@ impl CertificateAuthority {
         self.issue_client_for(subject, LIFE)
     }
 
-    /// The client and the server certificate of a node, valid for `life`. The latter is for no host name: nodes choose their
-    /// names, and could choose one by which clients know a member.
+    /// The client and the server certificate of a node, valid for `life`. The latter is for its [`server_name`] only: any
+    /// address or host name that a node could choose may be, or later become, a member's.
+    pub fn issue_node_by_name(
+        &self,
+        name: &str,
+        life: Duration,
+    ) -> Result<(IssuedCertificate, IssuedCertificate), Error> {
+        self.issue_node_for(name, &[], life)
+    }
+
+    /// As [`Self::issue_node_by_name`], but also valid for `address`, which must never come from the node itself.
     pub fn issue_node(
         &self,
         name: &str,
         address: IpAddr,
         life: Duration,
     ) -> Result<(IssuedCertificate, IssuedCertificate), Error> {
+        self.issue_node_for(name, &[address], life)
+    }
+
+    fn issue_node_for(
+        &self,
+        name: &str,
+        addresses: &[IpAddr],
+        life: Duration,
+    ) -> Result<(IssuedCertificate, IssuedCertificate), Error> {
         let subject = Subject::node(name);
         let client = self.issue_client_for(&subject, life)?;
-        Ok((
-            client,
-            self.issue_server_for(&subject.user, &[address], &[&isopod_spec::node::server_name(name)], life)?,
-        ))
+        Ok((client, self.issue_server_for(&subject.user, addresses, &[&server_name(name)], life)?))
     }
 
     fn issue_client_for(&self, subject: &Subject, life: Duration) -> Result<IssuedCertificate, Error> {
