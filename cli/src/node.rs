@@ -20,6 +20,9 @@ use self::setup::{Flags, Setup};
 use crate::version::Output;
 use crate::{logging, signals};
 
+/// What a banner says of a node that started without the API.
+pub(crate) const OFFLINE: &str = "serves its last pods from disk and waits for the API";
+
 /// Arguments of `node`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -89,6 +92,7 @@ fn banner(name: &str, node: &Node, output: Output, elapsed: Duration) -> anyhow:
     let (ms, ingress) = (elapsed.as_millis(), node.ingress().map(|ingress| format!("http://{ingress}")));
     let mut out = std::io::stdout().lock();
     match output {
+        Output::Text if !node.is_registered() => writeln!(out, "node {name} {OFFLINE}")?,
         Output::Text => {
             writeln!(out, "node {name} is ready in {ms} ms")?;
             if let Some(ingress) = node.ingress() {
@@ -97,7 +101,10 @@ fn banner(name: &str, node: &Node, output: Output, elapsed: Duration) -> anyhow:
             writeln!(out, "try next:\n  kubectl get nodes")?;
         }
         Output::Json => {
-            let facts = json!({ "readyMs": ms, "name": name, "ingress": ingress, "pid": std::process::id() });
+            let facts = json!({
+                "readyMs": ms, "name": name, "ingress": ingress, "pid": std::process::id(),
+                "registered": node.is_registered(),
+            });
             writeln!(out, "{facts}")?;
         }
     }

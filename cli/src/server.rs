@@ -203,6 +203,9 @@ async fn run_node(
     let Some(node) = stopping.run_until_cancelled(Box::pin(start)).await.transpose()? else { return Ok(()) };
     (banner.node, banner.ingress) = (Some(name.clone()), node.ingress());
     banner.print().context("cannot write to standard output")?;
+    if !node.is_registered() {
+        logging::tell(format_args!("note: node {name} {}", node::OFFLINE));
+    }
     node::run_until(node.run(stopping.clone()), &name, drains, stopping.cancelled()).await
 }
 

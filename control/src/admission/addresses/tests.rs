@@ -148,7 +148,7 @@ fn ranges_are_read_and_bounded() {
         let range: ServiceRange = text.parse().expect(text);
         assert_eq!((range.first().to_string().as_str(), range.size()), (first, size));
         assert!(range.contains(range.first()));
-        assert!(!range.contains(Ipv4Addr::from_bits(range.base)));
+        assert!(!range.contains(range.cidr().network()));
     }
     for text in ["", "10.43.0.0", "10.43.0.0/33", "10.43.0.0/29", "fd00::/64", "10.43.0/16"] {
         assert!(text.parse::<ServiceRange>().is_err(), "{text}");
