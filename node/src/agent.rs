@@ -104,8 +104,8 @@ pub struct Agent {
     listing: Option<HashSet<Uid>>,
     /// Nothing is begun before all pods are known once: an address may not be given away that another has.
     listed: bool,
-    /// Whether the leftovers of earlier runs have been removed.
-    cleaned_up: bool,
+    /// Whether the API, and not just the cache, has listed all pods once.
+    listed_by_api: bool,
     cache: Cache,
 }
 
@@ -163,7 +163,7 @@ impl Agent {
             asked,
             listing: None,
             listed: false,
-            cleaned_up: false,
+            listed_by_api: false,
             cache: Cache::default(),
         }
     }
@@ -257,13 +257,11 @@ impl Agent {
 
     fn take_what_is_ready(&mut self, changes: &mut Changes) {
         for _ in 0..TOGETHER {
-            if let Some(outcome) = self.tasks.try_join_next() {
-                self.finished(outcome);
-            } else if let Ok(report) = self.reports.try_recv() {
-                self.found(report);
-            } else if let Some(Some(change)) = changes.next().now_or_never() {
-                self.changed(change);
-            } else {
+            // One of each per round, so that a flood of outcomes cannot starve the watch.
+            let outcome = self.tasks.try_join_next().map(|outcome| self.finished(outcome));
+            let report = self.reports.try_recv().ok().map(|report| self.found(report));
+            let change = changes.next().now_or_never().flatten().map(|change| self.changed(change));
+            if outcome.or(report).or(change).is_none() {
                 return;
             }
         }

@@ -239,7 +239,7 @@ impl Node {
         let (consoles, (ask, asked)) = (Consoles::default(), agent::questions());
         let usage = Usage::new(&config.name, ask.clone());
         let (machine, sources) = (Machine::read(&config.data_dir), Sources::new(cache.reading(&client)));
-        let host = host(&config, &machine);
+        let (host, health) = (host(&config, &machine), health::Shared::default());
         let volumes =
             Volumes::new(data("volumes"), sources.clone(), claims.clone(), images.clone(), host.clone())
                 .with_cache(cache.clone());
@@ -251,8 +251,7 @@ impl Node {
         let (services, service_watch) = Services::new(client.clone());
         let server_address = server.address().unwrap_or(SocketAddr::new(config.address, 0));
         let facts = facts(&config, machine, server_address, &addresses, &claims, docker.is_some());
-        let (flusher, health) = (logs.flusher(), health::Shared::default());
-        let refresher = volumes.refresher(client.clone(), events.clone());
+        let (flusher, refresher) = (logs.flusher(), volumes.refresher(client.clone(), events.clone()));
         let starter = Starter::new(
             config.runtime.clone(),
             images.clone(),

@@ -3,6 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
 
+use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 use isopod_tests::eventually;
 use isopod_tests::lan::{Lan, succeeded};
 
@@ -100,6 +101,10 @@ fn deploy_database(lan: &Lan) {
     lan.k("create configmap db --from-literal=mode=first");
     lan.apply(DATABASE);
     await_response(lan, "db", "/write?/data/file", "done");
+    await_cached(lan);
+}
+
+fn await_cached(lan: &Lan) {
     // Batches are written in order, so the cache has everything once it has a later object.
     lan.k("create service clusterip marker --tcp=80");
     await_text("services/default/marker", || {
@@ -211,4 +216,21 @@ fn pods_ended_by_shutdown_show_as_terminated_and_replicas_are_removed() {
     let row = lan.k("get pod bare");
     assert!(row.contains("Terminated"), "{row}");
     lan.k(&format!("wait --for=delete {replica} --timeout=60s"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_node_restarted_without_members_adopts_its_docker_containers() {
+    let Some(docker) = Dockerd::start() else { return };
+    let mut lan = Lan::new(NODE);
+    lan.member(1, &[]);
+    lan.node(NODE, &["--ingress", "127.0.0.1:8080", "--docker", &docker.socket().display().to_string()]);
+    lan.k(&format!("run files --image={BUSYBOX} --port=80 --expose -- httpd -f -h /etc"));
+    await_response(&lan, "files", "/hosts", "localhost");
+    await_cached(&lan);
+    let containers = docker.docker(&["ps", "-q"]).ok();
+    lan.kill("m1");
+    lan.start("n4");
+    await_response(&lan, "files", "/hosts", "localhost");
+    assert_eq!(docker.docker(&["ps", "-q"]).ok(), containers);
 }

@@ -60,7 +60,7 @@ impl Agent {
         self.tell_waits(uid, now);
         self.write_status(uid, now);
         self.clean(uid);
-        if remove && !self.cache.is_restored() {
+        if remove && self.listed_by_api {
             self.remove(uid, now);
         }
         if let Some(again) = self.pods.outline(uid).and_then(|entry| entry.rest(now)) {
@@ -216,8 +216,8 @@ impl Agent {
     /// Writes the status if it differs from what the API holds. One write at a time for each pod: what changes
     /// meanwhile goes with the next.
     fn write_status(&mut self, uid: &Uid, now: Timestamp) {
-        // The first list from the API marks every pod again.
-        if self.cache.is_restored() {
+        // Thousands of writes would delay the list that shows which restored pods must stop. Its end marks every pod.
+        if !self.listed_by_api {
             return;
         }
         let host = self.host();

@@ -157,8 +157,11 @@ impl Agent {
         }
         self.listed = true;
         // The cache may lack pods, so only a list from the API shows what is left over.
-        if !self.cache.is_restored() && !std::mem::replace(&mut self.cleaned_up, true) {
+        if !self.cache.is_restored() && !std::mem::replace(&mut self.listed_by_api, true) {
             self.clean_up_after_earlier_runs();
+            for uid in &listed {
+                self.mark(uid);
+            }
         }
     }
 
