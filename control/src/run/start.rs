@@ -66,8 +66,7 @@ impl Member {
             return Err(StartError::NotAlone { dir: config.data_dir });
         }
         let service_range = service_range(&store, asked, &service_cidr)?;
-        let service_cidr = service_range.to_string();
-        (folder.service_cidr, folder.had_store) = (Some(service_cidr.clone()), true);
+        (folder.service_cidr, folder.had_store) = (Some(service_range.to_string()), true);
         folder.write(&config.data_dir)?;
         let follower = Follower {
             own: folder.member,
@@ -87,17 +86,8 @@ impl Member {
         let draining = CancellationToken::new();
         let (presence, mourner) = presence::new(objects.clone(), draining.clone());
         let (queues, tunnels) = (WorkQueues::default(), presence.tunnels());
-        let parts = Parts {
-            config: &config,
-            options,
-            store,
-            authority,
-            peers,
-            service_range,
-            service_cidr,
-            queues,
-            tunnels,
-        };
+        let parts =
+            Parts { config: &config, options, store, authority, peers, service_range, queues, tunnels };
         Ok(Member {
             own: folder.member,
             name: folder.name,
@@ -131,7 +121,6 @@ struct Parts<'a> {
     authority: Arc<CertificateAuthority>,
     peers: Peers,
     service_range: ServiceRange,
-    service_cidr: String,
     queues: WorkQueues,
     tunnels: Tunnels,
 }
@@ -205,7 +194,7 @@ impl Parts<'_> {
             store: self.store.clone(),
             peers: self.peers.clone(),
             authority: Arc::clone(&self.authority),
-            service_cidr: self.service_cidr.clone(),
+            service_cidr: self.service_range.to_string(),
             pod_range: self.options.pod_range,
             pod_range_stored: tokio::sync::OnceCell::new(),
             node_certificate_life: self.config.node_certificate_life,
