@@ -13,6 +13,7 @@ mod code;
 mod command;
 mod commons;
 mod compiler;
+mod componentize;
 mod console;
 mod container;
 mod contention;

@@ -10,6 +10,7 @@ use wasmparser::{ElementItems, ElementKind, Parser, Payload, Validator, WasmFeat
 use wasmtime::{OutOfMemory, ensure};
 
 use super::code::Trailer;
+use super::componentize::componentize;
 use super::engine::{Abi, FEATURES, TABLE_ELEMENTS, engine};
 use super::{PrepareError, adapt, first_lines, parts, preview1};
 
@@ -52,11 +53,21 @@ pub(super) fn compile_artifact(binary: &[u8]) -> Result<Vec<u8>, Rejection> {
         InspectError::NotWasm => Rejection::NotWasm,
         other => Rejection::Invalid(truncated(&other.to_string())),
     })?;
+    if uses_component_interfaces(&outline) && missing_imports(&outline).is_empty() {
+        let invalid = |why: String| Rejection::Invalid(truncated(&why.replace('\n', " ")));
+        return compile_artifact(&componentize(binary, &outline).map_err(invalid)?);
+    }
     check_interface(&outline)?;
     precompile(binary).map_err(|error| match error.is::<OutOfMemory>() {
         true => Rejection::OutOfMemory,
         false => Rejection::Invalid(truncated(&format!("{error:#}").replace('\n', " "))),
     })
+}
+
+fn uses_component_interfaces(outline: &Outline) -> bool {
+    outline.form == Form::CoreModule
+        && (outline.imports.iter().any(|import| !preview1::MODULES.contains(&import.module.as_str()))
+            || outline.exports.iter().any(|export| export.starts_with("wasi:")))
 }
 
 fn truncated(text: &str) -> String {
@@ -74,13 +85,6 @@ fn check_interface(outline: &Outline) -> Result<(), Rejection> {
         Form::Component => of_exports(exports()).is_some(),
         Form::CoreModule => exports().any(|export| export == preview1::START),
     };
-    let is_unwrapped = outline.form == Form::CoreModule
-        && (outline.imports.iter().any(|import| !preview1::MODULES.contains(&import.module.as_str()))
-            || (!has_entry_point && exports().any(|export| export.starts_with("wasi:"))));
-    if is_unwrapped {
-        let why = "a core module cannot use component interfaces: wrap it with `wasm-tools component new`";
-        return Err(Rejection::Invalid(why.into()));
-    }
     if !has_entry_point {
         return Err(Rejection::NoEntryPoint(exports().take(REPORTED_NAMES).map(truncated).collect()));
     }

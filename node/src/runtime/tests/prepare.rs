@@ -127,7 +127,7 @@ async fn a_module_that_cannot_run_names_the_cause() {
     for (item, expected) in [
         ("(table 300000 funcref)", "a table has 300000 elements; the limit is 262144"),
         ("(memory 1 1 shared)", "build it without threads"),
-        (r#"(import "wasi:io/poll@0.2.0" "poll" (func))"#, "wasm-tools component new"),
+        (r#"(import "wasi:io/poll@0.2.0" "poll" (func))"#, "wasi:io/poll"),
         (r#"(import "wasi_snapshot_preview1" "sock_open" (func))"#, "sock_open"),
         ("(memory i64 70000)", "exceeds the limit"),
         // The rewriting would add the function that this calls.
@@ -201,4 +201,25 @@ async fn a_runtime_started_again_finds_the_compiled_code() {
     };
     let container = again.start(spec, node.network.clone()).unwrap();
     assert_eq!(get(&container, "/").await.unwrap().status(), 200);
+}
+
+#[tokio::test]
+async fn a_core_module_with_an_embedded_world_is_wrapped() {
+    let mut module =
+        wat::parse_str(r#"(module (func (export "wasi:cli/run@0.2.0#run") (result i32) (i32.const 0)))"#)
+            .unwrap();
+    let mut resolve = wit_parser::Resolve::default();
+    let wit = "package wasi:cli@0.2.0; interface run { run: func() -> result; } world app { export run; }";
+    let package = resolve.push_str("app.wit", wit).unwrap();
+    let world = resolve.select_world(&[package], None).unwrap();
+    wit_component::embed_component_metadata(
+        &mut module,
+        &resolve,
+        world,
+        wit_component::StringEncoding::UTF8,
+    )
+    .unwrap();
+    let digest = digest::Digest::of(&module);
+    let artifact = Node::new().runtime.prepare(digest.as_str(), module.into()).await.unwrap();
+    assert_eq!(artifact.world(), World::Command);
 }
