@@ -20,7 +20,6 @@ type Texts = BTreeMap<String, String>;
 
 fn main() -> Result<()> {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rerun-if-changed=../Cargo.lock");
     let mut types: BTreeMap<String, Texts> = BTreeMap::new();
     let mut folders = vec![source_folder("k8s-openapi")?.join(VERSION)];
     while let Some(folder) = folders.pop() {
