@@ -225,6 +225,20 @@ mod tests {
         assert_eq!(encode(CLUSTER, &Letter::of(raft(MessageType::MsgHup))), None);
     }
 
+    /// The fixture has one message of each kind, in hexadecimal.
+    #[test]
+    fn peer_protocol_1_is_unchanged() {
+        let hex = |letter| -> String {
+            encode(CLUSTER, &letter).unwrap().iter().map(|byte| format!("{byte:02x}")).collect()
+        };
+        let fixture =
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/src/transport/protocol-1.txt"));
+        assert_eq!(
+            letters().into_iter().map(hex).collect::<Vec<_>>().join("\n"),
+            fixture.unwrap().trim_end()
+        );
+    }
+
     #[test]
     fn a_letter_of_another_cluster_or_a_damaged_one_is_refused() {
         for letter in letters() {
