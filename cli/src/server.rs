@@ -140,7 +140,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     // The end of either part, for whatever reason, stops the other.
     let member = async {
         let _guard = stopping.drop_guard_ref();
-        supervise(member, (config, options), &has_state, &stop_member).await
+        Box::pin(supervise(member, (config, options), &has_state, &stop_member)).await
     };
     let foreground = async {
         let _guard = stop_member.drop_guard_ref();

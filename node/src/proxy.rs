@@ -238,7 +238,7 @@ impl Proxy {
     /// Follows the cluster's Services until `shutdown`, then lets open requests end for some seconds.
     pub async fn run(self, client: kube::Client, shutdown: CancellationToken) {
         let changes = Changes::of_cluster(&client);
-        self.run_on(changes, client, shutdown).await;
+        Box::pin(self.run_on(changes, client, shutdown)).await;
     }
 
     /// [`Proxy::run`] with the caller's watches.

@@ -223,6 +223,7 @@ impl Node {
         })
     }
 
+    #[expect(clippy::too_many_lines, reason = "one statement for each part of the node")]
     async fn open(config: Config, options: Options) -> Result<Self, Error> {
         let (range, addresses) = pod_addresses(&config)?;
         let told = servers(&config.server)?;

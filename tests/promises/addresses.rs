@@ -226,6 +226,14 @@ fn three_commands_make_a_cluster_whose_machines_restart_without_a_quorum() {
     await_load_balancer(&lan, "192.0.2.1 192.0.2.2 192.0.2.3");
     await_output(&lan, "get daemonset hello -o jsonpath={.status.numberReady}", "3");
     let pods = lan.k("get pods -o name");
+    // The cache is written once a second, in order: with a later object it has everything.
+    let ready = "get endpointslices -l kubernetes.io/service-name=hello -o jsonpath={..ready}";
+    await_output(&lan, ready, "true true true");
+    lan.k("create service clusterip marker --tcp=80");
+    eventually("the node's cache is written", || {
+        let cache = std::fs::read_to_string(lan.path("m2/node/cache/objects.log")).unwrap_or_default();
+        cache.contains("services/default/marker").then_some(()).ok_or_else(String::new)
+    });
     ["m1", "m2", "m3"].iter().for_each(|name| lan.kill(name));
     lan.start("m2");
     eventually("the node serves without a quorum", || lan.curl(CLIENT, &["192.0.2.2"]));

@@ -215,7 +215,7 @@ fn mixed_faults(seed: u64, durations: &[u64]) {
         let mut killed = Vec::new();
         for _ in 0..2 {
             let (fault, host) = (random(7), 1 + random(6));
-            println!("seed {seed}: fault {fault} on host {host} for {seconds} s");
+            eprintln!("seed {seed}: fault {fault} on host {host} for {seconds} s");
             match fault {
                 0 => killed.push(host),
                 1 => killed.extend(MEMBERS),
@@ -247,7 +247,7 @@ fn mixed_faults(seed: u64, durations: &[u64]) {
     await_rollouts(&lan);
     load(&lan, &FRONTS).assert_no_failures("the time after the faults");
     for front in FRONTS {
-        assert_eq!(lan.curl(CLIENT, &[front]).unwrap(), "new says: good day from new for /\n");
+        assert_eq!(lan.curl(CLIENT, &[front]).as_deref(), Ok("new says: good day from new for /\n"));
     }
 }
 

@@ -327,8 +327,14 @@ mod tests {
             node("n1", "Unknown", "Kubelet stopped posting node status."),
             node("n2", "True", "kubelet is posting ready status"),
             json!({ "metadata": { "name": "n3" } }),
+            node("unrelated", "Unknown", ""),
         ];
-        let facts = Facts { pods: vec![object.clone()], object, nodes, ..Facts::default() };
+        let pods = ["n1", "n2", "n3"].map(|node| {
+            let mut pod = object.clone();
+            pod["spec"] = json!({ "nodeName": node });
+            pod
+        });
+        let facts = Facts { pods: pods.into(), object, nodes, ..Facts::default() };
         assert_eq!(
             explained(&facts),
             "pod/web-1 is Running and not ready.\n\
