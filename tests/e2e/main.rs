@@ -1,4 +1,4 @@
-//! Every promise of the README and of the command line, kept by real processes and real clients: one file each.
+//! End-to-end tests with real processes and real clients, one file per topic.
 
 mod addresses;
 mod apply;
