@@ -1,15 +1,14 @@
-//! What Kubernetes says about its types and their fields, as `build.rs` gathers it from k8s-openapi.
+//! Descriptions of Kubernetes' types and fields, for the OpenAPI documents and `kubectl explain`.
 
-use std::borrow::Cow;
 use std::collections::HashMap;
 
 use serde_json::Value;
 
-use crate::managed::level::{member, members};
+use crate::managed::level::member;
 use crate::metrics;
 
-/// Type → field → text; the text of the type itself has the field `""`.
-static TEXTS: &str = include_str!(concat!(env!("OUT_DIR"), "/descriptions.json"));
+/// One line per type: its name, and a JSON object from field to text. The type's own text has the field `""`.
+static TEXTS: &str = include_str!("descriptions.txt");
 
 /// A kind, to describe what all kinds have.
 const ANY_KIND: &str = "io.k8s.api.core.v1.ConfigMap";
@@ -20,21 +19,20 @@ fn of_list(message: &str, field: &str) -> Option<Value> {
     let text = match field {
         "" => format!("{kind}List is a list of {kind} objects."),
         "items" => "The objects of the list.".to_owned(),
-        "metadata" => {
-            "Of the list as a whole: the state that it shows, and where the next page begins.".to_owned()
-        }
+        "metadata" => "List metadata: the resource version and the continue token.".to_owned(),
         _ => return None,
     };
     Some(text.into())
 }
 
 /// The texts, as they are written: most are looked up once in a document's life, if ever.
-pub(super) struct Descriptions(HashMap<Cow<'static, str>, &'static str>);
+pub(super) struct Descriptions(HashMap<&'static str, &'static str>);
 
 impl Descriptions {
     /// Finds the texts. Meant to live as long as a document is made.
     pub(super) fn read() -> Descriptions {
-        Descriptions(members(TEXTS).into_iter().map(|member| (member.name, member.value)).collect())
+        let lines = TEXTS.lines().filter(|line| !line.starts_with('#'));
+        Descriptions(lines.filter_map(|line| line.split_once(' ')).collect())
     }
 
     /// What is said about a field of a type, or with an empty name about the type.

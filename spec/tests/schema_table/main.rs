@@ -1,12 +1,13 @@
-//! Makes `src/schema/table.txt`, the facts about every message and field, and fails when the checked-in file differs.
+//! Generates `src/schema/table.txt` and `src/openapi/descriptions.txt`, and fails when a checked-in file differs.
 //!
 //! Sources, found through `cargo metadata`: the wire tags, types and upstream's `+markers` in the k8s-pb crate; JSON
 //! names, required fields and kinds in the k8s-openapi crate; and `declared.txt` for what neither crate states.
-//! After a change of those, write the table anew with `UPDATE_EXPECT=1 cargo test -p isopod-spec --test schema_table`.
+//! After a change of those, regenerate them with `UPDATE_EXPECT=1 tests/run checked_in_`.
 
 #![allow(clippy::unwrap_used, reason = "all of this crate is a test, and stops at the first surprise")]
 
 mod declared;
+mod descriptions;
 mod json;
 mod protobuf;
 mod table;
@@ -21,6 +22,12 @@ fn checked_in_table_is_what_the_sources_say() {
     let declared = declared::read();
     let text = table::render(packages, &types, declared);
     expect_test::expect_file!["../../src/schema/table.txt"].assert_eq(&text);
+}
+
+#[test]
+fn checked_in_descriptions_match_k8s_openapi() {
+    let text = descriptions::render(&source_folder("k8s-openapi").join("v1_36"));
+    expect_test::expect_file!["../../src/openapi/descriptions.txt"].assert_eq(&text);
 }
 
 /// The platform that this was built on, as the compiler names it.
