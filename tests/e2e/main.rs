@@ -53,6 +53,7 @@ mod operators;
 mod outages;
 mod outside;
 mod overload;
+mod packages;
 mod pages;
 mod pressure;
 mod private_ranges;

@@ -1,0 +1,58 @@
+//! The tarball and the Debian package hold a binary that works outside the checkout.
+
+use std::path::Path;
+use std::process::Command;
+
+use isopod_tests::Ranges;
+use isopod_tests::command::{isopod, run};
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+const FILES: &[&str] = &[
+    "usr/bin/isopod",
+    "usr/lib/systemd/system/isopod-server.service",
+    "usr/lib/systemd/system/isopod-node.service",
+    "etc/isopod/server.env",
+    "etc/isopod/node.env",
+    "usr/share/bash-completion/completions/isopod",
+    "usr/share/zsh/vendor-completions/_isopod",
+    "usr/share/fish/vendor_completions.d/isopod.fish",
+    "usr/share/doc/isopod/docs/install.md",
+];
+
+fn shell(directory: &Path, script: &str) -> String {
+    run(Command::new("bash").args(["-euc", script]).current_dir(directory), "").ok()
+}
+
+#[test]
+fn the_packaged_binary_runs_the_demo() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = directory.path();
+    // Stripped, so that there is less to compress.
+    run(Command::new("strip").arg(isopod()).arg("-o").arg(directory.join("built")), "").ok();
+    let mut build = Command::new(format!("{ROOT}/packaging/build"));
+    run(build.args(["--binary", "built", "--out", "."]).current_dir(directory), "").ok();
+
+    shell(directory, "sha256sum --check *.sha256; dpkg-deb --extract *.deb deb");
+    let tarball = shell(directory, "tar --list --file *.tar.gz");
+    for file in FILES {
+        assert!(directory.join("deb").join(file).exists(), "the package lacks {file}");
+        assert!(tarball.lines().any(|line| line.ends_with(file)), "the tarball lacks {file}");
+    }
+    assert!(shell(directory, "dpkg-deb --field *.deb Depends").starts_with("libc6 (>= 2."));
+
+    let ranges = Ranges::claim();
+    let mut demo = Command::new(directory.join("deb/usr/bin/isopod"));
+    demo.args([
+        "demo",
+        "--exit",
+        "--data-dir",
+        "data",
+        "--listen",
+        "127.0.0.1:0",
+        "--ingress",
+        "127.0.0.1:0",
+    ]);
+    let output = run(demo.args(ranges.args()).current_dir(directory), "").ok();
+    assert!(output.contains("Hello from hello-"), "{output}");
+}
