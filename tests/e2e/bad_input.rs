@@ -346,11 +346,7 @@ fn a_missing_config_map_key_is_named() {
 }
 
 #[test]
-fn a_port_below_1024_without_the_right_to_it_still_works_through_the_ingress() {
-    let limit = std::fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start").expect("Linux says");
-    if limit.trim().parse::<u16>().is_ok_and(|limit| limit <= 80) {
-        return eprintln!("on this machine everybody may open port 80: nothing to refuse");
-    }
+fn a_privileged_port_without_the_right_to_it_still_works_through_the_ingress() {
     let cluster = Cluster::with(Options { unprivileged: true, ..Options::default() });
     super::kubectl::deploy_hello(&cluster);
     eventually("hello answers through the ingress", || match cluster.curl("hello", "hello", "/") {

@@ -56,8 +56,9 @@ pub(super) fn containers(docker: &Dockerd) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_docker_pod_serves_logs_and_leaves_nothing() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     run_script(&cluster, "web", &format!("echo begins; {SERVE}"), "    ports: [{containerPort: 8080}]", "");
     cluster.await_ready("web");
@@ -80,8 +81,9 @@ fn a_docker_pod_serves_logs_and_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_docker_pod_ends_as_its_program_does() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let once = "  restartPolicy: Never";
     run_script(&cluster, "seven", "echo -n gone > /dev/termination-log; exit 7", "", once);
@@ -115,8 +117,9 @@ fn a_docker_pod_ends_as_its_program_does() {
 /// The daemon listens for a want of memory only once the container runs, and tells of it only if it has heard of it
 /// before the end. So the program is told when to eat, and when to end.
 #[test]
+#[ignore = "needs root"]
 fn a_docker_container_beyond_its_memory_is_oom_killed() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let told = tempfile::tempdir().expect("a temporary folder");
     let tell = |word| std::fs::write(told.path().join(word), "").expect("a file can be written");
@@ -137,8 +140,9 @@ fn a_docker_container_beyond_its_memory_is_oom_killed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn services_answer_by_name_inside_a_docker_pod() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     cluster.push_guest("unruly");
     run_script(&cluster, "web", SERVE, "", "");
@@ -183,8 +187,9 @@ spec: {selector: {app: wasm}, ports: [{port: 80, targetPort: 81}]}
 }
 
 #[test]
+#[ignore = "needs root"]
 fn datagrams_of_a_docker_pod_reach_a_service() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     cluster.push_guest("tool");
     cluster.apply(
@@ -209,8 +214,9 @@ spec: {containers: [{name: c, image: 'registry.local/tool:v1', args: [answer, '0
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_of_both_runtimes_share_localhost_and_volumes() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     cluster.push_guest("unruly");
     // What it says at last is what the other one was answered by its server.
@@ -247,8 +253,9 @@ spec:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn docker_containers_are_found_again_after_the_node_was_killed() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let mut cluster = cluster(&docker);
     run_script(&cluster, "stays", SERVE, "    ports: [{containerPort: 8080}]", "");
     let once = "  restartPolicy: Never";
@@ -280,8 +287,9 @@ fn docker_containers_are_found_again_after_the_node_was_killed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_come_back_after_the_daemon_went_away() {
-    let Some(mut docker) = Dockerd::start() else { return };
+    let mut docker = Dockerd::start();
     let cluster = cluster(&docker);
     run_script(&cluster, "web", SERVE, "    ports: [{containerPort: 8080}]", "");
     cluster.await_ready("web");
@@ -298,8 +306,9 @@ fn containers_come_back_after_the_daemon_went_away() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn volumes_are_what_the_pod_says_of_them() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     cluster
         .apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: conf}, data: {a.conf: one, b.conf: two}}");
@@ -341,8 +350,9 @@ fn volumes_are_what_the_pod_says_of_them() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_of_both_runtimes_take_turns_and_end_with_their_pod() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     cluster.push_guest("tool");
     LinuxImage::new("amd64", &docker.busybox()).push(&cluster, "box");
@@ -383,8 +393,9 @@ spec:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_docker_pod_that_outgrows_its_empty_dir_is_evicted() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let mounts = "    volumeMounts: [{name: small, mountPath: /small}]";
     let volumes = "  volumes: [{name: small, emptyDir: {sizeLimit: 1Mi}}]";
@@ -406,8 +417,9 @@ fn a_docker_pod_that_outgrows_its_empty_dir_is_evicted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_has_the_rights_that_its_pod_asks_for() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let show = "cat /proc/self/status /proc/self/oom_score_adj /sys/fs/cgroup/cpu.max /sys/fs/cgroup/cpu/cpu.cfs_quota_us; ls -l /proc/self/ns/net /proc/self/ns/pid; cat /proc/1/cmdline";
     let once = "  restartPolicy: Never\n";
@@ -440,8 +452,9 @@ fn a_container_has_the_rights_that_its_pod_asks_for() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_port_of_the_machine_leads_to_containers_of_both_kinds() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     cluster.push_guest("unruly");
     let ports: Vec<u16> = [(); 2].map(|()| free_port()).into();

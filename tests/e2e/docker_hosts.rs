@@ -15,7 +15,7 @@ pub(super) const PRIVATE: [&str; 4] = ["--pod-cidr", "10.64.0.0/10", "--service-
 
 /// Starts a daemon and a node on a host.
 pub(super) fn docker_node(lan: &mut Lan, host: u8) -> Dockerd {
-    let docker = lan.hosts.within(host, Dockerd::start).expect("this test needs root, dockerd and busybox");
+    let docker = lan.hosts.within(host, Dockerd::start);
     lan.node(host, &["--docker", &docker.socket().display().to_string()]);
     docker
 }

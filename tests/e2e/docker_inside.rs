@@ -15,8 +15,9 @@ fn await_log(cluster: &Cluster, name: &str, last: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_docker_container_without_rights_knows_its_names_and_listens_at_port_80() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     // `httpd` goes into the background once it listens.
     let script = "exec 2>&1; httpd -p 127.0.0.1:80 && echo listens; cat /proc/sys/net/ipv4/ping_group_range; \
@@ -55,8 +56,9 @@ ends
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_long_line_of_a_terminal_is_logged_as_it_was_written() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let script = "dd if=/dev/zero bs=1000 count=40 2> /dev/null | tr '\\0' a; echo ends; exec sleep 7777";
     run_script(&cluster, "long", script, "    tty: true", "");
@@ -64,8 +66,9 @@ fn a_long_line_of_a_terminal_is_logged_as_it_was_written() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_line_of_a_terminal_that_never_ends_is_not_held_back() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let script = "dd if=/dev/zero bs=1000 count=200 2> /dev/null | tr '\\0' a; exec sleep 7777";
     run_script(&cluster, "endless", script, "    tty: true", "");
@@ -73,8 +76,9 @@ fn a_line_of_a_terminal_that_never_ends_is_not_held_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_long_line_just_before_the_end_is_logged_whole() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let script = "dd if=/dev/zero bs=1000 count=4000 2> /dev/null | tr '\\0' a > /tmp/line; \
         echo ends >> /tmp/line; echo begins; until [ -e /tmp/go ]; do sleep 1; done; exec cat /tmp/line";
@@ -92,8 +96,9 @@ fn a_long_line_just_before_the_end_is_logged_whole() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_program_of_a_probe_that_times_out_is_killed() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     // Each run notes the folder of its process.
     let probe = "    readinessProbe:

@@ -49,8 +49,9 @@ fn await_gone(docker: &Dockerd, cluster: &Cluster, pod: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_pod_that_was_being_started_runs_once() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let door = Door::to(&docker);
     let mut cluster = cluster(&door);
     for (name, words, first) in [
@@ -79,8 +80,9 @@ fn a_pod_that_was_being_started_runs_once() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_pod_that_was_being_ended_leaves_nothing() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let door = Door::to(&docker);
     let mut cluster = cluster(&door);
     // The object of a pod that is deleted by force is gone before the node returns.
@@ -107,8 +109,9 @@ fn a_pod_that_was_being_ended_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_pull_that_was_cut_off_is_done_again() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let (door, registry) = (Door::to(&docker), ImageRegistry::start());
     registry.add("v1", "amd64", &docker.busybox());
     let mut cluster = cluster(&door);
@@ -124,8 +127,9 @@ fn a_pull_that_was_cut_off_is_done_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_that_was_being_handed_to_the_daemon_comes_again() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let door = Door::to(&docker);
     let mut cluster = cluster(&door);
     // With the first pod the daemon gets the image of sandboxes.
@@ -142,8 +146,9 @@ fn an_image_that_was_being_handed_to_the_daemon_comes_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_that_dies_in_an_init_container_or_a_hook_goes_on_from_there() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let mut cluster = super::docker::cluster(&docker);
     let host = tempfile::tempdir().expect("a temporary folder");
     let file = |name: &str| host.path().join(name);
@@ -190,8 +195,9 @@ spec:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_volumes_of_a_container_that_was_found_again_follow_their_objects() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let mut cluster = super::docker::cluster(&docker);
     cluster.kubectl(&["create", "configmap", "settings", "--from-literal=colour=green"]).ok();
     cluster.apply(&format!(

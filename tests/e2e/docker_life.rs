@@ -9,8 +9,9 @@ use crate::forwarding::Forward;
 const RESTARTS: &str = "{.status.containerStatuses[0].restartCount}";
 
 #[test]
+#[ignore = "needs root"]
 fn a_docker_container_is_probed_by_its_ports_and_its_programs() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let probes = "
     startupProbe: {tcpSocket: {port: 8080}, periodSeconds: 1, failureThreshold: 60}
@@ -45,8 +46,9 @@ fn a_docker_container_is_probed_by_its_ports_and_its_programs() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hooks_run_programs_in_a_docker_container() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let host = tempfile::tempdir().expect("a temporary folder");
     let hooks = "
@@ -69,8 +71,9 @@ fn hooks_run_programs_in_a_docker_container() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn kubectl_forwards_a_port_to_a_docker_pod() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     run_script(&cluster, "web", SERVE, "    ports: [{containerPort: 8080}]", "");
     cluster.await_ready("web");
@@ -81,8 +84,9 @@ fn kubectl_forwards_a_port_to_a_docker_pod() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_of_a_registry_is_asked_for_again_where_the_policy_says_so() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     // The daemon has it, and its registry does not exist.
     run_script(&cluster, "here", SERVE, "    imagePullPolicy: IfNotPresent", "");
@@ -92,8 +96,9 @@ fn an_image_of_a_registry_is_asked_for_again_where_the_policy_says_so() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_come_back_after_the_daemon_was_killed() {
-    let Some(mut docker) = Dockerd::start() else { return };
+    let mut docker = Dockerd::start();
     let cluster = cluster(&docker);
     let await_runtimes =
         |names| cluster.await_field("nodes", "{.items[*].status.runtimeHandlers[*].name}", names);
@@ -122,8 +127,9 @@ fn containers_come_back_after_the_daemon_was_killed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_new_component_starts_while_the_daemon_is_away() {
-    let Some(mut docker) = Dockerd::start() else { return };
+    let mut docker = Dockerd::start();
     let cluster = cluster(&docker);
     cluster.push_guest("unruly");
     docker.restart(|| {
@@ -133,8 +139,9 @@ fn a_new_component_starts_while_the_daemon_is_away() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_pod_that_was_deleted_while_the_daemon_was_away_leaves_nothing() {
-    let Some(mut docker) = Dockerd::start() else { return };
+    let mut docker = Dockerd::start();
     let cluster = cluster(&docker);
     run_script(&cluster, "done", "echo said", "", "  restartPolicy: Never");
     cluster.await_field("pod/done", "{.status.phase}", "Succeeded");
@@ -159,8 +166,9 @@ fn id_of(docker: &Dockerd, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_is_found_again_stays_started_and_ready() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let mut cluster = cluster(&docker);
     // Neither passes once the node was killed.
     let probes = "
@@ -178,8 +186,9 @@ fn a_container_that_is_found_again_stays_started_and_ready() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_pod_whose_sandbox_dies_comes_up_in_a_new_one_from_its_init_containers_on() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let mounts = "volumeMounts: [{name: v, mountPath: /v}]";
     let other = format!("  - {{name: other, image: {BUSYBOX}, command: [sleep, '1000']}}");

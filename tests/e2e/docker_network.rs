@@ -20,8 +20,9 @@ fn said(cluster: &Cluster, pod: &str, command: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn members_of_a_statefulset_reach_each_other_by_name_and_address() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     // Two nodes have one each.
     let args =
         ["--docker", &docker.socket().display().to_string(), "--nodes", "2"].map(str::to_owned).to_vec();
@@ -83,8 +84,9 @@ spec: {{selector: {{app: nobody}}, ports: [{{port: 80}}]}}
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_port_is_forwarded_to_the_address_of_the_pod_and_else_to_its_localhost() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     // Each goes into the background once it listens.
     let script =
@@ -103,8 +105,9 @@ fn a_port_is_forwarded_to_the_address_of_the_pod_and_else_to_its_localhost() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn sockets_of_webassembly_commands_share_localhost_with_docker_containers() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     cluster.push_guest("tool");
     let serve = serde_json::to_string(SERVE).expect("a text");
@@ -167,8 +170,9 @@ spec:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_pod_on_the_machines_network_is_told_that_it_does_not_get_the_clusters_names() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let spec = "  restartPolicy: Never\n  hostNetwork: true\n  dnsPolicy: ClusterFirstWithHostNet";
     run_script(&cluster, "host", "true", "", spec);

@@ -6,8 +6,9 @@ use isopod_tests::eventually;
 use super::docker::{SERVE, cluster, run_script};
 
 #[test]
+#[ignore = "needs root"]
 fn volumes_are_mounted_below_a_config_map_which_still_follows_its_object() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     cluster.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: conf}, data: {key: old}}");
     // The token lies below the last one.

@@ -31,8 +31,9 @@ spec:
 ";
 
 #[test]
+#[ignore = "needs root"]
 fn kubectl_runs_commands_in_docker_containers() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     cluster.apply(&TWO.replace("IMAGE", BUSYBOX));
     cluster.await_ready("two");
@@ -72,8 +73,9 @@ fn kubectl_runs_commands_in_docker_containers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_terminal_shows_what_looks_like_a_frame_of_the_daemon() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let (print, shown) = (r#"printf "\001abcdefg""#, "\u{1}abcdefg");
     let script = format!("while {print}; do sleep 1; done & read line");
@@ -87,8 +89,9 @@ fn a_terminal_shows_what_looks_like_a_frame_of_the_daemon() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn kubectl_copies_files_both_ways() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     cluster.apply(&TWO.replace("IMAGE", BUSYBOX));
     cluster.await_ready("two");
@@ -103,8 +106,9 @@ fn kubectl_copies_files_both_ways() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn kubectl_run_talks_to_the_containers_own_program() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let image = format!("--image={BUSYBOX}");
     let line = format!("run shell -it --rm --restart=Never {image} -- sh");
@@ -175,8 +179,9 @@ subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: ann}]
 }
 
 #[test]
+#[ignore = "needs root"]
 fn kubectl_debug_joins_a_pod_that_runs() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     super::kubectl::deploy_unruly(&cluster);
     cluster.apply(&TWO.replace("IMAGE", BUSYBOX));
@@ -205,8 +210,9 @@ fn kubectl_debug_joins_a_pod_that_runs() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn kubectl_debug_looks_at_a_node() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = cluster(&docker);
     let node = format!("node/{}", cluster.field("nodes", "{.items[0].metadata.name}"));
     let script = format!("ls /host{}; cat /proc/{}/comm", cluster.data_dir().display(), cluster.pid());

@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
-use isopod_tests::command::is_root;
 use isopod_tests::control_plane::{Begin, ControlPlane, Server};
 use isopod_tests::disk::SmallDisk;
 use isopod_tests::{Outcome, eventually, memory};
@@ -56,6 +55,7 @@ fn a_leader_that_was_stopped_and_goes_on_serves_nothing_stale() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_bit_that_flips_in_memory_is_found_and_the_member_fetches_everything_again() {
     let plane = ControlPlane::start(3);
     let odd = (plane.leader() + 1) % 3;
@@ -65,10 +65,8 @@ fn a_bit_that_flips_in_memory_is_found_and_the_member_fetches_everything_again()
     // What a member is asked for is there.
     plane.servers[odd].kubectl(&["get", "configmap", "fragile"]).ok();
     let history = History::begin(&plane.servers);
-    match memory::flip(plane.servers[odd].pid(), b"as-it-was-written") {
-        Ok(places) => assert!(places > 0, "the value is nowhere in memory"),
-        Err(error) => return eprintln!("no memory can be changed here, nothing is tested: {error}"),
-    }
+    let places = memory::flip(plane.servers[odd].pid(), b"as-it-was-written").expect("root may write memory");
+    assert!(places > 0, "the value is nowhere in memory");
     // Until it is replaced, only the count of all memory would find it, which comes once a minute.
     let replaced = r#"{"data":{"a":"replaced"}}"#;
     plane.servers[asked].kubectl(&["patch", "configmap", "fragile", "--type=merge", "-p", replaced]).ok();
@@ -117,12 +115,9 @@ fn a_flipped_byte_on_the_disk_is_found_and_the_member_is_sent_everything_again()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_refuses_writes_serves_reads_and_goes_on_when_there_is_space() {
     // Only root may mount a file system that is small.
-    if !is_root() {
-        eprintln!("not root: no small file system can be mounted, nothing is tested");
-        return;
-    }
     let disk = SmallDisk::mount("160m");
     let server = Server::start(&disk.folder().join("data"), &Begin::Init).expect("it starts");
     server.await_voters(1);
@@ -144,11 +139,8 @@ fn a_full_disk_refuses_writes_serves_reads_and_goes_on_when_there_is_space() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_member_starts_on_a_disk_without_any_space_and_goes_on_when_there_is_some() {
-    if !is_root() {
-        eprintln!("not root: no small file system can be mounted, nothing is tested");
-        return;
-    }
     let disk = SmallDisk::mount("160m");
     let mut server = Server::start(&disk.folder().join("data"), &Begin::Init).expect("it starts");
     server.await_voters(1);
@@ -175,11 +167,8 @@ fn a_member_starts_on_a_disk_without_any_space_and_goes_on_when_there_is_some() 
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_leader_with_a_full_disk_holds_up_nobody_and_catches_up_when_there_is_space() {
-    if !is_root() {
-        eprintln!("not root: no small file system can be mounted, nothing is tested");
-        return;
-    }
     let disk = SmallDisk::mount("160m");
     let mut plane = ControlPlane::start(2);
     let begin = Begin::Join(plane.servers[0].api(), plane.servers[0].token());

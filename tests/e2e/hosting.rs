@@ -67,8 +67,9 @@ fn more_addresses_than_open_files_leave_the_api_its_connections() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_docker_pod_reaches_a_thousand_ports_of_services_by_one_listener() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = docker::cluster(&docker);
     hello(&cluster);
     services(&cluster, 11);

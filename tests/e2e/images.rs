@@ -28,8 +28,9 @@ fn await_waiting(cluster: &Cluster, name: &str, reason: &str, words: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_comes_from_its_registry_with_the_pods_password() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let (cluster, registry) = (cluster(&docker), ImageRegistry::start());
     registry.add("v1", "amd64", &docker.busybox());
     registry.add("foreign", "s390x", &docker.busybox());
@@ -64,8 +65,9 @@ fn an_image_comes_from_its_registry_with_the_pods_password() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_that_only_the_daemon_can_reach_comes() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let (cluster, registry) = (cluster(&docker), ImageRegistry::start());
     registry.add("v1", "amd64", &docker.busybox());
     // Under this name the node wants TLS. The daemon looks it up, and does without for an address of this machine.
@@ -74,8 +76,9 @@ fn an_image_that_only_the_daemon_can_reach_comes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_long_pull_tells_how_far_it_is() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let (cluster, registry) = (cluster(&docker), ImageRegistry::start());
     registry.add("v1", "amd64", &docker.busybox());
     registry.answer(Manner::Slow);
@@ -85,8 +88,9 @@ fn a_long_pull_tells_how_far_it_is() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_registry_that_lies_to_docker_is_found_out() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let (cluster, registry) = (cluster(&docker), ImageRegistry::start());
     registry.add("v1", "amd64", &docker.busybox());
     let before = docker.disk_bytes();
@@ -110,8 +114,9 @@ fn a_registry_that_lies_to_docker_is_found_out() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_reason_why_there_is_no_image_is_told() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let (cluster, registry) = (cluster(&docker), ImageRegistry::start());
     registry.add_index("foreign", "s390x", &docker.busybox());
     // Nobody listens at port 1.

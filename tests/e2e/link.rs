@@ -174,7 +174,7 @@ fn websocket_grpc_and_events_work_on_every_path() {
     // Declared first, so that it outlives the node.
     let docker;
     let mut lan = Lan::new(3);
-    docker = lan.hosts.within(3, Dockerd::start).expect("Docker is installed");
+    docker = lan.hosts.within(3, Dockerd::start);
     lan.member(1, &[]);
     lan.node(2, &["--ingress", "192.0.2.2:8080"]);
     lan.node(3, &["--ingress", "192.0.2.3:8080", "--docker", docker.socket().to_str().unwrap()]);

@@ -13,8 +13,9 @@ const SCRIPT: &str = "if [ ! -e /v/ran ]; then echo > /v/ran; echo one; sleep 2;
                       echo begins; echo why >&2; until [ -e /v/end ]; do sleep 1; done; echo ends";
 
 #[test]
+#[ignore = "needs root"]
 fn kubectl_reads_the_part_of_a_log_that_it_asks_for() {
-    let Some(daemon) = Dockerd::start() else { return };
+    let daemon = Dockerd::start();
     let mut cluster = docker::cluster(&daemon);
     let (mounts, volumes) =
         ("    volumeMounts: [{name: v, mountPath: /v}]", "  volumes: [{name: v, emptyDir: {}}]");

@@ -67,7 +67,7 @@ fn every_member_reaches_a_node_behind_nat() {
 #[test]
 #[ignore = "needs root"]
 fn exec_streams_both_ways_to_a_docker_pod_behind_nat() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let lan = behind_nat(1, &["--docker", &docker.socket().display().to_string()]);
     lan.k(&format!("run shell --image={BUSYBOX} -- sleep 3600"));
     lan.await_condition("pod/shell", "Ready", "True");

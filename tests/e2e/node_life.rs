@@ -270,8 +270,9 @@ spec:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_that_is_stopped_lets_its_docker_pods_end_in_order() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let fixture = Fixture::start(&[]);
     let mut node = fixture.join_with("n1", 0, &["--docker", &docker.socket().display().to_string()]);
     let said = tempfile::tempdir().expect("a temporary folder");

@@ -252,8 +252,9 @@ fn a_node_tells_of_probes_claims_and_starts_as_a_kubelet_does() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn kubectl_top_shows_what_docker_pods_use() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let args = vec!["--docker".to_owned(), docker.socket().display().to_string()];
     let mut cluster = Cluster::with(Options { args, ..Options::default() });
     cluster.apply(CLAIM);
@@ -309,9 +310,10 @@ spec:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_pods_receive_and_send_is_counted_for_each_of_them() {
     const BYTES: f64 = 100_000.0;
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = super::docker::cluster(&docker);
     cluster.push_guest("unruly");
     for name in ["giver", "taker"] {

@@ -221,7 +221,7 @@ fn pods_ended_by_shutdown_show_as_terminated_and_replicas_are_removed() {
 #[test]
 #[ignore = "needs root"]
 fn a_node_restarted_without_members_adopts_its_docker_containers() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let mut lan = Lan::new(NODE);
     lan.member(1, &[]);
     lan.node(NODE, &["--ingress", "127.0.0.1:8080", "--docker", &docker.socket().display().to_string()]);

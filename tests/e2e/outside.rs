@@ -71,8 +71,9 @@ fn every_pod_reaches_what_its_node_lets_all_reach() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_docker_pod_reaches_the_hosts_that_its_annotation_names() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = super::docker::cluster(&docker);
     let at = host();
     for (name, egress) in [("granted", format!("isopod.dev/egress: '{at}'")), ("plain", String::new())] {

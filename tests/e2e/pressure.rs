@@ -6,7 +6,6 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::Command;
 
-use isopod_tests::command::is_root;
 use isopod_tests::control_plane::{Begin, Server};
 use isopod_tests::disk::SmallDisk;
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
@@ -106,11 +105,8 @@ fn a_node_short_of_memory_ends_pods_that_use_more_than_they_asked_for() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_short_of_memory_counts_volumes_in_memory() {
-    if !is_root() {
-        eprintln!("not tested here: mounting needs root");
-        return;
-    }
     let args = vec!["--eviction-hard=memory.available<1Pi".to_owned()];
     let cluster = Cluster::with(Options { args, ..Options::default() });
     cluster.push_guest("unruly");
@@ -127,11 +123,8 @@ fn a_node_short_of_memory_counts_volumes_in_memory() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_short_of_disk_space_ends_the_pod_that_took_it() {
-    if !is_root() {
-        eprintln!("not tested here: mounting needs root");
-        return;
-    }
     let disk = SmallDisk::mount("400m");
     let cluster = Cluster::with(Options {
         data_dir: Some(disk.folder().join("data")),
@@ -175,8 +168,9 @@ fn a_node_short_of_disk_space_ends_the_pod_that_took_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_a_docker_container_wrote_counts_after_its_end_and_goes_with_its_evicted_pod() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let disk = SmallDisk::mount("400m");
     let cluster = Cluster::with(Options {
         data_dir: Some(disk.folder().join("data")),
@@ -207,11 +201,8 @@ fn what_a_docker_container_wrote_counts_after_its_end_and_goes_with_its_evicted_
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_with_a_full_disk_says_so_and_needs_room_for_the_artifact_only() {
-    if !is_root() {
-        eprintln!("not tested here: mounting needs root");
-        return;
-    }
     let (disk, folder) = (SmallDisk::mount("64m"), tempfile::tempdir().expect("a temporary folder"));
     let ranges = Ranges::claim();
     let [_, pods, _, services] = ranges.args() else { panic!("two ranges with their flags") };

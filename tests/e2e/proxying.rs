@@ -93,8 +93,9 @@ printf "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: uppe
 dd bs=1 count=5 2>/dev/null | tr a-z A-Z"#;
 
 #[test]
+#[ignore = "needs root"]
 fn a_connection_that_a_pod_takes_over_is_handed_through() {
-    let Some(docker) = Dockerd::start() else { return };
+    let docker = Dockerd::start();
     let cluster = super::docker::cluster(&docker);
     // On a port that the pod does not declare.
     let script = format!("/bin/busybox nc -ll -p 7000 -e sh -c '{SPEAK_UPPER_CASE}'");

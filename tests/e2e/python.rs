@@ -42,8 +42,9 @@ fn watches_and_logs_come_over_web_sockets_with_a_token_among_the_protocols() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn commands_run_in_containers_and_ports_answer_over_web_sockets() {
-    let Some(daemon) = Dockerd::start() else { return };
+    let daemon = Dockerd::start();
     let cluster = docker::cluster(&daemon);
     docker::run_script(&cluster, "web", docker::SERVE, "    ports: [{containerPort: 8080}]", "");
     cluster.await_ready("web");

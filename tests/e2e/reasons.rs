@@ -205,8 +205,17 @@ fn in_docker() -> Vec<Case> {
 
 #[test]
 fn every_reason_has_its_cause() {
-    let docker = Dockerd::start();
-    let socket = docker.as_ref().map_or("none".to_owned(), |docker| docker.socket().display().to_string());
+    check_reasons(None);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn every_reason_has_its_cause_with_docker() {
+    check_reasons(Some(&Dockerd::start()));
+}
+
+fn check_reasons(docker: Option<&Dockerd>) {
+    let socket = docker.map_or("none".to_owned(), |docker| docker.socket().display().to_string());
     let cluster = Cluster::with(Options { args: vec!["--docker".to_owned(), socket], ..Options::default() });
     for guest in ["tool", "unruly"] {
         cluster.push_guest(guest);

@@ -61,11 +61,7 @@ fn a_taken_port_is_named_and_changes_nothing() {
 }
 
 #[test]
-fn a_port_that_this_user_may_not_open_is_named_with_the_way_out() {
-    let limit = std::fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start").expect("Linux says");
-    if limit.trim().parse::<u16>().is_ok_and(|limit| limit <= 443) {
-        return eprintln!("on this machine everybody may open port 443: nothing to refuse");
-    }
+fn a_privileged_port_is_named_with_the_remedy() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let data_dir = folder.path().join("data");
     for (option, address, [listen, ingress]) in [

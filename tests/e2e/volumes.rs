@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use isopod_tests::command::{is_root, run};
+use isopod_tests::command::run;
 use isopod_tests::image_registry::ImageRegistry;
 use isopod_tests::{Cluster, eventually};
 
@@ -306,11 +306,8 @@ fn a_pod_that_outgrows_its_empty_dir_is_evicted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_empty_dir_in_memory_holds_its_size_and_no_more() {
-    if !is_root() {
-        eprintln!("not tested here: mounting needs root");
-        return;
-    }
     let cluster = Cluster::start();
     start(
         &cluster,
@@ -343,11 +340,8 @@ pub(crate) fn await_given_back(folder: &Path) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_empty_dir_in_memory_holds_no_more_than_the_limit_of_its_pod() {
-    if !is_root() {
-        eprintln!("not tested here: mounting needs root");
-        return;
-    }
     let cluster = Cluster::start();
     start(
         &cluster,
@@ -368,11 +362,8 @@ fn an_empty_dir_in_memory_holds_no_more_than_the_limit_of_its_pod() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn init_containers_run_again_when_a_volume_in_memory_has_lost_their_files() {
-    if !is_root() {
-        eprintln!("not tested here: mounting needs root");
-        return;
-    }
     let mut cluster = Cluster::start();
     cluster.push_guest("unruly");
     cluster.push_guest("tool");

@@ -27,20 +27,20 @@ const PROGRAMS: &[&str] = &[
 ];
 
 impl Dockerd {
-    /// Starts one; `None` where the machine has no Docker or the test no right to run it, which is said.
+    /// Starts one. Tests that call this are marked `#[ignore = "needs root"]`.
     #[track_caller]
-    pub fn start() -> Option<Dockerd> {
+    pub fn start() -> Dockerd {
         let installed = Command::new("dockerd").arg("--version").stdout(Stdio::null()).status().is_ok();
-        if !is_root() || !installed || !Path::new("/bin/busybox").exists() {
-            eprintln!("not tested here: needs root, dockerd and a static busybox");
-            return None;
-        }
+        assert!(
+            is_root() && installed && Path::new("/bin/busybox").exists(),
+            "this test needs root, dockerd and a static busybox"
+        );
         let folder = tempfile::tempdir().expect("a temporary folder");
         let child = spawn(folder.path());
         let docker = Dockerd { child, folder };
         docker.await_answer();
         docker.import_busybox();
-        Some(docker)
+        docker
     }
 
     /// Where it listens.
