@@ -9,83 +9,15 @@ mod local;
 #[cfg(test)]
 pub(crate) mod memory;
 
-use std::fmt;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 pub(crate) use local::{LocalDisk, file_to_read};
 
+pub use crate::error::disk::{Action, DiskError};
+
 /// What a crash leaves whole or untouched.
 pub(crate) const SECTOR_BYTES: usize = 512;
-
-/// What was tried on a file or folder.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
-    /// Making the folder.
-    MakeFolder,
-    /// Taking the lock of the folder.
-    Lock,
-    /// Listing the folder.
-    List,
-    /// Opening an existing file.
-    Open,
-    /// Making an empty file.
-    Create,
-    /// Giving a file its name.
-    Rename,
-    /// Removing a file.
-    Remove,
-    /// Reading from a file.
-    Read,
-    /// Writing to a file.
-    Write,
-    /// Making a file's content or a folder's names durable.
-    Sync,
-}
-
-impl fmt::Display for Action {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::MakeFolder => "make the folder",
-            Self::Lock => "lock",
-            Self::List => "list",
-            Self::Open => "open",
-            Self::Create => "create",
-            Self::Rename => "rename",
-            Self::Remove => "remove",
-            Self::Read => "read",
-            Self::Write => "write",
-            Self::Sync => "sync",
-        })
-    }
-}
-
-/// A file operation that the disk refused.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot {action} {}", path.display())]
-pub struct DiskError {
-    /// What was tried.
-    pub action: Action,
-    /// On which file or folder.
-    pub path: PathBuf,
-    /// The refusal.
-    pub source: io::Error,
-}
-
-impl DiskError {
-    /// An error of an operation on `path`.
-    pub fn new(action: Action, path: &Path, source: io::Error) -> Self {
-        Self { action, path: path.to_owned(), source }
-    }
-
-    /// Whether it is for lack of space, so that trying again later makes sense. Never for a failed sync, whatever its
-    /// reason: nobody knows what reached the disk.
-    pub fn is_full(&self) -> bool {
-        let full = matches!(self.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-        full && self.action != Action::Sync
-    }
-}
 
 /// One folder with the files of one member, owned by this process alone.
 pub trait Disk: Send + Sync {

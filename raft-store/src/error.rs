@@ -1,10 +1,12 @@
 //! What can go wrong, by what the caller can do about it.
 
+pub(crate) mod disk;
+
 use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use crate::disk::DiskError;
+use self::disk::DiskError;
 use crate::membership::MemberId;
 use crate::state::Revision;
 

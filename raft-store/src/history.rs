@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use crate::event::{Event, WatchEnd};
 use crate::machine::Applied;
 use crate::mutant::{self, Mutant};
 use crate::state::{KeyRange, Revision, Snapshot};
-use crate::watch::{Event, WatchEnd};
 use topics::{TopicId, Topics, Touched};
 
 /// Events handed out at once, about: bounds the time that one reader holds the lock.

@@ -10,7 +10,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use imbl::OrdSet;
 
-use crate::state::{KeyRange, Map};
+use crate::keyspace::{KeyRange, Map};
 
 /// Says the terms of a value: `(key, value, say)`. Must depend on its arguments alone.
 pub type Terms = fn(&[u8], &[u8], &mut dyn FnMut(u64));

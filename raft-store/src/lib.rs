@@ -60,15 +60,18 @@ mod config;
 pub mod disk;
 mod driver;
 mod error;
+mod event;
 mod history;
 mod inbox;
 mod index;
+mod keyspace;
 mod log;
 mod machine;
 mod member;
 mod membership;
 mod mutant;
 mod open;
+mod position;
 mod raft_logger;
 mod shared;
 #[cfg(test)]

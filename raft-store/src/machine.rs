@@ -10,11 +10,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::command::{Compare, Op, Txn, TxnResponse};
+use crate::event::Event;
 use crate::index::{Index, Terms};
 use crate::mutant::{self, Mutant};
 use crate::state::{Entry, KeyRange, Map, Revision, Snapshot};
 use crate::sum;
-use crate::watch::Event;
 
 /// How many revisions back deletions are remembered for [`Compare::RangeUnchanged`]. It is a count and not a
 /// time because `apply` knows no clock; at 1,000 deletions a second it is a quarter of a minute, far longer than a

@@ -54,10 +54,8 @@ use upkeep::Upkeep;
 pub(crate) use changes::change_of;
 pub(crate) use join::JOINING_FILE;
 
-/// Raft's clock. By default a heartbeat is sent every two of these; for ten after one, nobody votes for another leader.
-pub(crate) const TICK: Duration = Duration::from_millis(20);
-pub(crate) const ELECTION_TICKS: usize = 10;
-pub(crate) const HEARTBEAT_TICKS: usize = 2;
+pub(crate) use crate::timing::{ELECTION_TICKS, TICK};
+
 #[cfg(test)]
 const CAMPAIGN_TICKS: std::ops::Range<usize> = Timing::DEFAULT.campaign_ticks();
 /// How long a new leader waits for its first responses. They take a round trip, which may exceed the election timeout; later

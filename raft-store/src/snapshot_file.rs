@@ -18,10 +18,10 @@ use raft::eraftpb::{ConfState, SnapshotMetadata};
 
 use crate::disk::{Disk, DiskError, DiskFile};
 use crate::error::OpenError;
-use crate::log::frame::Position;
 use crate::machine::Machine;
 use crate::membership::ClusterId;
 use crate::mutant::{self, Mutant};
+use crate::position::Position;
 use crate::state::{Entry, Map, Revision};
 use crate::wire::{Reader, put_bytes};
 use blocks::{BlockReader, BlockWriter};

@@ -6,7 +6,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::member::{ELECTION_TICKS, HEARTBEAT_TICKS, TICK};
+/// Raft's clock. By default a heartbeat is sent every two of these; for ten after one, nobody votes for another leader.
+pub(crate) const TICK: Duration = Duration::from_millis(20);
+pub(crate) const ELECTION_TICKS: usize = 10;
+pub(crate) const HEARTBEAT_TICKS: usize = 2;
 
 /// A validated heartbeat interval and election timeout; 40 ms and 200 ms by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

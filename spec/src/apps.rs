@@ -1,9 +1,9 @@
-//! Kinds of the apps group: one file each, and what workloads share.
+//! Kinds of the apps group: one file each.
 
 pub mod controller_revision;
 pub mod daemon_set;
 pub mod deployment;
 pub mod replica_set;
-pub mod scale;
 pub mod stateful_set;
-pub(crate) mod workload;
+
+pub use crate::core::scale;

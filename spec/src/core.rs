@@ -13,6 +13,8 @@ pub mod pod;
 pub mod pod_template;
 pub mod replication_controller;
 pub mod resource_quota;
+pub mod scale;
 pub mod secret;
 pub mod service;
 pub mod service_account;
+pub(crate) mod workload;

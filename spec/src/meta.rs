@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 use crate::field_error::{FieldErrors, Path, Shown};
-use crate::resource::{NameRule, Scope};
 
 mod syntax;
 
@@ -15,6 +14,28 @@ pub use syntax::{
     dns_1035_label_faults, dns_1123_label_faults, dns_1123_subdomain_faults, env_name_faults, is_config_key,
     label_value_faults, path_segment_faults, port_name_faults, qualified_name_faults,
 };
+
+/// Where objects of a kind live.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// In a namespace.
+    Namespaced,
+    /// In the cluster.
+    Cluster,
+}
+
+/// What a name of this kind must look like.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NameRule {
+    /// `a.b-c.d`, at most 253 bytes: most kinds.
+    Dns1123Subdomain,
+    /// `a-b-c`, at most 63 bytes: namespaces.
+    Dns1123Label,
+    /// As the label, and beginning with a letter: services.
+    Dns1035Label,
+    /// Anything that can stand between two slashes of a path: RBAC.
+    PathSegment,
+}
 
 /// Text of the error of a field that may not change.
 pub const IMMUTABLE: &str = "field is immutable";

@@ -12,6 +12,7 @@
 use bytes::{BufMut, Bytes};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
+pub(crate) use crate::position::Position;
 use crate::wire::{Reader, bytes_len, put_bytes};
 
 /// Bytes before the items.
@@ -51,13 +52,6 @@ pub(crate) enum Item {
     Restart(Position),
     /// An entry; it replaces those of the same and of greater index.
     Entry(Entry),
-}
-
-/// Where an entry is in the Raft log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Position {
-    pub(crate) index: u64,
-    pub(crate) term: u64,
 }
 
 /// A frame as it was found.

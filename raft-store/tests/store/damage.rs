@@ -126,5 +126,5 @@ async fn a_folder_that_cannot_be_made_says_so() {
     fs::write(&file, b"not a folder").expect("writable");
     let error = Running::open_with(Config::new(file.join("store"))).await.err().expect("it must not open");
     assert!(matches!(error, OpenError::Disk(_)), "{error:?}");
-    assert!(error.to_string().contains("cannot make the folder"), "{error}");
+    assert!(error.to_string().contains("cannot create the directory"), "{error}");
 }

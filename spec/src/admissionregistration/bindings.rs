@@ -9,7 +9,7 @@ use k8s_openapi::api::admissionregistration::v1::{
 use k8s_openapi::jiff::Timestamp;
 
 use super::policies::{declare, default_match};
-use crate::apps::workload::SPEC;
+use crate::core::workload::SPEC;
 use crate::field_error::{FieldErrors, Shown};
 use crate::resource::{Declaration, Resource};
 use crate::table::{Cell, Column, age};

@@ -5,7 +5,7 @@
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{APIService, APIServiceStatus};
 
-use crate::apps::workload::{SPEC, keep_unwritten};
+use crate::core::workload::{SPEC, keep_unwritten};
 use crate::field_error::{FieldErrors, Path};
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};

@@ -7,8 +7,8 @@ use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus, DaemonSetUpdateStra
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 
-use super::workload::{self, SPEC, STATUS};
 use crate::core::pod::default_template;
+use crate::core::workload::{self, SPEC, STATUS};
 use crate::defaults;
 use crate::field_error::FieldErrors;
 use crate::resource::{Declaration, Resource, Subresource, Target};

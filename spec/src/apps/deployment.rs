@@ -11,8 +11,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 
 use super::scale;
-use super::workload::{self, Counts, SPEC, STATUS};
 use crate::core::pod::default_template;
+use crate::core::workload::{self, Counts, SPEC, STATUS};
 use crate::defaults;
 use crate::field_error::{FieldErrors, Path};
 use crate::resource::{Declaration, Resource, Subresource, Target};

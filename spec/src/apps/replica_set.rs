@@ -7,8 +7,8 @@ use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::jiff::Timestamp;
 
 use super::scale;
-use super::workload::{self, Counts};
 use crate::core::pod::default_template;
+use crate::core::workload::{self, Counts};
 use crate::field_error::FieldErrors;
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column};

@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::job;
 use super::schedule::Schedule;
-use crate::apps::workload::{self, SPEC};
+use crate::core::workload::{self, SPEC};
 use crate::defaults;
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::resource::{Declaration, Resource, Subresource, Target};

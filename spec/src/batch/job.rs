@@ -9,8 +9,8 @@ use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::jiff::Timestamp;
 
-use crate::apps::workload::{self, SPEC};
 use crate::core::pod::default_template;
+use crate::core::workload::{self, SPEC};
 use crate::defaults;
 use crate::field_error::{FieldErrors, Path};
 use crate::resource::{Declaration, Resource, Subresource, Target};

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use k8s_openapi::jiff::Timestamp;
 
-use crate::apps::workload::{SPEC, STATUS};
+use crate::core::workload::{SPEC, STATUS};
 use crate::field_error::{FieldErrors, Shown};
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age, human_duration};

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem};
 use k8s_openapi::jiff::Timestamp;
 
 use super::pod::validate_amounts;
-use crate::apps::workload::SPEC;
+use crate::core::workload::SPEC;
 use crate::field_error::{FieldErrors, Path};
 use crate::quantity::{self, Amount};
 use crate::resource::{Declaration, Resource};

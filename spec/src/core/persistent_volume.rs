@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::persistent_volume_claim::{access_modes, check_modes, check_size, protect};
 use super::pod::{validate_host_path, validate_machine_path, validate_node_selector};
-use crate::apps::workload::{SPEC, keep_unwritten};
+use crate::core::workload::{SPEC, keep_unwritten};
 use crate::defaults;
 use crate::field_error::{FieldErrors, Shown};
 use crate::meta;

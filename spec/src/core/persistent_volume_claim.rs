@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 
-use crate::apps::workload::{SPEC, keep_unwritten};
+use crate::core::workload::{SPEC, keep_unwritten};
 use crate::field_error::{FieldErrors, Path};
 use crate::quantity::{self, Amount};
 use crate::resource::{Declaration, Resource, Subresource, Target};

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::PodTemplate;
 use k8s_openapi::jiff::Timestamp;
 
 use super::pod::{default_template, template_warnings, validate_template};
-use crate::apps::workload;
+use crate::core::workload;
 use crate::field_error::{FieldErrors, Path};
 use crate::resource::{Declaration, Resource};
 use crate::table::{Cell, Column};

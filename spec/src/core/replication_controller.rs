@@ -13,8 +13,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::jiff::Timestamp;
 
 use super::pod::default_template;
-use crate::apps::scale;
-use crate::apps::workload::{self, Counts};
+use crate::core::scale;
+use crate::core::workload::{self, Counts};
 use crate::field_error::FieldErrors;
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column};

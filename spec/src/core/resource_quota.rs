@@ -6,7 +6,7 @@
 use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaSpec, ResourceQuotaStatus};
 use k8s_openapi::jiff::Timestamp;
 
-use crate::apps::workload::{SPEC, keep_unwritten};
+use crate::core::workload::{SPEC, keep_unwritten};
 use crate::field_error::{FieldErrors, Shown};
 use crate::meta;
 use crate::quantity::{self, Amount};

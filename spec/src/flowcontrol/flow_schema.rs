@@ -8,7 +8,7 @@ use k8s_openapi::api::flowcontrol::v1::{
 };
 use k8s_openapi::jiff::Timestamp;
 
-use crate::apps::workload::{SPEC, keep_unwritten};
+use crate::core::workload::{SPEC, keep_unwritten};
 use crate::defaults;
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::meta;

@@ -5,7 +5,7 @@
 use k8s_openapi::api::networking::v1::IngressClass;
 use k8s_openapi::jiff::Timestamp;
 
-use crate::apps::workload::SPEC;
+use crate::core::workload::SPEC;
 use crate::field_error::FieldErrors;
 use crate::resource::{Declaration, Resource, Target};
 use crate::table::{Cell, Column, age};

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::networking::v1::IPAddress;
 use k8s_openapi::jiff::Timestamp;
 
-use crate::apps::workload::SPEC;
+use crate::core::workload::SPEC;
 use crate::field_error::{FieldErrors, Path};
 use crate::meta;
 use crate::resource::{Declaration, Resource, Target};

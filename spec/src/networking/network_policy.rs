@@ -7,7 +7,7 @@ use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicy, NetworkPolicyPeer
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 
-use crate::apps::workload::SPEC;
+use crate::core::workload::SPEC;
 use crate::defaults;
 use crate::field_error::{FieldErrors, Path};
 use crate::resource::{Declaration, Resource};

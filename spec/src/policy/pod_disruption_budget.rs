@@ -7,7 +7,7 @@ use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatu
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 
-use crate::apps::workload::{SPEC, STATUS, keep_unwritten};
+use crate::core::workload::{SPEC, STATUS, keep_unwritten};
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::resource::{Declaration, NameRule, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};

@@ -4,14 +4,7 @@ use k8s_openapi::{ClusterResourceScope, ListableResource, NamespaceResourceScope
 
 use super::Target;
 
-/// Where objects of a kind live.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
-    /// In a namespace.
-    Namespaced,
-    /// In the cluster.
-    Cluster,
-}
+pub use crate::meta::{NameRule, Scope};
 
 /// Where the objects of a kind come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,19 +36,6 @@ pub enum Question {
     OwnRules,
     /// That a pod be given its node.
     Binding,
-}
-
-/// What a name of this kind must look like.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NameRule {
-    /// `a.b-c.d`, at most 253 bytes: most kinds.
-    Dns1123Subdomain,
-    /// `a-b-c`, at most 63 bytes: namespaces.
-    Dns1123Label,
-    /// As the label, and beginning with a letter: services.
-    Dns1035Label,
-    /// Anything that can stand between two slashes of a path: RBAC.
-    PathSegment,
 }
 
 /// The verbs of a fully writable resource, sorted as discovery lists them.

@@ -7,7 +7,7 @@ use k8s_openapi::api::storage::v1::CSIDriver;
 use k8s_openapi::jiff::Timestamp;
 
 use super::INERT;
-use crate::apps::workload::SPEC;
+use crate::core::workload::SPEC;
 use crate::field_error::FieldErrors;
 use crate::resource::{Declaration, Resource, Target};
 use crate::table::{Cell, Column, ColumnType, age};

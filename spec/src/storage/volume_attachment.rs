@@ -6,7 +6,7 @@ use k8s_openapi::api::storage::v1::VolumeAttachment;
 use k8s_openapi::jiff::Timestamp;
 
 use super::INERT;
-use crate::apps::workload::{SPEC, keep_unwritten};
+use crate::core::workload::{SPEC, keep_unwritten};
 use crate::field_error::{FieldErrors, Shown};
 use crate::meta;
 use crate::resource::{Declaration, Resource, Subresource, Target};

@@ -4,7 +4,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::jiff::Timestamp;
 
 use super::holds;
-use crate::apps::workload;
+use crate::core::workload;
 use crate::table::{Cell, Column, age, human_duration};
 
 pub(super) fn columns() -> Vec<Column> {

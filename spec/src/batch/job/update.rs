@@ -6,7 +6,7 @@ use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::PodSpec;
 
 use super::is_indexed;
-use crate::apps::workload::{SPEC, STATUS};
+use crate::core::workload::{SPEC, STATUS};
 use crate::field_error::FieldErrors;
 use crate::resource::Target;
 use crate::{meta, validation};

@@ -5,8 +5,8 @@ use k8s_openapi::api::batch::v1::{
 };
 
 use super::{UID_LABEL, is_indexed};
-use crate::apps::workload::{self, SPEC};
 use crate::core::pod::validate_template;
+use crate::core::workload::{self, SPEC};
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::{selector, validation};
 
