@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use isopod_spec::core::pod::annotations::Annotations;
+use isopod_spec::core::pod::stores;
 use isopod_spec::resource;
 use k8s_openapi::api::core::v1::{EnvFromSource, EnvVar, LocalObjectReference, Volume};
 use memchr::memmem;
@@ -173,6 +175,7 @@ struct Metadata {
     uid: String,
     #[serde(default)]
     generation: i64,
+    annotations: Option<Annotations>,
 }
 
 #[derive(Deserialize)]
@@ -212,6 +215,7 @@ fn used(pod: Pod) -> Option<Used> {
     };
     spec.service_account_name.iter().for_each(|name| add("serviceaccounts", name));
     spec.image_pull_secrets.iter().for_each(|secret| add("secrets", &secret.name));
+    stores::secrets(metadata.annotations.as_ref()).for_each(|name| add("secrets", &name));
     spec.volumes.iter().for_each(|volume| add_volume(&metadata.name, volume, &mut add));
     let containers = [&spec.containers, &spec.init_containers, &spec.ephemeral_containers];
     containers.into_iter().flatten().for_each(|container| add_environment(container, &mut add));

@@ -24,6 +24,7 @@ mod probes;
 pub mod qos;
 mod scheduling;
 mod security;
+pub mod stores;
 mod table;
 mod template;
 mod update;
@@ -163,6 +164,7 @@ impl Resource for Pod {
     }
 
     fn validate_change(&self, old: &Self, target: Target, errors: &mut FieldErrors) {
+        stores::validate_change(&self.metadata, &old.metadata, errors);
         match target {
             Target::Main if self.spec == old.spec => return validate_annotations(self, errors),
             Target::Main => self.validate(errors),

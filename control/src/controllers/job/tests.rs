@@ -429,6 +429,17 @@ fn a_finished_job_goes_when_its_time_is_over_and_others_are_not_ours() {
 }
 
 #[test]
+fn pods_of_a_cron_job_share_its_default_store() {
+    let mut world = job(|_| {});
+    let owner = serde_json::json!([
+        {"apiVersion": "batch/v1", "kind": "CronJob", "name": "nightly", "uid": "u", "controller": true}
+    ]);
+    world.job.metadata.owner_references = serde_json::from_value(owner).unwrap();
+    world.settle();
+    assert_eq!(isopod_spec::core::pod::stores::workload_store(&world.pods[0].metadata), "cronjob.nightly");
+}
+
+#[test]
 fn new_pods_are_held_until_they_are_counted() {
     let mut world = job(|_| {});
     assert_eq!(world.plan().status.unwrap().active, None, "the pod may be refused");

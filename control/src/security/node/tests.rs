@@ -5,7 +5,9 @@ use serde_json::json;
 use super::*;
 
 fn pod(node: &str, name: &str) -> Vec<u8> {
-    let pod = json!({"metadata": {"name": name, "namespace": "shop"}, "spec": {
+    let annotations =
+        json!({stores::KEY_VALUE_STORES: "cache=secret:redis", stores::BLOB_STORES: "b=secret:s3"});
+    let pod = json!({"metadata": {"name": name, "namespace": "shop", "annotations": annotations}, "spec": {
         "nodeName": node,
         "serviceAccountName": "robot",
         "imagePullSecrets": [{"name": "pull"}],
@@ -43,6 +45,8 @@ fn a_node_reads_what_its_pods_name_as_long_as_they_do() {
         ("secrets", "init"),
         ("secrets", "volume"),
         ("secrets", "inner"),
+        ("secrets", "redis"),
+        ("secrets", "s3"),
         ("configmaps", "env-map"),
         ("configmaps", "projected"),
         ("serviceaccounts", "robot"),

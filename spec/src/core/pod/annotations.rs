@@ -52,7 +52,7 @@ pub struct Reuse {
 pub struct BadAnnotation {
     /// Its name.
     pub annotation: &'static str,
-    detail: String,
+    pub(super) detail: String,
 }
 
 /// What a pod's annotations say of its instances.
@@ -88,7 +88,9 @@ pub fn egress(annotations: Option<&Annotations>) -> Result<Egress, BadAnnotation
 /// Checks the annotations of a pod, or of the template of one.
 pub(crate) fn validate(annotations: Option<&Annotations>, path: &Path<'_>, errors: &mut FieldErrors) {
     let wrong = [instances(annotations).err(), egress(annotations).err()];
-    for BadAnnotation { annotation, detail } in wrong.into_iter().flatten() {
+    for BadAnnotation { annotation, detail } in
+        wrong.into_iter().flatten().chain(super::stores::faults(annotations))
+    {
         let value = annotations.and_then(|all| all.get(annotation)).map_or("", String::as_str);
         errors.invalid(&path.key(annotation), value, &detail);
     }
