@@ -1,0 +1,126 @@
+//! Connections to backends: dialled through the pod, optionally with TLS, and with a limit on the size of a response.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use hyper_rustls::ConfigBuilderExt as _;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::TlsConnector;
+
+use crate::context::{Io, MAX_RESULT_BYTES, Pod, result_too_large};
+
+/// The time to connect and log in.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The certificate authorities that a server is verified against.
+#[derive(Clone, Default)]
+pub(crate) struct Trust(Option<Arc<ClientConfig>>);
+
+impl Trust {
+    /// Trusts the certificates in `pem`, or without any the node's root certificates.
+    pub(crate) fn new(pem: Option<&str>) -> Result<Self, String> {
+        let Some(pem) = pem else { return Ok(Self(None)) };
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok));
+        if roots.is_empty() {
+            return Err("the certificate authority is not a certificate in PEM format".to_owned());
+        }
+        Ok(Self(Some(Arc::new(builder().with_root_certificates(roots).with_no_client_auth()))))
+    }
+
+    pub(crate) fn config(&self) -> Arc<ClientConfig> {
+        static OF_NODE: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
+            let without_roots = |_| builder().with_root_certificates(RootCertStore::empty());
+            Arc::new(builder().with_native_roots().unwrap_or_else(without_roots).with_no_client_auth())
+        });
+        self.0.clone().unwrap_or_else(|| OF_NODE.clone())
+    }
+}
+
+fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
+}
+
+/// Counts the bytes of the current response. Client libraries buffer a whole message, however large the server makes it.
+#[derive(Clone, Default)]
+pub(crate) struct ResponseLimit(Arc<AtomicUsize>);
+
+impl ResponseLimit {
+    pub(crate) fn reset(&self) {
+        self.0.store(0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.0.load(Ordering::Relaxed) > MAX_RESULT_BYTES
+    }
+}
+
+/// A connection to a backend.
+pub(crate) struct Socket {
+    io: Box<dyn Io>,
+    limit: Option<ResponseLimit>,
+}
+
+impl Socket {
+    /// Connects to `host`, with TLS if there is a `trust`.
+    pub(crate) async fn connect(
+        pod: &dyn Pod,
+        host: &str,
+        port: u16,
+        trust: Option<&Trust>,
+    ) -> io::Result<Self> {
+        let host = host.trim_start_matches('[').trim_end_matches(']');
+        let mut io = pod.connect(host, port).await?;
+        if let Some(trust) = trust {
+            let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+            io = Box::new(TlsConnector::from(trust.config()).connect(name, io).await?);
+        }
+        Ok(Self { io, limit: None })
+    }
+
+    /// Makes reads fail once `limit` is exceeded.
+    pub(crate) fn limited(self, limit: &ResponseLimit) -> Self {
+        Self { limit: Some(limit.clone()), ..self }
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.limit.as_ref().is_some_and(ResponseLimit::is_exceeded) {
+            return Poll::Ready(Err(io::Error::other(result_too_large())));
+        }
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
+        if let Some(limit) = &self.limit {
+            limit.0.fetch_add(buf.filled().len() - before, Ordering::Relaxed);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
