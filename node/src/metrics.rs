@@ -1,29 +1,18 @@
 //! What a node counts and measures, in the forms in which its server tells it.
 
-pub(crate) mod certificates;
-pub(crate) mod containers;
-pub(crate) mod kubelet;
-mod number;
-pub(crate) mod probes;
-mod starts;
-pub(crate) mod summary;
-pub(crate) mod volumes;
-
 use std::fmt;
 
 use isopod_spec::exposition::is_open_metrics;
+use isopod_wasm::Runtime;
 use jiff::Timestamp;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-use crate::runtime::Runtime;
-
-/// [`text`] with the time of measuring after each sample: in milliseconds in Prometheus' own format, in seconds in the
+/// `text` with the time of measuring after each sample: in milliseconds in Prometheus' own format, in seconds in the
 /// newer one. The encoder writes none.
 pub(crate) fn stamped(text: &str, at: Timestamp, accept: &str) -> String {
     let ms = at.as_millisecond();
@@ -35,34 +24,21 @@ pub(crate) fn stamped(text: &str, at: Timestamp, accept: &str) -> String {
 /// A registry with what the runtime counts. Nodes of one process may share a runtime; then each tells of all of it.
 pub(crate) fn registry(runtime: &Runtime) -> Registry {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Counted(runtime.clone())));
+    registry.register_collector(Box::new(RuntimeCollector(runtime.clone())));
     runtime.register_preparations(&mut registry);
     registry
 }
 
-/// All that is in these registries, as text.
-///
-/// # Errors
-/// A metric could not be written as text, which would be a mistake of ours.
-pub(crate) fn text(registries: &[&Registry]) -> Result<String, fmt::Error> {
-    let mut text = String::new();
-    for registry in registries {
-        encode_registry(&mut text, registry)?;
-    }
-    encode_eof(&mut text)?;
-    Ok(text)
-}
-
 /// Tells of live instances and failed requests when asked.
-struct Counted(Runtime);
+struct RuntimeCollector(Runtime);
 
-impl fmt::Debug for Counted {
+impl fmt::Debug for RuntimeCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Counted")
+        f.write_str("RuntimeCollector")
     }
 }
 
-impl Collector for Counted {
+impl Collector for RuntimeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         for (name, help, count) in [
             (

@@ -1,7 +1,7 @@
 //! Config to wiring of a node, and the order in which its parts end.
 
 mod error;
-mod parts;
+mod tasks;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,42 +13,46 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use http::Uri;
+use isopod_agent::addresses::Addresses;
+use isopod_agent::agent::Agent;
+use isopod_agent::agent::shutdown::ShutdownMode;
+use isopod_agent::handle::{self, AgentHandle};
+use isopod_agent::metrics::AgentMetrics;
+use isopod_agent::registration::{NodeInfo, Registration};
+use isopod_agent::services::{ServiceWatch, Services};
+use isopod_agent::start::Starter;
+use isopod_agent::usage::Usage;
+use isopod_agent::{health, pressure};
+use isopod_docker::{Choice, Docker};
+use isopod_images::Images;
+use isopod_node_client::cache::Cache;
+use isopod_node_client::events::{EventWriter, Events};
+use isopod_node_client::members::Members;
+use isopod_node_client::persist::{PersistFn, PersistedState, Persister};
+use isopod_node_client::renewal::Renewal;
+use isopod_node_client::renewal::metrics::ExpiryCollector;
+use isopod_node_client::{ApiClient, Identity, InProcessApi, api_client};
+use isopod_node_net::listener::Sharing;
+use isopod_node_net::local::LocalPods;
+use isopod_node_net::range::Range;
+use isopod_node_pod::consoles::Consoles;
+use isopod_node_pod::env::Host;
+use isopod_node_pod::logs::{Flusher, Logs};
+use isopod_node_pod::machine::Machine;
+use isopod_node_volumes::sources::Sources;
+use isopod_node_volumes::{Claims, Refresher, Volumes};
+use isopod_proxy::Proxy;
+use isopod_proxy::watches::Watches;
 use isopod_spec::core::pod::egress::Egress;
+use isopod_wasm::Runtime;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use self::error::Error;
-use self::parts::Parts;
-use crate::agent::addresses::Addresses;
-use crate::agent::env::Host;
-use crate::agent::events::{EventWriter, Events};
-use crate::agent::leave::Leave;
-use crate::agent::services::{ServiceWatch, Services};
-use crate::agent::sources::Sources;
-use crate::agent::start::Starter;
-use crate::agent::{self, Agent, Ask};
-use crate::cache::Cache;
-use crate::client::{ApiClient, Beside, Identity, api_client};
-use crate::docker::{Choice, Docker};
-use crate::health;
-use crate::images::{self, Images};
-use crate::known::{Keep, Keeper, Known};
-use crate::local::LocalPods;
-use crate::logs::{Flusher, Logs};
-use crate::machine::Machine;
-use crate::members::Members;
-use crate::metrics::{self, certificates::Certificates, kubelet::Work};
-use crate::pressure;
-use crate::proxy::changes::Changes;
-use crate::proxy::{self, Proxy, Range, Sharing};
-use crate::register::{Facts, Registration};
-use crate::renewal::Renewal;
-use crate::runtime::Runtime;
-use crate::server::{self, Numbers, Server, Tunnels};
-use crate::streams::Consoles;
-use crate::usage::Usage;
-use crate::volumes::{Claims, Refresher, Volumes};
+use self::tasks::Tasks;
+use crate::metrics;
+use crate::server::{self, MetricSources, Server, Tunnels};
 
 /// Pods of one node at most. An idle one costs little; this bounds what the API has to hold for a node.
 const PODS: u32 = 10_000;
@@ -76,7 +80,7 @@ pub struct Config {
     /// The API server as a URL, `https://127.0.0.1:6443`; several, separated by commas, are asked in turn.
     pub server: String,
     /// That API, if it is in this process. It is asked instead.
-    pub beside: Option<Beside>,
+    pub beside: Option<InProcessApi>,
     /// The cluster's authority, PEM.
     pub authority_pem: String,
     /// The certificate that the node shows to the API, PEM.
@@ -104,9 +108,9 @@ pub struct Config {
     /// When the node is short of something, so that pods have to go.
     pub eviction: pressure::Config,
     /// What becomes of its pods when the node is asked to end.
-    pub leave: Leave,
+    pub leave: ShutdownMode,
     /// Keeps what the node learns of its cluster, to be told again at the next start. None: it is forgotten.
-    pub keep: Option<Keep>,
+    pub keep: Option<PersistFn>,
 }
 
 /// Settings of a node that have defaults.
@@ -135,29 +139,29 @@ pub struct Node {
     flusher: Flusher,
     registration: Registration,
     health: health::Shared,
-    leave: Leave,
-    ties: Ties,
+    leave: ShutdownMode,
+    ties: ClusterTasks,
     cache: Cache,
 }
 
 /// What keeps the node a part of its cluster while that changes.
-struct Ties {
+struct ClusterTasks {
     members: Members,
     renewal: Renewal,
-    keeper: Keeper,
+    keeper: Persister,
     /// None for a node whose only member is in the same process.
     tunnels: Option<Tunnels>,
 }
 
-impl Ties {
+impl ClusterTasks {
     fn new(
         config: &Config,
         told: Vec<Uri>,
         api: ApiClient,
         server: &Server,
-        known: watch::Sender<Known>,
-        work: Work,
-    ) -> Result<Ties, Error> {
+        known: watch::Sender<PersistedState>,
+        work: AgentMetrics,
+    ) -> Result<ClusterTasks, Error> {
         let tunnels =
             config.beside.is_none().then(|| Tunnels::new(&config.name, &api, &config.authority_pem, server));
         let ApiClient { client, servers, shown: to_api } = api;
@@ -169,13 +173,13 @@ impl Ties {
             to_api,
             to_members: server.shown(),
             known: known.clone(),
-            work,
+            failures: work.renewal_failures(),
         };
-        Ok(Ties {
+        Ok(ClusterTasks {
             tunnels: tunnels.transpose()?,
             members: Members { client, servers, told, known },
             renewal,
-            keeper: Keeper { known: receiver, keep: config.keep.clone() },
+            keeper: Persister { known: receiver, keep: config.keep.clone() },
         })
     }
 }
@@ -237,7 +241,7 @@ impl Node {
         let (mut registry, work, known) = counters(&config);
         let mut proxy = proxy(&config, range, local.clone(), &mut registry)?;
         let claims = Claims::new(cache.reading(&client), &config.name, &data("claims"));
-        let (consoles, (ask, asked)) = (Consoles::default(), agent::questions());
+        let (consoles, (ask, asked)) = (Consoles::default(), handle::channel());
         let usage = Usage::new(&config.name, ask.clone());
         let (machine, sources) = (Machine::read(&config.data_dir), Sources::new(cache.reading(&client)));
         let (host, health) = (host(&config, &machine), health::Shared::default());
@@ -277,7 +281,7 @@ impl Node {
             .with_cache(cache.clone())
             .with_leave(config.leave);
         Ok(Self {
-            ties: Ties::new(&config, told, api, &server, known, work)?,
+            ties: ClusterTasks::new(&config, told, api, &server, known, work)?,
             cache,
             agent,
             health,
@@ -320,11 +324,11 @@ impl Node {
 
     async fn run_parts(self, shutdown: CancellationToken) -> Result<(), Error> {
         let [leave, traffic, work, rest] = [(); 4].map(|()| CancellationToken::new());
-        let mut parts = Parts::default();
+        let mut parts = Tasks::default();
         if let Some(tunnels) = self.ties.tunnels {
             parts.spawn("tunnels", tunnels.run(rest.clone()));
         }
-        let changes = Changes::cached(&self.client, &self.cache);
+        let changes = Watches::cached(&self.client, &self.cache);
         parts.spawn("proxy", self.proxy.run_on(changes, self.client, traffic.clone()));
         parts.spawn("server", self.server.run(traffic.clone()));
         parts.spawn("agent", self.agent.run(leave.clone(), work.clone()));
@@ -341,8 +345,8 @@ impl Node {
         parts.spawn("event writer", self.event_writer.run(rest.clone()));
         tracing::info!(node = self.name, "node runs");
         let ended = shutdown.run_until_cancelled(parts.first()).await;
-        if ended.is_none() && self.leave != Leave::AtOnce {
-            self.health.change(|health| health.leaving = matches!(self.leave, Leave::EndPods { .. }));
+        if ended.is_none() && self.leave != ShutdownMode::AtOnce {
+            self.health.change(|health| health.leaving = matches!(self.leave, ShutdownMode::EndPods { .. }));
             leave.cancel();
             parts.all_of(&["agent"]).await;
         }
@@ -360,12 +364,12 @@ impl Node {
 }
 
 /// The metrics of the node, with those of its work, and what it knows of its cluster at first.
-fn counters(config: &Config) -> (Registry, Work, watch::Sender<Known>) {
-    let (mut registry, work) = (metrics::registry(&config.runtime), Work::default());
+fn counters(config: &Config) -> (Registry, AgentMetrics, watch::Sender<PersistedState>) {
+    let (mut registry, work) = (metrics::registry(&config.runtime), AgentMetrics::default());
     work.register(&mut registry);
     let (client, server) = (client_identity(config), server_identity(config));
-    let known = watch::Sender::new(Known { servers: Vec::new(), client, server });
-    registry.register_collector(Box::new(Certificates(known.subscribe())));
+    let known = watch::Sender::new(PersistedState { servers: Vec::new(), client, server });
+    registry.register_collector(Box::new(ExpiryCollector(known.subscribe())));
     (registry, work, known)
 }
 
@@ -410,7 +414,8 @@ async fn open_cache(config: &Config, api: &ApiClient, directory: PathBuf) -> Res
 async fn open_images(config: &Config, client: kube::Client) -> Result<Images, Error> {
     let folder = config.data_dir.join("images");
     let path = folder.clone();
-    let opened = tokio::task::spawn_blocking(move || Images::open(images::Config::new(folder), client)).await;
+    let opened =
+        tokio::task::spawn_blocking(move || Images::open(isopod_images::Config::new(folder), client)).await;
     opened.map_err(io::Error::other).flatten().map_err(|source| Error::Data { path, source })
 }
 
@@ -422,8 +427,8 @@ fn facts(
     addresses: &Addresses,
     claims: &Claims,
     has_docker: bool,
-) -> Facts {
-    Facts {
+) -> NodeInfo {
+    NodeInfo {
         name: config.name.clone(),
         address: config.address,
         server,
@@ -456,7 +461,7 @@ async fn docker(config: &Config, local: &LocalPods) -> Result<Option<Docker>, Er
 async fn monitor(
     config: &Config,
     (health, events): (&health::Shared, &Events),
-    pods: (Usage, Ask),
+    pods: (Usage, AgentHandle),
     files: pressure::Files,
 ) -> pressure::Monitor {
     let tell = (health.clone(), events.clone());
@@ -477,8 +482,8 @@ fn server_config(config: &Config, pods: Range, local: LocalPods) -> server::Conf
     }
 }
 
-fn network(config: &Config, options: &Options, api: &ApiClient, server: &Server) -> proxy::Network {
-    proxy::Network {
+fn network(config: &Config, options: &Options, api: &ApiClient, server: &Server) -> isopod_proxy::Network {
+    isopod_proxy::Network {
         link_port: options.link_port,
         service_range: options.service_cidr,
         authority_pem: config.authority_pem.clone(),
@@ -488,7 +493,7 @@ fn network(config: &Config, options: &Options, api: &ApiClient, server: &Server)
 }
 
 fn proxy(config: &Config, range: Range, local: LocalPods, registry: &mut Registry) -> Result<Proxy, Error> {
-    let mut settings = proxy::Config::new(config.name.clone());
+    let mut settings = isopod_proxy::Config::new(config.name.clone());
     settings.node_addr = config.address;
     settings.ingress = config.ingress;
     settings.pod_range = Some(range);
@@ -502,13 +507,13 @@ fn numbers(
     config: &Config,
     mut registry: Registry,
     machine: &Machine,
-    work: &Work,
+    work: &AgentMetrics,
     volumes: &Volumes,
     usage: Usage,
     api: kube::Client,
-) -> Numbers {
+) -> MetricSources {
     volumes.register(&mut registry);
-    Numbers {
+    MetricSources {
         usage,
         registry,
         machine: machine.clone(),

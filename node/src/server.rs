@@ -6,7 +6,7 @@
 
 mod caller;
 mod log;
-mod numbers;
+mod metrics;
 mod tunnels;
 
 use std::collections::BTreeSet;
@@ -16,14 +16,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use isopod_node_client::{CertResolver, Identity, TlsError, roots};
+use isopod_node_net::local::LocalPods;
+use isopod_node_net::range::Range;
+use isopod_node_pod::consoles::Consoles;
+use isopod_node_pod::logs::Logs;
+use isopod_node_streams::exec::{Streams, Verb};
+use isopod_node_streams::port_forward::{PodDialer, PortForwarder};
+use isopod_node_streams::response::{Body, text};
+use isopod_node_volumes::Claims;
 use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -33,15 +39,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::client::{Identity, Shown, TlsError, roots};
-use crate::forward::{Doors, Forwarding};
-use crate::local::LocalPods;
-use crate::logs::Logs;
-use crate::proxy::Range;
-use crate::streams::{Consoles, Streams, Verb};
-use crate::volumes::Claims;
-
-pub use self::numbers::Numbers;
+pub use self::metrics::{MetricSources, MetricSources as Numbers};
 pub(crate) use self::tunnels::Tunnels;
 
 const WHAT: &str = "the node's server certificate";
@@ -51,8 +49,6 @@ const HANDSHAKE: Duration = Duration::from_secs(10);
 const DRAIN: Duration = Duration::from_secs(2);
 /// Tunnel streams that wait to be accepted.
 const TUNNEL_BACKLOG: usize = 64;
-
-pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 /// What the server needs to know.
 pub struct Config {
@@ -76,26 +72,26 @@ pub struct Server {
     tunnel_streams: mpsc::Receiver<OnUpgrade>,
     tunnel_sender: mpsc::Sender<OnUpgrade>,
     tls: TlsAcceptor,
-    shown: Arc<Shown>,
+    shown: Arc<CertResolver>,
     groups: Arc<BTreeSet<String>>,
-    pods: Doors,
+    pods: PodDialer,
     consoles: Consoles,
-    told: Told,
+    told: ServerState,
 }
 
 /// Takes over connections.
 #[derive(Clone)]
 struct Sessions {
-    forwarding: Forwarding,
+    forwarding: PortForwarder,
     streams: Streams,
 }
 
 /// What can be told.
 #[derive(Clone)]
-struct Told {
+struct ServerState {
     logs: Logs,
     claims: Claims,
-    numbers: Arc<Numbers>,
+    numbers: Arc<MetricSources>,
 }
 
 /// Why the server cannot be set up.
@@ -123,14 +119,14 @@ impl Server {
         logs: Logs,
         consoles: Consoles,
         claims: Claims,
-        numbers: Numbers,
+        numbers: MetricSources,
     ) -> Result<Self, Error> {
-        let shown = Arc::new(Shown::new(&config.identity, WHAT)?);
+        let shown = Arc::new(CertResolver::new(&config.identity, WHAT)?);
         let tls = TlsAcceptor::from(Arc::new(tls(&config, shown.clone())?));
         let listen_error = |source| Error::Listen { address: config.listen, source };
         let listener = TcpListener::bind(config.listen).await.map_err(listen_error)?;
-        let told = Told { logs, claims, numbers: Arc::new(numbers) };
-        let pods = Doors { range: config.pods, local: config.local };
+        let told = ServerState { logs, claims, numbers: Arc::new(numbers) };
+        let pods = PodDialer { range: config.pods, local: config.local };
         let (tunnel_sender, tunnel_streams) = mpsc::channel(TUNNEL_BACKLOG);
         Ok(Self {
             listener,
@@ -146,7 +142,7 @@ impl Server {
     }
 
     /// What the server shows itself as, to be replaced.
-    pub fn shown(&self) -> Arc<Shown> {
+    pub fn shown(&self) -> Arc<CertResolver> {
         self.shown.clone()
     }
 
@@ -159,7 +155,7 @@ impl Server {
     pub async fn run(mut self, shutdown: CancellationToken) {
         let connections = TaskTracker::new();
         let sessions = Sessions {
-            forwarding: Forwarding::new(self.pods.clone(), shutdown.clone()),
+            forwarding: PortForwarder::new(self.pods.clone(), shutdown.clone()),
             streams: Streams::new(self.consoles.clone(), shutdown.clone()),
         };
         loop {
@@ -211,7 +207,7 @@ impl Server {
                 let (told, sessions) = (told.clone(), sessions.clone());
                 async move {
                     Ok::<_, Infallible>(match request.method() {
-                        _ if allowed && Forwarding::is_for_pod(&request) => {
+                        _ if allowed && PortForwarder::is_for_pod(&request) => {
                             sessions.forwarding.hand_on(request).await
                         }
                         &Method::DELETE if allowed => remove(&told.claims, request.uri().path()).await,
@@ -229,7 +225,7 @@ impl Server {
     }
 }
 
-fn tls(config: &Config, shown: Arc<Shown>) -> Result<ServerConfig, TlsError> {
+fn tls(config: &Config, shown: Arc<CertResolver>) -> Result<ServerConfig, TlsError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let roots = Arc::new(roots(&config.authority_pem)?);
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build();
@@ -243,7 +239,7 @@ fn tls(config: &Config, shown: Arc<Shown>) -> Result<ServerConfig, TlsError> {
 }
 
 async fn answer(
-    told: &Told,
+    told: &ServerState,
     sessions: &Sessions,
     allowed: bool,
     request: &mut Request<Incoming>,
@@ -272,7 +268,7 @@ async fn answer(
         }
         path => {
             let accept = request.headers().get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
-            let answer = numbers::answer(&told.numbers, path, accept.unwrap_or_default()).await;
+            let answer = metrics::answer(&told.numbers, path, accept.unwrap_or_default()).await;
             answer.unwrap_or_else(|| text(StatusCode::NOT_FOUND, "no such path"))
         }
     }
@@ -292,15 +288,6 @@ async fn remove(claims: &Claims, path: &str) -> Response<Body> {
         }
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     }
-}
-
-pub(crate) fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
-    let body = Full::new(text.into()).map_err(|never| match never {}).boxed_unsync();
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    let kind = header::HeaderValue::from_static("text/plain; charset=utf-8");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    response
 }
 
 #[cfg(test)]

@@ -3,11 +3,12 @@
 use std::io;
 use std::path::PathBuf;
 
+use isopod_docker::DockerError;
+use isopod_node_client::TlsError;
+use isopod_proxy::JoinError;
 use thiserror::Error;
 
-use crate::client::TlsError;
-use crate::docker::DockerError;
-use crate::{proxy, server};
+use crate::server;
 
 /// Why a node does not start, or no longer runs.
 #[derive(Debug, Error)]
@@ -38,7 +39,7 @@ pub enum Error {
     },
     /// The proxy.
     #[error("the service proxy does not start")]
-    Proxy(#[from] proxy::Error),
+    Proxy(#[from] isopod_proxy::Error),
     /// The Docker daemon.
     #[error(transparent)]
     Docker(#[from] DockerError),
@@ -54,4 +55,13 @@ pub enum Error {
         /// Which.
         part: &'static str,
     },
+}
+
+impl From<JoinError> for Error {
+    fn from(error: JoinError) -> Self {
+        Self::NodeServer(match error {
+            JoinError::Tls(error) => server::Error::Tls(error),
+            JoinError::Listen { address, source } => server::Error::Listen { address, source },
+        })
+    }
 }

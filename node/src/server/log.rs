@@ -4,10 +4,9 @@ use futures::TryStreamExt;
 use http::{Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use isopod_node_pod::logs::{Logs, ReadError, ReadOptions};
+use isopod_node_streams::response::{Body, text};
 use jiff::Timestamp;
-
-use super::{Body, text};
-use crate::logs::{Logs, ReadError, ReadOptions};
 
 pub(super) fn answer(
     logs: &Logs,

@@ -1,25 +1,27 @@
 //! The server as members meet it, over TLS.
 
+use http_body_util::BodyExt;
+use isopod_agent::handle::{AgentRequest, PodSummary, channel};
+use isopod_agent::metrics::AgentMetrics;
+use isopod_agent::probe::Purpose;
+use isopod_agent::sample::{ContainerInfo, TrackedContainer};
+use isopod_agent::usage::Usage;
+use isopod_images::Images;
+use isopod_node_client::api_client;
+use isopod_node_pod::env::Host;
+use isopod_node_pod::identity::pod_ref;
+use isopod_node_pod::logs::{PodRef, Stream};
+use isopod_node_pod::machine::Machine;
+use isopod_node_pod::state::spec;
+use isopod_node_pod::stats::{Counts, StatsSource, Traps};
+use isopod_node_volumes::Volumes;
+use isopod_node_volumes::sources::Sources;
+use isopod_spec::stats::{PodReference, Summary};
+use isopod_wasm::Runtime;
+use k8s_openapi::api::core::v1::Pod;
 use rcgen::{CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
-use isopod_spec::stats::{PodReference, Summary};
-use k8s_openapi::api::core::v1::Pod;
-
 use super::*;
-use crate::agent::env::Host;
-use crate::agent::pod::spec;
-use crate::agent::sources::Sources;
-use crate::agent::start::pod_ref;
-use crate::agent::{Known, Question, questions};
-use crate::client::api_client;
-use crate::images::{self, Images};
-use crate::logs::{PodRef, Stream};
-use crate::machine::Machine;
-use crate::metrics::kubelet::Work;
-use crate::probe::Purpose;
-use crate::runtime::{self, Runtime};
-use crate::usage::{Declared, Source, Usage, Watched};
-use crate::volumes::Volumes;
 
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
@@ -61,9 +63,9 @@ impl Fixture {
             local: LocalPods::default(),
         };
         let runtime =
-            runtime::Config { live_instances: 1, ..runtime::Config::new(folder.path().join("code")) };
+            isopod_wasm::Config { live_instances: 1, ..isopod_wasm::Config::new(folder.path().join("code")) };
         let mut registry = crate::metrics::registry(&Runtime::new(runtime).unwrap());
-        let work = Work::default();
+        let work = AgentMetrics::default();
         work.register(&mut registry);
         work.evicted("memory.available");
         work.pod_looked_at(Duration::ZERO);
@@ -73,7 +75,7 @@ impl Fixture {
         let nobody = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
         let nobody = kube::Client::try_from(nobody).unwrap();
         let claims = Claims::new(nobody.clone(), "n", &folder.path().join("claims"));
-        let images = images::Config::new(folder.path().join("images"));
+        let images = isopod_images::Config::new(folder.path().join("images"));
         let images = Images::open(images, nobody.clone()).unwrap();
         let address = "127.0.0.1".parse().unwrap();
         let host = Host { node_name: "n".into(), address, allocatable: Default::default() };
@@ -82,16 +84,16 @@ impl Fixture {
         let pod = pod();
         volumes.take_up(&pod, &spec(&pod).containers[0], [127, 42, 0, 1].into()).await;
         work.probes.of(&pod_ref(&pod), "c", Purpose::Liveness).passed.inc();
-        let (ask, mut asked) = questions();
+        let (ask, mut asked) = channel();
         tokio::spawn(async move {
             while let Some(question) = asked.0.recv().await {
-                let Question::Pods(answer) = question else { panic!("nobody ends pods here") };
+                let AgentRequest::Pods(answer) = question else { panic!("nobody ends pods here") };
                 answer.send(vec![known()]).ok();
             }
         });
         let machine = Machine::read(&data_dir);
         let (usage, probes) = (Usage::new("n", ask), work.probes.clone());
-        let numbers = Numbers { usage, registry, machine, data_dir, probes, volumes, api: nobody };
+        let numbers = MetricSources { usage, registry, machine, data_dir, probes, volumes, api: nobody };
         let server = Server::bind(config, logs.clone(), Consoles::default(), claims, numbers).await.unwrap();
         let (address, stop) = (server.address().unwrap(), CancellationToken::new());
         tokio::spawn(server.run(stop.clone()));
@@ -129,15 +131,27 @@ fn pod() -> Pod {
     serde_json::from_value(pod).unwrap()
 }
 
+/// The statistics of a component that has done nothing.
+struct Idle;
+
+impl StatsSource for Idle {
+    fn counts(&self) -> Counts {
+        Counts::default()
+    }
+
+    fn traps(&self) -> Option<Traps> {
+        Some(Traps::default())
+    }
+}
+
 /// A pod with one container, which runs and does nothing.
-fn known() -> Known {
+fn known() -> PodSummary {
     let container = serde_json::json!(
         {"name": "c", "image": "i:1", "resources": {"limits": {"cpu": "500m", "memory": "1Mi"}}}
     );
-    let declared = Declared::of(&serde_json::from_value(container).unwrap(), "wasmtime://1");
-    let source = Source::Wasm(Arc::default(), tokio::sync::watch::channel(Default::default()).1);
-    let watched = Watched::new(declared, source, "2026-01-01T00:00:01Z".parse().unwrap());
-    Known {
+    let declared = ContainerInfo::of(&serde_json::from_value(container).unwrap(), "wasmtime://1");
+    let watched = TrackedContainer::new(declared, Arc::new(Idle), "2026-01-01T00:00:01Z".parse().unwrap());
+    PodSummary {
         pod: PodReference { name: "p".into(), namespace: "ns".into(), uid: "u".into() },
         seen_at: "2026-01-01T00:00:00Z".parse().unwrap(),
         running: vec![Arc::new(watched)],

@@ -14,15 +14,14 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use isopod_node_client::retry::Retry;
+use isopod_node_client::{ApiClient, ServerList, TimeoutConnector, TlsError};
+use isopod_node_pod::errors::chain;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tower::{BoxError, ServiceExt as _};
-
-use crate::causes::chain;
-use crate::client::{ApiClient, InTime, ServerList, TlsError};
-use crate::retry::Retry;
 
 const PROTOCOL: &str = "isopod-tunnel/1";
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,7 +37,7 @@ const STREAM_WINDOW: u32 = 256 << 10;
 pub(crate) struct Tunnels {
     node: String,
     servers: ServerList,
-    connector: InTime,
+    connector: TimeoutConnector,
     streams: mpsc::Sender<OnUpgrade>,
 }
 
@@ -53,7 +52,7 @@ impl Tunnels {
         Ok(Tunnels {
             node: node.to_owned(),
             servers: api.servers.clone(),
-            connector: InTime::new(authority_pem, api.shown.clone(), b"http/1.1")?,
+            connector: TimeoutConnector::new(authority_pem, api.shown.clone(), b"http/1.1")?,
             streams: server.tunnel_sender.clone(),
         })
     }

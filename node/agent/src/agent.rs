@@ -1,0 +1,311 @@
+//! The agent: makes the pods bound to this node run, and tells the API what became of them.
+//!
+//! One loop owns everything that is known of the pods. Whatever happens (the API changed a pod, a container ended, a
+//! probe found something, time passed) only moves that knowledge and marks the pod; then [`crate::plan::plan`] decides from
+//! the whole of it, and what it asks for is begun. Nothing in the loop waits: starting, stopping and writing are tasks
+//! whose outcome comes back as another thing that happened. The work for one change does not depend on how many pods
+//! there are.
+
+mod admission;
+mod api;
+mod apply;
+mod cleanup;
+mod clock;
+mod entry;
+mod handlers;
+mod orphans;
+mod pod_watch;
+mod pods;
+mod requests;
+pub mod shutdown;
+mod timers;
+
+use std::collections::{HashSet, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{FutureExt, StreamExt};
+use isopod_node_client::cache::Cache;
+use isopod_node_pod::state;
+use isopod_node_volumes::LimitExceeded;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use self::admission::Admission;
+use self::clock::Clock;
+use self::entry::Uid;
+use self::pod_watch::Changes;
+use self::pods::Pods;
+use self::shutdown::{Shutdown, ShutdownMode};
+use self::timers::Timers;
+use crate::addresses::Addresses;
+use crate::handle::AgentInbox;
+use crate::health;
+use crate::start::{self, Starter};
+use crate::supervise::Report;
+
+/// Writes under way at a time.
+const WRITES: usize = 64;
+/// Pods whose files are deleted at a time: each takes a thread.
+const CLEANINGS: usize = 8;
+/// Happenings taken together before planning, so that one plan covers all of them.
+const TOGETHER: usize = 128;
+/// Probe findings that wait for the loop; the probes wait in turn.
+const REPORTS: usize = 1024;
+/// Each pod is looked at this often though nothing happened: whatever was overlooked is put right. Ten thousand pods take
+/// half a hundredth of a core for it.
+const RESYNC: Duration = Duration::from_secs(600);
+
+/// The loop. Made by the wiring of the node.
+pub struct Agent {
+    node_name: String,
+    client: kube::Client,
+    starter: Arc<Starter>,
+    addresses: Addresses,
+    pods: Pods,
+    admission: Admission,
+    /// Pods to plan, each at most once.
+    marked: VecDeque<Uid>,
+    timers: Timers,
+    clock: Clock,
+    tasks: JoinSet<Outcome>,
+    /// Those of the tasks that remove what is no longer needed.
+    tidying: usize,
+    writes: Arc<Semaphore>,
+    cleanings: Arc<Semaphore>,
+    reports: mpsc::Receiver<Report>,
+    reporter: mpsc::Sender<Report>,
+    health: health::Shared,
+    leave: ShutdownMode,
+    leaving: Option<Shutdown>,
+    asked: AgentInbox,
+    /// While the API lists all pods: those it named so far.
+    listing: Option<HashSet<Uid>>,
+    /// Nothing is begun before all pods are known once: an address may not be given away that another has.
+    listed: bool,
+    /// Whether the API, and not just the cache, has listed all pods once.
+    listed_by_api: bool,
+    cache: Cache,
+}
+
+/// What came of a task.
+enum Outcome {
+    /// Of bringing up a container.
+    Started(Uid, state::Slot, Box<Result<start::Started, start::StartError>>),
+    /// A container ended.
+    Ended(Uid, state::Slot, state::Termination),
+    /// A status was written, or not.
+    Wrote(Uid, Box<entry::Write>, Result<String, api::WriteError>),
+    /// A pod was removed from the API, or not.
+    Removed(Uid, Result<(), api::WriteError>),
+    /// The Node was read, or not, for the pods that named it.
+    NodeRead(Vec<Uid>, Option<Box<Node>>),
+    /// What a pod no longer needs was removed.
+    Tidied,
+    /// The same, but for what the Docker daemon did not remove.
+    Cleared(Option<cleanup::Removal>),
+    /// The daemon has removed that too.
+    CaughtUp,
+    /// Pods put more into their volumes than they may.
+    Outgrown(Vec<LimitExceeded>),
+}
+
+impl Agent {
+    /// An agent for the node `node_name`, whose pods get `addresses`. It answers what it is `asked`.
+    pub fn new(
+        node_name: String,
+        client: kube::Client,
+        starter: Arc<Starter>,
+        addresses: Addresses,
+        asked: AgentInbox,
+    ) -> Self {
+        let (reporter, reports) = mpsc::channel(REPORTS);
+        Self {
+            node_name,
+            client,
+            starter,
+            addresses,
+            pods: Pods::default(),
+            admission: Admission::default(),
+            marked: VecDeque::new(),
+            timers: Timers::default(),
+            clock: Clock::new(),
+            tasks: JoinSet::new(),
+            writes: Arc::new(Semaphore::new(WRITES)),
+            cleanings: Arc::new(Semaphore::new(CLEANINGS)),
+            tidying: 0,
+            reports,
+            reporter,
+            health: health::Shared::default(),
+            leave: ShutdownMode::AtOnce,
+            leaving: None,
+            asked,
+            listing: None,
+            listed: false,
+            listed_by_api: false,
+            cache: Cache::default(),
+        }
+    }
+
+    /// Heeds how the node is when another pod comes.
+    pub fn with_health(self, health: health::Shared) -> Self {
+        Self { health, ..self }
+    }
+
+    /// Records its pods in `cache`, and starts from there if no member is reachable.
+    pub fn with_cache(self, cache: Cache) -> Self {
+        Self { cache, ..self }
+    }
+
+    /// Does so with its pods when the node ends.
+    pub fn with_leave(self, leave: ShutdownMode) -> Self {
+        Self { leave, ..self }
+    }
+
+    /// Runs until `leave`, and then until its pods have ended as they are meant to; or until `shutdown`, when
+    /// containers end with it, and the next run of this agent takes their pods up again.
+    pub async fn run(mut self, leave: CancellationToken, shutdown: CancellationToken) {
+        let mut services = self.starter.services.clone();
+        // Cancel-safe: without the Services no pod was begun, so there is none to end.
+        tokio::select! {
+            () = services.synced() => {}
+            () = leave.cancelled() => return,
+            () = shutdown.cancelled() => return,
+        }
+        self.mind_volumes();
+        let mut changes = pod_watch::changes(&self.client, &self.cache, &self.node_name);
+        while self.wait(&mut changes, &leave, &shutdown).await.is_some() {
+            self.take_what_is_ready(&mut changes);
+            self.settle();
+            if self.has_left() {
+                self.tidied(&shutdown).await;
+                break;
+            }
+        }
+        self.stop_containers().await;
+        // Dropping the tasks ends the containers.
+        self.tasks.shutdown().await;
+    }
+
+    /// Removes what is no longer needed, beside all else.
+    fn tidy(&mut self, work: impl Future<Output = ()> + Send + 'static) {
+        self.tidying += 1;
+        self.tasks.spawn(async move {
+            work.await;
+            Outcome::Tidied
+        });
+    }
+
+    fn mind_volumes(&mut self) {
+        let volumes = self.starter.volumes.clone();
+        self.tasks.spawn(async move { Outcome::Outgrown(volumes.outgrown().await) });
+    }
+
+    /// Waits for the next thing to happen; `None` to end.
+    async fn wait(
+        &mut self,
+        changes: &mut Changes,
+        leave: &CancellationToken,
+        shutdown: &CancellationToken,
+    ) -> Option<()> {
+        let timer = self.timers.next();
+        let round = self.leaving.as_ref().map(Shutdown::until);
+        // Tasks stay in their set, findings and changes in their channels, when another branch is taken.
+        tokio::select! {
+            biased;
+            () = shutdown.cancelled() => return None,
+            () = leave.cancelled(), if round.is_none() => match self.leave {
+                // No controller would learn of their end and replace them, so the next run takes them up again.
+                ShutdownMode::EndPods { period, .. } if self.cache.is_offline() => {
+                    tracing::warn!("no member is reachable: stopping containers, keeping pods for the next start");
+                    self.leave = ShutdownMode::StopContainers { period };
+                    return None;
+                }
+                ShutdownMode::EndPods { .. } => self.leave(),
+                ShutdownMode::StopContainers { .. } | ShutdownMode::AtOnce => return None,
+            },
+            () = until_instant(round) => {}
+            Some(outcome) = self.tasks.join_next() => self.finished(outcome),
+            Some(report) = self.reports.recv() => self.found(report),
+            Some(question) = self.asked.0.recv() => self.answer(question),
+            change = changes.next() => self.changed(change?),
+            () = until(timer) => {}
+        }
+        Some(())
+    }
+
+    fn take_what_is_ready(&mut self, changes: &mut Changes) {
+        for _ in 0..TOGETHER {
+            // One of each per round, so that a flood of outcomes cannot starve the watch.
+            let outcome = self.tasks.try_join_next().map(|outcome| self.finished(outcome));
+            let report = self.reports.try_recv().ok().map(|report| self.found(report));
+            let change = changes.next().now_or_never().flatten().map(|change| self.changed(change));
+            if outcome.or(report).or(change).is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Plans every marked pod and those whose time has come, and begins what the plans ask for.
+    fn settle(&mut self) {
+        if !self.listed {
+            return;
+        }
+        let now = Timestamp::now();
+        self.heed_clock(now);
+        while let Some(uid) = self.timers.pop_due(now) {
+            self.mark(&uid);
+        }
+        while let Some(uid) = self.marked.pop_front() {
+            let began = Instant::now();
+            self.settle_pod(&uid, now);
+            self.starter.work.pod_looked_at(began.elapsed());
+        }
+        self.read_node();
+    }
+
+    fn mark(&mut self, uid: &Uid) {
+        if let Some(entry) = self.pods.outline(uid)
+            && !std::mem::replace(&mut entry.marked, true)
+        {
+            self.marked.push_back(uid.clone());
+        }
+    }
+
+    fn wake(&mut self, uid: &Uid, at: Timestamp) {
+        if let Some(entry) = self.pods.outline(uid)
+            && entry.wake_at.is_none_or(|before| at < before)
+        {
+            self.timers.shift(uid, entry.wake_at.replace(at), Some(at));
+        }
+    }
+
+    fn host(&self) -> IpAddr {
+        self.starter.host.address
+    }
+}
+
+async fn until(timer: Option<Timestamp>) {
+    match timer {
+        Some(at) => {
+            let left = Duration::try_from(at.duration_since(Timestamp::now())).unwrap_or_default();
+            tokio::time::sleep(left).await;
+        }
+        None => std::future::pending().await,
+    }
+}
+
+async fn until_instant(instant: Option<Instant>) {
+    match instant {
+        Some(instant) => tokio::time::sleep_until(instant).await,
+        None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,169 @@
+//! Whether a pod that names this node itself fits on it.
+//!
+//! A pod that a scheduler bound, or that has started, is only counted: nothing here delays it or turns it away. The others
+//! wait until the Node has been read after they came, so that none is judged by labels, taints or amounts of the past.
+//! One reading serves all that wait. In doubt a pod is taken.
+
+use std::time::Duration;
+
+use isopod_node_pod::state::{Cause, Failure, spec};
+use isopod_spec::quantity::Amount;
+use isopod_spec::scheduling::resources::{Request, Resources};
+use isopod_spec::scheduling::{affinity, taints};
+use k8s_openapi::api::core::v1::{Node, PodSpec};
+use kube::Api;
+
+use super::entry::{Entry, Uid};
+use super::{Agent, Outcome};
+use crate::health;
+
+/// Pods wait no longer than this for the Node to be read.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// In the words of the kubelet.
+const OTHER_OS: &str = "Failed to admit pod as the OS field doesn't match node OS";
+const NOT_SELECTED: &str = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
+const NOT_TOLERATED: &str =
+    "Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate";
+
+/// Whether a pod has room on the node.
+#[derive(Debug, PartialEq)]
+pub(super) enum AdmissionState {
+    /// It is not judged yet, and nothing of it is begun.
+    Waits,
+    /// It is counted with so much.
+    Takes(Resources),
+    /// It was turned away, ends or has ended.
+    Out,
+}
+
+/// What the pods take together, and those that wait.
+#[derive(Default)]
+pub(super) struct Admission {
+    pods: i128,
+    used: Resources,
+    /// Those for which the Node is not being read yet.
+    waiting: Vec<Uid>,
+    is_reading: bool,
+}
+
+impl Admission {
+    /// Counts a pod that is seen for the first time, or has it wait.
+    pub(super) fn receive(&mut self, uid: &Uid, entry: &mut Entry) {
+        if is_over(entry) {
+            return;
+        }
+        let mut conditions = entry.written.conditions.iter().flatten();
+        let was_bound = conditions.any(|own| own.type_ == "PodScheduled" && own.status == "True");
+        if was_bound || entry.written.start_time.is_some() {
+            entry.standing = self.take(Request::of(&entry.state.pod).stated);
+        } else {
+            entry.standing = AdmissionState::Waits;
+            self.waiting.push(uid.clone());
+        }
+    }
+
+    fn take(&mut self, asked: Resources) -> AdmissionState {
+        self.pods += 1;
+        self.used.add(&asked);
+        AdmissionState::Takes(asked)
+    }
+
+    /// Frees the room of a pod as soon as it is on its way out: what replaces it may come before it has stopped.
+    pub(super) fn release_if_over(&mut self, entry: &mut Entry) {
+        if is_over(entry)
+            && let AdmissionState::Takes(share) = std::mem::replace(&mut entry.standing, AdmissionState::Out)
+        {
+            self.pods -= 1;
+            self.used.subtract(&share);
+        }
+    }
+
+    /// Why the pod does not fit.
+    fn objection(&self, spec: &PodSpec, asked: &Resources, node: &Node) -> Option<(Cause, String)> {
+        let tolerations = spec.tolerations.as_deref().unwrap_or_default();
+        let mut all = node.spec.iter().flat_map(|own| own.taints.iter().flatten());
+        if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
+            Some((Cause::PodOsNotSupported, OTHER_OS.to_owned()))
+        } else if !affinity::selects(spec, node) {
+            Some((Cause::NodeAffinity, NOT_SELECTED.to_owned()))
+        } else if all.any(|taint| taint.effect == "NoExecute" && !taints::is_tolerated(taint, tolerations)) {
+            Some((Cause::TaintToleration, NOT_TOLERATED.to_owned()))
+        } else if health::is_critical(spec) {
+            // The kubelet takes it too, and makes room.
+            None
+        } else {
+            self.shortage(asked, node)
+        }
+    }
+
+    /// Of what too little is left. What the node does not list has no limit.
+    fn shortage(&self, asked: &Resources, node: &Node) -> Option<(Cause, String)> {
+        let listed = node.status.as_ref()?.allocatable.as_ref()?;
+        let (all, used) = (Resources::of(Some(listed)), &self.used);
+        let pods = listed.get("pods").and_then(|pods| Amount::parse(&pods.0).ok()).map_or(0, Amount::value);
+        let (cause, name, asked, used, all) = [
+            (Cause::OutOfPods, "pods", 1, self.pods, pods.into()),
+            (Cause::OutOfCpu, "cpu", asked.cpu_milli, used.cpu_milli, all.cpu_milli),
+            (Cause::OutOfMemory, "memory", asked.memory_bytes, used.memory_bytes, all.memory_bytes),
+            (
+                Cause::OutOfStorage,
+                "ephemeral-storage",
+                asked.storage_bytes,
+                used.storage_bytes,
+                all.storage_bytes,
+            ),
+        ]
+        .into_iter()
+        .find(|&(_, name, asked, used, all)| listed.contains_key(name) && asked > 0 && asked + used > all)?;
+        let amounts = format!("requested: {asked}, used: {used}, capacity: {all}");
+        Some((cause, format!("Node didn't have enough resource: {name}, {amounts}")))
+    }
+}
+
+fn is_over(entry: &Entry) -> bool {
+    entry.state.is_ending() || entry.has_final_phase()
+}
+
+impl Agent {
+    /// Reads the Node for the pods that wait. Not during a list: only its end shows which pods are still there.
+    pub(super) fn read_node(&mut self) {
+        if self.admission.waiting.is_empty() || self.admission.is_reading || self.listing.is_some() {
+            return;
+        }
+        self.admission.is_reading = true;
+        let mut pods = std::mem::take(&mut self.admission.waiting);
+        // A list comes in the order of names.
+        pods.sort_by_cached_key(|uid| self.pods.get_mut(uid)?.state.pod.metadata.creation_timestamp.clone());
+        let (api, name) = (Api::<Node>::all(self.client.clone()), self.node_name.clone());
+        self.tasks.spawn(async move {
+            let node = tokio::time::timeout(PATIENCE, api.get(&name)).await.ok().and_then(Result::ok);
+            if node.is_none() {
+                tracing::warn!("the node's own object is not read: pods that name it are taken as they are");
+            }
+            Outcome::NodeRead(pods, node.map(Box::new))
+        });
+    }
+
+    /// Takes each of the pods, or turns it away.
+    pub(super) fn admit(&mut self, pods: &[Uid], node: Option<&Node>) {
+        self.admission.is_reading = false;
+        for uid in pods {
+            let Some(entry) = self.pods.get_mut(uid).filter(|entry| entry.standing == AdmissionState::Waits)
+            else {
+                continue;
+            };
+            let asked = Request::of(&entry.state.pod).stated;
+            match node.and_then(|node| self.admission.objection(spec(&entry.state.pod), &asked, node)) {
+                Some((cause, why)) => {
+                    entry.standing = AdmissionState::Out;
+                    self.fail(
+                        uid,
+                        Failure { cause, message: format!("Pod was rejected: {why}"), grace: None },
+                    );
+                }
+                None => entry.standing = self.admission.take(asked),
+            }
+            self.mark(uid);
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! What the loop keeps of one pod besides its state: what the API holds, and the strings to its running containers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use isopod_node_pod::backoff::Backoff;
+use isopod_node_pod::state::{Phase, PodState, Role, Slot, each_container, spec};
+use isopod_spec::core::pod::host_ports::{self, HostPort};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use tokio::sync::watch;
+use tokio_util::sync::DropGuard;
+
+use super::admission::AdmissionState;
+use super::api::PodName;
+use super::pods::PackedEntry;
+use crate::sample::TrackedContainer;
+use crate::supervise::DesiredState;
+
+/// A pod's uid.
+pub(super) type Uid = Arc<str>;
+
+/// A start or an end that takes no longer than this is not told of before it is done: one write says that the container
+/// runs, or what became of it.
+pub(super) const INSTANT: Duration = Duration::from_millis(100);
+/// The same while many start: the API has enough to do with saying which of them run.
+const RUSH: Duration = Duration::from_secs(10);
+/// The first wait after a failed write, doubled up to the last.
+const FIRST_RETRY: Duration = Duration::from_millis(250);
+const LAST_RETRY: Duration = Duration::from_secs(10);
+
+/// One pod of this node.
+pub(super) struct Entry {
+    pub(super) name: PodName,
+    pub(super) state: PodState,
+    /// Ports of the machine that it wants for itself.
+    pub(super) host_ports: BTreeSet<HostPort>,
+    /// As in its spec, which may be packed.
+    pub(super) priority: i32,
+    /// Whether it has room on the node.
+    pub(super) standing: AdmissionState,
+    /// The status that the API holds, as far as is known.
+    pub(super) written: PodStatus,
+    /// The resource version of it: what the watch still says of an older one is history.
+    pub(super) version: u64,
+    pub(super) writing: Writing,
+    pub(super) removing: Removing,
+    /// By slot: how to stop what runs there, or is being brought up.
+    pub(super) stops: Vec<Option<watch::Sender<DesiredState>>>,
+    /// By slot: what the container that runs there uses.
+    pub(super) watched: Vec<Option<Arc<TrackedContainer>>>,
+    /// By slot: the restart whose back-off was told.
+    pub(super) told: Vec<Option<u32>>,
+    /// How many sandboxes it had before the one that its init containers run in.
+    pub(super) renewals: u32,
+    /// The pod has ended, and its volumes are gone.
+    pub(super) cleaned: bool,
+    /// Dropped once they are: a node that is short waits for that.
+    pub(super) freed: Option<DropGuard>,
+    /// Waits to be planned.
+    pub(super) marked: bool,
+    pub(super) wake_at: Option<Timestamp>,
+    /// When it was planned last.
+    pub(super) settled_at: Timestamp,
+    /// The pod and what was written of it, while both are packed.
+    pub(super) at_rest: Option<PackedEntry>,
+}
+
+/// Whether a status is being written.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Writing {
+    Idle { failures: u32, not_before: Option<Timestamp> },
+    UnderWay { failures: u32 },
+}
+
+/// Whether the object is being removed from the API.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Removing {
+    No { not_before: Option<Timestamp> },
+    UnderWay,
+}
+
+/// A status on its way to the API.
+pub(super) struct Write {
+    pub(super) status: PodStatus,
+    pub(super) patch: Vec<u8>,
+}
+
+impl Entry {
+    /// `None` for an object that is no whole pod.
+    pub(super) fn new(mut pod: Pod, now: Timestamp) -> Option<(Uid, Self)> {
+        pod.spec.as_ref()?;
+        let name = PodName {
+            namespace: pod.metadata.namespace.clone()?,
+            name: pod.metadata.name.clone()?,
+            uid: pod.metadata.uid.clone()?,
+        };
+        let version = version(&pod);
+        let mut state = PodState::first_seen(Arc::new(pod.clone()), now);
+        let written = pod.status.take().unwrap_or_default();
+        state.pod = Arc::new(trimmed(pod));
+        let slots = state.containers.len();
+        let entry = Self {
+            host_ports: host_ports::of(spec(&state.pod)),
+            priority: spec(&state.pod).priority.unwrap_or(0),
+            standing: AdmissionState::Out,
+            state,
+            written,
+            version,
+            writing: Writing::Idle { failures: 0, not_before: None },
+            removing: Removing::No { not_before: None },
+            stops: vec![None; slots],
+            watched: vec![None; slots],
+            told: vec![None; slots],
+            renewals: 0,
+            cleaned: false,
+            freed: None,
+            marked: false,
+            wake_at: None,
+            settled_at: now,
+            at_rest: None,
+            name,
+        };
+        Some((Uid::from(entry.name.uid.as_str()), entry))
+    }
+
+    /// Takes over what the API says now. What a container is, cannot change but for its image; one that runs another
+    /// is to be started again. Ephemeral containers join.
+    pub(super) fn update(&mut self, mut pod: Pod) {
+        let fixed = self.state.containers.iter().filter(|own| own.role != Role::Ephemeral).count();
+        if pod.spec.as_ref().is_none_or(|spec| spec.containers.len() + inits(&pod) != fixed) {
+            return;
+        }
+        let version = version(&pod);
+        let status = pod.status.take().unwrap_or_default();
+        if version >= self.version {
+            self.version = version;
+            self.written = status;
+        }
+        let before = self.state.replace(Arc::new(trimmed(pod)), Timestamp::now());
+        let slots = self.state.containers.len();
+        self.stops.resize(slots, None);
+        self.watched.resize(slots, None);
+        self.told.resize(slots, None);
+        let changed: Vec<_> = self
+            .state
+            .slots()
+            .map(|(slot, _)| slot)
+            .filter(|slot| self.image_changed(*slot, &before))
+            .collect();
+        for slot in changed {
+            let container = self.state.container_mut(slot);
+            container.crashes = Backoff::default();
+            match &mut container.phase {
+                Phase::Starting { .. } | Phase::Running(_) | Phase::Stopping { .. } => {
+                    container.outdated = true
+                }
+                // What kept the old image from starting says nothing of the new one.
+                Phase::Waiting { blocked } => {
+                    *blocked = None;
+                    container.pulls = Backoff::default();
+                }
+                Phase::Terminated(_) => {}
+            }
+        }
+    }
+
+    /// Has the pod come up in order again if its sandbox is another by now, and says whether it is.
+    pub(super) fn note_renewals(&mut self, renewals: u32) -> bool {
+        if std::mem::replace(&mut self.renewals, renewals) == renewals {
+            return false;
+        }
+        self.state.initialize_again();
+        for container in &mut self.state.containers {
+            container.recalled = true;
+        }
+        true
+    }
+
+    fn image_changed(&self, slot: Slot, before: &Pod) -> bool {
+        let mut declared = each_container(spec(before));
+        // Ephemeral containers stay as they came.
+        declared.nth(slot.0).is_some_and(|(declared, _)| declared.image != self.state.declared(slot).image)
+    }
+
+    /// Whether both want the same port of the machine, and this one still has it.
+    pub(super) fn keeps_port_from(&self, other: &Self) -> bool {
+        let collide = |own: &HostPort| other.host_ports.iter().any(|port| port.collides(own));
+        let is_here = !self.state.removed && (self.state.is_busy() || !self.state.is_ending());
+        is_here && self.host_ports.iter().any(collide)
+    }
+
+    /// Whether the API holds the pod for ended.
+    pub(super) fn has_final_phase(&self) -> bool {
+        matches!(self.written.phase.as_deref(), Some("Succeeded" | "Failed"))
+    }
+
+    /// Whether a container is being started or ended, and may be done with it in a moment: until when that is waited for.
+    pub(super) fn moves_now(&self, now: Timestamp, is_busy: bool) -> Option<Timestamp> {
+        let starting = if is_busy { RUSH } else { INSTANT };
+        let until = self.state.containers.iter().filter_map(|container| match container.phase {
+            Phase::Starting { since } => since.saturating_add(starting).ok(),
+            Phase::Stopping { since, .. } => since.saturating_add(INSTANT).ok(),
+            _ => None,
+        });
+        until.max().filter(|until| now < *until)
+    }
+
+    /// Notes that a write failed, and when to try again.
+    pub(super) fn write_failed(&mut self, now: Timestamp) {
+        let Writing::UnderWay { failures } = self.writing else { return };
+        let wait = FIRST_RETRY.saturating_mul(1 << failures.min(10)).min(LAST_RETRY);
+        let not_before = now.saturating_add(wait).ok();
+        self.writing = Writing::Idle { failures: failures + 1, not_before };
+    }
+}
+
+fn inits(pod: &Pod) -> usize {
+    pod.spec.as_ref().and_then(|spec| spec.init_containers.as_ref()).map_or(0, Vec::len)
+}
+
+fn version(pod: &Pod) -> u64 {
+    pod.metadata.resource_version.as_deref().and_then(|version| version.parse().ok()).unwrap_or(0)
+}
+
+/// Without what only others need: ten thousand pods are kept here.
+fn trimmed(mut pod: Pod) -> Pod {
+    pod.status = None;
+    if let Some(annotations) = &mut pod.metadata.annotations {
+        // kubectl's copy of the whole object.
+        annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
+    }
+    pod
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_node_pod::state::{Running, Termination};
+    use serde_json::json;
+
+    use super::*;
+    use crate::plan::{Action, plan};
+
+    #[test]
+    fn another_image_does_not_wait_for_the_crashes_of_the_old_one() {
+        let pod = |image: &str| {
+            let metadata = json!({"name": "p", "namespace": "ns", "uid": "u"});
+            let spec = json!({"containers": [{"name": "c", "image": image}]});
+            serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod")
+        };
+        let now = Timestamp::UNIX_EPOCH;
+        let (_, mut entry) = Entry::new(pod("bad"), now).expect("a whole pod");
+        entry.state.containers[0].phase = Phase::Terminated(Termination::cannot_run(String::new(), now));
+        entry.state.containers[0].crashes.advance(now, now);
+        entry.update(pod("bad"));
+        assert_eq!(plan(&entry.state, now).actions, []);
+        entry.update(pod("good"));
+        assert_eq!(plan(&entry.state, now).actions, [Action::AssignAddress, Action::Start(Slot(0))]);
+    }
+
+    #[test]
+    fn a_start_or_an_end_has_a_moment_before_it_is_told() {
+        let (metadata, spec) = (
+            json!({"name": "p", "namespace": "ns", "uid": "u"}),
+            json!({"containers": [{"name": "a"}, {"name": "b"}]}),
+        );
+        let pod = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod");
+        let since = Timestamp::UNIX_EPOCH;
+        let (_, mut entry) = Entry::new(pod, since).expect("a whole pod");
+        assert_eq!(entry.moves_now(since, false), None);
+        let running = Running { id: "id".into(), started_at: since };
+        let stopping = Phase::Stopping { running, since, deadline: since + Duration::from_secs(30) };
+        for (phase, is_busy, most) in [
+            (Phase::Starting { since }, false, INSTANT),
+            (Phase::Starting { since }, true, RUSH),
+            (stopping, true, INSTANT),
+        ] {
+            entry.state.containers[1].phase = phase;
+            let until = since + most;
+            assert_eq!(entry.moves_now(since, is_busy), Some(until));
+            assert_eq!(entry.moves_now(until, is_busy), None);
+        }
+    }
+}

@@ -1,0 +1,444 @@
+//! What happened: it moves what is known and marks the pod, and decides nothing.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use isopod_node_client::events::{Events, Kind};
+use isopod_node_pod::consoles::Console;
+use isopod_node_pod::identity;
+use isopod_node_pod::state::{
+    Blocked, Cause, ContainerState, Failure, Phase, PodState, Role, Running, Slot, Termination,
+    WaitingReason, spec,
+};
+use isopod_node_volumes::LimitExceeded;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use kube::runtime::watcher::Event;
+use tokio::sync::watch;
+use tokio::task::JoinError;
+
+use super::api::WriteError;
+use super::entry::{Entry, Removing, Uid, Write, Writing};
+use super::orphans::Orphans;
+use super::pod_watch::BoundPod;
+use super::{Agent, Outcome, RESYNC};
+use crate::hooks;
+use crate::probe::{self, Finding, Prober, Purpose, Target};
+use crate::run_marker::RunMarker;
+use crate::sample::{ContainerInfo, TrackedContainer};
+use crate::start::{StartError, Started};
+use crate::supervise::{DesiredState, Observation, Report, Supervised};
+use crate::termination_message::TerminationMessage;
+
+/// In the words of the kubelet.
+const PORT_TAKEN: &str = "Pod was rejected: Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
+/// A container whose configuration or volume is not ready is tried again after this.
+const CONFIG_RETRY: Duration = Duration::from_secs(5);
+
+/// Whether the last of the pod's containers has just come up, none of them for a second time. A pod that an earlier life
+/// of this agent took up began to start then.
+fn is_first_start(pod: &PodState) -> bool {
+    let is_new = pod.start_time == pod.seen_at;
+    is_new && pod.containers.iter().all(|own| own.restarts == 0 && (own.role == Role::Init || own.is_up()))
+}
+
+/// Notes that the container runs as `id`, and returns since when. One that was found again goes on where it was.
+fn begin_run(
+    state: &mut ContainerState,
+    id: &str,
+    probes: probe::Declared,
+    prober: Option<&mut Prober>,
+) -> Timestamp {
+    let (now, resumes) = (Timestamp::now(), state.resumes.take());
+    state.restarts += u32::from(resumes.is_none() && state.last.is_some());
+    let since = resumes.filter(|before| before.id == id).map(|before| before.started_at);
+    state.started = !probes.startup || (since.is_some() && state.started);
+    state.ready = !probes.readiness || (since.is_some() && state.ready);
+    (state.unhealthy, state.prepared) = (None, false);
+    if let (Some(since), Some(prober)) = (since, prober) {
+        prober.resume(state.started, now.duration_since(since).try_into().unwrap_or_default());
+    }
+    let started_at = since.unwrap_or(now);
+    state.phase = Phase::Running(Running { id: id.to_owned(), started_at });
+    started_at
+}
+
+impl Agent {
+    /// The API changed a pod, or lists all of them.
+    pub(super) fn changed(&mut self, change: Event<BoundPod>) {
+        match change {
+            Event::Init => self.listing = Some(HashSet::new()),
+            Event::InitApply(BoundPod(pod)) => {
+                let uid = self.observe(*pod);
+                if let (Some(listing), Some(uid)) = (&mut self.listing, uid) {
+                    listing.insert(uid);
+                }
+            }
+            Event::InitDone => self.all_listed(),
+            Event::Apply(BoundPod(pod)) => {
+                self.observe(*pod);
+            }
+            Event::Delete(BoundPod(pod)) => {
+                if let Some(uid) = pod.metadata.uid {
+                    self.gone(&Uid::from(uid));
+                }
+            }
+        }
+    }
+
+    fn observe(&mut self, pod: Pod) -> Option<Uid> {
+        let uid = Uid::from(pod.metadata.uid.as_deref()?);
+        match self.pods.get_mut(&uid) {
+            Some(entry) => {
+                entry.update(pod);
+                self.starter.volumes.pod_changed(&entry.state.pod);
+            }
+            None => self.add(pod)?,
+        }
+        self.mark(&uid);
+        Some(uid)
+    }
+
+    fn add(&mut self, pod: Pod) -> Option<()> {
+        let now = Timestamp::now();
+        let (uid, mut entry) = Entry::new(pod, now)?;
+        if !entry.state.is_ending() {
+            self.cache.reclaim(&uid);
+        }
+        // An address that two pods claim belongs to the one seen first; the other gets a new one.
+        if entry.state.address.is_some_and(|address| !self.addresses.reserve(address)) {
+            entry.state.address = None;
+        }
+        if let Some(address) = entry.state.address {
+            self.starter.local.lease(address, uid.clone());
+        }
+        if entry.written.start_time.is_some() && self.starter.volumes.has_lost_files(&entry.state.pod) {
+            entry.state.initialize_again();
+        }
+        entry.state.lose_untold(|name| RunMarker::new(&self.starter.volumes, &uid, name).is_set());
+        self.starter.logs.add_pod(identity::pod_ref(&entry.state.pod));
+        self.starter.volumes.mind_limits(&entry.state.pod);
+        let refusal = self.refusal(&entry);
+        if refusal.is_none() {
+            self.admission.receive(&uid, &mut entry);
+        }
+        self.pods.insert(uid.clone(), entry);
+        self.wake(&uid, now + RESYNC);
+        if let Some(failure) = refusal {
+            self.fail(&uid, failure);
+        }
+        Some(())
+    }
+
+    /// Why a pod that this node has not taken up yet is turned away.
+    fn refusal(&self, entry: &Entry) -> Option<Failure> {
+        if entry.written.start_time.is_some() {
+            return None;
+        }
+        let health = self.health.now();
+        let (cause, message) = if health.leaving {
+            (Cause::NodeShutdown, "Pod was rejected as the node is shutting down.".to_owned())
+        } else if health.is_too_short_for(spec(&entry.state.pod)) {
+            (Cause::Evicted, format!("The node had condition: [{}]. ", health.pressures().join(" ")))
+        } else if !entry.host_ports.is_empty()
+            && self.pods.outlines().any(|other| other.keeps_port_from(entry))
+        {
+            // Only who names the node itself gets here: the scheduler knows the ports.
+            (Cause::NodePorts, PORT_TAKEN.to_owned())
+        } else {
+            return None;
+        };
+        Some(Failure { cause, message, grace: None })
+    }
+
+    fn all_listed(&mut self) {
+        let listed = self.listing.take().unwrap_or_default();
+        let gone: Vec<_> = self.pods.uids().filter(|uid| !listed.contains(*uid)).cloned().collect();
+        for uid in gone {
+            self.gone(&uid);
+        }
+        self.listed = true;
+        // The cache may lack pods, so only a list from the API shows what is left over.
+        if !self.cache.is_restored() && !std::mem::replace(&mut self.listed_by_api, true) {
+            self.clean_up_after_earlier_runs();
+            for uid in &listed {
+                self.mark(uid);
+            }
+        }
+    }
+
+    fn clean_up_after_earlier_runs(&mut self) {
+        let starter = self.starter.clone();
+        let known: HashSet<String> = self.pods.uids().map(|uid| uid.to_string()).collect();
+        // Not in the task: by then pods are started that are not among these.
+        let leftovers = Orphans::list(&known, starter.docker.as_ref(), &starter.logs, &starter.volumes);
+        self.tidy(async move { leftovers.remove(starter.docker.as_ref(), starter.volumes.clone()).await });
+    }
+
+    fn gone(&mut self, uid: &Uid) {
+        if let Some(entry) = self.pods.outline(uid) {
+            entry.state.removed = true;
+        }
+        self.mark(uid);
+    }
+
+    /// A task came to its end.
+    pub(super) fn finished(&mut self, outcome: Result<Outcome, JoinError>) {
+        let uid = match outcome {
+            Ok(Outcome::Tidied) => {
+                self.tidying -= 1;
+                return;
+            }
+            Ok(Outcome::Cleared(left)) => return self.cleared(left),
+            Ok(Outcome::CaughtUp) => return,
+            Ok(Outcome::NodeRead(pods, node)) => return self.admit(&pods, node.as_deref()),
+            Ok(Outcome::Outgrown(pods)) => {
+                self.mind_volumes();
+                for LimitExceeded { uid, message } in pods {
+                    self.evict(&Uid::from(uid), LimitExceeded::SIGNAL, message, None);
+                }
+                return;
+            }
+            Ok(Outcome::Started(uid, slot, started)) => {
+                match *started {
+                    Ok(started) => self.started(&uid, slot, started),
+                    Err(refused) => self.refused(&uid, slot, refused),
+                }
+                uid
+            }
+            Ok(Outcome::Ended(uid, slot, end)) => {
+                self.ended(&uid, slot, end);
+                uid
+            }
+            Ok(Outcome::Wrote(uid, write, result)) => {
+                self.wrote(&uid, *write, result);
+                uid
+            }
+            Ok(Outcome::Removed(uid, result)) => {
+                self.removed(&uid, result);
+                uid
+            }
+            Err(error) => {
+                tracing::error!(%error, "a task of the agent panicked");
+                return;
+            }
+        };
+        self.mark(&uid);
+    }
+
+    /// Ends a pod that takes more of the node than it may, or than the node has: of what, `signal` says.
+    pub(super) fn evict(
+        &mut self,
+        uid: &Uid,
+        signal: &'static str,
+        message: String,
+        grace: Option<Duration>,
+    ) {
+        if self.fail(uid, Failure { cause: Cause::Evicted, message, grace }) {
+            self.starter.work.evicted(signal);
+        }
+    }
+
+    fn started(&mut self, uid: &Uid, slot: Slot, started: Started) {
+        let Some(entry) = self.pods.get_mut(uid) else { return };
+        let Started { container, image_id, registrations, open_ports } = started;
+        // It was started with the pod's address, which stays until the pod is forgotten.
+        let Some(address) = entry.state.address else { return };
+        let declared = entry.state.declared(slot);
+        let probes = probe::declared(&declared);
+        let (local, from) = (self.starter.local.clone(), self.starter.host.address);
+        let target = Target { local, address, from, exec: container.exec() };
+        let (pod, work) = (identity::pod_ref(&entry.state.pod), &self.starter.work);
+        let results = |purpose| work.probes.of(&pod, &declared.name, purpose);
+        let mut prober = Prober::new(&declared, target.clone(), results);
+        let before_stop = hooks::has_before_stop(&declared).then(|| Box::new(declared.clone().into_owned()));
+        let told = ContainerInfo::of(&declared, container.id());
+        let last_words =
+            TerminationMessage::new(&self.starter.volumes, &entry.state.pod, &declared, &container);
+        let about = Some((declared.name.as_str(), entry.state.container(slot).role));
+        let about = Box::new(Events::about(&entry.state.pod, about));
+        drop(declared);
+        let state = entry.state.container_mut(slot);
+        let started_at = begin_run(state, container.id(), probes, prober.as_mut());
+        if !image_id.is_empty() {
+            state.image_id = image_id;
+        }
+        if is_first_start(&entry.state) {
+            self.starter.work.pod_started(&entry.state, uid, started_at);
+        }
+        let (stop, stopped) = watch::channel(DesiredState::Run);
+        entry.stops[slot.0] = Some(stop);
+        entry.watched[slot.0] = Some(Arc::new(TrackedContainer::new(told, container.stats(), started_at)));
+        let name = &entry.state.container(slot).name;
+        let console = Console { attach: container.attach(), exec: container.exec() };
+        let open = self.starter.consoles.open(&pod, name, console);
+        let supervised = Supervised {
+            container,
+            registrations,
+            open_ports,
+            prober,
+            target,
+            before_stop,
+            about,
+            uid: uid.clone(),
+            slot,
+            reports: self.reporter.clone(),
+            events: self.starter.events.clone(),
+        };
+        let (uid, starter) = (uid.clone(), self.starter.clone());
+        // In a place of its own, since a task would hold it twice.
+        let running = Box::pin(supervised.run(stopped));
+        self.tasks.spawn(async move {
+            let end = running.await;
+            drop(open);
+            Outcome::Ended(uid, slot, Box::pin(last_words.tell(&starter.logs, end)).await)
+        });
+    }
+
+    fn refused(&mut self, uid: &Uid, slot: Slot, refused: StartError) {
+        let Some(entry) = self.pods.get_mut(uid) else { return };
+        entry.stops[slot.0] = None;
+        let now = Timestamp::now();
+        let StartError { reason, message } = refused;
+        let docker = self.starter.docker.as_ref().filter(|_| entry.state.follows_inits(slot));
+        let is_renewed = docker.is_some_and(|docker| entry.note_renewals(docker.renewals(uid)));
+        let state = entry.state.container_mut(slot);
+        // These count as a run, for the restart policy to judge.
+        let end = match reason {
+            WaitingReason::CannotRun => Some(Termination::cannot_run(message.clone(), now)),
+            WaitingReason::PostStartHookError => Some(Termination::after_hook(message.clone(), now)),
+            _ => None,
+        };
+        state.restarts += u32::from(end.is_some() && state.last.is_some());
+        if std::mem::take(&mut state.outdated) || (is_renewed && end.is_none()) {
+            // What kept the old image from starting says nothing of the new one; a new sandbox keeps it only for its turn.
+            state.last = end.or(state.last.take());
+            state.phase = Phase::Waiting { blocked: None };
+            return;
+        }
+        if let Some(end) = end {
+            let again = entry.state.restarts(entry.state.container(slot).role, end.exit_code);
+            let state = entry.state.container_mut(slot);
+            if !again {
+                state.phase = Phase::Terminated(end);
+                return;
+            }
+            state.last = Some(end);
+        }
+        let state = entry.state.container_mut(slot);
+        let retry_at = match reason {
+            WaitingReason::CreateContainerConfigError | WaitingReason::ContainerCreating => {
+                now + CONFIG_RETRY
+            }
+            _ if reason.is_failed_run() => {
+                let until = state.crashes.wait(now).map_or(now, |(_, until)| until);
+                state.crashes.advance(now, now);
+                until
+            }
+            _ => {
+                state.pulls.advance(now, now);
+                state.pulls.wait(now).map_or(now, |(_, until)| until)
+            }
+        };
+        state.phase = Phase::Waiting { blocked: Some(Blocked { reason, message, since: now, retry_at }) };
+    }
+
+    fn ended(&mut self, uid: &Uid, slot: Slot, mut end: Termination) {
+        let Some(entry) = self.pods.get_mut(uid) else { return };
+        entry.stops[slot.0] = None;
+        entry.watched[slot.0] = None;
+        let is_ending = entry.state.is_ending();
+        let state = entry.state.container_mut(slot);
+        if let Some(unhealthy) = state.unhealthy.take()
+            && end.exit_code == 0
+        {
+            // It ended well only because it was made to: for its restart policy that is a failure.
+            (end.exit_code, end.reason, end.message) = (137, "Error".to_owned(), unhealthy);
+        }
+        (state.started, state.ready) = (false, false);
+        if std::mem::take(&mut state.outdated) && !is_ending {
+            // It gave way to another image, which starts at once whatever the restart policy says.
+            state.last = Some(end);
+            state.phase = Phase::Waiting { blocked: None };
+        } else {
+            state.phase = Phase::Terminated(end);
+        }
+    }
+
+    fn wrote(&mut self, uid: &Uid, write: Write, result: Result<String, WriteError>) {
+        let Some(entry) = self.pods.get_mut(uid) else { return };
+        match result {
+            Ok(version) => {
+                entry.writing = Writing::Idle { failures: 0, not_before: None };
+                let version = version.parse().unwrap_or(0);
+                // The watch may have been quicker, and newer.
+                if version >= entry.version {
+                    entry.version = version;
+                    entry.written = write.status;
+                }
+            }
+            Err(WriteError::Gone) => {
+                entry.writing = Writing::Idle { failures: 0, not_before: None };
+                entry.state.removed = true;
+            }
+            Err(WriteError::Failed(error)) => {
+                tracing::warn!(pod = entry.name.name, namespace = entry.name.namespace, %error, "status not written");
+                entry.write_failed(Timestamp::now());
+            }
+        }
+    }
+
+    fn removed(&mut self, uid: &Uid, result: Result<(), WriteError>) {
+        let Some(entry) = self.pods.get_mut(uid) else { return };
+        let now = Timestamp::now();
+        // Also when it went well: if finalizers keep the object, it is asked for again in time.
+        entry.removing = Removing::No { not_before: Some(now + CONFIG_RETRY) };
+        match result {
+            Ok(()) => {}
+            Err(WriteError::Gone) => entry.state.removed = true,
+            Err(WriteError::Failed(error)) => {
+                tracing::warn!(pod = entry.name.name, namespace = entry.name.namespace, %error, "pod not removed");
+            }
+        }
+    }
+
+    /// A probe found something.
+    pub(super) fn found(&mut self, report: Report) {
+        let Report { uid, slot, id, found } = report;
+        let Some(entry) = self.pods.get_mut(&uid) else { return };
+        let pod = entry.state.pod.clone();
+        let ending = entry.state.is_ending();
+        let state = entry.state.container_mut(slot);
+        let current = matches!(&state.phase, Phase::Running(running) | Phase::Stopping { running, .. } if running.id == id);
+        if !current {
+            return;
+        }
+        let about = Some((state.name.as_str(), state.role));
+        let finding = match found {
+            Observation::Probe(finding) => finding,
+            Observation::OutOfMemory(end) => {
+                state.last = Some(end);
+                return self.mark(&uid);
+            }
+        };
+        match finding {
+            Finding::Failed { purpose, message } => {
+                let message = format!("{} probe failed: {message}", purpose.as_str());
+                self.starter.events.pod(&pod, about, Kind::Warning, "Unhealthy", message);
+                return;
+            }
+            Finding::Started => state.started = true,
+            Finding::Ready => state.ready = true,
+            Finding::NotReady => state.ready = false,
+            Finding::Unhealthy { purpose, grace } if !ending => {
+                let probe = if purpose == Purpose::Startup { "startup" } else { "liveness" };
+                state.unhealthy =
+                    Some(format!("Container {} failed {probe} probe, will be restarted", state.name));
+                state.unhealthy_grace = grace;
+            }
+            Finding::Unhealthy { .. } => {}
+        }
+        self.mark(&uid);
+    }
+}

@@ -1,0 +1,102 @@
+//! What earlier runs of this node left of pods that are gone. It is listed before any pod is started and removed beside
+//! them, so nothing of a pod that comes meanwhile is taken for it.
+
+use std::collections::HashSet;
+use std::io;
+use std::path::PathBuf;
+
+use isopod_docker::Docker;
+use isopod_node_pod::dirs;
+use isopod_node_pod::logs::Logs;
+use isopod_node_volumes::Volumes;
+
+/// All that is to be removed.
+pub(super) struct Orphans {
+    /// Uids of pods that have something in the daemon.
+    in_docker: Vec<String>,
+    logs: Vec<PathBuf>,
+    /// Uids of pods that have a folder.
+    volumes: Vec<String>,
+}
+
+impl Orphans {
+    /// What is there now of pods other than the `known`. Blocks on the disk, for the names in two folders.
+    pub(super) fn list(
+        known: &HashSet<String>,
+        docker: Option<&Docker>,
+        logs: &Logs,
+        volumes: &Volumes,
+    ) -> Self {
+        Self {
+            in_docker: docker.map(|docker| docker.unknown_pods(known)).unwrap_or_default(),
+            logs: logs.unknown_folders().inspect_err(files_are_left).unwrap_or_default(),
+            volumes: volumes.unknown_pods(known).inspect_err(files_are_left).unwrap_or_default(),
+        }
+    }
+
+    /// Removes the containers first: they may still use the files.
+    pub(super) async fn remove(self, docker: Option<&Docker>, volumes: Volumes) {
+        for uid in &self.in_docker {
+            if let Some(docker) = docker
+                && let Err(error) = docker.remove_pod(uid).await
+            {
+                tracing::warn!(%error, "containers of pods that are gone are left");
+                break;
+            }
+        }
+        let remove = move || {
+            self.logs.iter().try_for_each(|folder| dirs::remove(folder))?;
+            self.volumes.iter().try_for_each(|uid| volumes.remove_pod(uid))
+        };
+        if let Err(error) = tokio::task::spawn_blocking(remove).await.map_err(io::Error::other).flatten() {
+            files_are_left(&error);
+        }
+    }
+}
+
+fn files_are_left(error: &io::Error) {
+    tracing::warn!(%error, "files of pods that are gone cannot be removed");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use isopod_images::Images;
+    use isopod_node_pod::env::Host;
+    use isopod_node_pod::logs::PodRef;
+    use isopod_node_volumes::Claims;
+    use isopod_node_volumes::sources::Sources;
+
+    use super::*;
+
+    /// Their API is never asked.
+    fn volumes_in(folder: &Path) -> Volumes {
+        rustls::crypto::ring::default_provider().install_default().ok();
+        let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
+        let client = kube::Client::try_from(config).unwrap();
+        let images = Images::open(isopod_images::Config::new(folder.join("images")), client.clone()).unwrap();
+        let claims = Claims::new(client.clone(), "n", &folder.join("claims"));
+        let address = "127.0.0.1".parse().unwrap();
+        let host = Host { node_name: "n".into(), address, allocatable: Default::default() };
+        Volumes::new(folder.join("volumes"), Sources::new(client), claims, images, host)
+    }
+
+    #[tokio::test]
+    async fn a_pod_that_comes_while_leftovers_are_removed_keeps_its_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let (logs, volumes) = (Logs::new(folder.path().join("logs")), volumes_in(folder.path()));
+        let pod = |uid: &str| PodRef { namespace: "ns".into(), name: uid.into(), uid: uid.into() };
+        let files = |uid: &str| [logs.pod_folder(&pod(uid)), volumes.folder(uid)];
+        let make = |uid: &str| files(uid).map(|folder| std::fs::create_dir_all(folder).unwrap());
+        make("gone");
+        make("known");
+        logs.add_pod(pod("known"));
+        let leftovers = Orphans::list(&["known".to_owned()].into(), None, &logs, &volumes);
+        make("new");
+        leftovers.remove(None, volumes.clone()).await;
+        for (uid, is_kept) in [("gone", false), ("known", true), ("new", true)] {
+            assert_eq!(files(uid).map(|folder| folder.exists()), [is_kept; 2], "{uid}");
+        }
+    }
+}

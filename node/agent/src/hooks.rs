@@ -1,0 +1,52 @@
+//! What a pod wants done right after a container has started and before it is stopped.
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
+
+use crate::probe::{self, Target};
+
+/// A hook that takes longer has failed; sleeping takes as long as it says. The grace period bounds it where it matters.
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Runs the hook after the start, if there is one. `Err` says why it failed, in words for an event.
+pub(crate) async fn after_start(container: &Container, target: &Target) -> Result<(), String> {
+    match container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref()) {
+        Some(hook) => run(hook, container, target).await,
+        None => Ok(()),
+    }
+}
+
+/// Whether there is something to do before the stop.
+pub(crate) fn has_before_stop(container: &Container) -> bool {
+    container.lifecycle.as_ref().is_some_and(|lifecycle| lifecycle.pre_stop.is_some())
+}
+
+/// Runs the hook before the stop, if there is one.
+pub(crate) async fn before_stop(container: &Container, target: &Target) -> Result<(), String> {
+    match container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref()) {
+        Some(hook) => run(hook, container, target).await,
+        None => Ok(()),
+    }
+}
+
+async fn run(hook: &LifecycleHandler, container: &Container, target: &Target) -> Result<(), String> {
+    if let Some(sleep) = &hook.sleep {
+        tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or(0))).await;
+        return Ok(());
+    }
+    if let Some(action) = &hook.http_get {
+        return probe::get(action, container, target.clone(), TIMEOUT).await;
+    }
+    if let (Some(action), Some(exec)) = (&hook.exec, &target.exec) {
+        let command = action.command.as_deref().unwrap_or_default();
+        let done = exec.run(command, TIMEOUT).await?;
+        return match done.code {
+            0 => Ok(()),
+            code => Err(format!("command '{}' exited with {code}: {}", command.join(" "), done.output)),
+        };
+    }
+    Err("exec hooks are not available for WebAssembly containers, which have no other programs to run; \
+         use httpGet or sleep"
+        .to_owned())
+}

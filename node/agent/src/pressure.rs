@@ -1,0 +1,305 @@
+//! What a node does when it runs short of memory, disk space or processes: it says so in its conditions, which keep new
+//! pods away, and ends one pod after the other until there is enough again.
+//!
+//! [`plan`] decides; the monitor looks at the machine, and hands what was decided to the agent.
+
+mod observe;
+mod plan;
+mod thresholds;
+
+use std::collections::HashMap;
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use isopod_docker::Docker;
+use isopod_images::{Images, ImagesInUse};
+use isopod_node_client::events::{Events, Kind};
+use isopod_node_pod::logs::Logs;
+use isopod_node_volumes::Volumes;
+use isopod_spec::stats::PodReference;
+use isopod_wasm::Runtime;
+use tokio_util::sync::CancellationToken;
+
+use self::observe::Machine;
+use self::plan::{Candidate, LastObserved, Share, Shortage, plan};
+use self::thresholds::Signal;
+pub use self::thresholds::{ParseError, Thresholds};
+use crate::handle::{AgentHandle, PodSummary};
+use crate::health;
+use crate::start::Starter;
+use crate::usage::{ContainerUsage, Usage};
+
+/// From one look to the next. The pods end with this process if the machine has no memory left: it has to be quicker than
+/// a kubelet, which looks every ten seconds.
+const PERIOD: Duration = Duration::from_secs(3);
+/// A pod that was told to go is waited for this long at most before another one is.
+const ENDING: Duration = Duration::from_secs(30);
+
+/// When a node is short of something, and for how long it says so.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The least that must be left.
+    pub thresholds: Thresholds,
+    /// How long all must be well before a condition is taken back.
+    pub transition: Duration,
+}
+
+/// Looks at the machine from time to time.
+pub struct Monitor {
+    config: Config,
+    node_name: String,
+    machine: Machine,
+    health: health::Shared,
+    events: Events,
+    usage: Usage,
+    ask: AgentHandle,
+    files: Files,
+    seen: LastObserved,
+    /// What was told of last, as long as it is short.
+    told: Option<Signal>,
+    /// Says when the pod that goes has given back what it took; and since when it goes.
+    ending: Option<(CancellationToken, Instant)>,
+}
+
+/// Where pods leave files.
+#[derive(Clone)]
+pub struct Files {
+    pub(crate) volumes: Volumes,
+    pub(crate) logs: Logs,
+    pub(crate) docker: Option<Docker>,
+    pub(crate) images: Images,
+    pub(crate) runtime: Runtime,
+}
+
+impl Files {
+    /// Those of the pods that `starter` brings up.
+    pub fn of(starter: &Starter) -> Self {
+        Self {
+            volumes: starter.volumes.clone(),
+            logs: starter.logs.clone(),
+            docker: starter.docker.clone(),
+            images: starter.images.clone(),
+            runtime: starter.runtime.clone(),
+        }
+    }
+
+    /// What the pod's files take of what is short. Blocks on the disk.
+    fn held(&self, signal: Signal, pod: &PodReference) -> u64 {
+        match signal {
+            Signal::Memory => self.volumes.bytes_in_memory(&pod.uid),
+            Signal::Storage => self.taken(pod).bytes,
+            Signal::Inodes => self.taken(pod).files,
+            Signal::Processes => 0,
+        }
+    }
+
+    /// Deletes images, and code compiled of them, that no container uses. Returns how many bytes that gave. Blocks on the
+    /// disk.
+    fn remove_unused(&self) -> io::Result<u64> {
+        let used = ImagesInUse { components: self.runtime.in_use(), trees: self.volumes.images_in_use() };
+        Ok(self.images.remove_unused(&used)? + self.runtime.remove_unused()?)
+    }
+}
+
+impl Monitor {
+    /// Looks at the file system of `data_dir` and at the machine, and measures pods by `usage`. What it finds it says to
+    /// `health`; pods that have to go it names to `ask`.
+    pub fn new(
+        config: Config,
+        data_dir: &Path,
+        (health, events): (health::Shared, Events),
+        (usage, ask): (Usage, AgentHandle),
+        files: Files,
+    ) -> Self {
+        let (machine, node_name) = (Machine::new(data_dir.to_owned()), usage.node_name().to_owned());
+        let (seen, told, ending) = Default::default();
+        Self { config, node_name, machine, health, events, usage, ask, files, seen, told, ending }
+    }
+
+    /// Looks until `shutdown`.
+    pub async fn run(mut self, shutdown: CancellationToken) {
+        let looks = async {
+            loop {
+                // Before the look, which has to show what was given back.
+                self.ending.take_if(|(freed, since)| freed.is_cancelled() || since.elapsed() >= ENDING);
+                if let Some(shortage) = self.look().await {
+                    self.relieve(&shortage).await;
+                }
+                tokio::time::sleep(PERIOD).await;
+            }
+        };
+        shutdown.run_until_cancelled(looks).await;
+    }
+
+    /// Says how the machine is. Returns what pods have to go for.
+    pub async fn look(&mut self) -> Option<Shortage> {
+        let machine = self.machine.clone();
+        // A file system may be slow to answer.
+        let observed = tokio::task::spawn_blocking(move || machine.observe()).await.ok()?;
+        let Config { thresholds, transition } = &self.config;
+        let plan = plan(&observed, thresholds, self.seen, *transition, Instant::now());
+        self.seen = plan.seen;
+        self.health.change(|health| {
+            health.memory_pressure = plan.memory_pressure;
+            health.disk_pressure = plan.disk_pressure;
+            health.pid_pressure = plan.pid_pressure;
+        });
+        let signal = plan.short_of.map(|shortage| shortage.signal);
+        if let Some(signal) = signal
+            && self.told != Some(signal)
+        {
+            let message = format!("Attempting to reclaim {}", signal.resource());
+            self.events.node(&self.node_name, Kind::Warning, "EvictionThresholdMet", message);
+        }
+        self.told = signal;
+        plan.short_of
+    }
+
+    /// Whether there was something on the disk that nobody misses.
+    async fn clean(&self) -> bool {
+        let files = self.files.clone();
+        let removed = tokio::task::spawn_blocking(move || files.remove_unused()).await;
+        match removed.map_err(io::Error::other).flatten() {
+            Ok(0) => false,
+            Ok(bytes) => {
+                tracing::info!(bytes, "images that no container uses were deleted: the disk is nearly full");
+                true
+            }
+            Err(error) => {
+                tracing::warn!(%error, "unused images cannot be deleted");
+                false
+            }
+        }
+    }
+
+    /// Ends the pod whose turn it is, unless one is about to end, or something else gives room.
+    async fn relieve(&mut self, shortage: &Shortage) {
+        if matches!(shortage.signal, Signal::Storage | Signal::Inodes) && self.clean().await {
+            return;
+        }
+        if self.ending.is_some() {
+            return;
+        }
+        let Ok(round) = self.usage.latest().await else { return };
+        let Ok(mut pods) = self.usage.pods().await else { return };
+        // One that waits to start again still has its volumes, and who fills a disk often crashes of it.
+        pods.retain(|pod| pod.requested.is_some() || !pod.running.is_empty());
+        let mut written = match (&self.files.docker, shortage.signal) {
+            (Some(docker), Signal::Storage) => docker.written().await.unwrap_or_default(),
+            _ => HashMap::new(),
+        };
+        let (files, signal) = (self.files.clone(), shortage.signal);
+        // Files of pods are looked through.
+        let candidates = tokio::task::spawn_blocking(move || {
+            let measured: HashMap<_, _> =
+                round.pods.iter().map(|pod| (pod.pod.uid.as_str(), pod.containers.as_slice())).collect();
+            let candidates = pods.iter().map(|pod| {
+                let containers = measured.get(pod.pod.uid.as_str()).copied().unwrap_or_default();
+                let written = written.remove(&pod.pod.uid).unwrap_or_default();
+                candidate(signal, pod, containers, files.held(signal, &pod.pod), &written)
+            });
+            candidates.collect::<Vec<_>>()
+        });
+        let candidates = candidates.await.unwrap_or_default();
+        let Some(victim) = plan::victim(signal, &candidates) else {
+            tracing::debug!(resource = signal.resource(), "the node is short, and no pod can help it");
+            return;
+        };
+        tracing::warn!(resource = signal.resource(), pod = victim.uid, "a pod goes, for the node is short");
+        let message = plan::message(shortage, victim);
+        let freed = self.ask.evict(victim.uid.clone(), shortage.signal.name(), message).await;
+        self.ending = Some((freed, Instant::now()));
+    }
+}
+
+/// The pod with what it uses of what is short. `held` is what its files take of that; `written` has what its containers
+/// wrote into their own file systems, by id.
+fn candidate(
+    signal: Signal,
+    known: &PodSummary,
+    containers: &[ContainerUsage],
+    held: u64,
+    written: &HashMap<String, u64>,
+) -> Candidate {
+    let share = |container: &ContainerUsage| {
+        let declared = &container.watched.declared;
+        let (used, requested) = match signal {
+            Signal::Memory => (container.now.counts.working_set_bytes, declared.memory_request_bytes),
+            Signal::Storage => {
+                (written.get(&*declared.id).copied().unwrap_or(0), declared.storage_request_bytes)
+            }
+            Signal::Processes => (container.stats().processes(), 0),
+            Signal::Inodes => (0, 0),
+        };
+        Share { container: declared.name.to_string(), used, requested }
+    };
+    let shares: Vec<_> = containers.iter().map(share).collect();
+    let PodSummary { pod, priority, requested, .. } = known;
+    let (memory, storage) = requested.as_ref().map_or((0, 0), |own| (own.memory_bytes, own.storage_bytes));
+    let (shared, requested) = match signal {
+        // The kernel counts files in memory for the Docker container that wrote them, as long as that runs.
+        Signal::Memory => {
+            let counted: u64 = containers.iter().map(ContainerUsage::shared_bytes).sum();
+            (held.saturating_sub(counted), memory)
+        }
+        // What containers wrote stays when they have ended.
+        Signal::Storage => {
+            let counted: u64 = shares.iter().map(|share| share.used).sum();
+            (held + written.values().sum::<u64>().saturating_sub(counted), storage)
+        }
+        Signal::Inodes => (held, 0),
+        Signal::Processes => (0, 0),
+    };
+    let requested = u64::try_from(requested).unwrap_or(u64::MAX);
+    Candidate { uid: pod.uid.clone(), priority: *priority, containers: shares, requested, shared }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use isopod_node_pod::stats::{Counts, StatsSource};
+    use jiff::Timestamp;
+
+    use super::*;
+    use crate::sample::{ContainerInfo, Sample, TrackedContainer};
+
+    struct SharedMemory(u64);
+
+    impl StatsSource for SharedMemory {
+        fn counts(&self) -> Counts {
+            Counts::default()
+        }
+
+        fn shared_bytes(&self) -> u64 {
+            self.0
+        }
+    }
+
+    #[test]
+    fn what_no_running_container_wrote_counts_for_the_pod_and_nothing_twice() {
+        let source = Arc::new(SharedMemory(30));
+        let declared = ContainerInfo::of(&Default::default(), "runs");
+        let watched = Arc::new(TrackedContainer::new(declared, source, Timestamp::UNIX_EPOCH));
+        let mut now = Sample::default();
+        now.counts.working_set_bytes = 50;
+        let known = PodSummary {
+            pod: PodReference { name: "p".into(), namespace: "ns".into(), uid: "u".into() },
+            seen_at: Timestamp::UNIX_EPOCH,
+            running: vec![watched.clone()],
+            carried: Default::default(),
+            exited: 1,
+            priority: 0,
+            requested: None,
+        };
+        let containers = [ContainerUsage { watched, now }];
+        let written = HashMap::from([("runs".to_owned(), 5), ("ended".to_owned(), 700)]);
+        for (signal, held, want) in
+            [(Signal::Memory, 1000, (50, 970)), (Signal::Memory, 0, (50, 0)), (Signal::Storage, 9, (5, 709))]
+        {
+            let found = candidate(signal, &known, &containers, held, &written);
+            assert_eq!((found.containers[0].used, found.shared), want, "{signal:?} {held}");
+        }
+    }
+}

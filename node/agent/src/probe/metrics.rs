@@ -1,0 +1,109 @@
+//! How probes went, as kubelets tell it under `/metrics/probes`.
+
+use isopod_node_pod::identity::pod_ref;
+use isopod_node_pod::logs::PodRef;
+use isopod_node_pod::state::{each_container, spec};
+use k8s_openapi::api::core::v1::Pod;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::registry::Registry;
+
+use super::Purpose;
+use crate::probe;
+
+/// The results of all probes of this node's pods. A clone counts into the same.
+#[derive(Clone, Default)]
+pub struct ProbeMetrics(Family<Labels, Counter>);
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct Labels {
+    probe_type: &'static str,
+    result: &'static str,
+    container: String,
+    namespace: String,
+    pod: String,
+    pod_uid: String,
+}
+
+/// The results of one probe. They go on when its container is started again.
+#[derive(Clone, Default)]
+pub struct Results {
+    /// Successful attempts.
+    pub passed: Counter,
+    pub(crate) failed: Counter,
+}
+
+impl ProbeMetrics {
+    /// With what is counted now.
+    pub fn registry(&self) -> Registry {
+        let mut registry = Registry::default();
+        registry.register("prober_probe", "Probes that were made, by what came of them", self.0.clone());
+        registry
+    }
+
+    /// Where the results of this probe are counted.
+    pub fn of(&self, pod: &PodRef, container: &str, purpose: Purpose) -> Results {
+        let [passed, failed] = labels(pod, container, purpose);
+        Results { passed: self.0.get_or_create_owned(&passed), failed: self.0.get_or_create_owned(&failed) }
+    }
+
+    /// Forgets a pod that is gone.
+    pub(crate) fn forget(&self, pod: &Pod) {
+        let name = pod_ref(pod);
+        for (container, _) in each_container(spec(pod)) {
+            for (purpose, _) in probe::all(container) {
+                for labels in labels(&name, &container.name, purpose) {
+                    self.0.remove(&labels);
+                }
+            }
+        }
+    }
+}
+
+/// Of the probes that passed, and of those that failed.
+fn labels(pod: &PodRef, container: &str, purpose: Purpose) -> [Labels; 2] {
+    ["successful", "failed"].map(|result| Labels {
+        probe_type: purpose.as_str(),
+        result,
+        container: container.to_owned(),
+        namespace: pod.namespace.clone(),
+        pod: pod.name.clone(),
+        pod_uid: pod.uid.clone(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_node_pod::metrics::text;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn results_are_counted_until_the_pod_goes() {
+        let probes = ProbeMetrics::default();
+        let pod: Pod = serde_json::from_value(json!({
+            "metadata": {"namespace": "ns", "name": "p", "uid": "u"},
+            "spec": {"containers": [{"name": "c", "livenessProbe": {}}, {"name": "other"}]}
+        }))
+        .unwrap();
+        let results = || probes.of(&pod_ref(&pod), "c", Purpose::Liveness);
+        results().passed.inc();
+        // Of its next run.
+        results().passed.inc();
+        let told = text(&[&probes.registry()]).unwrap();
+        for (result, count) in [("successful", 2), ("failed", 0)] {
+            let line = format!(
+                "prober_probe_total{{probe_type=\"Liveness\",result=\"{result}\",container=\"c\",\
+                 namespace=\"ns\",pod=\"p\",pod_uid=\"u\"}} {count}\n"
+            );
+            assert!(told.contains(&line), "{told}");
+        }
+        probes.forget(&pod);
+        assert_eq!(
+            text(&[&probes.registry()]).unwrap(),
+            text(&[&ProbeMetrics::default().registry()]).unwrap()
+        );
+    }
+}

@@ -1,0 +1,326 @@
+//! The Node object and its Lease: says that this node is there, what it is and has, and that it still lives.
+//!
+//! The object is written at the start, when something in it changes, and every five minutes; between, only the small
+//! Lease is renewed, and a connection kept whose end tells at once that this process has ended. The object is also
+//! watched: if the cluster has given the node up meanwhile, because it was held or cut off for a while, it hears at once
+//! that the node is there. Nothing is taken back at a graceful stop: a node that restarts at once was never away.
+
+mod connection;
+mod lease;
+mod object;
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures::StreamExt;
+use http::{Request, header};
+use isopod_docker::Docker;
+use isopod_images::Images;
+use isopod_node_client::events::{Events, Kind};
+use isopod_node_client::retry::Retry;
+use isopod_node_client::watches;
+use isopod_node_pod::errors::chain;
+use isopod_node_pod::machine::Machine;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{ContainerImage, Node};
+use kube::Api;
+use kube::api::PostParams;
+use kube::runtime::watcher::{self, Event};
+use serde_json::{Value, json};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::health;
+
+/// The Lease is renewed this often, a quarter of the time it lasts.
+const RENEW: Duration = Duration::from_secs(10);
+/// The object is written this often though nothing changed.
+const REPORT: Duration = Duration::from_secs(300);
+/// Looks whether something changed: images come and go.
+const LOOK: Duration = Duration::from_secs(10);
+
+/// What this node says of itself.
+#[derive(Clone, Debug)]
+pub struct NodeInfo {
+    /// Its name.
+    pub name: String,
+    /// Its address.
+    pub address: IpAddr,
+    /// Where its server listens.
+    pub server: SocketAddr,
+    /// Addresses of its pods.
+    pub pod_cidr: String,
+    /// Pods it takes at most.
+    pub pods: u32,
+    /// Instances of components that can live at once.
+    pub instances: u32,
+    /// Where it makes volumes.
+    pub volumes: PathBuf,
+    /// The machine.
+    pub machine: Machine,
+    /// It runs containers, too.
+    pub has_docker: bool,
+    /// What its Docker daemon had when it last told.
+    pub docker_images: Vec<ContainerImage>,
+}
+
+/// A registered node, to be kept alive.
+pub struct Registration {
+    facts: NodeInfo,
+    client: kube::Client,
+    images: Images,
+    docker: Option<Docker>,
+    events: Events,
+    health: health::Shared,
+    uid: String,
+    link_port: Option<u16>,
+    is_registered: bool,
+    /// The status as last written, without conditions.
+    reported: Value,
+}
+
+impl Registration {
+    /// Makes the Node object what it should be, creating it if there is none. Waits for an API that is not ready yet: nodes
+    /// and members may start in any order.
+    pub async fn register(
+        facts: NodeInfo,
+        client: &kube::Client,
+        images: Images,
+        docker: Option<Docker>,
+        events: Events,
+        health: &health::Shared,
+    ) -> Result<Self, Box<kube::Error>> {
+        let mut registration = Self::new(facts, client, images, docker, events, health);
+        registration.complete().await?;
+        Ok(registration)
+    }
+
+    /// A registration that has not contacted the API yet.
+    pub fn new(
+        facts: NodeInfo,
+        client: &kube::Client,
+        images: Images,
+        docker: Option<Docker>,
+        events: Events,
+        health: &health::Shared,
+    ) -> Self {
+        let (client, health) = (client.clone(), health.clone());
+        Self {
+            facts,
+            client,
+            images,
+            docker,
+            events,
+            health,
+            uid: String::new(),
+            link_port: None,
+            is_registered: false,
+            reported: Value::Null,
+        }
+    }
+
+    /// Publishes the port of the link between nodes.
+    pub fn with_link_port(self, link_port: Option<u16>) -> Self {
+        Self { link_port, ..self }
+    }
+
+    /// Whether the API has accepted the Node object.
+    pub fn is_registered(&self) -> bool {
+        self.is_registered
+    }
+
+    /// Registers unless that is done, waiting for the API without limit. Fails if the API refuses. Cancel-safe.
+    pub async fn complete(&mut self) -> Result<(), Box<kube::Error>> {
+        if self.is_registered {
+            return Ok(());
+        }
+        self.look_at_docker().await;
+        let mut retry = Retry::default();
+        while let Err(error) = self.introduce().await {
+            if !may_pass(&error) {
+                return Err(Box::new(error));
+            }
+            if retry.should_log() {
+                tracing::warn!(error = chain(&error), "waiting for the API to register the node");
+            }
+            retry.wait().await;
+        }
+        self.is_registered = true;
+        Ok(())
+    }
+
+    async fn introduce(&mut self) -> Result<(), kube::Error> {
+        let Self { facts, client, .. } = &*self;
+        let api: Api<Node> = Api::all(client.clone());
+        let known = match api.get_opt(&facts.name).await? {
+            Some(known) => {
+                patch(
+                    client,
+                    &facts.name,
+                    "",
+                    "application/merge-patch+json",
+                    &object::labels(facts, self.link_port),
+                )
+                .await?;
+                known
+            }
+            None => api.create(&PostParams::default(), &object::node(facts, self.link_port)).await?,
+        };
+        let starting = "Starting the node agent of isopod.".to_owned();
+        self.events.node(&facts.name, Kind::Normal, "Starting", starting);
+        if object::was_rebooted(&known, &facts.machine) {
+            let message =
+                format!("Node {} has been rebooted, boot id: {}", facts.name, facts.machine.boot_id);
+            self.events.node(&facts.name, Kind::Warning, "Rebooted", message);
+        }
+        self.uid = known.metadata.uid.clone().unwrap_or_default();
+        self.report(&known).await
+    }
+
+    /// Keeps Lease and object up to date, and a connection, until `shutdown`.
+    pub async fn run(mut self, shutdown: CancellationToken) {
+        while let Some(Err(error)) = shutdown.run_until_cancelled(self.complete()).await {
+            tracing::error!(error = chain(&*error), "the API refuses to register the node; retrying");
+            shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await;
+        }
+        let (client, name, uid) = (self.client.clone(), self.facts.name.clone(), self.uid.clone());
+        let (told, connection) = watch::channel(None);
+        let not_ready = Notify::new();
+        // Separate loops: a slow status write or Docker daemon delays neither the Lease nor the watch.
+        let all = futures::future::join4(
+            connection::keep(client.clone(), name.clone(), told, shutdown.clone()),
+            keep_lease(&client, &name, &uid, connection),
+            watch_readiness(&client, &name, &not_ready),
+            self.keep_status(&not_ready),
+        );
+        shutdown.run_until_cancelled(Box::pin(all)).await;
+    }
+
+    async fn keep_status(mut self, not_ready: &Notify) {
+        let mut reported_at = Instant::now();
+        let mut health = self.health.changes();
+        loop {
+            // Cancel-safe: a notification or change that loses stays pending.
+            let is_due = tokio::select! {
+                // A node that leaves is not ready, by its own word.
+                () = not_ready.notified() => !self.health.now().leaving,
+                Ok(()) = health.changed() => true,
+                () = tokio::time::sleep(LOOK) => reported_at.elapsed() >= REPORT,
+            };
+            if !is_due && !self.changed().await {
+                continue;
+            }
+            let mut retry = Retry::default();
+            while let Err(error) = self.report_again().await {
+                if retry.should_log() {
+                    tracing::warn!(error = chain(&error), "the node's status is not written");
+                }
+                retry.wait().await;
+            }
+            reported_at = Instant::now();
+        }
+    }
+
+    async fn changed(&mut self) -> bool {
+        self.look_at_docker().await;
+        object::status(&self.facts, &self.images.all()) != self.reported
+    }
+
+    async fn look_at_docker(&mut self) {
+        let Some(docker) = &self.docker else { return };
+        let (answers, images) = tokio::join!(docker.answers(), docker.images());
+        self.facts.has_docker = answers;
+        // A daemon that is slow to tell still has them.
+        if let Some(images) = images {
+            self.facts.docker_images = images;
+        }
+    }
+
+    async fn report_again(&mut self) -> Result<(), kube::Error> {
+        let api: Api<Node> = Api::all(self.client.clone());
+        let known = api.get(&self.facts.name).await?;
+        self.report(&known).await
+    }
+
+    async fn report(&mut self, known: &Node) -> Result<(), kube::Error> {
+        let status = object::status(&self.facts, &self.images.all());
+        let mut written = status.clone();
+        let conditions = object::conditions(known, self.health.now(), Timestamp::now());
+        let changed = object::changed(known, &conditions);
+        written["conditions"] = json!(conditions);
+        let body = json!({"status": written});
+        let kind = "application/strategic-merge-patch+json";
+        patch(&self.client, &self.facts.name, "/status", kind, &body).await?;
+        self.reported = status;
+        for reason in changed {
+            let name = &self.facts.name;
+            self.events.node(name, Kind::Normal, reason, format!("Node {name} status is now: {reason}"));
+        }
+        Ok(())
+    }
+}
+
+/// Whether another try may go better: not when the API understood and refused.
+fn may_pass(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::Api(status) => status.code >= 500 || status.code == 429,
+        _ => true,
+    }
+}
+
+/// Renews the Lease periodically, and at once for a new connection.
+async fn keep_lease(
+    client: &kube::Client,
+    name: &str,
+    uid: &str,
+    mut connection: watch::Receiver<Option<String>>,
+) {
+    let mut retry = Retry::default();
+    loop {
+        let number = connection.borrow_and_update().clone();
+        let renewed = lease::renew(client, name, uid, number.as_deref()).await;
+        match &renewed {
+            Ok(()) => retry = Retry::default(),
+            Err(error) if retry.should_log() => {
+                tracing::warn!(error = chain(error), "the node's lease is not renewed")
+            }
+            Err(_) => {}
+        }
+        // Cancel-safe: these only wait.
+        tokio::select! {
+            () = tokio::time::sleep(RENEW) => {}
+            () = retry.wait(), if renewed.is_err() => {}
+            Ok(()) = connection.changed() => {}
+        }
+    }
+}
+
+/// Notifies whenever the cluster considers the node not ready.
+async fn watch_readiness(client: &kube::Client, name: &str, not_ready: &Notify) {
+    let own = watcher::Config::default().fields(&format!("metadata.name={name}"));
+    let mut changes = watches::watch(Api::<Node>::all(client.clone()), own);
+    while let Some(change) = changes.next().await {
+        if matches!(change, Event::Apply(node) | Event::InitApply(node) if !object::is_ready(&node)) {
+            not_ready.notify_one();
+        }
+    }
+}
+
+async fn patch(
+    client: &kube::Client,
+    name: &str,
+    subresource: &str,
+    kind: &str,
+    body: &Value,
+) -> Result<(), kube::Error> {
+    let request = Request::patch(format!("/api/v1/nodes/{name}{subresource}"))
+        .header(header::CONTENT_TYPE, kind)
+        .body(body.to_string().into_bytes())
+        .map_err(kube::Error::HttpError)?;
+    client.request_text(request).await.map(|_| ())
+}
+
+#[cfg(test)]
+mod tests;

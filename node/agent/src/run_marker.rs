@@ -1,0 +1,39 @@
+//! A mark on the disk for a WebAssembly container that must not run twice. Its guest runs before its status says so:
+//! if the node ends in between, only the mark tells the next life of the agent that it ran.
+
+use std::io;
+use std::path::PathBuf;
+
+use isopod_node_volumes::Volumes;
+
+/// Where the mark of one container is. It goes with the volumes of its pod.
+pub(crate) struct RunMarker(PathBuf);
+
+impl RunMarker {
+    pub(crate) fn new(volumes: &Volumes, uid: &str, container: &str) -> Self {
+        // No volume may have this name.
+        Self(volumes.folder(uid).join(format!("..ran.{container}")))
+    }
+
+    /// Blocks on the disk.
+    pub(crate) fn is_set(&self) -> bool {
+        self.0.exists()
+    }
+
+    pub(crate) async fn set(&self) -> io::Result<()> {
+        let path = self.0.clone();
+        let set = move || {
+            std::fs::create_dir_all(path.parent().expect("it is in the folder of its pod"))?;
+            std::fs::write(path, "")
+        };
+        tokio::task::spawn_blocking(set).await.map_err(io::Error::other).flatten()
+    }
+
+    /// Takes it back, for a container that did not come to run.
+    pub(crate) async fn clear(self) {
+        let cleared = tokio::task::spawn_blocking(move || std::fs::remove_file(self.0)).await;
+        if let Err(error) = cleared.map_err(io::Error::other).flatten() {
+            tracing::warn!(%error, "a container that did not start stays marked as run");
+        }
+    }
+}

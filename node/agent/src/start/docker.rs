@@ -1,0 +1,418 @@
+//! Brings up a Docker container, or takes up one that an earlier life of the agent started.
+
+use std::sync::Arc;
+
+use isopod_docker::{ContainerSpec, Docker, DockerError, Limits, Run, Sandbox};
+use isopod_images::daemon::{self, Image, PullError};
+use isopod_images::{CLUSTER_REGISTRY, ImageError, PullPolicy, Ready, check_name, registry_of};
+use isopod_node_client::events::{Events, Kind};
+use isopod_node_pod::identity::pod_ref;
+use isopod_node_pod::state::{TargetContainer, WaitingReason, spec};
+use isopod_node_volumes::MountSupport;
+use isopod_spec::core::pod::qos::{self, QosClass};
+use isopod_spec::node::runtime_class::{self, DOCKER, WASM};
+use tokio::sync::oneshot;
+
+use super::HOOK_GRACE;
+use super::resources::{Bound, amount, cpu_limit, cpu_request, memory_limit};
+use super::{Request, StartError, Started, Starter, refused_image};
+use crate::workload::Workload;
+
+/// What a container is made of.
+pub(super) enum Source {
+    Wasm(Ready),
+    Docker(Box<Image>),
+}
+
+/// How long a container waits for the proxy to listen in its network.
+const PROXY_READY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+
+impl Starter {
+    /// The image, from whichever runtime's store has it or gets it.
+    pub(super) async fn source(&self, request: &Request) -> Result<Source, StartError> {
+        let name = request.declared.image.as_deref().unwrap_or_default();
+        check_name(name).map_err(|error| refused_image(&error))?;
+        let policy = PullPolicy::of(request.declared.image_pull_policy.as_deref(), name);
+        let insists = self.insisted_runtime(request).await?;
+        let named = isopod_images::Credentials::named_by(&request.pod);
+        let here = self.images.present_for(name, &named).is_some() && insists != Some(DOCKER);
+        let mut uninspected = None;
+        if let Some(docker) = self.docker.as_ref().filter(|_| insists != Some(WASM) && !here) {
+            let known = if policy == PullPolicy::Always { Ok(None) } else { present(docker, name).await };
+            match known {
+                Ok(Some(image)) => {
+                    let told = format!("Container image \"{name}\" already present on machine");
+                    self.tell(request, Kind::Normal, "Pulled", told);
+                    return Ok(Source::Docker(Box::new(image)));
+                }
+                Ok(None) => {}
+                Err(refused) if insists == Some(DOCKER) => return Err(refused),
+                Err(refused) => uninspected = Some(refused),
+            }
+        }
+        // WebAssembly needs no daemon. Any other image waits for it.
+        let insists = if uninspected.is_some() { Some(WASM) } else { insists };
+        let asks = !here || policy == PullPolicy::Always;
+        let pulls = asks && policy != PullPolicy::Never;
+        if pulls {
+            self.tell(request, Kind::Normal, "Pulling", format!("Pulling image \"{name}\""));
+            if request.restart == 0 {
+                self.work.pulling(request.uid(), request.slot);
+            }
+        }
+        let credentials = if asks { self.sources.credentials(&request.pod).await } else { named };
+        let began = std::time::Instant::now();
+        let source = self.fetch(request, policy, insists, &credentials).await;
+        if pulls {
+            self.work.image_pulled(began.elapsed(), source.is_ok());
+        }
+        source.map_err(|refused| uninspected.unwrap_or(refused))
+    }
+
+    /// From the node's own store or into it; what is not WebAssembly, into the daemon's.
+    async fn fetch(
+        &self,
+        request: &Request,
+        policy: PullPolicy,
+        insists: Option<&str>,
+        credentials: &isopod_images::Credentials,
+    ) -> Result<Source, StartError> {
+        let name = request.declared.image.as_deref().unwrap_or_default();
+        let mut unreached = None;
+        if insists != Some(DOCKER) || policy == PullPolicy::Never {
+            let may_be_docker = self.docker.is_some() && insists != Some(WASM);
+            match self.images.ensure(name, policy, credentials.clone()).await {
+                Ok(ready) => return Ok(Source::Wasm(ready)),
+                Err(error) => match &*error {
+                    ImageError::NotWasm { .. } if may_be_docker => {}
+                    // The daemon may know other ways: mirrors, certificates, registries without TLS.
+                    _ if may_be_docker && error.is_unreached() && self.images.present(name).is_none() => {
+                        unreached = Some(refused_image(&error));
+                    }
+                    _ => return Err(refused_image(&error)),
+                },
+            }
+        }
+        let docker = self.docker.as_ref().ok_or_else(no_docker)?;
+        let pulled = self.pull(request, docker, name, credentials).await;
+        let image = pulled.map_err(|refused| match unreached {
+            Some(StartError { reason, message }) => {
+                StartError { reason, message: format!("{message}; Docker tried, too: {}", refused.message) }
+            }
+            None => refused,
+        })?;
+        Ok(Source::Docker(Box::new(image)))
+    }
+
+    /// The runtime that the pod's class names as its handler.
+    async fn insisted_runtime(&self, request: &Request) -> Result<Option<&'static str>, StartError> {
+        let Some(name) = runtime_class::of(spec(&request.pod)) else { return Ok(None) };
+        let ours =
+            |handler: &str| [WASM, DOCKER].into_iter().find(|own| *own == runtime_class::runtime(handler));
+        let found = match self.sources.runtime_class(name).await {
+            Ok(Some(class)) => ours(&class.handler).ok_or_else(|| {
+                format!(
+                    "its handler is {:?}, and the node has {WASM:?} and, with Docker, {DOCKER:?}",
+                    class.handler
+                )
+            }),
+            // Classes that are named after their handler start also while the API is away.
+            Ok(None) => ours(name).ok_or_else(|| "there is no such RuntimeClass any more".to_owned()),
+            Err(error) => ours(name).ok_or_else(|| format!("its RuntimeClass cannot be read: {error}")),
+        };
+        found.map(Some).map_err(|why| StartError {
+            reason: WaitingReason::CreateContainerError,
+            message: format!("runtimeClassName {name:?} is not offered by this node: {why}"),
+        })
+    }
+
+    async fn pull(
+        &self,
+        request: &Request,
+        docker: &Docker,
+        name: &str,
+        credentials: &isopod_images::Credentials,
+    ) -> Result<Image, StartError> {
+        let started = std::time::Instant::now();
+        let registry = registry_of(name);
+        let pulled = if registry == CLUSTER_REGISTRY {
+            self.images.load(name, docker.clone()).await.map_err(|error| refused_image(&error))?
+        } else {
+            let tell = |news| {
+                self.tell(request, Kind::Normal, "Pulling", format!("Pulling image \"{name}\": {news}"))
+            };
+            docker.pull(name, &credentials.for_image(name), tell).await
+        };
+        let image = pulled.map_err(|error| match error {
+            PullError::Refused(why) => StartError { reason: WaitingReason::ErrImagePull, message: why },
+            PullError::Unavailable(why) => {
+                let message =
+                    format!("image pull failed for {name} because the registry is unavailable: {why}");
+                StartError { reason: WaitingReason::RegistryUnavailable, message }
+            }
+        })?;
+        let (time, size) = (format!("{}ms", started.elapsed().as_millis()), image.size);
+        let told = format!(
+            "Successfully pulled image \"{name}\" in {time} ({time} including waiting). Image size: {size} bytes."
+        );
+        self.tell(request, Kind::Normal, "Pulled", told);
+        Ok(image)
+    }
+
+    /// The container of this run that is there already. One that the API says ran and that is gone has ended.
+    pub(super) async fn found(&self, request: &Request) -> Result<Option<Started>, StartError> {
+        let uid = request.pod.metadata.uid.as_deref().unwrap_or_default();
+        let Some(docker) = &self.docker else {
+            return if request.resumes.is_some() { Err(no_docker()) } else { Ok(None) };
+        };
+        if request.resumes.is_none() && !docker.knows(uid) {
+            return Ok(None);
+        }
+        let (name, attempt) = (&request.declared.name, request.restart);
+        let found = docker.find(uid, name, attempt).await.map_err(not_started)?;
+        match (found, &request.resumes) {
+            (Some(found), None) if found.unstarted => {
+                docker.discard(found).await.map_err(not_started)?;
+                Ok(None)
+            }
+            (Some(found), _) => {
+                let logged = {
+                    let (logs, pod, name) = (self.logs.clone(), pod_ref(&request.pod), name.clone());
+                    let read = move || logs.last_time(&pod, &name, attempt);
+                    tokio::task::spawn_blocking(read).await.ok().flatten()
+                };
+                let sandbox =
+                    docker.sandbox(&request.pod, request.address, None, self.tells_killed(request)).await;
+                let sandbox = sandbox.map_err(no_sandbox)?;
+                let logs = self.logs.open(&pod_ref(&request.pod), name, attempt);
+                let container = docker.follow_found(found, Run { uid, name, attempt }, logs, logged).await;
+                let container = container.map_err(not_started)?;
+                let up = self.up(request, container, &sandbox, String::new());
+                self.volumes.take_up(&request.pod, &request.declared, request.address).await;
+                Ok(Some(up))
+            }
+            (None, Some(id)) => Ok(Some(Started {
+                container: Workload::Docker(docker.lost(id)),
+                image_id: String::new(),
+                registrations: Vec::new(),
+                open_ports: Vec::new(),
+            })),
+            (None, None) => Ok(None),
+        }
+    }
+
+    /// Makes and starts a new container.
+    pub(super) async fn start_docker(&self, request: &Request, image: &Image) -> Result<Started, StartError> {
+        let docker = self.docker.as_ref().ok_or_else(no_docker)?;
+        let (pod, declared) = (&request.pod, &request.declared);
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        self.tell_platform(request, docker, image);
+        self.tell_missing_names(request);
+        let prepared =
+            self.prepare(request, &image.env, &image.entrypoint, &image.cmd, MountSupport::Files).await?;
+        if docker.knows(uid) {
+            docker.remove_others(uid, &declared.name).await.map_err(not_started)?;
+        }
+        let mut command: Vec<_> = std::iter::once(prepared.program).chain(prepared.args).collect();
+        if declared.command.as_ref().is_none_or(Vec::is_empty) && image.entrypoint.is_empty() {
+            // Without either, the first word is not a program but the container's name.
+            command.remove(0);
+        }
+        let memory = self.host.allocatable.get("memory").and_then(|bytes| u64::try_from(*bytes).ok());
+        let memory = memory.unwrap_or(0);
+        let wanted = ContainerSpec {
+            pod,
+            declared,
+            attempt: request.restart,
+            image,
+            command,
+            env: prepared
+                .env
+                .into_iter()
+                .chain(prepared.links.into_iter().map(Arc::unwrap_or_clone))
+                .collect(),
+            mounts: prepared.mounts,
+            limits: limits(request, memory).map_err(not_configured)?,
+            beside: request.beside.as_ref().map(process_of).transpose().map_err(not_configured)?,
+        };
+        // The container is made while its sandbox starts.
+        let (is_made, sandbox_is_made) = oneshot::channel();
+        let making = async {
+            // Nothing is ever sent.
+            sandbox_is_made.await.ok();
+            docker.make(wanted).await
+        };
+        let sandbox = docker.sandbox(pod, request.address, Some(is_made), self.tells_killed(request));
+        let (sandbox, made) = tokio::join!(sandbox, making);
+        let sandbox = sandbox.map_err(|error| {
+            let message = format!("Failed to create pod sandbox: {error}");
+            self.events.pod(pod, None, Kind::Warning, "FailedCreatePodSandBox", message);
+            no_sandbox(error)
+        })?;
+        if request.renewals.is_some_and(|known| known != docker.renewals(uid)) {
+            return Err(inits_go_first());
+        }
+        let made = made.map_err(|error| match error {
+            DockerError::Call(message) => {
+                StartError { reason: WaitingReason::CreateContainerConfigError, message }
+            }
+            other => not_started(other),
+        })?;
+        self.tell(request, Kind::Normal, "Created", format!("Created container: {}", declared.name));
+        // Its first words may be to a name server, a Service or localhost. A proxy that is late does not keep it for long.
+        let _ = tokio::time::timeout(PROXY_READY_TIMEOUT, self.local.furnished()).await;
+        let id = docker.start(made).await.map_err(|error| match error {
+            DockerError::CannotRun(message) => StartError { reason: WaitingReason::CannotRun, message },
+            other => not_started(other),
+        })?;
+        let logs = self.logs.open(&pod_ref(pod), &declared.name, request.restart);
+        let container =
+            docker.follow_new(id, Run { uid, name: &declared.name, attempt: request.restart }, logs).await;
+        let container = container.map_err(not_started)?;
+        let started = self.up(request, container, &sandbox, image.shown.clone());
+        if let Err(refused) = self.after_start(request, started.container.exec()).await {
+            started.container.stop(HOOK_GRACE).await;
+            return Err(refused);
+        }
+        self.tell(request, Kind::Normal, "Started", format!("Started container {}", declared.name));
+        Ok(started)
+    }
+
+    /// Says why containers that were well have ended.
+    fn tells_killed(&self, request: &Request) -> impl Fn() + Send + use<> {
+        let (events, about) = (self.events.clone(), Events::about(&request.pod, None));
+        let message =
+            "Pod sandbox changed: it had ended, so the containers that still ran in it were killed.";
+        move || events.tell(about.clone(), Kind::Normal, "SandboxChanged", message.to_owned())
+    }
+
+    /// A machine may run programs of another by emulation, so this is no refusal; without it they end at once.
+    fn tell_platform(&self, request: &Request, docker: &Docker, image: &Image) {
+        let own = format!("linux/{}", docker.architecture());
+        if image.platform != own {
+            let name = request.declared.image.as_deref().unwrap_or_default();
+            let message = format!(
+                "Image \"{name}\" is for {}, and this node is {own}: without emulation it ends with \"exec format error\"",
+                image.platform
+            );
+            self.tell(request, Kind::Warning, "WrongPlatform", message);
+        }
+    }
+
+    /// Nobody answers the cluster's names on the machine's network. The reason is the kubelet's for the same fallback.
+    fn tell_missing_names(&self, request: &Request) {
+        let spec = spec(&request.pod);
+        if spec.host_network == Some(true) && spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet") {
+            let message = "dnsPolicy ClusterFirstWithHostNet works as Default here: with hostNetwork the names of \
+                           Services and pods are not known. Do without hostNetwork if the pod needs them";
+            self.events.pod(&request.pod, None, Kind::Warning, "MissingClusterDNS", message.to_owned());
+        }
+    }
+
+    /// Opens the ports that the container declares.
+    fn up(
+        &self,
+        request: &Request,
+        container: isopod_docker::Container,
+        sandbox: &Sandbox,
+        image_id: String,
+    ) -> Started {
+        let open_ports = self.open(request, sandbox);
+        Started { container: Workload::Docker(container), image_id, registrations: Vec::new(), open_ports }
+    }
+}
+
+async fn present(docker: &Docker, name: &str) -> Result<Option<Image>, StartError> {
+    let found = match registry_of(name) == CLUSTER_REGISTRY {
+        true => docker.image(&daemon::loaded_name(name)).await,
+        false => docker.image(name).await,
+    };
+    found.map_err(|error| {
+        let message = format!("Failed to inspect image \"{name}\": {error}");
+        StartError { reason: WaitingReason::ImageInspectError, message }
+    })
+}
+
+/// The daemon's name for a container whose processes another one is to see.
+fn process_of(beside: &TargetContainer) -> Result<&str, String> {
+    let TargetContainer { name, id } = beside;
+    let id =
+        id.as_deref().ok_or_else(|| format!("unable to find target container {name:?}: it does not run"))?;
+    id.strip_prefix("docker://").ok_or_else(|| {
+        format!(
+            "target container {name:?} is WebAssembly, and has no processes to look at: leave the target out"
+        )
+    })
+}
+
+/// How early the kernel ends a container, by the rules of upstream: who was promised more of the `memory` of the machine
+/// goes later.
+fn oom_score(class: QosClass, asked: u64, memory: u64) -> i64 {
+    match class {
+        QosClass::Guaranteed => -997,
+        QosClass::BestEffort => 1000,
+        QosClass::Burstable => {
+            let share = u128::from(asked) * 1000 / u128::from(memory.max(1));
+            1000 - i64::try_from(share).unwrap_or(1000).clamp(1, 997)
+        }
+    }
+}
+
+fn limits(request: &Request, memory: u64) -> Result<Limits, String> {
+    let promised = amount(&request.declared, "memory", Bound::Request)?;
+    let promised = promised.and_then(|amount| u64::try_from(amount.value()).ok()).unwrap_or(0);
+    Ok(Limits {
+        memory: memory_limit(&request.declared)?,
+        cpu_millis: cpu_limit(&request.declared)?,
+        cpu_request_millis: cpu_request(&request.declared)?.unwrap_or(0),
+        oom_score: oom_score(qos::class(spec(&request.pod)), promised, memory),
+    })
+}
+
+fn no_docker() -> StartError {
+    let message =
+        "the image is not WebAssembly, and this node has no Docker: start the node where a Docker daemon \
+                   runs, or name its socket with --docker"
+            .to_owned();
+    StartError { reason: WaitingReason::CreateContainerError, message }
+}
+
+fn no_sandbox(_: DockerError) -> StartError {
+    // Told as an event of the pod.
+    StartError { reason: WaitingReason::ContainerCreating, message: String::new() }
+}
+
+/// The sandbox is new, and the init containers have not run in it. What was made is discarded by the next try.
+fn inits_go_first() -> StartError {
+    StartError { reason: WaitingReason::ContainerCreating, message: String::new() }
+}
+
+fn not_started(error: DockerError) -> StartError {
+    StartError { reason: WaitingReason::RunContainerError, message: error.to_string() }
+}
+
+fn not_configured(message: String) -> StartError {
+    StartError { reason: WaitingReason::CreateContainerConfigError, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_was_promised_more_memory_is_ended_later() {
+        const GIB: u64 = 1 << 30;
+        for (class, asked, memory, score) in [
+            (QosClass::Guaranteed, GIB, 8 * GIB, -997),
+            (QosClass::BestEffort, 0, 8 * GIB, 1000),
+            (QosClass::Burstable, GIB, 8 * GIB, 875),
+            (QosClass::Burstable, 4 * GIB, 8 * GIB, 500),
+            // Always between the other two.
+            (QosClass::Burstable, 0, 8 * GIB, 999),
+            (QosClass::Burstable, 8 * GIB, 8 * GIB, 3),
+            (QosClass::Burstable, u64::MAX, 0, 3),
+        ] {
+            assert_eq!(oom_score(class, asked, memory), score, "{asked} of {memory}");
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The component of a container, ready to run: made so once for all that wait for it. After a restart of the node
+//! thousands of containers want the same one at the same moment.
+
+use std::sync::Arc;
+
+use isopod_docker::hostname;
+use isopod_images::Image;
+use isopod_node_client::coalesce::Coalesce;
+use isopod_node_client::events::Kind;
+use isopod_node_pod::identity::{identity, pod_ref};
+use isopod_node_pod::mount::Mount;
+use isopod_node_pod::state::WaitingReason;
+use isopod_node_volumes::MountSupport;
+use isopod_spec::core::pod::annotations;
+use isopod_wasm::{Artifact, ContainerSpec, PrepareError, Standard, Stdin, World};
+use k8s_openapi::api::core::v1::Container as Declared;
+use tokio::sync::SemaphorePermit;
+
+use super::resources::{cpu_limit, cpu_request, memory_limit};
+use super::{Request, StartError, Started, Starter, refused_image};
+use crate::run_marker::RunMarker;
+use crate::workload::Workload;
+
+/// Those that are being made ready, by reference and digest.
+pub(super) type Preparing = Coalesce<(String, String), Result<Arc<Artifact>, StartError>>;
+
+impl Starter {
+    /// The component of an image.
+    pub(super) async fn component(&self, image: &Arc<Image>) -> Result<Arc<Artifact>, StartError> {
+        if let Some(ready) = self.runtime.cached(&image.digest) {
+            return Ok(ready);
+        }
+        let key = (image.reference.clone(), image.digest.clone());
+        let (runtime, images, image) = (self.runtime.clone(), self.images.clone(), image.clone());
+        let make = async move {
+            // Those who came while it was made find it here.
+            if let Some(ready) = runtime.cached(&image.digest) {
+                return Ok(ready);
+            }
+            let bytes = images.bytes(&image).await.map_err(|error| refused_image(&error))?;
+            let made = runtime.prepare(&image.digest, bytes).await;
+            made.map_err(|error| refused_component(&image, &error))
+        };
+        self.preparing.get(key, make).await
+    }
+
+    pub(super) async fn start_wasm(
+        &self,
+        request: &Request,
+        image: &Image,
+        artifact: Arc<Artifact>,
+        turn: SemaphorePermit<'_>,
+    ) -> Result<Started, StartError> {
+        let spec = self.container_spec(request, image, artifact).await?;
+        let mark = request.once.then(|| RunMarker::new(&self.volumes, request.uid(), &request.declared.name));
+        if let Some(mark) = &mark {
+            mark.set().await.map_err(|error| StartError {
+                reason: WaitingReason::CreateContainerConfigError,
+                message: format!("its run cannot be noted on the disk: {error}"),
+            })?;
+        }
+        let started = self.run_wasm(request, spec, image);
+        if let Some(mark) = mark.filter(|_| started.is_err()) {
+            mark.clear().await;
+        }
+        let started = started?;
+        // A hook may take as long as it likes.
+        drop(turn);
+        self.after_start(request, None).await?;
+        self.tell(request, Kind::Normal, "Started", format!("Started container {}", request.declared.name));
+        Ok(started)
+    }
+
+    fn run_wasm(&self, request: &Request, spec: ContainerSpec, image: &Image) -> Result<Started, StartError> {
+        self.tell(request, Kind::Normal, "Created", format!("Created container: {}", request.declared.name));
+        let container = self.runtime.start(spec, self.outbound.clone()).map_err(|error| StartError {
+            reason: WaitingReason::RunContainerError,
+            message: error.to_string(),
+        })?;
+        let (registrations, open_ports) = match container.handler() {
+            Some(handler) => (self.register(request, &handler)?, Vec::new()),
+            None => (Vec::new(), self.open_own(request)),
+        };
+        let (container, image_id) = (Workload::Wasm(container), image.id.clone());
+        Ok(Started { container, image_id, registrations, open_ports })
+    }
+
+    async fn container_spec(
+        &self,
+        request: &Request,
+        image: &Image,
+        artifact: Arc<Artifact>,
+    ) -> Result<ContainerSpec, StartError> {
+        let not_configured =
+            |message: String| StartError { reason: WaitingReason::CreateContainerConfigError, message };
+        let instances = annotations::instances(request.pod.metadata.annotations.as_ref());
+        let instances = instances.map_err(|error| not_configured(error.to_string()))?;
+        let mut prepared =
+            self.prepare(request, &image.env, &image.entrypoint, &image.cmd, MountSupport::Folders).await?;
+        // As the daemon gives it to a Docker container: `$(HOSTNAME)` in the pod does not know it.
+        if !prepared.env.iter().any(|(name, _)| name == "HOSTNAME") {
+            prepared.env.push(("HOSTNAME".to_owned(), hostname(&request.pod)));
+        }
+        let (ports, datagram_ports) = match artifact.world() {
+            World::Http => (Vec::new(), Vec::new()),
+            World::Command => {
+                prepared.mounts.extend(self.message_folder(request).await.map_err(not_configured)?);
+                (self.own_ports(request)?, self.datagram_ports(request))
+            }
+        };
+        let pod = pod_ref(&request.pod);
+        Ok(ContainerSpec {
+            pod: identity(&request.pod, request.address, &self.local),
+            name: prepared.program,
+            artifact,
+            args: prepared.args,
+            env: prepared.env,
+            shared_env: prepared.links,
+            mounts: prepared.mounts,
+            memory_limit_bytes: memory_limit(&request.declared).map_err(not_configured)?,
+            cpu_limit_millis: cpu_limit(&request.declared).map_err(not_configured)?,
+            cpu_request_millis: cpu_request(&request.declared).map_err(not_configured)?,
+            config: prepared.config,
+            ports,
+            datagram_ports,
+            instances,
+            logs: self.logs.open(&pod, &request.declared.name, request.restart),
+            standard: standard(&request.declared),
+        })
+    }
+
+    /// Where a command may leave a message; a service has no end of its own to speak of.
+    async fn message_folder(&self, request: &Request) -> Result<Option<Mount>, String> {
+        let (volumes, pod, declared) = (self.volumes.clone(), request.pod.clone(), request.declared.clone());
+        let made = tokio::task::spawn_blocking(move || volumes.message_folder(&pod, &declared)).await;
+        let made = made.map_err(std::io::Error::other).flatten();
+        made.map_err(|error| format!("no folder can be made for the termination message: {error}"))
+    }
+}
+
+fn refused_component(image: &Image, error: &PrepareError) -> StartError {
+    let message = format!("image \"{}\" cannot be run: {error}", image.reference);
+    StartError { reason: WaitingReason::CreateContainerError, message }
+}
+
+/// What a container wants of its standard streams.
+fn standard(declared: &Declared) -> Standard {
+    let stdin = match (declared.stdin, declared.stdin_once) {
+        (Some(true), Some(true)) => Stdin::Once,
+        (Some(true), _) => Stdin::Open,
+        _ => Stdin::Closed,
+    };
+    Standard { stdin, tty: declared.tty == Some(true) }
+}

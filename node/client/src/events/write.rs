@@ -1,0 +1,261 @@
+//! Writes events: new ones are created, repeated ones counted.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use http::{Request, StatusCode, header};
+use isopod_spec::core::event::Names;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Event, EventSource};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use kube::client::Body;
+use serde_json::json;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::PendingEvent;
+
+/// Written at a time, of each kind. Few: events must never crowd out status writes.
+const TOGETHER: usize = 16;
+/// Ordinary remarks per second, once a burst is used up.
+const RATE: f64 = 100.0;
+/// So many ordinary remarks are written as they come.
+const BURST: f64 = 1000.0;
+/// The first ordinary remark waits so long for others. They share one sync of the store's disk, and the status that is written at
+/// the time they tell of does not wait for it.
+const GATHER: Duration = Duration::from_millis(20);
+/// A write that is not answered holds up those after it for so long.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Events whose count can still be moved, of each kind.
+const REMEMBERED: usize = 4096;
+
+/// The task behind [`super::Events`].
+pub struct EventWriter {
+    normal: Writer,
+    warning: Writer,
+}
+
+/// Writes the events of one [`super::Kind`], so that warnings never wait for ordinary remarks.
+struct Writer {
+    client: kube::Client,
+    node_name: String,
+    notes: mpsc::Receiver<PendingEvent>,
+    seen: EventCache,
+}
+
+/// What makes two remarks the same event.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Key {
+    uid: String,
+    field_path: String,
+    reason: &'static str,
+    message: String,
+}
+
+/// Events written before.
+#[derive(Default)]
+struct EventCache {
+    events: HashMap<Key, Written>,
+    order: VecDeque<Key>,
+    names: Names,
+}
+
+#[derive(Clone, Debug)]
+struct Written {
+    name: String,
+    count: i32,
+    first: Timestamp,
+    /// Whether the API has not been told of it yet.
+    is_new: bool,
+}
+
+struct TokenBucket {
+    left: f64,
+    at: Instant,
+}
+
+impl EventWriter {
+    pub(super) fn new(
+        client: kube::Client,
+        node_name: &str,
+        normal: mpsc::Receiver<PendingEvent>,
+        warning: mpsc::Receiver<PendingEvent>,
+    ) -> Self {
+        let lane = |client, notes| Writer {
+            client,
+            node_name: node_name.to_owned(),
+            notes,
+            seen: EventCache::default(),
+        };
+        Self { normal: lane(client.clone(), normal), warning: lane(client, warning) }
+    }
+
+    /// Runs until `shutdown`; what was not written by then is dropped.
+    pub async fn run(self, shutdown: CancellationToken) {
+        shutdown.run_until_cancelled(join(self.warning.at_once(), self.normal.at_a_rate())).await;
+    }
+}
+
+impl Writer {
+    async fn at_once(mut self) {
+        while let Some(first) = self.notes.recv().await {
+            self.write(first).await;
+        }
+    }
+
+    async fn at_a_rate(mut self) {
+        let mut allowance = TokenBucket { left: BURST, at: Instant::now() };
+        while let Some(first) = self.notes.recv().await {
+            let gather = if self.notes.len() < TOGETHER { GATHER } else { Duration::ZERO };
+            tokio::time::sleep(gather.max(allowance.pause())).await;
+            allowance.left -= self.write(first).await as f64;
+        }
+    }
+
+    /// Writes `first` together with some of those that wait. Returns how many events these were.
+    async fn write(&mut self, first: PendingEvent) -> usize {
+        let waiting = std::iter::from_fn(|| self.notes.try_recv().ok());
+        // One that is counted up several times is written once.
+        let mut events: BTreeMap<_, (PendingEvent, Written)> = BTreeMap::new();
+        for note in std::iter::once(first).chain(waiting).take(TOGETHER) {
+            let mut written = self.seen.note(&note);
+            written.is_new |= events.get(&written.name).is_some_and(|(_, earlier)| earlier.is_new);
+            events.insert(written.name.clone(), (note, written));
+        }
+        let (client, node_name) = (&self.client, &self.node_name);
+        let writes = events.into_values().map(|(note, written)| async move {
+            let namespace = note.about.namespace.as_deref().unwrap_or("default");
+            let event = event(&note, &written, namespace, node_name);
+            let sent = timeout(PATIENCE, send(client, namespace, &written, event)).await;
+            if !matches!(sent, Ok(Ok(()))) {
+                tracing::debug!(?sent, reason = note.reason, "event not written");
+            }
+        });
+        join_all(writes).await.len()
+    }
+}
+
+impl TokenBucket {
+    /// How long to wait until what was written is paid for.
+    fn pause(&mut self) -> Duration {
+        let now = Instant::now();
+        self.left = (self.left + now.duration_since(self.at).as_secs_f64() * RATE).min(BURST);
+        self.at = now;
+        Duration::try_from_secs_f64(-self.left / RATE).unwrap_or_default()
+    }
+}
+
+impl EventCache {
+    fn note(&mut self, note: &PendingEvent) -> Written {
+        let key = Key {
+            uid: note.about.uid.clone().unwrap_or_default(),
+            field_path: note.about.field_path.clone().unwrap_or_default(),
+            reason: note.reason,
+            message: note.message.clone(),
+        };
+        if let Some(written) = self.events.get_mut(&key) {
+            written.count += 1;
+            return Written { is_new: false, ..written.clone() };
+        }
+        if self.order.len() >= REMEMBERED
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.events.remove(&oldest);
+        }
+        let about = note.about.name.as_deref().unwrap_or_default();
+        let name = self.names.next(about, note.at);
+        let written = Written { name, count: 1, first: note.at, is_new: true };
+        self.order.push_back(key.clone());
+        self.events.insert(key, written.clone());
+        written
+    }
+}
+
+fn event(note: &PendingEvent, written: &Written, namespace: &str, node_name: &str) -> Event {
+    Event {
+        metadata: ObjectMeta {
+            name: Some(written.name.clone()),
+            namespace: Some(namespace.to_owned()),
+            ..ObjectMeta::default()
+        },
+        involved_object: note.about.clone(),
+        type_: Some(note.kind.as_str().to_owned()),
+        reason: Some(note.reason.to_owned()),
+        message: Some(note.message.clone()),
+        source: Some(EventSource { component: Some("kubelet".to_owned()), host: Some(node_name.to_owned()) }),
+        reporting_component: Some("kubelet".to_owned()),
+        reporting_instance: Some(node_name.to_owned()),
+        count: Some(written.count),
+        first_timestamp: Some(Time(written.first)),
+        last_timestamp: Some(Time(note.at)),
+        ..Event::default()
+    }
+}
+
+/// Moves the count of an event that was written before; creates it otherwise, or when it has expired meanwhile.
+async fn send(
+    client: &kube::Client,
+    namespace: &str,
+    written: &Written,
+    event: Event,
+) -> Result<(), kube::Error> {
+    let collection = format!("/api/v1/namespaces/{namespace}/events");
+    if !written.is_new {
+        let patch = json!({"count": event.count, "lastTimestamp": event.last_timestamp});
+        let path = format!("{collection}/{}", written.name);
+        let request = Request::patch(path).header(header::CONTENT_TYPE, "application/merge-patch+json");
+        if ask(client, request, patch.to_string().into_bytes()).await? != StatusCode::NOT_FOUND {
+            return Ok(());
+        }
+    }
+    let body = serde_json::to_vec(&event).map_err(kube::Error::SerdeError)?;
+    let request = Request::post(collection).header(header::CONTENT_TYPE, "application/json");
+    ask(client, request, body).await.map(|_| ())
+}
+
+async fn ask(
+    client: &kube::Client,
+    request: http::request::Builder,
+    body: Vec<u8>,
+) -> Result<StatusCode, kube::Error> {
+    let request = request.body(Body::from(body)).map_err(kube::Error::HttpError)?;
+    Ok(client.send(request).await?.status())
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::ObjectReference;
+
+    use super::*;
+    use crate::events::Kind;
+
+    fn note(message: &str) -> PendingEvent {
+        let about = ObjectReference { name: Some("p".into()), uid: Some("u".into()), ..Default::default() };
+        let at = "2026-01-01T00:00:00Z".parse().unwrap();
+        PendingEvent { about, kind: Kind::Normal, reason: "Started", message: message.into(), at }
+    }
+
+    #[test]
+    fn the_same_remark_is_one_event_with_a_count() {
+        let mut seen = EventCache::default();
+        let first = seen.note(&note("a"));
+        let other = seen.note(&note("b"));
+        let again = seen.note(&note("a"));
+        assert_eq!((first.count, again.count, other.count), (1, 2, 1));
+        assert_eq!(first.name, again.name);
+        assert!(first.name < other.name, "in their order, though the clock stands");
+        assert!(first.name.starts_with("p."));
+    }
+
+    #[test]
+    fn only_so_many_events_are_remembered() {
+        let mut seen = EventCache::default();
+        for n in 0..REMEMBERED + 10 {
+            seen.note(&note(&n.to_string()));
+        }
+        assert_eq!(seen.events.len(), REMEMBERED);
+        assert_eq!(seen.note(&note("0")).count, 1, "forgotten");
+    }
+}

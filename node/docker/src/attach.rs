@@ -1,0 +1,180 @@
+//! Programs in a container that a client is connected to.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use bollard::container::{AttachContainerResults, LogOutput};
+use bollard::errors::Error as ApiError;
+use bollard::exec::{StartExecOptions, StartExecResults};
+use bollard::models::ExecConfig;
+use bollard::query_parameters::{AttachContainerOptions, ResizeContainerTTYOptions, ResizeExecOptions};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, Stream, StreamExt as _};
+use isopod_node_pod::console::{Control, Input, Outcome, Program, Size, StreamOptions};
+use isopod_node_pod::logs;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
+
+use crate::exec::ExecClient;
+use crate::terminal::{self, PIECE_BYTES};
+use crate::{Docker, told};
+
+/// The daemon looks for these among what is typed, to detach: the first is held back until the next key. By default that
+/// is ctrl-p, which shells know by heart; this one hardly a program does.
+const DETACH_KEYS: &str = "ctrl-^,ctrl-_,ctrl-^,ctrl-_";
+/// The daemon knows of a program's start a moment after it has answered, and of its exit code a moment after its output
+/// has ended. It is asked again so many times, after waits that add up to some seconds.
+const ATTEMPTS: u32 = 24;
+
+/// What the daemon calls it.
+enum Name {
+    /// A program that was run beside the container's own.
+    Exec(String),
+    /// The container's own.
+    Container(String),
+}
+
+struct Controls {
+    docker: Docker,
+    name: Name,
+}
+
+impl ExecClient {
+    /// Runs a command beside the container's own, connected to a client.
+    pub(crate) async fn begin(&self, asked: &StreamOptions) -> Result<Program, String> {
+        let client = &self.docker.inner.client;
+        let config = ExecConfig {
+            attach_stdin: Some(asked.stdin),
+            attach_stdout: Some(asked.stdout),
+            attach_stderr: Some(asked.stderr),
+            tty: Some(asked.tty),
+            detach_keys: Some(DETACH_KEYS.to_owned()),
+            cmd: Some(asked.command.clone()),
+            ..Default::default()
+        };
+        let id = client.create_exec(&self.container, config).await.map_err(|error| told(&error))?.id;
+        if asked.tty {
+            let path = format!("/exec/{id}/start");
+            let started = terminal::connect(&self.docker.inner.socket, &path, r#"{"Tty":true}"#).await;
+            return Ok(self.program(started.map_err(|error| told(&error))?, Name::Exec(id)));
+        }
+        let options = StartExecOptions { detach: false, tty: false, output_capacity: Some(PIECE_BYTES) };
+        let started = client.start_exec(&id, Some(options)).await.map_err(|error| told(&error))?;
+        let StartExecResults::Attached { output, input } = started else {
+            return Err("the Docker daemon did not attach to the command".to_owned());
+        };
+        Ok(self.program(AttachContainerResults { output, input }, Name::Exec(id)))
+    }
+
+    /// Connects a client to the container's own program.
+    pub(crate) async fn attach(&self, asked: &StreamOptions) -> Result<Program, String> {
+        let attached = self.attached(asked).await.map_err(|error| told(&error))?;
+        Ok(self.program(attached, Name::Container(self.container.clone())))
+    }
+
+    async fn attached(&self, asked: &StreamOptions) -> Result<AttachContainerResults, ApiError> {
+        let (client, id) = (&self.docker.inner.client, &self.container);
+        let (stdin, stdout, stderr) = (asked.stdin, asked.stdout, asked.stderr || asked.tty);
+        // The container has a terminal or none, whatever the client asks for.
+        let config = client.inspect_container(id, None).await?.config;
+        if config.is_some_and(|config| config.tty == Some(true)) {
+            let keys = utf8_percent_encode(DETACH_KEYS, NON_ALPHANUMERIC).to_string();
+            let query = format!("stream=true&stdin={stdin}&stdout={stdout}&stderr={stderr}");
+            let path = format!("/containers/{id}/attach?{query}&detachKeys={keys}");
+            return terminal::connect(&self.docker.inner.socket, &path, "").await;
+        }
+        let options = AttachContainerOptions {
+            stream: true,
+            stdin,
+            stdout,
+            stderr,
+            detach_keys: Some(DETACH_KEYS.to_owned()),
+            ..Default::default()
+        };
+        client.attach_container(id, Some(options)).await
+    }
+
+    fn program(&self, attached: AttachContainerResults, name: Name) -> Program {
+        let control = Box::new(Controls { docker: self.docker.clone(), name });
+        Program { output: pieces(attached.output), input: Box::new(DaemonInput(attached.input)), control }
+    }
+}
+
+fn pieces(
+    output: impl Stream<Item = Result<LogOutput, ApiError>> + Send + 'static,
+) -> BoxStream<'static, Result<(logs::Stream, Bytes), String>> {
+    let pieces = output.map(|piece| match piece {
+        Ok(LogOutput::StdErr { message }) => Ok((logs::Stream::Stderr, message)),
+        Ok(LogOutput::StdOut { message } | LogOutput::StdIn { message } | LogOutput::Console { message }) => {
+            Ok((logs::Stream::Stdout, message))
+        }
+        Err(error) => Err(told(&error)),
+    });
+    pieces.boxed()
+}
+
+/// The connection to the daemon, in the direction of the program.
+struct DaemonInput(Pin<Box<dyn AsyncWrite + Send>>);
+
+impl Input for DaemonInput {
+    fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, ()> {
+        async move {
+            // A program may close its input and go on.
+            if self.0.write_all(&bytes).await.is_ok() {
+                self.0.flush().await.ok();
+            }
+        }
+        .boxed()
+    }
+
+    fn end(&mut self) -> BoxFuture<'_, ()> {
+        async { drop(self.0.shutdown().await) }.boxed()
+    }
+}
+
+impl Control for Controls {
+    fn resize(&self, Size { width, height }: Size) -> BoxFuture<'_, ()> {
+        let (w, h) = (i32::from(width), i32::from(height));
+        async move {
+            for attempt in 1..=ATTEMPTS {
+                let client = &self.docker.inner.client;
+                let resized = match &self.name {
+                    Name::Exec(id) => client.resize_exec(id, ResizeExecOptions { w, h }).await,
+                    Name::Container(id) => {
+                        client.resize_container_tty(id, ResizeContainerTTYOptions { w, h }).await
+                    }
+                };
+                match resized {
+                    Ok(()) => return,
+                    Err(error) => tracing::trace!(%error, "a terminal is not resized yet"),
+                }
+                moment(attempt).await;
+            }
+        }
+        .boxed()
+    }
+
+    fn end(&self) -> BoxFuture<'_, Outcome> {
+        async move {
+            let Name::Exec(id) = &self.name else { return Outcome::Done };
+            for attempt in 1..=ATTEMPTS {
+                match self.docker.inner.client.inspect_exec(id).await {
+                    Err(error) => return Outcome::Failed(told(&error)),
+                    Ok(ended) => match ended.exit_code.filter(|_| ended.running != Some(true)) {
+                        Some(0) => return Outcome::Done,
+                        Some(code) => return Outcome::Exited(code),
+                        None => moment(attempt).await,
+                    },
+                }
+            }
+            Outcome::Failed("the Docker daemon does not say how the command ended".to_owned())
+        }
+        .boxed()
+    }
+}
+
+async fn moment(attempt: u32) {
+    tokio::time::sleep(Duration::from_millis(u64::from(attempt) * 10)).await;
+}

@@ -1,0 +1,231 @@
+//! Images in the Docker daemon: what is there, and pulling what is not.
+
+use std::fs::File;
+use std::future::ready;
+
+use bollard::auth::DockerCredentials;
+use bollard::errors::Error as ApiError;
+use bollard::query_parameters::{CreateImageOptions, ImportImageOptionsBuilder, ListImagesOptions};
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use isopod_images::Login;
+use isopod_images::daemon::{Daemon, Image, PullError, split};
+use k8s_openapi::api::core::v1::ContainerImage;
+use tokio::time::Instant;
+use tokio_util::io::ReaderStream;
+
+use crate::pull::{PullMonitor, SILENCE};
+use crate::{Docker, DockerError, PING_TIMEOUT, is_missing, told};
+
+/// Names of one image that a Node lists, as upstream.
+const NAMES: usize = 5;
+
+impl Docker {
+    /// The image of this name, if the daemon has it.
+    pub async fn image(&self, name: &str) -> Result<Option<Image>, DockerError> {
+        let found = match self.inner.client.inspect_image(name).await {
+            Ok(found) => found,
+            Err(error) if is_missing(&error) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        };
+        let id = found.id.unwrap_or_default();
+        let platform = format!("{}/{}", found.os.unwrap_or_default(), found.architecture.unwrap_or_default());
+        let pulled = found.repo_digests.unwrap_or_default().into_iter().next();
+        let config = found.config.unwrap_or_default();
+        let env = config.env.unwrap_or_default();
+        let env = env.iter().filter_map(|pair| pair.split_once('='));
+        Ok(Some(Image {
+            shown: pulled
+                .map_or_else(|| format!("docker://{id}"), |digest| format!("docker-pullable://{digest}")),
+            id,
+            size: found.size.and_then(|size| u64::try_from(size).ok()).unwrap_or(0),
+            entrypoint: config.entrypoint.unwrap_or_default(),
+            cmd: config.cmd.unwrap_or_default(),
+            env: env.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            user: config.user.unwrap_or_default(),
+            platform,
+        }))
+    }
+
+    /// All images of the daemon that have a name; `None` if it does not tell soon.
+    pub async fn images(&self) -> Option<Vec<ContainerImage>> {
+        let all = self.inner.client.list_images(None::<ListImagesOptions>);
+        let all = tokio::time::timeout(PING_TIMEOUT, all).await.ok()?.ok()?;
+        Some(all.into_iter().filter_map(|one| listed(one.repo_tags, one.repo_digests, one.size)).collect())
+    }
+
+    /// Has the daemon pull an image, with one of `logins` after the other while it is refused. `tell` hears how far a
+    /// long pull is.
+    pub async fn pull(
+        &self,
+        name: &str,
+        logins: &[Login],
+        tell: impl Fn(String),
+    ) -> Result<Image, PullError> {
+        let mut logins = logins.iter();
+        loop {
+            match self.pull_as(name, logins.next(), &tell).await {
+                // The daemon tells a denial in words only, and each registry has its own.
+                Err(PullError::Refused(_)) if !logins.as_slice().is_empty() => {}
+                other => return other,
+            }
+        }
+    }
+
+    async fn pull_as(
+        &self,
+        name: &str,
+        login: Option<&Login>,
+        tell: impl Fn(String),
+    ) -> Result<Image, PullError> {
+        let credentials = login.map(|login| DockerCredentials {
+            username: Some(login.user.clone()),
+            password: Some(login.password.clone()),
+            ..Default::default()
+        });
+        let (repository, tag) = split(name);
+        let options = CreateImageOptions {
+            from_image: Some(repository.to_owned()),
+            tag: Some(tag.to_owned()),
+            ..Default::default()
+        };
+        // Giving up ends the connection, and with it the daemon's work.
+        let mut progress = self.inner.client.create_image(Some(options), None, credentials);
+        let mut watch = PullMonitor::new(Instant::now());
+        loop {
+            let Ok(step) = tokio::time::timeout(SILENCE, progress.next()).await else {
+                let silence = SILENCE.as_secs();
+                return Err(PullError::Unavailable(format!("it gave no answer for {silence} seconds")));
+            };
+            let Some(step) = step else { break };
+            let now = Instant::now();
+            watch.see(&step.map_err(refused)?, self.free_bytes(), now).map_err(PullError::Refused)?;
+            watch.news(now).into_iter().for_each(&tell);
+        }
+        self.pulled(name).await
+    }
+
+    /// What the daemon's disk has left; without limit where that cannot be told.
+    fn free_bytes(&self) -> u64 {
+        let disk = rustix::fs::statvfs(&self.inner.data);
+        disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
+    /// Gives the daemon an image as `docker save` writes it.
+    pub async fn load(
+        &self,
+        name: &str,
+        archive: impl Stream<Item = Bytes> + Send + 'static,
+    ) -> Result<Image, PullError> {
+        let options = ImportImageOptionsBuilder::default().quiet(true).build();
+        let body = bollard::body_stream(archive);
+        let mut progress = self.inner.client.import_image(options, body, None);
+        while let Some(step) = progress.next().await {
+            step.map_err(refused)?;
+        }
+        self.pulled(name).await
+    }
+
+    async fn pulled(&self, name: &str) -> Result<Image, PullError> {
+        let image = self.image(name).await.map_err(|error| PullError::Refused(error.to_string()))?;
+        image.ok_or_else(|| {
+            PullError::Refused(format!("{name} is not there although the daemon has pulled it"))
+        })
+    }
+
+    /// The machine's architecture, in Go's words.
+    pub fn architecture(&self) -> &str {
+        &self.inner.architecture
+    }
+}
+
+impl Daemon for Docker {
+    fn runs_on(&self) -> &str {
+        self.architecture()
+    }
+
+    async fn has(&self, name: &str) -> Option<Image> {
+        self.image(name).await.ok().flatten()
+    }
+
+    async fn take(&self, name: &str, tar: File) -> Result<Image, PullError> {
+        let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(tar), 256 * 1024);
+        // A daemon that gets less than the whole refuses it.
+        let pieces = pieces.take_while(|piece| ready(piece.is_ok())).filter_map(|piece| ready(piece.ok()));
+        self.load(name, pieces).await
+    }
+}
+
+/// An image as a Node lists it. Tags come first, as pods name those; the daemon's own order may change.
+fn listed(mut tags: Vec<String>, mut digests: Vec<String>, size: i64) -> Option<ContainerImage> {
+    tags.sort_unstable();
+    digests.sort_unstable();
+    let names = tags.into_iter().chain(digests).filter(|name| !name.starts_with("<none>"));
+    let names: Vec<_> = names.take(NAMES).collect();
+    (!names.is_empty()).then_some(ContainerImage { names: Some(names), size_bytes: Some(size) })
+}
+
+fn refused(error: ApiError) -> PullError {
+    let text = told(&error);
+    let text = match &error {
+        // Errors in the midst of a pull come as a part of its progress.
+        ApiError::DockerStreamError { error } => error.clone(),
+        _ => text,
+    };
+    // The daemon tells the cause in words only.
+    let unavailable =
+        ["connection refused", "no such host", "i/o timeout", "Client.Timeout", "TLS handshake timeout"];
+    if unavailable.iter().any(|word| text.contains(word)) {
+        PullError::Unavailable(text)
+    } else {
+        PullError::Refused(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_images::daemon::loaded_name;
+
+    use super::*;
+
+    #[test]
+    fn an_image_is_listed_by_a_few_names_in_one_order() {
+        let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+        for (tags, digests, want) in [
+            ("b:1 a:1", "a@0", Some("a:1 b:1 a@0")),
+            ("a:6 a:5 a:4 a:3 a:2 a:1", "a@0", Some("a:1 a:2 a:3 a:4 a:5")),
+            ("<none>:<none>", "<none>@<none>", None),
+            ("", "", None),
+        ] {
+            let names = listed(words(tags), words(digests), 7).and_then(|image| image.names);
+            assert_eq!(names, want.map(words));
+        }
+    }
+
+    #[test]
+    fn names_are_told_from_tags() {
+        for (name, want) in [
+            ("nginx", ("nginx", "latest")),
+            ("nginx:1", ("nginx", "1")),
+            ("localhost:5000/a", ("localhost:5000/a", "latest")),
+            ("localhost:5000/a:b", ("localhost:5000/a", "b")),
+            ("a/b@sha256:0", ("a/b", "sha256:0")),
+        ] {
+            assert_eq!(split(name), want, "{name}");
+        }
+    }
+
+    #[test]
+    fn what_is_loaded_always_has_a_tag() {
+        for (name, want) in [
+            ("registry.local/a", "registry.local/a:latest"),
+            ("registry.local/a:v1", "registry.local/a:v1"),
+            ("registry.local/a:sha256-0", "registry.local/a:_sha256-0"),
+            ("registry.local/a:_sha256-0", "registry.local/a:__sha256-0"),
+            ("registry.local/a@sha256:0", "registry.local/a:sha256-0"),
+            ("registry.local/a:v1@sha256:0", "registry.local/a:sha256-0"),
+        ] {
+            assert_eq!(loaded_name(name), want);
+        }
+    }
+}

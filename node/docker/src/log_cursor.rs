@@ -1,0 +1,57 @@
+//! How much of a container's log was copied, so that it can be read again without losing or doubling anything.
+
+use std::cmp::Ordering;
+
+use jiff::Timestamp;
+
+/// A place in the daemon's log. A time alone names none: all parts of a long line bear the same.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogCursor {
+    /// The latest time that was copied.
+    pub(crate) time: Option<Timestamp>,
+    /// How many records of that time were.
+    records: usize,
+}
+
+impl LogCursor {
+    /// All that was said up to this time, or nothing.
+    pub(crate) fn up_to(time: Option<Timestamp>) -> Self {
+        Self { time, records: usize::MAX }
+    }
+
+    /// Notes that a record was copied.
+    pub(crate) fn add(&mut self, said: Timestamp) {
+        match Some(said).cmp(&self.time) {
+            Ordering::Greater => *self = Self { time: Some(said), records: 1 },
+            Ordering::Equal => self.records = self.records.saturating_add(1),
+            Ordering::Less => {}
+        }
+    }
+
+    /// Whether the next record of a new reading lies before this place. It counts them off, so it is asked of a copy.
+    pub(crate) fn skips(&mut self, said: Timestamp) -> bool {
+        if Some(said) == self.time && self.records > 0 {
+            self.records -= 1;
+            return true;
+        }
+        Some(said) < self.time
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_that_is_read_again_goes_on_inside_a_long_line() {
+        let log = [1, 2, 2, 2, 3].map(|second| Timestamp::from_second(second).unwrap());
+        for cut in 0..=log.len() {
+            let mut logged = LogCursor::up_to(None);
+            log[..cut].iter().for_each(|said| logged.add(*said));
+            let rest: Vec<_> = log.into_iter().filter(|said| !logged.skips(*said)).collect();
+            assert_eq!(rest, &log[cut..]);
+        }
+        let mut found = LogCursor::up_to(Some(log[1]));
+        assert_eq!(log.map(|said| found.skips(said)), [true, true, true, true, false]);
+    }
+}

@@ -1,0 +1,145 @@
+//! Watches a pull that the daemon does: a registry that never comes to an end does not fill the disk, nor hold up a
+//! pod for ever. The daemon itself checks digests and nothing else.
+//!
+//! Pure: what the daemon tells and the time are arguments.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bollard::models::CreateImageInfo;
+use tokio::time::Instant;
+
+/// A layer whose registry does not say its size may have this.
+const UNSIZED_BYTES: u64 = 512 << 20;
+/// A daemon that says nothing for this long waits for a registry that does not answer.
+pub(crate) const SILENCE: Duration = Duration::from_secs(180);
+/// What is downloaded is judged each time that this has passed ...
+const WINDOW: Duration = Duration::from_secs(60);
+/// ... and given up if it was less.
+const LEAST_BYTES: u64 = 512 << 10;
+/// A long pull is told of after this, then each time that twice as much has passed.
+const TOLD_AFTER: Duration = Duration::from_secs(15);
+
+/// A pull under way.
+pub(crate) struct PullMonitor {
+    /// Bytes that are there and bytes in all, by layer; 0 in all is not known.
+    layers: HashMap<String, (u64, u64)>,
+    /// Since when bytes are counted, and how many there were then.
+    window: (Instant, u64),
+    tell_at: Instant,
+    tell_again_after: Duration,
+}
+
+impl PullMonitor {
+    /// A pull that begins now.
+    pub(crate) fn new(now: Instant) -> Self {
+        let (tell_at, tell_again_after) = (now + TOLD_AFTER, TOLD_AFTER * 2);
+        Self { layers: HashMap::new(), window: (now, 0), tell_at, tell_again_after }
+    }
+
+    /// Takes in what the daemon tells. An error says why the pull is to be given up; `free` are the bytes that its disk
+    /// has left.
+    pub(crate) fn see(&mut self, step: &CreateImageInfo, free: u64, now: Instant) -> Result<(), String> {
+        let is_download = step.status.as_deref() == Some("Downloading");
+        let (Some(layer), true) = (&step.id, is_download) else {
+            // Layers are unpacked one after the other: that nothing comes meanwhile says nothing.
+            self.window = (now, self.downloaded());
+            return Ok(());
+        };
+        let bytes = |value: Option<i64>| value.and_then(|value| u64::try_from(value).ok()).unwrap_or(0);
+        let progress = step.progress_detail.as_ref();
+        let (here, all) =
+            (bytes(progress.and_then(|some| some.current)), bytes(progress.and_then(|some| some.total)));
+        let known = self.layers.insert(layer.clone(), (here, all));
+        if known.is_none() && all > free {
+            return Err(format!("layer {layer} has {all} bytes, and the Docker daemon's disk {free} left"));
+        }
+        let limit = if all == 0 { UNSIZED_BYTES } else { all };
+        if here > limit {
+            return Err(format!("layer {layer} does not end: the registry gave more than {limit} bytes"));
+        }
+        let (since, before) = self.window;
+        if now - since >= WINDOW {
+            let there = self.downloaded();
+            if there.saturating_sub(before) < LEAST_BYTES {
+                let least = LEAST_BYTES / WINDOW.as_secs();
+                return Err(format!("the registry gives less than {least} bytes a second"));
+            }
+            self.window = (now, there);
+        }
+        Ok(())
+    }
+
+    /// How far the pull is, when it is time to tell of it.
+    pub(crate) fn news(&mut self, now: Instant) -> Option<String> {
+        if now < self.tell_at {
+            return None;
+        }
+        self.tell_at = now + self.tell_again_after;
+        self.tell_again_after *= 2;
+        let all: u64 = self.layers.values().map(|(here, all)| all.max(here)).sum();
+        let in_mib = |bytes: u64| bytes.div_ceil(1 << 20);
+        Some(format!("{} of {} MiB so far", in_mib(self.downloaded()), in_mib(all)))
+    }
+
+    fn downloaded(&self) -> u64 {
+        self.layers.values().map(|(here, _)| here).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bollard::models::ProgressDetail;
+
+    use super::*;
+
+    const MIB: i64 = 1 << 20;
+
+    fn step(status: &str, layer: &str, current: i64, total: i64) -> CreateImageInfo {
+        let total = Some(total).filter(|total| *total > 0);
+        CreateImageInfo {
+            id: Some(layer.to_owned()),
+            status: Some(status.to_owned()),
+            progress_detail: Some(ProgressDetail { current: Some(current), total }),
+            error_detail: None,
+        }
+    }
+
+    #[test]
+    fn an_honest_pull_goes_on_and_is_told_of_ever_more_rarely() {
+        let start = Instant::now();
+        let mut watch = PullMonitor::new(start);
+        let mut told = Vec::new();
+        for second in 0..300 {
+            let now = start + Duration::from_secs(second);
+            let here = i64::try_from(second).unwrap() * MIB;
+            watch.see(&step("Downloading", "a", here, 300 * MIB), 1 << 40, now).unwrap();
+            told.extend(watch.news(now).map(|news| (second, news)));
+        }
+        let at: Vec<u64> = told.iter().map(|(second, _)| *second).collect();
+        assert_eq!(at, [15, 45, 105, 225]);
+        assert_eq!(told[0].1, "15 of 300 MiB so far");
+        // Unpacking takes its time.
+        let later = start + Duration::from_secs(9000);
+        watch.see(&step("Extracting", "a", 1, 300 * MIB), 1 << 40, later).unwrap();
+        watch.see(&step("Downloading", "b", 1, 300 * MIB), 1 << 40, later + WINDOW / 2).unwrap();
+    }
+
+    #[test]
+    fn what_never_ends_is_given_up() {
+        let start = Instant::now();
+        let said = |steps: &[(u64, CreateImageInfo)]| {
+            let mut watch = PullMonitor::new(start);
+            let mut seen = steps
+                .iter()
+                .map(|(second, step)| watch.see(step, 1 << 30, start + Duration::from_secs(*second)));
+            seen.find_map(Result::err).unwrap_or_default()
+        };
+        let long = said(&[(0, step("Downloading", "a", 9, 10)), (1, step("Downloading", "a", 11, 10))]);
+        assert_eq!(long, "layer a does not end: the registry gave more than 10 bytes");
+        assert!(said(&[(0, step("Downloading", "a", 513 * MIB, 0))]).contains("does not end"));
+        assert!(said(&[(0, step("Downloading", "a", 0, 2048 * MIB))]).contains("disk 1073741824 left"));
+        let drip: Vec<_> = (0..99).map(|n| (n, step("Downloading", "a", n as i64, MIB))).collect();
+        assert_eq!(said(&drip), "the registry gives less than 8738 bytes a second");
+    }
+}

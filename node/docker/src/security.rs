@@ -1,0 +1,162 @@
+//! What a container may do, by the security contexts of the container and its pod: the container's own words count first.
+
+use isopod_node_pod::state::spec;
+use k8s_openapi::api::core::v1::{Container as Declared, Pod, SELinuxOptions, SecurityContext};
+
+use crate::ContainerSpec;
+
+/// Refuses what would run with other rights than the pod asks for.
+pub(crate) fn check(pod: &Pod, declared: &Declared) -> Result<(), String> {
+    let of_pod = spec(pod).security_context.as_ref();
+    let own = declared.security_context.as_ref();
+    let seccomp = own.and_then(|own| own.seccomp_profile.as_ref());
+    let seccomp = seccomp.or(of_pod.and_then(|pod| pod.seccomp_profile.as_ref()));
+    if seccomp.is_some_and(|profile| profile.type_ == "Localhost") {
+        return Err(
+            "seccompProfile of type Localhost is not supported by this node: use RuntimeDefault".to_owned()
+        );
+    }
+    if spec(pod).host_users == Some(false) {
+        return Err("hostUsers: false is not supported by this node: it makes no user namespaces".to_owned());
+    }
+    if declared.volume_devices.as_ref().is_some_and(|devices| !devices.is_empty()) {
+        return Err("volumeDevices are not supported by this node: it mounts volumes as folders".to_owned());
+    }
+    let mut mounts = declared.volume_mounts.iter().flatten();
+    if mounts.any(|mount| mount.recursive_read_only.as_deref() == Some("Enabled")) {
+        return Err("recursiveReadOnly: Enabled is not supported by this node: use IfPossible".to_owned());
+    }
+    Ok(())
+}
+
+/// As `uid:gid`; `None` leaves what the image says. An error where it would be root and must not be.
+pub(crate) fn user(wanted: &ContainerSpec<'_>) -> Result<Option<String>, String> {
+    let own = wanted.declared.security_context.as_ref();
+    let of_pod = spec(wanted.pod).security_context.as_ref();
+    let uid = own.and_then(|own| own.run_as_user).or(of_pod.and_then(|pod| pod.run_as_user));
+    let gid = own.and_then(|own| own.run_as_group).or(of_pod.and_then(|pod| pod.run_as_group));
+    let not_root = own.and_then(|own| own.run_as_non_root).or(of_pod.and_then(|pod| pod.run_as_non_root));
+    let of_image = wanted.image.user.split(':').next().unwrap_or_default();
+    if not_root == Some(true) {
+        match uid {
+            Some(0) => return Err("container's runAsUser breaks non-root policy".to_owned()),
+            Some(_) => {}
+            None if matches!(of_image, "" | "root") || of_image.parse() == Ok(0_u32) => {
+                return Err("container has runAsNonRoot and image will run as root".to_owned());
+            }
+            None if of_image.parse::<u32>().is_err() => {
+                return Err(format!(
+                    "container has runAsNonRoot and image has non-numeric user ({of_image}), cannot verify user is non-root"
+                ));
+            }
+            None => {}
+        }
+    }
+    Ok(match (uid, gid) {
+        (Some(uid), Some(gid)) => Some(format!("{uid}:{gid}")),
+        (Some(uid), None) => Some(uid.to_string()),
+        (None, Some(gid)) => Some(format!("{}:{gid}", if of_image.is_empty() { "0" } else { of_image })),
+        (None, None) => None,
+    })
+}
+
+/// What the daemon is told of the container's rights.
+pub(crate) fn options(own: &SecurityContext, pod: &Pod) -> Vec<String> {
+    let mut options = Vec::new();
+    if own.allow_privilege_escalation == Some(false) {
+        options.push("no-new-privileges".to_owned());
+    }
+    let of_pod = spec(pod).security_context.as_ref().and_then(|pod| pod.seccomp_profile.as_ref());
+    let profile = own.seccomp_profile.as_ref().or(of_pod);
+    // Anything else is the daemon's default, which is stricter than nothing.
+    if profile.is_some_and(|profile| profile.type_ == "Unconfined") {
+        options.push("seccomp=unconfined".to_owned());
+    }
+    let of_pod = spec(pod).security_context.as_ref();
+    let profile = own.app_armor_profile.as_ref().or(of_pod.and_then(|pod| pod.app_armor_profile.as_ref()));
+    match profile.map(|profile| (profile.type_.as_str(), &profile.localhost_profile)) {
+        Some(("Unconfined", _)) => options.push("apparmor=unconfined".to_owned()),
+        Some(("Localhost", Some(name))) => options.push(format!("apparmor={name}")),
+        _ => {}
+    }
+    let labels = own.se_linux_options.as_ref().or(of_pod.and_then(|pod| pod.se_linux_options.as_ref()));
+    if let Some(SELinuxOptions { user, role, type_, level }) = labels {
+        let named = [("user", user), ("role", role), ("type", type_), ("level", level)];
+        let given = named.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
+        options.extend(given.map(|(name, value)| format!("label={name}:{value}")));
+    }
+    options
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_images::daemon::Image;
+    use serde_json::json;
+
+    use crate::create_request::tests::made;
+
+    #[test]
+    fn root_is_refused_where_the_pod_forbids_it() {
+        let not_root = json!({"securityContext": {"runAsNonRoot": true}});
+        let by = |user: &str| Image { user: user.into(), ..Image::default() };
+        for (own, image, refused) in [
+            (json!({}), by(""), "container has runAsNonRoot and image will run as root"),
+            (json!({}), by("00"), "container has runAsNonRoot and image will run as root"),
+            (json!({}), by("root:root"), "container has runAsNonRoot and image will run as root"),
+            (
+                json!({}),
+                by("web"),
+                "container has runAsNonRoot and image has non-numeric user (web), cannot verify user is non-root",
+            ),
+            (
+                json!({"securityContext": {"runAsUser": 0}}),
+                by("5"),
+                "container's runAsUser breaks non-root policy",
+            ),
+            (json!({}), by("5"), ""),
+            (json!({"securityContext": {"runAsUser": 5}}), by(""), ""),
+        ] {
+            let result = made(not_root.clone(), own, image).err().unwrap_or_default();
+            assert_eq!(result, refused);
+        }
+    }
+
+    #[test]
+    fn what_would_run_with_other_rights_is_refused() {
+        let plain = json!({});
+        for (pod, own, why) in [
+            (json!({"hostUsers": false}), plain.clone(), "hostUsers: false"),
+            (
+                json!({"securityContext": {"seccompProfile": {"type": "Localhost"}}}),
+                plain.clone(),
+                "seccompProfile",
+            ),
+            (
+                plain.clone(),
+                json!({"volumeDevices": [{"name": "a", "devicePath": "/dev/a"}]}),
+                "volumeDevices",
+            ),
+            (
+                plain.clone(),
+                json!({"volumeMounts": [{"name": "a", "mountPath": "/a", "recursiveReadOnly": "Enabled"}]}),
+                "recursiveReadOnly",
+            ),
+        ] {
+            let error = made(pod, own, Image::default()).err().unwrap_or_default();
+            assert!(error.starts_with(why), "{error}");
+        }
+    }
+
+    #[test]
+    fn labels_and_profiles_are_told_to_the_daemon() {
+        let of_pod = json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"},
+            "seLinuxOptions": {"level": "s0:c1"}}});
+        let own =
+            json!({"securityContext": {"appArmorProfile": {"type": "Localhost", "localhostProfile": "x"}}});
+        let told = |own| {
+            made(of_pod.clone(), own, Image::default()).unwrap().host_config.unwrap().security_opt.unwrap()
+        };
+        assert_eq!(told(json!({})), ["apparmor=unconfined", "label=level:s0:c1"]);
+        assert_eq!(told(own), ["apparmor=x", "label=level:s0:c1"]);
+    }
+}

@@ -1,0 +1,185 @@
+//! Connections to a program that has a terminal.
+//!
+//! The daemon passes on what a terminal shows without frames. The library guesses at every read whether there are any, and
+//! would take a program's bytes for a length to wait for. So these requests are made here. So is that for its log, of which
+//! the library would hold a whole line, however long.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bollard::container::{AttachContainerResults, LogOutput};
+use bollard::errors::Error as ApiError;
+use bytes::{Buf as _, Bytes, BytesMut};
+use futures::stream::{self, BoxStream, Fuse};
+use futures::{StreamExt as _, TryFutureExt as _};
+use http::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyDataStream, BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use tokio::net::UnixStream;
+use tokio_util::io::ReaderStream;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::CALL_SECONDS;
+
+/// How much output the daemon hands over at once.
+pub(crate) const PIECE_BYTES: usize = 32 << 10;
+/// The daemon keeps a line that is longer in parts.
+const LINE_BYTES: usize = 16 * 1024;
+/// No part is longer, though the daemon puts three bytes for each that is no UTF-8.
+const RECORD_BYTES: usize = 4 * LINE_BYTES;
+/// No time before a record is longer.
+const STAMP_BYTES: usize = 64;
+
+/// The daemon's answer to a request for a log.
+struct Log {
+    body: Fuse<BodyDataStream<Incoming>>,
+    /// Begins with a record.
+    unread: BytesMut,
+    _connection: AbortOnDropHandle<hyper::Result<()>>,
+}
+
+/// Posts `body`, which is JSON or empty, to `path` of the daemon, and keeps the connection as the terminal's.
+pub(crate) async fn connect(
+    socket: &Path,
+    path: &str,
+    body: &'static str,
+) -> Result<AttachContainerResults, ApiError> {
+    let request = Request::post(path)
+        .header(HOST, "docker")
+        .header(CONTENT_TYPE, "application/json")
+        .header(CONNECTION, "Upgrade")
+        .header(UPGRADE, "tcp")
+        .body(Full::new(Bytes::from_static(body.as_bytes())))?;
+    let upgraded = in_time(upgrade(socket, request)).await?;
+    let (output, input) = tokio::io::split(TokioIo::new(upgraded));
+    let output = ReaderStream::with_capacity(output, PIECE_BYTES)
+        .map(|piece| piece.map(|message| LogOutput::Console { message }).map_err(ApiError::from));
+    Ok(AttachContainerResults { output: Box::pin(output), input: Box::pin(input) })
+}
+
+async fn upgrade(socket: &Path, request: Request<Full<Bytes>>) -> Result<Upgraded, ApiError> {
+    let stream = UnixStream::connect(socket).await?;
+    let (mut sender, connection) = http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await?;
+    let answer = async move { upgraded(sender.send_request(request).await?).await };
+    // The connection ends with the upgrade or with the sender; if it breaks, the answer says so.
+    tokio::join!(answer, connection.with_upgrades()).0
+}
+
+async fn upgraded(response: Response<Incoming>) -> Result<Upgraded, ApiError> {
+    Ok(hyper::upgrade::on(expected(StatusCode::SWITCHING_PROTOCOLS, response).await?).await?)
+}
+
+/// The response if it has this status, or else what the daemon says is wrong.
+async fn expected(wanted: StatusCode, response: Response<Incoming>) -> Result<Response<Incoming>, ApiError> {
+    let status = response.status();
+    if status == wanted {
+        return Ok(response);
+    }
+    let said = response.into_body().collect().await?.to_bytes();
+    let json: serde_json::Value = serde_json::from_slice(&said).unwrap_or_default();
+    let message = json["message"].as_str().map_or_else(|| String::from_utf8_lossy(&said), Into::into);
+    Err(ApiError::DockerResponseServerError { status_code: status.as_u16(), message: message.into_owned() })
+}
+
+async fn in_time<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
+    let answer = tokio::time::timeout(Duration::from_secs(CALL_SECONDS), call).await;
+    answer.unwrap_or(Err(ApiError::RequestTimeoutError))
+}
+
+/// Follows the log of a container from the second `since` on. Each piece is a line or a part of a long one, and begins
+/// with its time.
+pub(crate) fn log(socket: PathBuf, id: &str, since: i32) -> BoxStream<'static, Result<LogOutput, ApiError>> {
+    let query = format!("follow=true&stdout=true&stderr=true&timestamps=true&tail=all&since={since}");
+    let opened = in_time(Log::open(socket, format!("/containers/{id}/logs?{query}")));
+    opened.map_ok(|log| stream::try_unfold(log, Log::read)).try_flatten_stream().boxed()
+}
+
+impl Log {
+    async fn open(socket: PathBuf, path: String) -> Result<Self, ApiError> {
+        let request = Request::get(path).header(HOST, "docker").body(Full::new(Bytes::new()))?;
+        let stream = UnixStream::connect(socket).await?;
+        let (mut sender, connection) = http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await?;
+        let connection = AbortOnDropHandle::new(tokio::spawn(connection));
+        let response = expected(StatusCode::OK, sender.send_request(request).await?).await?;
+        let body = response.into_body().into_data_stream().fuse();
+        Ok(Self { body, unread: BytesMut::new(), _connection: connection })
+    }
+
+    async fn read(mut self) -> Result<Option<(LogOutput, Self)>, ApiError> {
+        let message = loop {
+            if let Some(record) = take_record(&mut self.unread) {
+                break record;
+            }
+            match self.body.next().await.transpose()? {
+                Some(more) => self.unread.extend_from_slice(&more),
+                None if self.unread.is_empty() => return Ok(None),
+                // The last needs no newline. Where the daemon went away it comes once more.
+                None => break self.unread.split().freeze(),
+            }
+        };
+        Ok(Some((LogOutput::StdOut { message }, self)))
+    }
+}
+
+/// The first record, if it is whole. It ends with a newline, or where its time stands again: the daemon puts the same one
+/// before each part of a line.
+fn take_record(unread: &mut BytesMut) -> Option<Bytes> {
+    let seen = &unread[..unread.len().min(RECORD_BYTES)];
+    let line_end = seen.iter().position(|byte| *byte == b'\n').map(|at| at + 1);
+    let seen = &seen[..line_end.unwrap_or(seen.len())];
+    let stamp_bytes = seen.iter().take(STAMP_BYTES).position(|byte| *byte == b' ').unwrap_or(0) + 1;
+    let (stamp, least) = (seen.get(..stamp_bytes)?, stamp_bytes + LINE_BYTES);
+    let part_end = seen.windows(stamp_bytes).skip(least).position(|bytes| bytes == stamp);
+    if let Some(end) = part_end.map(|more| least + more).or(line_end) {
+        return Some(unread.split_to(end).freeze());
+    }
+    if seen.len() < RECORD_BYTES {
+        return None;
+    }
+    // Records were lost, or bear other times. The rest gets the same time.
+    let record = Bytes::copy_from_slice(seen);
+    unread.advance(RECORD_BYTES - stamp_bytes);
+    unread[..stamp_bytes].copy_from_slice(&record[..stamp_bytes]);
+    Some(record)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STAMP: &str = "2026-01-01T00:00:00.500000000Z ";
+
+    /// The records of a log that arrives in pieces of `size` bytes, and what is left of it.
+    fn records(log: &str, size: usize) -> (Vec<Bytes>, BytesMut) {
+        let (mut records, mut unread) = (Vec::new(), BytesMut::new());
+        for piece in log.as_bytes().chunks(size) {
+            unread.extend_from_slice(piece);
+            records.extend(std::iter::from_fn(|| take_record(&mut unread)));
+        }
+        (records, unread)
+    }
+
+    #[test]
+    fn a_log_is_cut_into_the_records_of_the_daemon() {
+        let full = "a".repeat(LINE_BYTES);
+        let (cut, quoted) = (format!("{}\u{fffd}", &full[1..]), format!("{STAMP}\n"));
+        let sent = ["a b\n", &quoted, &full, "\n", &cut, &full, "end"].map(|part| format!("{STAMP}{part}"));
+        for size in [29, LINE_BYTES, usize::MAX] {
+            let (records, left) = records(&sent.concat(), size);
+            assert_eq!(records, sent[..6], "{size}");
+            assert_eq!(left, sent[6]);
+        }
+    }
+
+    #[test]
+    fn a_line_in_which_no_time_stands_again_is_cut_too() {
+        let full = format!("{STAMP}{}", "a".repeat(RECORD_BYTES - STAMP.len()));
+        let (records, left) = records(&format!("{full}rest"), LINE_BYTES);
+        assert_eq!(records, [full]);
+        assert_eq!(left, format!("{STAMP}rest"));
+    }
+}

@@ -1,0 +1,163 @@
+//! Images of the cluster's registry for the Docker daemon, which cannot ask it itself.
+
+use std::fs::File;
+use std::io::{self, Seek};
+use std::sync::Arc;
+
+use oci_client::manifest::{OciImageManifest, OciManifest};
+use thiserror::Error;
+
+use crate::pull::{Pull, Registry};
+use crate::{ImageError, Images, archive, reference};
+
+/// An image may be as large as this many of the largest layers: 4 GiB by default, as for one that is a volume.
+const FULL_LAYERS: u64 = 16;
+
+/// An image that is in the daemon.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Image {
+    /// Its id, by which containers are made of it: a tag may move meanwhile.
+    pub id: String,
+    /// For `imageID`.
+    pub shown: String,
+    /// In bytes.
+    pub size: u64,
+    /// Its `Entrypoint`.
+    pub entrypoint: Vec<String>,
+    /// Its `Cmd`.
+    pub cmd: Vec<String>,
+    /// Its environment.
+    pub env: Vec<(String, String)>,
+    /// The user it runs as; empty is root.
+    pub user: String,
+    /// What it is for, `linux/amd64`.
+    pub platform: String,
+}
+
+/// Why an image could not be pulled.
+#[derive(Clone, Debug, Error)]
+pub enum PullError {
+    /// There is none of that name, or not for this architecture.
+    #[error("{0}")]
+    Refused(String),
+    /// The registry cannot be asked now.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+/// What the daemon made of an image, or why it was not given one.
+pub type Loaded = Result<Result<Image, PullError>, Arc<ImageError>>;
+
+/// Who takes images.
+pub trait Daemon: Send + Sync + 'static {
+    /// The machine's, in Go's words.
+    fn runs_on(&self) -> &str;
+    /// The image of this name, if it is known to be there.
+    fn has(&self, name: &str) -> impl Future<Output = Option<Image>> + Send;
+    /// Takes an image as `docker save` writes it.
+    fn take(&self, name: &str, tar: File) -> impl Future<Output = Result<Image, PullError>> + Send;
+}
+
+impl Images {
+    /// Gives the daemon an image, unless it has that very one. Those who ask together share the work.
+    pub async fn load(&self, name: &str, daemon: impl Daemon) -> Loaded {
+        let (images, own) = (self.clone(), name.to_owned());
+        let load =
+            async move { images.in_time(&own, Box::pin(images.give(&own, &daemon))).await.map_err(Arc::new) };
+        self.inner.loads.get(name.to_owned(), load).await
+    }
+
+    async fn give(&self, name: &str, daemon: &impl Daemon) -> Result<Result<Image, PullError>, ImageError> {
+        let (parsed, loaded) = (reference::parse(name)?, loaded_name(name));
+        let pull =
+            Pull { images: self, name, parsed: &parsed, registry: Registry::Cluster(&self.inner.cluster) };
+        let (manifest, _) = pull.manifest_for(daemon.runs_on()).await?;
+        // An image's id is the digest of its config, which names all that its layers hold.
+        if let Some(known) = daemon.has(&loaded).await.filter(|known| known.id == manifest.config.digest) {
+            return Ok(Ok(known));
+        }
+        let _turn = self.inner.archives.acquire().await.expect("the semaphore is never closed");
+        let tar = pull.archive(&manifest, &loaded).await?;
+        Ok(daemon.take(&loaded, tar).await)
+    }
+}
+
+impl Pull<'_> {
+    /// The image as `docker save` writes it, in a file that is gone with its last handle.
+    async fn archive(&self, manifest: &OciImageManifest, loaded: &str) -> Result<File, ImageError> {
+        let sizes = manifest.layers.iter().map(|layer| self.size_of(layer)).collect::<Result<Vec<_>, _>>()?;
+        self.check_layers(&sizes, self.images.inner.max_bytes.saturating_mul(FULL_LAYERS))?;
+        let disk = |source| ImageError::Disk { image: self.name.to_owned(), source };
+        let config = self.config_bytes(&manifest.config.digest).await?;
+        let names: Vec<String> = (0..manifest.layers.len()).map(|index| format!("{index}.tar")).collect();
+        let mut tar = tar::Builder::new(self.images.inner.blobs.nameless().map_err(disk)?);
+        archive::write_head(&mut tar, loaded, &config, &names).map_err(disk)?;
+        for (layer, name) in manifest.layers.iter().zip(names) {
+            let file = self.file_of(layer).await?;
+            let added = tokio::task::spawn_blocking(move || add_layer(tar, &name, file)).await;
+            tar = added.map_err(io::Error::other).flatten().map_err(disk)?;
+        }
+        let mut file = tar.into_inner().map_err(disk)?;
+        file.rewind().map_err(disk)?;
+        Ok(file)
+    }
+
+    /// The manifest of the image for Linux on this architecture, and its digest.
+    pub(crate) async fn manifest_for(
+        &self,
+        architecture: &str,
+    ) -> Result<(OciImageManifest, String), ImageError> {
+        let (manifest, digest) = self.named_manifest(self.parsed).await?;
+        let index = match manifest {
+            OciManifest::Image(manifest) => return Ok((manifest, digest)),
+            OciManifest::ImageIndex(index) => index,
+        };
+        let fits = index.manifests.iter().find(|entry| {
+            let platform = entry.platform.as_ref();
+            platform.is_some_and(|platform| {
+                platform.os.to_string() == "linux" && platform.architecture.to_string() == architecture
+            })
+        });
+        let none = || ImageError::Registry {
+            image: self.name.to_owned(),
+            source: format!("no matching manifest for linux/{architecture} in the manifest list entries")
+                .into(),
+        };
+        let digest = fits.ok_or_else(none)?.digest.clone();
+        match self.named_manifest(&self.parsed.clone_with_digest(digest)).await? {
+            (OciManifest::Image(manifest), digest) => Ok((manifest, digest)),
+            (OciManifest::ImageIndex(_), _) => Err(none()),
+        }
+    }
+}
+
+fn add_layer(mut tar: tar::Builder<File>, name: &str, mut layer: File) -> io::Result<tar::Builder<File>> {
+    layer.rewind()?;
+    archive::add(&mut tar, name, 0o644, layer.metadata()?.len(), layer)?;
+    Ok(tar)
+}
+
+/// The name that an image has in the daemon which it was given by [`Docker::load`]: it knows those by tags only.
+pub fn loaded_name(name: &str) -> String {
+    match name.split_once('@') {
+        Some((tagged, digest)) => format!("{}:{}", split(tagged).0, digest.replace(':', "-")),
+        None => {
+            let (repository, tag) = split(name);
+            // No tag may come out as a digest does, or it could take the place of what pods are pinned to.
+            let escape = if tag.starts_with("sha256-") || tag.starts_with('_') { "_" } else { "" };
+            format!("{repository}:{escape}{tag}")
+        }
+    }
+}
+
+/// The name without its tag or digest, and those.
+pub fn split(name: &str) -> (&str, &str) {
+    if let Some((repository, digest)) = name.split_once('@') {
+        return (repository, digest);
+    }
+    match name.rsplit_once(':') {
+        // What follows the last colon may be a port and the rest of the name.
+        Some((repository, tag)) if !tag.contains('/') => (repository, tag),
+        _ => (name, "latest"),
+    }
+}

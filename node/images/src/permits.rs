@@ -1,0 +1,118 @@
+//! Turns to pull. Each pull takes room on the disk, so the node has only so many; and a few slow registries hold up
+//! nobody who wants something of another.
+//!
+//! A registry has one first turn and some further ones, and the node counts the two kinds apart: however many pulls
+//! wait for a registry, it takes only one of the first turns. The cluster's registry shares nothing with others.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+
+use crate::{CLUSTER_REGISTRY, lock};
+
+/// Pulls from one registry at a time; more would only share the same link.
+const PULLS: usize = 4;
+/// Registries elsewhere that are sure of one pull at a time: more than a cluster commonly uses.
+const REGISTRIES: usize = 16;
+/// Further pulls of them all: enough for two to have all their turns.
+const FURTHER: usize = 2 * (PULLS - 1);
+
+/// The turns of all registries.
+pub(crate) struct PullLimiter {
+    first: PermitPool,
+    further: PermitPool,
+    cluster: PermitPool,
+}
+
+/// Lets one pull go on until it is dropped.
+pub(crate) struct PullPermit<'a> {
+    _of_registry: OwnedSemaphorePermit,
+    _of_node: SemaphorePermit<'a>,
+}
+
+/// Turns of one kind: so many for each registry, and so many in all.
+struct PermitPool {
+    each: usize,
+    registries: Mutex<HashMap<String, Arc<Semaphore>>>,
+    all: Semaphore,
+}
+
+impl Default for PullLimiter {
+    fn default() -> Self {
+        Self {
+            first: PermitPool::new(1, REGISTRIES),
+            further: PermitPool::new(PULLS - 1, FURTHER),
+            cluster: PermitPool::new(PULLS, PULLS),
+        }
+    }
+}
+
+impl PullLimiter {
+    /// Waits for a turn at a registry.
+    pub(crate) async fn turn(&self, registry: &str) -> PullPermit<'_> {
+        if registry == CLUSTER_REGISTRY {
+            return self.cluster.turn(registry).await;
+        }
+        // Both are cancel-safe: the one that loses gives back what it has got.
+        tokio::select! {
+            biased;
+            turn = self.first.turn(registry) => turn,
+            turn = self.further.turn(registry) => turn,
+        }
+    }
+}
+
+impl PermitPool {
+    fn new(each: usize, all: usize) -> Self {
+        Self { each, registries: Mutex::default(), all: Semaphore::new(all) }
+    }
+
+    async fn turn(&self, registry: &str) -> PullPermit<'_> {
+        let own = self.of(registry).acquire_owned().await.expect("the semaphore is never closed");
+        let shared = self.all.acquire().await.expect("the semaphore is never closed");
+        PullPermit { _of_registry: own, _of_node: shared }
+    }
+
+    /// Those of one registry. They count while somebody holds them.
+    fn of(&self, registry: &str) -> Arc<Semaphore> {
+        let mut all = lock(&self.registries);
+        all.retain(|_, slots| Arc::strong_count(slots) > 1);
+        all.entry(registry.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(self.each))).clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    /// All turns that a registry gets without waiting.
+    fn take<'a>(slots: &'a PullLimiter, registry: &str) -> Vec<PullPermit<'a>> {
+        std::iter::from_fn(|| slots.turn(registry).now_or_never()).collect()
+    }
+
+    #[test]
+    fn a_few_slow_registries_hold_up_no_other() {
+        let slots = PullLimiter::default();
+        let slow: Vec<_> = (1..REGISTRIES).map(|n| take(&slots, &format!("slow{n}"))).collect();
+        assert_eq!(slow[0].len(), PULLS);
+        assert_eq!(take(&slots, "other").len(), 1);
+        drop(slow);
+        assert_eq!(take(&slots, "other").len(), PULLS);
+        assert_eq!(lock(&slots.first.registries).len(), 1, "what nobody uses is forgotten");
+    }
+
+    #[test]
+    fn many_registries_get_only_so_many_turns_and_none_of_the_clusters() {
+        let slots = PullLimiter::default();
+        let mut taken: Vec<_> = (0..50).flat_map(|n| take(&slots, &format!("slow{n}"))).collect();
+        assert_eq!(taken.len(), REGISTRIES + FURTHER);
+        assert_eq!(take(&slots, CLUSTER_REGISTRY).len(), PULLS);
+        let mut waiting = Box::pin(slots.turn("other"));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        taken.pop();
+        assert!(waiting.now_or_never().is_some());
+    }
+}

@@ -1,0 +1,203 @@
+//! How far a registry may send this node: no closer to home than the registry is itself.
+//!
+//! A registry answers for a blob with a redirect, and names the service that gives tokens. One on the internet could so
+//! have the node ask for what only the node can reach: services of its network, of the machine, or of the cloud that
+//! gives machines their passwords.
+
+use std::error::Error;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use reqwest::Url;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::redirect::{Attempt, Policy};
+
+use crate::ImageError;
+
+/// Redirects in a row that are followed.
+const REDIRECTS: usize = 5;
+
+/// Where an address is, the farthest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum AddressScope {
+    World,
+    Network,
+    Machine,
+    /// No registry is there: addresses of a link, which clouds answer at, of groups, and of nobody.
+    Nowhere,
+}
+
+fn place(address: IpAddr) -> AddressScope {
+    let address = address.to_canonical();
+    let by_link = match address {
+        IpAddr::V4(address) => address.is_link_local() || address.is_broadcast() || address.octets()[0] == 0,
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    let shared = |address: Ipv4Addr| address.octets()[0] == 100 && address.octets()[1] & 0xc0 == 64;
+    let own = match address {
+        IpAddr::V4(address) => address.is_private() || shared(address),
+        IpAddr::V6(address) => address.is_unique_local(),
+    };
+    match address {
+        _ if by_link || address.is_unspecified() || address.is_multicast() => AddressScope::Nowhere,
+        _ if address.is_loopback() => AddressScope::Machine,
+        _ if own => AddressScope::Network,
+        _ => AddressScope::World,
+    }
+}
+
+/// What is known of one registry. A cheap handle.
+#[derive(Clone)]
+pub(crate) struct RedirectPolicy {
+    host: Arc<str>,
+    place: Arc<Mutex<AddressScope>>,
+}
+
+impl RedirectPolicy {
+    /// Of the registry at `host`, without a port.
+    pub(crate) fn new(host: &str) -> RedirectPolicy {
+        // A name has its place once it is looked up.
+        let known = host.trim_matches(['[', ']']).parse().map_or(AddressScope::World, place);
+        RedirectPolicy { host: host.into(), place: Arc::new(Mutex::new(known)) }
+    }
+
+    /// Refuses an address that the registry must not send this node to. Names are judged when they are looked up.
+    pub(crate) fn check(&self, url: &Url) -> Result<(), String> {
+        let host = url.host_str().unwrap_or_default();
+        match host.trim_matches(['[', ']']).parse() {
+            Ok(address) if host != &*self.host => self.admit(address),
+            _ => Ok(()),
+        }
+    }
+
+    fn admit(&self, address: IpAddr) -> Result<(), String> {
+        let own = *self.place.lock().unwrap_or_else(PoisonError::into_inner);
+        let there = place(address);
+        if there == AddressScope::Nowhere || there > own {
+            return Err(format!(
+                "the registry sends this node to {address}, which is closer to it than the registry itself"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Follows redirects as far as they may go.
+    pub(crate) fn policy(&self) -> Policy {
+        let reach = self.clone();
+        Policy::custom(move |attempt: Attempt| {
+            let from = attempt.previous().last().map(Url::scheme);
+            if attempt.previous().len() > REDIRECTS {
+                attempt.error(format!("the registry redirects more than {REDIRECTS} times"))
+            } else if from == Some("https") && attempt.url().scheme() != "https" {
+                attempt.error("the registry redirects to an address without TLS")
+            } else {
+                match reach.check(attempt.url()) {
+                    Ok(()) => attempt.follow(),
+                    Err(why) => attempt.error(why),
+                }
+            }
+        })
+    }
+
+    fn resolved(&self, name: &str, addresses: &[SocketAddr]) -> Result<(), String> {
+        if name == &*self.host {
+            let places = addresses.iter().map(|address| place(address.ip()));
+            let closest = places.filter(|place| *place != AddressScope::Nowhere).max();
+            *self.place.lock().unwrap_or_else(PoisonError::into_inner) =
+                closest.unwrap_or(AddressScope::World);
+            return Ok(());
+        }
+        addresses.iter().try_for_each(|address| self.admit(address.ip()))
+    }
+}
+
+impl Resolve for RedirectPolicy {
+    fn resolve(&self, name: Name) -> Resolving {
+        let reach = self.clone();
+        Box::pin(async move {
+            let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
+            let found: Vec<SocketAddr> = found.collect();
+            reach.resolved(name.as_str(), &found).map_err(ForbiddenAddress)?;
+            Ok(Box::new(found.into_iter()) as Addrs)
+        })
+    }
+}
+
+/// A name that leads where the registry must not send this node. The client tells it as a failure to connect.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct ForbiddenAddress(String);
+
+/// A registry on this machine that took no request without TLS.
+#[derive(Debug, thiserror::Error)]
+#[error("it wants TLS, and the node asks a registry on its own machine without")]
+pub(crate) struct TlsRequired;
+
+impl ImageError {
+    /// Whether a request to a registry elsewhere got no answer at all: no connection, no TLS, or silence. Not so if this
+    /// node refused to go where it was sent.
+    pub fn is_unreached(&self) -> bool {
+        let Self::Unavailable { source, .. } = self else { return false };
+        let mut causes = std::iter::successors(source.source(), |&cause| Error::source(cause));
+        source.is::<TlsRequired>()
+            || (source.is::<reqwest::Error>() && !causes.any(|cause| cause.is::<ForbiddenAddress>()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_registry_sends_no_closer_than_it_is() {
+        let world = ["93.184.216.34", "[2606:2800::1]"];
+        let network =
+            ["10.0.0.1", "192.168.1.1", "172.16.0.1", "100.64.0.1", "[fd00::1]", "[::ffff:10.0.0.1]"];
+        let machine = ["127.0.0.1", "127.8.0.1", "[::1]"];
+        let nowhere = [
+            "169.254.169.254",
+            "0.0.0.0",
+            "0.1.2.3",
+            "[::]",
+            "[fe80::1]",
+            "224.0.0.1",
+            "[::ffff:169.254.1.1]",
+        ];
+        let allowed = |from: &str, to: &str| {
+            RedirectPolicy::new(from).check(&format!("http://{to}:5000/x").parse().unwrap()).is_ok()
+        };
+        for (from, near) in [("8.8.8.8", 1), ("10.9.9.9", 2), ("127.0.0.9", 3)] {
+            for (place, addresses) in [&world[..], &network, &machine, &nowhere].into_iter().enumerate() {
+                for to in addresses {
+                    assert_eq!(allowed(from, to), place < near, "{from} to {to}");
+                }
+            }
+        }
+        assert!(allowed("registry.example", world[0]) && !allowed("registry.example", machine[0]));
+    }
+
+    #[test]
+    fn names_are_judged_by_what_they_lead_to() {
+        let reach = RedirectPolicy::new("registry.example");
+        let at = |address: &str| [SocketAddr::new(address.parse().unwrap(), 0)];
+        reach.resolved("registry.example", &at("93.184.216.34")).unwrap();
+        assert!(reach.resolved("blobs.example", &at("10.0.0.1")).is_err());
+        reach.resolved("registry.example", &at("10.0.0.2")).unwrap();
+        reach.resolved("blobs.example", &at("10.0.0.1")).unwrap();
+        assert!(reach.resolved("blobs.example", &at("169.254.169.254")).is_err());
+    }
+
+    #[tokio::test]
+    async fn what_is_refused_or_answered_is_not_unreached() {
+        rustls::crypto::ring::default_provider().install_default().ok();
+        for (registry, is_unreached) in [("localhost", true), ("registry.example", false)] {
+            let client = reqwest::Client::builder().no_proxy().dns_resolver(RedirectPolicy::new(registry));
+            // Nobody listens at port 1.
+            let failed = client.build().unwrap().get("http://localhost:1/").send().await.unwrap_err();
+            let error = ImageError::Unavailable { image: String::new(), source: Box::new(failed) };
+            assert_eq!(error.is_unreached(), is_unreached, "{error}");
+        }
+        let source = "the registry answered 503".into();
+        assert!(!ImageError::Unavailable { image: String::new(), source }.is_unreached());
+    }
+}

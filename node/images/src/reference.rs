@@ -1,0 +1,158 @@
+//! `image:` to registry, repository, tag and digest.
+//!
+//! The library has a parser, too. It compiles a pattern for tags in all scripts of the world, which the grammar does not allow, and
+//! keeps 7 MB for that from a node's first pod on.
+
+use oci_client::{ParseError, Reference};
+
+use crate::ImageError;
+
+const DOCKER_HUB: &str = "docker.io";
+/// Bytes of a repository's name at most, and of a tag.
+const REPOSITORY_MAX: usize = 255;
+const TAG_MAX: usize = 128;
+
+/// Parses a reference as Docker and Kubernetes read it: without a host it is Docker Hub's, without a tag `latest`.
+pub(crate) fn parse(image: &str) -> Result<Reference, ImageError> {
+    read(image)
+        .map_err(|error| ImageError::InvalidName { image: image.to_owned(), reason: error.to_string() })
+}
+
+fn read(image: &str) -> Result<Reference, ParseError> {
+    let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
+    let (name, tag) = match name.rsplit_once(':') {
+        Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
+        _ => (name, None),
+    };
+    let (registry, repository) = match name.split_once('/') {
+        Some(("index.docker.io", path)) => (DOCKER_HUB, path),
+        Some((host, _)) if host.contains(['.', ':']) && !is_host(host) => {
+            return Err(ParseError::ReferenceInvalidFormat);
+        }
+        Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => (host, path),
+        _ => (DOCKER_HUB, name),
+    };
+    if image.is_empty() {
+        return Err(ParseError::NameEmpty);
+    }
+    if !repository.split('/').all(is_path_part) || !tag.is_none_or(is_tag) {
+        return Err(ParseError::ReferenceInvalidFormat);
+    }
+    if repository.contains(|c: char| c.is_ascii_uppercase()) {
+        return Err(ParseError::NameContainsUppercase);
+    }
+    let is_official = registry == DOCKER_HUB && !repository.contains('/');
+    let repository = format!("{}{repository}", if is_official { "library/" } else { "" });
+    if repository.len() > REPOSITORY_MAX {
+        return Err(ParseError::NameTooLong);
+    }
+    let registry = registry.to_owned();
+    Ok(match (tag, digest.map(checked).transpose()?) {
+        (Some(tag), Some(digest)) => Reference::with_tag_and_digest(registry, repository, tag.into(), digest),
+        (None, Some(digest)) => Reference::with_digest(registry, repository, digest),
+        (tag, None) => Reference::with_tag(registry, repository, tag.unwrap_or("latest").into()),
+    })
+}
+
+fn is_host(host: &str) -> bool {
+    let (name, port) = host.split_once(':').unwrap_or((host, "0"));
+    let is_label = |label| is_joined(label, |between| between.bytes().all(|byte| byte == b'-'));
+    name.split('.').all(is_label) && !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+fn is_path_part(part: &str) -> bool {
+    is_joined(part, |between| matches!(between, "." | "_" | "__") || between.bytes().all(|byte| byte == b'-'))
+}
+
+/// Whether it begins and ends with a letter or digit, and all else may stand between two of them.
+fn is_joined(text: &str, may_join: impl Fn(&str) -> bool) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric();
+    text.starts_with(is_plain) && text.ends_with(is_plain) && text.split(is_plain).all(may_join)
+}
+
+fn is_tag(tag: &str) -> bool {
+    let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    tag.len() <= TAG_MAX && tag.starts_with(is_word) && tag.chars().all(|c| is_word(c) || ".-".contains(c))
+}
+
+fn checked(digest: &str) -> Result<String, ParseError> {
+    let (algorithm, hex) = digest.split_once(':').ok_or(ParseError::DigestInvalidFormat)?;
+    let digits = match algorithm {
+        "sha256" => 64,
+        "sha384" => 96,
+        "sha512" => 128,
+        _ => return Err(ParseError::DigestUnsupported),
+    };
+    if !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(ParseError::DigestInvalidFormat);
+    }
+    if hex.len() == digits { Ok(digest.to_owned()) } else { Err(ParseError::DigestInvalidLength) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::PullPolicy;
+
+    #[test]
+    fn references_read_as_docker_reads_them() {
+        let digest = format!("sha256:{}", "a".repeat(64));
+        for (image, registry, repository, tag) in [
+            ("nginx", "docker.io", "library/nginx", Some("latest")),
+            ("registry.local/app:v1", "registry.local", "app", Some("v1")),
+            ("registry.local/team/app", "registry.local", "team/app", Some("latest")),
+            ("localhost:5000/a/b:c", "localhost:5000", "a/b", Some("c")),
+            (&format!("ghcr.io/x/y@{digest}"), "ghcr.io", "x/y", None),
+        ] {
+            let parsed = parse(image).unwrap();
+            assert_eq!(
+                (parsed.registry(), parsed.repository(), parsed.tag()),
+                (registry, repository, tag),
+                "{image}"
+            );
+        }
+    }
+
+    #[test]
+    fn what_is_no_reference_is_refused_by_name() {
+        for image in
+            ["", "UPPER/case", "a b", "x:y:z", "registry.local/app@sha256:short", "http://registry.local/app"]
+        {
+            let error = parse(image).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("couldn't parse image name {image:?}: ")), "{error}");
+        }
+    }
+
+    #[test]
+    fn all_that_is_made_of_few_pieces_reads_as_the_library_reads_it() {
+        let digest = format!("@sha256:{}", "a".repeat(64));
+        let (tag, path) = (format!(":{}", "t".repeat(TAG_MAX)), "p".repeat(REPOSITORY_MAX));
+        let words = ["localhost", "docker.io/", "index.docker.io/", &digest, &tag, &path];
+        let pieces = [&["", "a", "B", "5", ".", "-", "_", ":", "/", "@"][..], &words].concat();
+        for number in 0..pieces.len().pow(5) {
+            let piece = |place| pieces[number / pieces.len().pow(place) % pieces.len()];
+            let image: String = (0..5).map(piece).collect();
+            // It takes a first part in capitals for a path, and a part of a path for a host.
+            let is_sound =
+                |parsed: &Reference| !parsed.repository().contains('B') && !parsed.registry().contains('_');
+            assert_eq!(read(&image).ok(), image.parse().ok().filter(is_sound), "{image}");
+        }
+        assert!(read("app:größe").is_err());
+    }
+
+    #[test]
+    fn the_policy_defaults_by_the_tag() {
+        let digest = format!("registry.local/a@sha256:{}", "a".repeat(64));
+        for (declared, image, want) in [
+            (None, "registry.local/a", PullPolicy::Always),
+            (None, "registry.local/a:latest", PullPolicy::Always),
+            (None, "registry.local/a:v1", PullPolicy::IfNotPresent),
+            (None, &digest, PullPolicy::IfNotPresent),
+            (Some("Never"), "registry.local/a", PullPolicy::Never),
+            (Some("Always"), "registry.local/a:v1", PullPolicy::Always),
+            (Some("IfNotPresent"), "registry.local/a:latest", PullPolicy::IfNotPresent),
+        ] {
+            assert_eq!(PullPolicy::of(declared, image), want, "{declared:?} {image}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Private images: which of a pod's logins gets them, and who may have them once they are on the node.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::Pod;
+
+use super::hostile::{manifest, ok, plain, registry};
+use super::*;
+
+/// The name of an image that the password `good` gets. To `blind` the registry says that there is none.
+async fn private_image() -> String {
+    let basic = |password: &str| format!("Basic {}", STANDARD.encode(format!("u:{password}")));
+    let (good, blind) = (basic("good"), basic("blind"));
+    let address = registry(Arc::new(move |path, shown| match shown {
+        _ if shown == blind => plain(404, "x", "", ""),
+        _ if shown != good => plain(401, "www-authenticate", "Basic realm=\"r\"", ""),
+        _ if path.contains("/blobs/") => ok(WASM),
+        _ => ok(manifest(&digest_of(WASM), 8)),
+    }))
+    .await;
+    format!("{address}/app:v1")
+}
+
+/// Of a pod that names these secrets, before they are read.
+fn named(namespace: &str, secrets: &[&str]) -> Credentials {
+    let secrets: Vec<_> = secrets.iter().map(|name| json!({"name": name})).collect();
+    let spec = json!({"containers": [], "imagePullSecrets": secrets});
+    let pod = json!({"metadata": {"namespace": namespace}, "spec": spec});
+    Credentials::named_by(&serde_json::from_value::<Pod>(pod).unwrap())
+}
+
+/// The same after they are read. Each has its name as the password for the image's registry.
+fn read(namespace: &str, secrets: &[&str], image: &str) -> Credentials {
+    let mut credentials = named(namespace, secrets);
+    let host = registry_of(image);
+    for name in secrets {
+        let entries = json!({host.as_str(): {"username": "u", "password": name}});
+        credentials.add_dockercfg(name, entries.to_string().as_bytes()).unwrap();
+    }
+    credentials
+}
+
+/// Opens the folder as a node that starts, and says whether a pod gets the image: the same to run and as a volume.
+async fn gets(folder: &TempDir, image: &str, policy: PullPolicy, credentials: Credentials) -> bool {
+    let images = open(folder, "127.0.0.1:1".parse().unwrap());
+    let runs = images.ensure(image, policy, credentials.clone()).await.is_ok();
+    assert_eq!(images.tree(image, policy, credentials).await.is_ok(), runs, "as a volume");
+    runs
+}
+
+#[tokio::test]
+async fn each_login_that_matches_is_tried() {
+    let (image, folder) = (private_image().await, tempfile::tempdir().unwrap());
+    assert!(!gets(&folder, &image, PullPolicy::Always, read("a", &["expired", "blind"], &image)).await);
+    let all = read("a", &["expired", "blind", "good"], &image);
+    assert!(gets(&folder, &image, PullPolicy::Always, all).await);
+    assert!(!gets(&folder, &image, PullPolicy::Never, named("a", &["expired"])).await);
+}
+
+#[tokio::test]
+async fn a_private_image_on_the_node_is_only_for_pods_with_a_secret_that_got_it() {
+    let (image, folder) = (private_image().await, tempfile::tempdir().unwrap());
+    assert!(gets(&folder, &image, PullPolicy::IfNotPresent, read("a", &["good"], &image)).await);
+    for policy in [PullPolicy::IfNotPresent, PullPolicy::Never] {
+        assert!(gets(&folder, &image, policy, named("a", &["good"])).await, "as while the API is away");
+        for stranger in [named("a", &[]), named("b", &["good"]), read("b", &["expired"], &image)] {
+            assert!(!gets(&folder, &image, policy, stranger).await, "{policy:?}");
+        }
+    }
+    assert!(gets(&folder, &image, PullPolicy::IfNotPresent, read("b", &["good"], &image)).await);
+    for namespace in ["a", "b"] {
+        assert!(gets(&folder, &image, PullPolicy::Never, named(namespace, &["good"])).await, "{namespace}");
+    }
+}
+
+#[tokio::test]
+async fn another_registry_gets_nothing_by_naming_a_digest() {
+    let (image, folder) = (private_image().await, tempfile::tempdir().unwrap());
+    assert!(gets(&folder, &image, PullPolicy::Always, read("a", &["good"], &image)).await);
+    let thief = registry(Arc::new(|path, _| match path.contains("/blobs/") {
+        true => plain(404, "x", "", ""),
+        false => ok(manifest(&digest_of(WASM), 8)),
+    }))
+    .await;
+    assert!(!gets(&folder, &format!("{thief}/app:v1"), PullPolicy::Always, named("b", &[])).await);
+}
+
+#[tokio::test]
+async fn pods_without_secrets_share_a_pull_across_namespaces() {
+    let mut content = Content::default();
+    content.artifact("v1", (WASM_CONFIG, b"{}"), ("application/wasm", WASM));
+    let fixture = Fixture::new(content).await;
+    let pods = (0..20).map(|number| named(&format!("n{number}"), &[]));
+    let pulls = pods.map(|pod| fixture.images.ensure("registry.local/app:v1", PullPolicy::Always, pod));
+    assert!(join_all(pulls).await.iter().all(Result::is_ok));
+    assert!(fixture.requests() < 10, "{}", fixture.requests());
+}
+
+#[tokio::test]
+async fn pulls_at_the_same_time_keep_each_others_secret() {
+    let (image, folder) = (private_image().await, tempfile::tempdir().unwrap());
+    let start = || open(&folder, "127.0.0.1:1".parse().unwrap());
+    let images = start();
+    let pulls = ["a", "b"]
+        .map(|namespace| images.ensure(&image, PullPolicy::IfNotPresent, read(namespace, &["good"], &image)));
+    assert!(join_all(pulls).await.iter().all(Result::is_ok));
+    for node in [images.clone(), start()] {
+        let has = |namespace| node.present_for(&image, &named(namespace, &["good"])).is_some();
+        assert_eq!(["a", "b", "c"].map(has), [true, true, false]);
+    }
+}

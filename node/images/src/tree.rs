@@ -1,0 +1,386 @@
+//! Images as folders, for volumes: the files that a container of the image would find, or those that an artifact holds.
+//!
+//! `trees/<hash of repository and manifest>` never changes once it is there; `tree-names/<hash of a reference>` is a link
+//! to the one that the reference was last resolved to. Each pull secret has links of its own.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use isopod_node_pod::dirs::remove;
+use isopod_node_pod::machine;
+use oci_client::Reference;
+use oci_client::manifest::OciDescriptor;
+use tar::EntryType;
+
+use crate::blobs::{RemoveOnDrop, digest_of};
+use crate::layer::{self, BoundedReader};
+use crate::layout::{self, Compression};
+use crate::pull::Pull;
+use crate::{Credentials, ImageError, Images, PullPolicy, reference};
+
+/// What an image may unpack to.
+const TREE_BYTES_MAX: u64 = 4 << 30;
+/// What a file, folder or link counts beside its content: a block of the disk.
+const ENTRY_BYTES: u64 = 4096;
+/// The annotation of a layer that is a file, not an archive: its name.
+const TITLE: &str = "org.opencontainers.image.title";
+/// What the name of a file begins with that says what is gone of the layers below, and the rest of the one that says all.
+const HIDDEN: &str = ".wh.";
+const ALL_HIDDEN: &str = ".wh..opq";
+
+/// Where the folders are.
+pub(crate) struct Trees {
+    trees: PathBuf,
+    names: PathBuf,
+}
+
+impl Trees {
+    pub(crate) fn open(folder: &Path) -> io::Result<Self> {
+        let own = Self { trees: folder.join("trees"), names: folder.join("tree-names") };
+        fs::create_dir_all(&own.trees)?;
+        fs::create_dir_all(&own.names)?;
+        Ok(Self { trees: fs::canonicalize(&own.trees)?, names: own.names })
+    }
+
+    /// What a reference was last resolved to for one of these secrets, or for none, if it is still here.
+    fn named(&self, reference: &str, secrets: &[String]) -> Option<PathBuf> {
+        let mut secrets = secrets.iter().map(|secret| Some(secret.as_str())).chain([None]);
+        secrets.find_map(|secret| fs::canonicalize(self.name(reference, secret)).ok())
+    }
+
+    fn name(&self, reference: &str, secret: Option<&str>) -> PathBuf {
+        // No reference has a space.
+        let key = secret.map_or_else(|| reference.to_owned(), |secret| format!("{reference} {secret}"));
+        self.names.join(file_name(&digest_of(key.as_bytes())))
+    }
+
+    /// Remembers what came of a pull; `partial` is a free path in the same file system.
+    fn remember(&self, pull: &Pull<'_>, tree: &Path, partial: &Path) -> io::Result<()> {
+        symlink(tree, partial)?;
+        fs::rename(partial, self.name(pull.name, pull.secret().as_deref()))
+    }
+
+    /// Forgets what references were resolved to, where that is gone.
+    pub(crate) fn forget_gone(&self) -> io::Result<()> {
+        for name in fs::read_dir(&self.names)? {
+            let name = name?.path();
+            if !name.exists() {
+                remove(&name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// All that there are.
+    pub(crate) fn all(&self) -> io::Result<Vec<PathBuf>> {
+        fs::read_dir(&self.trees)?.map(|tree| Ok(tree?.path())).collect()
+    }
+}
+
+impl Images {
+    /// A folder with the files of an image, which is pulled if the policy asks for that. Nobody may change it.
+    pub async fn tree(
+        &self,
+        reference: &str,
+        policy: PullPolicy,
+        credentials: Credentials,
+    ) -> Result<PathBuf, Arc<ImageError>> {
+        let parsed = reference::parse(reference).map_err(Arc::new)?;
+        let here = self.inner.trees.named(reference, credentials.secrets());
+        if let Some(tree) = here.filter(|_| policy != PullPolicy::Always) {
+            return Ok(tree);
+        }
+        if policy == PullPolicy::Never {
+            return Err(Arc::new(ImageError::NeverPull { image: reference.to_owned() }));
+        }
+        let key = (reference.to_owned(), credentials.clone());
+        let (images, name) = (self.clone(), reference.to_owned());
+        let unpack = async move { images.pull_tree(&name, &parsed, &credentials).await.map_err(Arc::new) };
+        self.inner.unpacking.get(key, unpack).await
+    }
+
+    async fn pull_tree(
+        &self,
+        name: &str,
+        parsed: &Reference,
+        credentials: &Credentials,
+    ) -> Result<PathBuf, ImageError> {
+        let _turn = self.turn(parsed).await;
+        let pull = self.begin(name, parsed, credentials)?;
+        self.in_time(name, self.unpack(&pull)).await
+    }
+
+    async fn unpack(&self, pull: &Pull<'_>) -> Result<PathBuf, ImageError> {
+        let disk = |source| ImageError::Disk { image: pull.name.to_owned(), source };
+        let (manifest, digest) = pull.manifest_for(machine::architecture()).await?;
+        let tree = self.inner.trees.trees.join(file_name(&digest_of(pull.id_of(&digest).as_bytes())));
+        if !tree.exists() {
+            let partial = self.inner.blobs.partial();
+            fs::create_dir(&partial).map_err(disk)?;
+            let _cleanup = RemoveOnDrop(&partial);
+            let mut left = TREE_BYTES_MAX;
+            for layer in &manifest.layers {
+                let file = pull.file_of(layer).await?;
+                let (layer, root) = (layer.clone(), partial.clone());
+                let added = tokio::task::spawn_blocking(move || add(&root, &layer, file, left)).await;
+                left = added.map_err(io::Error::other).flatten().map_err(|source| unpacked(pull, source))?;
+            }
+            match fs::rename(&partial, &tree) {
+                // Somebody else made it meanwhile, by another name.
+                Err(_) if tree.exists() => {}
+                other => other.map_err(disk)?,
+            }
+        }
+        self.inner.trees.remember(pull, &tree, &self.inner.blobs.partial()).map_err(disk)?;
+        Ok(tree)
+    }
+}
+
+/// A colon would mean something to whoever mounts it.
+fn file_name(digest: &str) -> String {
+    digest.replace(':', "-")
+}
+
+/// The kernel's errors are the disk's; all others are about what came.
+fn unpacked(pull: &Pull<'_>, source: io::Error) -> ImageError {
+    let image = pull.name.to_owned();
+    match source.raw_os_error() {
+        Some(_) => ImageError::Disk { image, source },
+        None => ImageError::Layout { image, reason: format!("its layers cannot be unpacked: {source}") },
+    }
+}
+
+/// Puts a layer over what is in `root`. Returns how many of the `left` bytes may still come.
+fn add(root: &Path, layer: &OciDescriptor, mut file: File, left: u64) -> io::Result<u64> {
+    // What is compared with it has no links either.
+    let root = &fs::canonicalize(root)?;
+    let Ok(archive) = layout::tar(layer) else {
+        let title = layer.annotations.as_ref().and_then(|annotations| annotations.get(TITLE));
+        let name = title.map_or_else(|| file_name(&layer.digest).into(), |title| inside(Path::new(title)));
+        if name.as_os_str().is_empty() {
+            return Err(io::Error::other(format!("the layer {} has no name for its file", layer.digest)));
+        }
+        io::Seek::rewind(&mut file)?;
+        let size = io::copy(&mut file, &mut create_over(root, &name)?)?;
+        return left
+            .checked_sub(size + name.components().count() as u64 * ENTRY_BYTES)
+            .ok_or_else(|| io::Error::other(format!("more than {TREE_BYTES_MAX} bytes")));
+    };
+    // What is gone of the layers below goes first, wherever in the archive that is said.
+    each_entry(&mut file, archive.compression, left, |entry| match entry.path() {
+        Ok(path) => hide(root, &inside(&path)),
+        Err(error) => Err(error),
+    })?;
+    let mut taken = 0;
+    each_entry(&mut file, archive.compression, left, |entry| {
+        let path = inside(&entry.path()?);
+        // The folders on its way are made with it.
+        let made = path.ancestors().take_while(|part| fs::symlink_metadata(root.join(part)).is_err()).count();
+        taken = entry.size().saturating_add(made as u64 * ENTRY_BYTES).saturating_add(taken);
+        if taken > left {
+            return Err(io::Error::other(format!("more than {TREE_BYTES_MAX} bytes")));
+        }
+        let is_hidden = is_marker(&path);
+        let kind = entry.header().entry_type();
+        let is_wanted = matches!(
+            kind,
+            EntryType::Regular
+                | EntryType::Continuous
+                | EntryType::GNUSparse
+                | EntryType::Directory
+                | EntryType::Symlink
+                | EntryType::Link
+        );
+        if is_wanted && !is_hidden {
+            entry.unpack_in(root)?;
+        }
+        Ok(())
+    })?;
+    Ok(left.saturating_sub(taken))
+}
+
+/// A new file at `name` in `root`. What the layers below have on its way gives place to it: a link may lead anywhere.
+fn create_over(root: &Path, name: &Path) -> io::Result<File> {
+    let mut path = root.to_owned();
+    for folder in name.parent().into_iter().flatten() {
+        path.push(folder);
+        if !fs::symlink_metadata(&path).is_ok_and(|found| found.is_dir()) {
+            remove(&path)?;
+            fs::create_dir(&path)?;
+        }
+    }
+    let path = root.join(name);
+    remove(&path)?;
+    File::create_new(path)
+}
+
+/// Goes through an archive from its beginning. One that unpacks to more than `limit` bytes is cut there, which is an error.
+fn each_entry(
+    file: &mut File,
+    compression: Compression,
+    limit: u64,
+    visit: impl FnMut(&mut tar::Entry<'_, BoundedReader<'static>>) -> io::Result<()>,
+) -> io::Result<()> {
+    io::Seek::rewind(file)?;
+    layer::each_entry(io::BufReader::new(file.try_clone()?), compression, limit, visit)
+}
+
+fn is_marker(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(HIDDEN.as_bytes()))
+}
+
+/// The path without what could lead out of the folder it is meant for.
+fn inside(path: &Path) -> PathBuf {
+    path.components().filter(|part| matches!(part, Component::Normal(_))).collect()
+}
+
+/// Removes what a file by this name, of a layer above, says is gone.
+fn hide(root: &Path, marker: &Path) -> io::Result<()> {
+    let name = marker.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let Some(hidden) = name.strip_prefix(HIDDEN) else { return Ok(()) };
+    let parent = root.join(marker.parent().unwrap_or(Path::new("")));
+    // A link of a layer below may lead anywhere.
+    let parent = match fs::canonicalize(parent) {
+        Ok(parent) if parent.starts_with(root) => parent,
+        _ => return Ok(()),
+    };
+    if name == format!("{HIDDEN}{ALL_HIDDEN}") {
+        for entry in fs::read_dir(&parent)? {
+            remove(&entry?.path())?;
+        }
+        return Ok(());
+    }
+    if inside(Path::new(hidden)) == Path::new(hidden) { remove(&parent.join(hidden)) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+
+    use super::*;
+
+    fn layer(entries: &[(&str, Option<&str>)]) -> File {
+        let mut archive = tar::Builder::new(tempfile::tempfile().unwrap());
+        for (path, content) in entries {
+            let mut header = tar::Header::new_gnu();
+            header.set_mode(0o644);
+            header.set_uid(0);
+            header.set_gid(0);
+            match content {
+                Some(content) => {
+                    header.set_size(content.len() as u64);
+                    archive.append_data(&mut header, path, content.as_bytes()).unwrap();
+                }
+                None => {
+                    header.set_size(0);
+                    header.set_entry_type(EntryType::Symlink);
+                    archive.append_link(&mut header, path, "/").unwrap();
+                }
+            }
+        }
+        archive.into_inner().unwrap()
+    }
+
+    fn descriptor(kind: &str) -> OciDescriptor {
+        OciDescriptor { media_type: kind.to_owned(), digest: "sha256:0".to_owned(), ..Default::default() }
+    }
+
+    fn add_all(root: &Path, layers: Vec<File>) -> io::Result<u64> {
+        let plain = descriptor("application/vnd.oci.image.layer.v1.tar");
+        layers.into_iter().try_fold(1 << 20, |left, file| add(root, &plain, file, left))
+    }
+
+    fn names(folder: &Path) -> Vec<String> {
+        let mut names: Vec<String> = fs::read_dir(folder)
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn a_layer_lies_over_those_below_and_hides_what_it_says() {
+        let folder = TempDir::new().unwrap();
+        // As where the node's folder is reached through a link.
+        let root = folder.path().join("link");
+        fs::create_dir(folder.path().join("real")).unwrap();
+        symlink("real", &root).unwrap();
+        let below = layer(&[("a", Some("old")), ("b", Some("b")), ("d/x", Some("x")), ("e/y", Some("y"))]);
+        let above = layer(&[
+            ("a", Some("new")),
+            ("e/z", Some("z")),
+            (".wh.b", Some("")),
+            (".wh.never", Some("")),
+            ("e/.wh..wh..opq", Some("")),
+        ]);
+        add_all(&root, vec![below, above]).unwrap();
+        assert_eq!(names(&root), ["a", "d", "e"]);
+        assert_eq!(names(&root.join("e")), ["z"], "also what the same layer said before");
+        assert_eq!(fs::read_to_string(root.join("a")).unwrap(), "new");
+    }
+
+    #[test]
+    fn nothing_outside_is_touched() {
+        let folder = TempDir::new().unwrap();
+        let outside = TempDir::new().unwrap();
+        fs::write(outside.path().join("kept"), "").unwrap();
+        let root = fs::canonicalize(folder.path()).unwrap();
+        let to_outside = format!("out{}/.wh.kept", outside.path().display());
+        let through_link = format!("out{}/new", outside.path().display());
+        let added = add_all(
+            &root,
+            vec![layer(&[("out", None)]), layer(&[(&to_outside, Some("")), (".wh...", Some(""))])],
+        );
+        added.unwrap();
+        assert_eq!(names(outside.path()), ["kept"]);
+        assert!(root.exists());
+        // What would be written there is refused or left out.
+        let _ = add_all(&root, vec![layer(&[(&through_link, Some("x"))])]);
+        assert_eq!(names(outside.path()), ["kept"]);
+    }
+
+    #[test]
+    fn a_layer_that_is_no_archive_is_a_file() {
+        let folder = TempDir::new().unwrap();
+        let mut named = descriptor("application/octet-stream");
+        named.annotations = Some([(TITLE.to_owned(), "../models/a.bin".to_owned())].into());
+        let file = || {
+            let mut file = tempfile::tempfile().unwrap();
+            io::Write::write_all(&mut file, b"bytes").unwrap();
+            file
+        };
+        assert_eq!(add(folder.path(), &named, file(), 10_000).unwrap(), 10_000 - 5 - 2 * ENTRY_BYTES);
+        add(folder.path(), &descriptor("application/octet-stream"), file(), 10_000).unwrap();
+        assert_eq!(names(folder.path()), ["models", "sha256-0"]);
+        assert_eq!(fs::read(folder.path().join("models/a.bin")).unwrap(), b"bytes");
+    }
+
+    #[test]
+    fn a_layer_that_is_a_file_follows_no_link_of_the_layers_below() {
+        let outside = TempDir::new().unwrap();
+        let kept = outside.path().join("kept");
+        fs::write(&kept, "as it was").unwrap();
+        for title in ["folder/kept", "folder/new/file", "file"] {
+            let root = TempDir::new().unwrap();
+            symlink(outside.path(), root.path().join("folder")).unwrap();
+            symlink(&kept, root.path().join("file")).unwrap();
+            let mut named = descriptor("application/octet-stream");
+            named.annotations = Some([(TITLE.to_owned(), title.to_owned())].into());
+            add(root.path(), &named, tempfile::tempfile().unwrap(), 1 << 20).unwrap();
+            assert_eq!(fs::read(root.path().join(title)).unwrap(), b"");
+            assert_eq!(names(outside.path()), ["kept"]);
+            assert_eq!(fs::read_to_string(&kept).unwrap(), "as it was");
+        }
+    }
+
+    #[test]
+    fn a_layer_that_unpacks_to_too_much_is_refused() {
+        let folder = TempDir::new().unwrap();
+        let large = layer(&[("a", Some(&"x".repeat(2 << 20)))]);
+        assert!(add_all(folder.path(), vec![large]).is_err());
+    }
+}

@@ -1,0 +1,33 @@
+//! Opens TCP listeners on single addresses, optionally shared between the nodes of one host.
+
+use std::io;
+use std::net::SocketAddr;
+
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::net::TcpListener;
+
+/// Connections that wait to be accepted, for each address.
+const BACKLOG: i32 = 1024;
+
+/// Whether other nodes in this host listen on the same Service addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Sharing {
+    /// No: an address that somebody has is an error.
+    #[default]
+    Alone,
+    /// Yes: with `SO_REUSEPORT`, the kernel gives each connection to one of them.
+    WithOtherNodes,
+}
+
+/// Opens a listener on exactly this address.
+pub fn bind(addr: SocketAddr, sharing: Sharing) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
+    // Connections of an earlier life of this address that still linger do not stand in the way.
+    socket.set_reuse_address(true)?;
+    if sharing == Sharing::WithOtherNodes {
+        socket.set_reuse_port(true)?;
+    }
+    socket.bind(&addr.into())?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}

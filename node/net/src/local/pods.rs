@@ -1,0 +1,498 @@
+//! The addresses of this node's pods, and what answers at each.
+//!
+//! Invariant: an address answers with the handler registered last; dropping an older [`Registration`] never removes a
+//! younger one.
+
+mod datagrams;
+mod port;
+
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+
+use arc_swap::{ArcSwapOption, Guard};
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+
+pub use self::datagrams::{DatagramPort, Receiving};
+pub use self::port::{Listening, Port};
+use super::{HttpHandler, PodIdentity};
+use crate::netns::NetNs;
+use crate::traffic::Traffic;
+
+/// The table of addresses that are answered in process. A cheap clone shares the table.
+///
+/// One proxy follows its changes and keeps a listener for each address.
+#[derive(Clone, Default)]
+pub struct LocalPods {
+    shared: Arc<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
+    slots: RwLock<HashMap<SocketAddr, Weak<Slot>>>,
+    /// Pods with a network of their own. Locked before `slots` where both are.
+    housed: RwLock<PodNetNs>,
+    /// Moves with `housed`, and with the sockets that guests of those pods listen by.
+    houses: watch::Sender<u64>,
+    /// Up to which of these moves the proxy has opened in those networks what is to be open there.
+    furnished: watch::Sender<u64>,
+    /// The uid of the pod that has each address, and what tells that it has it no more.
+    leases: RwLock<HashMap<IpAddr, (Arc<str>, CancellationToken)>>,
+    /// Pods on the machine's own network.
+    on_host: RwLock<HashSet<IpAddr>>,
+    /// What the pods receive and send.
+    traffic: RwLock<HashMap<IpAddr, Arc<Traffic>>>,
+    /// Where containers take datagrams, and whether by the socket of a WebAssembly guest.
+    datagrams: RwLock<HashMap<SocketAddr, bool>>,
+    changed: Mutex<HashSet<SocketAddr>>,
+    wake: Notify,
+}
+
+/// The lasting place of one address, held by its registrations and by whoever routes to it, so that the data
+/// path finds the handler by one atomic load.
+pub struct Slot {
+    addr: SocketAddr,
+    registered: ArcSwapOption<Registered>,
+    /// Whether the pod has a network of its own, in which it may answer.
+    housed: AtomicBool,
+    /// Whether a container of this process answers by a socket of its own, and whether it listens now.
+    is_claimed: AtomicBool,
+    is_listening: AtomicBool,
+    /// Whether the proxy has a socket here.
+    is_opened: AtomicBool,
+    shared: Weak<Shared>,
+}
+
+type PodNetNs = HashMap<IpAddr, (Arc<PodIdentity>, Arc<NetNs>)>;
+
+/// A pod with a network of its own: dropping it closes the way into it.
+#[must_use = "dropping it closes the way into the pod's network"]
+pub struct NetNsGuard {
+    addr: IpAddr,
+    network: Arc<NetNs>,
+    shared: Arc<Shared>,
+}
+
+/// What answers at an address now.
+pub struct Registered {
+    /// The pod.
+    pub pod: Arc<PodIdentity>,
+    /// The handler of its container.
+    pub handler: Arc<dyn HttpHandler>,
+    /// Cancelled when its [`Registration`] is dropped.
+    pub ended: CancellationToken,
+}
+
+/// A pod's place in [`LocalPods`]: dropping it takes the address out of the table. Requests already handed to
+/// the handler go on.
+#[must_use = "dropping a registration takes the address out of service"]
+pub struct Registration {
+    slot: Arc<Slot>,
+    registered: Arc<Registered>,
+    shared: Arc<Shared>,
+}
+
+impl LocalPods {
+    /// Has `handler` answer at the pod's address and `port` from now on, in the place of any earlier one.
+    pub fn register(&self, pod: Arc<PodIdentity>, port: u16, handler: Arc<dyn HttpHandler>) -> Registration {
+        let slot = self.slot(SocketAddr::new(pod.addr, port));
+        let registered = Arc::new(Registered { pod, handler, ended: CancellationToken::new() });
+        slot.registered.store(Some(Arc::clone(&registered)));
+        self.shared.mark(slot.addr);
+        self.shared.refurnish(slot.addr.ip());
+        Registration { slot, registered, shared: Arc::clone(&self.shared) }
+    }
+
+    /// The handler that answers at this address now.
+    pub fn lookup(&self, addr: SocketAddr) -> Option<Arc<dyn HttpHandler>> {
+        let slot = self.shared.existing(addr)?;
+        let registered = slot.registered();
+        registered.as_ref().map(|registered| Arc::clone(&registered.handler))
+    }
+
+    /// Whether a container of this process listens at this address by a socket of its own.
+    pub fn listens(&self, addr: SocketAddr) -> bool {
+        self.shared.existing(addr).is_some_and(|slot| slot.is_listening())
+    }
+
+    /// Whether a connection to this address on the machine's own network reaches its pod. Otherwise it reaches whatever program
+    /// of the machine listens on that port of all addresses.
+    pub fn has_socket(&self, addr: SocketAddr) -> bool {
+        let is_open = |slot: Arc<Slot>| slot.is_listening() || slot.is_opened();
+        self.is_on_host(addr.ip()) || self.shared.existing(addr).is_some_and(is_open)
+    }
+
+    /// Whether the pod with this address has `hostNetwork`.
+    pub fn is_on_host(&self, addr: IpAddr) -> bool {
+        self.shared.on_host.read().unwrap_or_else(PoisonError::into_inner).contains(&addr)
+    }
+
+    /// The pod of this address has the machine's network for its own (`hostNetwork`), until the address is released.
+    pub fn share_host(&self, addr: IpAddr) {
+        self.shared.on_host.write().unwrap_or_else(PoisonError::into_inner).insert(addr);
+    }
+
+    /// The place of this address, whether or not something is registered there.
+    pub fn slot(&self, addr: SocketAddr) -> Arc<Slot> {
+        let housed = self.shared.housed();
+        let mut slots = self.shared.slots.write().unwrap_or_else(PoisonError::into_inner);
+        if let Some(slot) = slots.get(&addr).and_then(Weak::upgrade) {
+            return slot;
+        }
+        let shared = Arc::downgrade(&self.shared);
+        let slot = Arc::new(Slot {
+            addr,
+            registered: ArcSwapOption::empty(),
+            housed: AtomicBool::new(housed.contains_key(&addr.ip())),
+            is_claimed: AtomicBool::new(false),
+            is_listening: AtomicBool::new(false),
+            is_opened: AtomicBool::new(false),
+            shared,
+        });
+        slots.insert(addr, Arc::downgrade(&slot));
+        slot
+    }
+
+    /// From now on, what is not registered of the pod's address is to be found in `network`.
+    pub fn house(&self, pod: PodIdentity, network: Arc<NetNs>) -> NetNsGuard {
+        let addr = pod.addr;
+        self.shared.set_housed(addr, Some((Arc::new(pod), network.clone())));
+        NetNsGuard { addr, network, shared: Arc::clone(&self.shared) }
+    }
+
+    /// The network of the pod with this address, if it has one of its own.
+    pub fn network(&self, addr: IpAddr) -> Option<Arc<NetNs>> {
+        self.shared.housed().get(&addr).map(|(_, network)| Arc::clone(network))
+    }
+
+    /// All pods with networks of their own.
+    pub fn networks(&self) -> Vec<(Arc<PodIdentity>, Arc<NetNs>)> {
+        self.shared.housed().values().cloned().collect()
+    }
+
+    /// Tells when there are others than before.
+    pub fn houses(&self) -> watch::Receiver<u64> {
+        self.shared.houses.subscribe()
+    }
+
+    /// The proxy has followed [`houses`](Self::houses) up to this value.
+    pub fn set_furnished(&self, up_to: u64) {
+        self.shared.furnished.send_replace(up_to);
+    }
+
+    /// Returns when it has followed them up to now.
+    pub async fn furnished(&self) {
+        let now = *self.shared.houses.borrow();
+        // The sender is ours.
+        let _ = self.shared.furnished.subscribe().wait_for(|up_to| *up_to >= now).await;
+    }
+
+    /// Counts for the pod that has this address, until the address is [released](Self::release).
+    pub fn traffic(&self, addr: IpAddr) -> Arc<Traffic> {
+        let mut all = self.shared.traffic.write().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(all.entry(addr).or_default())
+    }
+
+    /// The same, if there is such a pod.
+    pub fn traffic_of(&self, addr: IpAddr) -> Option<Arc<Traffic>> {
+        self.shared.traffic.read().unwrap_or_else(PoisonError::into_inner).get(&addr).cloned()
+    }
+
+    /// The address is this pod's, until it is [released](Self::release).
+    pub fn lease(&self, addr: IpAddr, uid: Arc<str>) {
+        let mut leases = self.shared.leases.write().unwrap_or_else(PoisonError::into_inner);
+        leases.insert(addr, (uid, CancellationToken::new()));
+    }
+
+    /// What is cancelled when this pod loses this address; `None` if it does not have it.
+    pub fn lease_of(&self, addr: IpAddr, uid: &str) -> Option<CancellationToken> {
+        let leases = self.shared.leases.read().unwrap_or_else(PoisonError::into_inner);
+        leases.get(&addr).filter(|(holder, _)| **holder == *uid).map(|(_, lease)| lease.clone())
+    }
+
+    /// The uid of the pod that has this address.
+    pub fn uid_at(&self, addr: IpAddr) -> Option<Arc<str>> {
+        let leases = self.shared.leases.read().unwrap_or_else(PoisonError::into_inner);
+        leases.get(&addr).map(|(uid, _)| Arc::clone(uid))
+    }
+
+    /// The address may be another pod's from now on.
+    pub fn release(&self, addr: IpAddr) {
+        let lease = self.shared.leases.write().unwrap_or_else(PoisonError::into_inner).remove(&addr);
+        if let Some((_, lease)) = lease {
+            lease.cancel();
+        }
+        self.shared.traffic.write().unwrap_or_else(PoisonError::into_inner).remove(&addr);
+        self.shared.on_host.write().unwrap_or_else(PoisonError::into_inner).remove(&addr);
+    }
+
+    /// The addresses at which something of this pod answers in process.
+    pub fn registered_at(&self, addr: IpAddr) -> Vec<SocketAddr> {
+        self.addresses_at(addr, Slot::is_registered)
+    }
+
+    /// Those at which its guests listen by sockets of their own.
+    pub fn listening_at(&self, addr: IpAddr) -> Vec<SocketAddr> {
+        self.addresses_at(addr, Slot::is_listening)
+    }
+
+    fn addresses_at(&self, addr: IpAddr, is_wanted: fn(&Slot) -> bool) -> Vec<SocketAddr> {
+        let slots = self.shared.slots.read().unwrap_or_else(PoisonError::into_inner);
+        let of_pod = slots.iter().filter(|(at, _)| at.ip() == addr);
+        let held: Vec<Arc<Slot>> = of_pod.filter_map(|(_, slot)| slot.upgrade()).collect();
+        drop(slots);
+        held.iter().filter(|slot| is_wanted(slot)).map(|slot| slot.addr).collect()
+    }
+
+    /// Waits for registrations or their ends, and takes the addresses concerned: look at each slot for what is
+    /// true now. Cancel-safe: addresses are taken only as they are returned.
+    pub async fn changed(&self) -> HashSet<SocketAddr> {
+        loop {
+            let woken = self.shared.wake.notified();
+            let changed = std::mem::take(&mut *self.shared.changes());
+            if !changed.is_empty() {
+                return changed;
+            }
+            woken.await;
+        }
+    }
+}
+
+impl fmt::Debug for LocalPods {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let slots = self.shared.slots.read().unwrap_or_else(PoisonError::into_inner);
+        f.debug_set().entries(slots.keys()).finish()
+    }
+}
+
+impl Shared {
+    fn existing(&self, addr: SocketAddr) -> Option<Arc<Slot>> {
+        // The guard ends with this function: a slot dropped while it is held would wait for itself.
+        self.slots.read().unwrap_or_else(PoisonError::into_inner).get(&addr).and_then(Weak::upgrade)
+    }
+
+    fn housed(&self) -> std::sync::RwLockReadGuard<'_, PodNetNs> {
+        self.housed.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set_housed(&self, addr: IpAddr, to: Option<(Arc<PodIdentity>, Arc<NetNs>)>) {
+        let mut housed = self.housed.write().unwrap_or_else(PoisonError::into_inner);
+        let is = to.is_some();
+        match to {
+            Some(to) => housed.insert(addr, to),
+            None => housed.remove(&addr),
+        };
+        let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
+        let of_pod = slots.iter().filter(|(at, _)| at.ip() == addr);
+        let held: Vec<Arc<Slot>> = of_pod.filter_map(|(_, slot)| slot.upgrade()).collect();
+        drop(slots);
+        for slot in held {
+            slot.housed.store(is, Ordering::Release);
+        }
+        drop(housed);
+        self.houses.send_modify(|changes| *changes += 1);
+    }
+
+    /// Something else is to be open in the network of this pod, if it has one.
+    fn refurnish(&self, addr: IpAddr) {
+        if self.housed().contains_key(&addr) {
+            self.houses.send_modify(|changes| *changes += 1);
+        }
+    }
+
+    fn changes(&self) -> std::sync::MutexGuard<'_, HashSet<SocketAddr>> {
+        self.changed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn mark(&self, addr: SocketAddr) {
+        self.changes().insert(addr);
+        self.wake.notify_one();
+    }
+}
+
+impl Slot {
+    /// The handler at this address, if there is one.
+    pub fn registered(&self) -> Guard<Option<Arc<Registered>>> {
+        self.registered.load()
+    }
+
+    /// Whether what is not registered is to be found in a network of the pod's own.
+    pub fn is_housed(&self) -> bool {
+        self.housed.load(Ordering::Acquire)
+    }
+
+    /// Whether a handler is registered at this address.
+    pub fn is_registered(&self) -> bool {
+        self.registered.load().is_some()
+    }
+
+    /// Whether a container answers here by a socket of its own, once it listens.
+    pub fn is_claimed(&self) -> bool {
+        self.is_claimed.load(Ordering::Acquire)
+    }
+
+    /// Whether the proxy has a socket here.
+    pub fn is_opened(&self) -> bool {
+        self.is_opened.load(Ordering::Acquire)
+    }
+
+    /// Whether it listens.
+    pub fn is_listening(&self) -> bool {
+        self.is_listening.load(Ordering::Acquire)
+    }
+}
+
+/// Says, until it is dropped, that the proxy has a socket at the address of a slot.
+pub struct ListenerGuard(Arc<Slot>);
+
+impl ListenerGuard {
+    /// Marks the address as having a listener.
+    pub fn new(slot: &Arc<Slot>) -> Self {
+        slot.is_opened.store(true, Ordering::Release);
+        Self(Arc::clone(slot))
+    }
+}
+
+impl Drop for ListenerGuard {
+    fn drop(&mut self) {
+        self.0.is_opened.store(false, Ordering::Release);
+        // Whatever was registered meanwhile has waited for this.
+        if let Some(shared) = self.0.shared.upgrade() {
+            shared.mark(self.0.addr);
+        }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let Some(shared) = self.shared.upgrade() else { return };
+        let mut slots = shared.slots.write().unwrap_or_else(PoisonError::into_inner);
+        // Another slot may have been made for the address since the last handle of this one went.
+        if slots.get(&self.addr).is_some_and(|slot| slot.strong_count() == 0) {
+            slots.remove(&self.addr);
+        }
+    }
+}
+
+impl Registration {
+    /// The address that is answered.
+    pub fn addr(&self) -> SocketAddr {
+        self.slot.addr
+    }
+}
+
+impl fmt::Debug for NetNsGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Housing").field(&self.addr).finish()
+    }
+}
+
+impl Drop for NetNsGuard {
+    fn drop(&mut self) {
+        let now = self.shared.housed().get(&self.addr).map(|(_, network)| Arc::clone(network));
+        // A younger one stays.
+        if now.is_some_and(|now| Arc::ptr_eq(&now, &self.network)) {
+            self.shared.set_housed(self.addr, None);
+        }
+    }
+}
+
+impl fmt::Debug for Registration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Registration").field(&self.addr()).finish()
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.slot.registered.compare_and_swap(&self.registered, None);
+        self.registered.ended.cancel();
+        self.shared.mark(self.slot.addr);
+        self.shared.refurnish(self.slot.addr.ip());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures::future::BoxFuture;
+    use http::{Request, Response};
+    use http_body_util::BodyExt as _;
+    use isopod_spec::core::pod::egress::Egress;
+
+    use super::*;
+    use crate::body::{Body, empty_body, full_body};
+    use crate::local::{CallError, Caller};
+
+    struct Named(&'static str);
+
+    impl HttpHandler for Named {
+        fn call(&self, _: Caller, _: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, CallError>> {
+            let name = self.0;
+            Box::pin(async move { Ok(Response::new(full_body(name))) })
+        }
+    }
+
+    fn pod(addr: &str) -> Arc<PodIdentity> {
+        Arc::new(PodIdentity {
+            namespace: "shop".into(),
+            name: "web-0".into(),
+            uid: "1".into(),
+            addr: addr.parse().unwrap(),
+            egress: Egress::default(),
+            traffic: Arc::default(),
+        })
+    }
+
+    async fn answer(local: &LocalPods, addr: SocketAddr) -> Option<Bytes> {
+        let caller = Caller { addr: addr.ip() };
+        let response = local.lookup(addr)?.call(caller, Request::new(empty_body())).await;
+        Some(response.unwrap().into_body().collect().await.unwrap().to_bytes())
+    }
+
+    #[tokio::test]
+    async fn registration_ends_when_dropped() {
+        let local = LocalPods::default();
+        let registration = local.register(pod("127.42.0.5"), 80, Arc::new(Named("a")));
+        let addr = registration.addr();
+        assert_eq!(answer(&local, addr).await, Some("a".into()));
+        drop(registration);
+        assert_eq!(answer(&local, addr).await, None);
+        assert_eq!(format!("{local:?}"), "{}");
+    }
+
+    #[tokio::test]
+    async fn younger_registration_survives_the_end_of_the_older() {
+        let local = LocalPods::default();
+        let older = local.register(pod("127.42.0.5"), 80, Arc::new(Named("older")));
+        let younger = local.register(pod("127.42.0.5"), 80, Arc::new(Named("younger")));
+        drop(older);
+        assert_eq!(answer(&local, younger.addr()).await, Some("younger".into()));
+    }
+
+    #[test]
+    fn slot_sees_registrations_made_after_it() {
+        let local = LocalPods::default();
+        let slot = local.slot("127.42.0.5:80".parse().unwrap());
+        assert!(!slot.is_registered());
+        let registration = local.register(pod("127.42.0.5"), 80, Arc::new(Named("a")));
+        assert!(slot.is_registered());
+        drop(registration);
+        assert!(!slot.is_registered());
+    }
+
+    #[tokio::test]
+    async fn changes_name_each_address_once() {
+        let local = LocalPods::default();
+        let a = local.register(pod("127.42.0.5"), 80, Arc::new(Named("a")));
+        let b = local.register(pod("127.42.0.6"), 80, Arc::new(Named("b")));
+        drop(local.register(pod("127.42.0.6"), 80, Arc::new(Named("c"))));
+        assert_eq!(local.changed().await, HashSet::from([a.addr(), b.addr()]));
+        let waiting = local.changed();
+        drop(b);
+        assert_eq!(waiting.await.len(), 1);
+    }
+}

@@ -1,0 +1,93 @@
+//! Ports at which containers of this node take datagrams by sockets of their own.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, PoisonError};
+
+use super::{LocalPods, Shared};
+
+/// A port at which a container of this process may take datagrams.
+#[derive(Clone)]
+pub struct DatagramPort {
+    addr: SocketAddr,
+    shared: Arc<Shared>,
+}
+
+/// A port that takes datagrams; dropping it says that it no longer does.
+#[must_use = "dropping it says that nothing takes datagrams"]
+pub struct Receiving(DatagramPort);
+
+impl LocalPods {
+    /// A pod's port, for a container that may take datagrams there.
+    pub fn datagram_port(&self, addr: SocketAddr) -> DatagramPort {
+        DatagramPort { addr, shared: Arc::clone(&self.shared) }
+    }
+
+    /// Whether a container of this node takes datagrams at the address. Where none does, none may be sent: another
+    /// program of this machine, one that has the port on all addresses, could be the one who gets them.
+    pub fn takes_datagrams(&self, addr: SocketAddr) -> bool {
+        self.shared.datagrams.read().unwrap_or_else(PoisonError::into_inner).contains_key(&addr)
+    }
+
+    /// The addresses at which WebAssembly guests of this pod take datagrams.
+    pub fn guests_taking_at(&self, addr: IpAddr) -> Vec<SocketAddr> {
+        let taken = self.shared.datagrams.read().unwrap_or_else(PoisonError::into_inner);
+        taken.iter().filter(|(at, by_guest)| **by_guest && at.ip() == addr).map(|(at, _)| *at).collect()
+    }
+}
+
+impl DatagramPort {
+    /// The address.
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
+    /// Says that the container takes datagrams there now. The kernel has seen to it that only one socket does.
+    pub fn taking(&self) -> Receiving {
+        self.take(false)
+    }
+
+    /// The same for the socket of a WebAssembly guest, which is not in the network that its pod may have.
+    pub fn taking_by_guest(&self) -> Receiving {
+        let taking = self.take(true);
+        self.shared.refurnish(self.addr.ip());
+        taking
+    }
+
+    fn take(&self, by_guest: bool) -> Receiving {
+        self.shared.datagrams.write().unwrap_or_else(PoisonError::into_inner).insert(self.addr, by_guest);
+        Receiving(self.clone())
+    }
+}
+
+impl Drop for Receiving {
+    fn drop(&mut self) {
+        let mut taken = self.0.shared.datagrams.write().unwrap_or_else(PoisonError::into_inner);
+        taken.remove(&self.0.addr);
+        drop(taken);
+        self.0.shared.refurnish(self.0.addr.ip());
+    }
+}
+
+impl fmt::Debug for DatagramPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("DatagramPort").field(&self.addr).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_takes_datagrams_while_somebody_says_so() {
+        let local = LocalPods::default();
+        let addr = "127.42.0.5:53".parse().unwrap();
+        let port = local.datagram_port(addr);
+        assert!(!local.takes_datagrams(addr));
+        let taking = port.taking();
+        assert!(local.takes_datagrams(addr));
+        drop(taking);
+        assert!(!local.takes_datagrams(addr));
+    }
+}

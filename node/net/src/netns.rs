@@ -1,0 +1,334 @@
+//! The way into a container's network: sockets opened there and used from here.
+//!
+//! A socket belongs to the network namespace of the thread that opens it, and stays there whoever uses it. One thread
+//! of the process, which does nothing else, enters the namespace asked for and opens the socket.
+
+mod host_routes;
+mod raw_udp;
+mod routes;
+mod steering;
+
+use std::fs::File;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::{Arc, OnceLock, mpsc};
+
+use ipnet::Ipv4Net;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
+use tokio::sync::oneshot;
+
+pub use self::host_routes::HostRoutes;
+pub use self::raw_udp::RawUdp;
+use self::routes::Entry;
+pub use self::steering::Steering;
+
+/// Connections that wait to be accepted, for each listener.
+const BACKLOG: i32 = 128;
+/// Sockets that wait to be opened; who wants more waits.
+const QUEUE: usize = 256;
+/// How a caller without an IPv4 address appears to a pod: the dummy address of RFC 7600.
+const IPV6_CALLER: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
+
+/// A network that is not the machine's own.
+#[derive(Debug)]
+pub struct NetNs {
+    file: File,
+}
+
+type Job = Box<dyn FnOnce() + Send>;
+
+impl NetNs {
+    /// The network that the process `pid` is in.
+    pub fn of_process(pid: u32) -> io::Result<Self> {
+        Ok(Self { file: File::open(format!("/proc/{pid}/ns/net"))? })
+    }
+
+    /// Whether this process may enter other networks: it tries with its own.
+    pub async fn may_enter() -> io::Result<()> {
+        let own = Arc::new(Self { file: File::open("/proc/self/ns/net")? });
+        own.within(|| Ok(())).await
+    }
+
+    /// Connects to an address in there. The pod sees `source`, which may be any address, but never sees 127.0.0.1.
+    pub async fn connect(
+        self: &Arc<Self>,
+        addr: SocketAddr,
+        source: Option<IpAddr>,
+    ) -> io::Result<TcpStream> {
+        let socket = self.within(move || tcp(addr)).await?;
+        if let Some(source) = visible_source(addr, source) {
+            socket.bind(&SocketAddr::new(source, 0).into())?;
+        }
+        let stream = TcpSocket::from_std_stream(socket.into()).connect(addr).await?;
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+
+    /// Listens on an address in there.
+    pub async fn listen(self: &Arc<Self>, addr: SocketAddr) -> io::Result<TcpListener> {
+        let socket = self.within(move || tcp(addr)).await?;
+        socket.set_reuse_address(true)?;
+        socket.bind(&addr.into())?;
+        socket.listen(BACKLOG)?;
+        TcpListener::from_std(socket.into())
+    }
+
+    /// What leads connections in there to listeners that are bound elsewhere. `own` is the address of its pod.
+    pub fn steering(&self, own: Ipv4Addr) -> io::Result<Steering> {
+        Steering::new(&self.file, own)
+    }
+
+    /// Makes every IPv4 address local in there: [`Steering`] then gets all that the pod sends, and callers can have any
+    /// source address. The pod's programs send from `own`, except to 127.0.0.1.
+    pub async fn route_all_locally(self: &Arc<Self>, own: Ipv4Addr) -> io::Result<()> {
+        self.refuse_host()?;
+        self.within(move || {
+            if !own.is_loopback() {
+                Entry::address(own).add()?;
+            }
+            // The two halves override the kernel's route for 127.0.0.0/8, but not that for 127.0.0.1.
+            [([0; 4], 0), ([127, 0, 0, 0], 9), ([127, 128, 0, 0], 9)].into_iter().try_for_each(
+                |(first, bits)| Entry::local_route(Ipv4Net::new_assert(first.into(), bits), own, 0).add(),
+            )
+        })
+        .await
+    }
+
+    /// Opens a sender of datagrams in there that occupies no port.
+    pub async fn raw_udp(self: &Arc<Self>) -> io::Result<RawUdp> {
+        self.within(RawUdp::open).await
+    }
+
+    fn refuse_host(&self) -> io::Result<()> {
+        if self.file.metadata()?.ino() == std::fs::metadata("/proc/self/ns/net")?.ino() {
+            return Err(io::Error::other("it is the machine's own network"));
+        }
+        Ok(())
+    }
+
+    /// Lets every user in there listen at all ports and send pings, as in a network that the Docker daemon makes.
+    pub async fn open_to_all_users(self: &Arc<Self>) -> io::Result<()> {
+        self.refuse_host()?;
+        // These files are those of the network of the thread that opens them.
+        self.within(|| {
+            std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
+            std::fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647")
+        })
+        .await
+    }
+
+    /// Takes datagrams at an address in there.
+    pub async fn datagrams(self: &Arc<Self>, addr: SocketAddr) -> io::Result<UdpSocket> {
+        let open =
+            move || Socket::new(Domain::for_address(addr), Type::DGRAM.nonblocking(), Some(Protocol::UDP));
+        let socket = self.within(open).await?;
+        socket.bind(&addr.into())?;
+        UdpSocket::from_std(socket.into())
+    }
+
+    /// A UDP socket connected to an address in there. `source` is as for [`Self::connect`].
+    pub async fn datagrams_to(
+        self: &Arc<Self>,
+        addr: SocketAddr,
+        source: Option<IpAddr>,
+    ) -> io::Result<UdpSocket> {
+        let any: IpAddr =
+            if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let source = visible_source(addr, source);
+        let socket = self.datagrams(SocketAddr::new(source.unwrap_or(any), 0)).await?;
+        socket.connect(addr).await?;
+        Ok(socket)
+    }
+
+    /// Runs `open` on the thread that has entered this network.
+    async fn within<T: Send + 'static>(
+        self: &Arc<Self>,
+        open: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (answer, opened) = oneshot::channel();
+        let namespace = Arc::clone(self);
+        let job: Job = Box::new(move || {
+            let entered = move_into_link_name_space(namespace.file.as_fd(), Some(LinkNameSpaceType::Network));
+            // Who asked may have given up.
+            answer.send(entered.map_err(io::Error::from).and_then(|()| open())).ok();
+        });
+        // A full queue is worked off in microseconds.
+        let gone = |_| io::Error::other("the thread that enters networks has ended");
+        doorman()?.send(job).map_err(gone)?;
+        opened.await.map_err(io::Error::other)?
+    }
+}
+
+/// The source address that a pod sees of a caller. Programs trust 127.0.0.1 to be their own pod, so a program of a node's
+/// host appears with the address that it called, as probes do.
+fn visible_source(to: SocketAddr, caller: Option<IpAddr>) -> Option<IpAddr> {
+    match caller?.to_canonical() {
+        LOCALHOST => Some(to.ip()),
+        caller if caller.is_ipv4() == to.is_ipv4() => Some(caller),
+        _ => to.is_ipv4().then_some(IPV6_CALLER.into()),
+    }
+}
+
+fn tcp(addr: SocketAddr) -> io::Result<Socket> {
+    Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), Some(Protocol::TCP))
+}
+
+/// The loopback address, which every namespace has.
+pub const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+/// Where cluster names are answered inside a pod's network.
+pub const NAME_SERVER: &str = "127.0.0.53";
+
+/// The thread that enters. It lives as long as the process, as it must never do anything else.
+fn doorman() -> io::Result<&'static mpsc::SyncSender<Job>> {
+    static DOORMAN: OnceLock<mpsc::SyncSender<Job>> = OnceLock::new();
+    if let Some(known) = DOORMAN.get() {
+        return Ok(known);
+    }
+    let (sender, jobs) = mpsc::sync_channel::<Job>(QUEUE);
+    std::thread::Builder::new().name("namespaces".to_owned()).spawn(move || {
+        for job in jobs {
+            job();
+        }
+    })?;
+    Ok(DOORMAN.get_or_init(|| sender))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Child, Command, Stdio};
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    /// A process in a network of its own; ends when dropped.
+    struct Inside(Child);
+
+    impl Drop for Inside {
+        fn drop(&mut self) {
+            self.0.kill().ok();
+            self.0.wait().ok();
+        }
+    }
+
+    /// `None` without the right to make one.
+    async fn inside() -> Option<(Inside, Arc<NetNs>)> {
+        if NetNs::may_enter().await.is_err() {
+            eprintln!("not tested here: needs root");
+            return None;
+        }
+        // Loopback is down at first.
+        let script = "ip link set lo up && echo ready && exec sleep 300";
+        let mut command = Command::new("unshare");
+        let command = command.args(["--net", "sh", "-c", script]).stdout(Stdio::piped());
+        let mut inside = Inside(command.spawn().unwrap());
+        let said = io::read_to_string(io::Read::take(inside.0.stdout.take().unwrap(), 6)).unwrap();
+        assert_eq!(said, "ready\n");
+        let network = NetNs::of_process(inside.0.id()).unwrap();
+        Some((inside, Arc::new(network)))
+    }
+
+    /// What the listener is told by who connects to `to` in there.
+    async fn told(network: &Arc<NetNs>, to: &str) -> io::Result<String> {
+        let mut stream = network.connect(to.parse().unwrap(), None).await?;
+        let mut told = String::new();
+        stream.read_to_string(&mut told).await?;
+        Ok(told)
+    }
+
+    /// Tells each client its own address and the one that it wanted.
+    async fn tell(name: &'static str, listener: Arc<TcpListener>) {
+        while let Ok((mut stream, from)) = listener.accept().await {
+            let text = format!("{name}: {} to {}", from.ip(), stream.local_addr().unwrap());
+            stream.write_all(text.as_bytes()).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn connections_are_led_to_who_is_meant() {
+        let Some((_inside, network)) = inside().await else { return };
+        let own = Ipv4Addr::new(127, 42, 0, 7);
+        let Ok(steering) = network.steering(own) else {
+            eprintln!("not tested here: needs Linux 5.9 and the right to load BPF programs");
+            return;
+        };
+        let any = SocketAddr::new(LOCALHOST, 0);
+        let program = Arc::new(network.listen("0.0.0.0:80".parse().unwrap()).await.unwrap());
+        let service = Arc::new(network.listen(any).await.unwrap());
+        let others = Arc::new(network.listen(any).await.unwrap());
+        steering.lead("127.43.0.9:80".parse().unwrap(), &service).unwrap();
+        steering.lead_others(&others).unwrap();
+        steering.refuse("127.43.0.10:80".parse().unwrap()).unwrap();
+        network.route_all_locally(own).await.unwrap();
+        let listeners = [("program", program), ("service", service.clone()), ("others", others)];
+        let _tasks = listeners.map(|(name, listener)| {
+            tokio_util::task::AbortOnDropHandle::new(tokio::spawn(tell(name, listener)))
+        });
+        let table = [
+            ("127.0.0.1:80", "program: 127.0.0.1 to 127.0.0.1:80"),
+            ("127.42.0.7:80", "program: 127.42.0.7 to 127.42.0.7:80"),
+            ("127.43.0.9:80", "service: 127.42.0.7 to 127.43.0.9:80"),
+            ("127.42.0.8:80", "others: 127.42.0.7 to 127.42.0.8:80"),
+            ("127.242.0.200:5432", "others: 127.42.0.7 to 127.242.0.200:5432"),
+            ("192.0.2.7:443", "others: 127.42.0.7 to 192.0.2.7:443"),
+        ];
+        for (to, expected) in table {
+            assert_eq!(told(&network, to).await.ok().as_deref(), Some(expected), "{to}");
+        }
+        let datagrams = network.datagrams(any).await.unwrap();
+        steering.lead_other_datagrams(&datagrams).unwrap();
+        let client = network.datagrams(any).await.unwrap();
+        client.send_to(b"there", "192.0.2.7:53").await.unwrap();
+        assert_eq!(datagrams.recv_from(&mut [0; 8]).await.unwrap(), (5, client.local_addr().unwrap()));
+        let refused = |to| {
+            let network = network.clone();
+            async move { told(&network, to).await.unwrap_err().kind() }
+        };
+        assert_eq!(refused("127.43.0.10:80").await, io::ErrorKind::ConnectionRefused);
+        // The pod's own, where nobody listens.
+        assert_eq!(refused("127.0.0.1:81").await, io::ErrorKind::ConnectionRefused);
+        let any_port = |address: &str| address.parse::<Ipv4Addr>().unwrap();
+        steering.lead_all(any_port("127.42.0.9"), &service).unwrap();
+        assert_eq!(told(&network, "127.42.0.9:99").await.unwrap(), "service: 127.42.0.7 to 127.42.0.9:99");
+        steering.forget(any_port("127.42.0.9"));
+        assert_eq!(told(&network, "127.42.0.9:99").await.unwrap(), "others: 127.42.0.7 to 127.42.0.9:99");
+        steering.admit("127.43.0.10:80".parse().unwrap());
+        assert_eq!(told(&network, "127.43.0.10:80").await.unwrap(), "others: 127.42.0.7 to 127.43.0.10:80");
+    }
+
+    #[test]
+    fn no_caller_appears_as_localhost() {
+        for (caller, seen) in [
+            ("192.0.2.9", "192.0.2.9"),
+            ("::ffff:192.0.2.9", "192.0.2.9"),
+            ("127.0.0.1", "10.42.0.7"),
+            ("2001:db8::1", "192.0.0.8"),
+        ] {
+            assert_eq!(
+                visible_source("10.42.0.7:80".parse().unwrap(), caller.parse().ok()),
+                seen.parse().ok()
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_program_on_all_addresses_answers_datagrams_from_the_one_that_was_asked() {
+        let Some((_inside, network)) = inside().await else { return };
+        let own = Ipv4Addr::new(127, 42, 0, 7);
+        network.route_all_locally(own).await.unwrap();
+        let program = network.datagrams("0.0.0.0:53".parse().unwrap()).await.unwrap();
+        for source in [None, Some(LOCALHOST), Some([127, 42, 0, 8].into()), Some([192, 0, 2, 9].into())] {
+            let client = network.datagrams_to(SocketAddr::new(own.into(), 53), source).await.unwrap();
+            client.send(b"there").await.unwrap();
+            let (_, from) = program.recv_from(&mut [0; 8]).await.unwrap();
+            program.send_to(b"back", from).await.unwrap();
+            let mut answer = [0; 8];
+            let answer = tokio::time::timeout(std::time::Duration::from_secs(20), client.recv(&mut answer));
+            assert_eq!(answer.await.expect("an answer").unwrap(), 4, "{source:?}");
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! Connections led past what listens at their port.
+//!
+//! Services answer inside a pod's network, where the pod's own programs listen too, mostly on all addresses, and often at the
+//! port of a Service. The kernel lets only one of the two bind that. So the node's listeners have ports of their own, and a
+//! few instructions in the kernel lead the connections to them (BPF, `sk_lookup`, since Linux 5.9): those to a certain address to one,
+//! and whatever else is meant for others than the pod to another, and the same for datagrams.
+
+use std::fs::File;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::os::fd::{AsFd, AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
+
+use libc::{AF_INET, IPPROTO_TCP, IPPROTO_UDP};
+
+/// Listeners of one network at most. Their table takes 16 bytes for each, whether it is there or not.
+const LISTENERS_MAX: u32 = 1024;
+/// Addresses at which one network refuses connections, at most.
+const REFUSED_MAX: u32 = 8192;
+
+// From `linux/bpf.h`.
+const MAP_CREATE: i32 = 0;
+const MAP_UPDATE_ELEM: i32 = 2;
+const MAP_DELETE_ELEM: i32 = 3;
+const PROG_LOAD: i32 = 5;
+const LINK_CREATE: i32 = 28;
+const MAP_TYPE_HASH: u32 = 1;
+const MAP_TYPE_SOCKHASH: u32 = 18;
+const NO_PREALLOC: u32 = 1;
+const PROG_TYPE_SK_LOOKUP: u32 = 30;
+const ATTACH_SK_LOOKUP: u32 = 36;
+
+/// What leads connections in one network; dropped, it leaves them to whoever is bound.
+#[derive(Debug)]
+pub struct Steering {
+    /// The listeners by address.
+    listeners: OwnedFd,
+    /// Addresses at which nobody takes connections.
+    refused: OwnedFd,
+    _link: OwnedFd,
+}
+
+impl Steering {
+    /// In the network of the pod with the address `own`. Fails where the kernel cannot do it, or this process may not ask for it.
+    pub fn new(network: &File, own: Ipv4Addr) -> io::Result<Self> {
+        let (key_bytes, value_bytes) = (size_of::<Key>() as u32, size_of::<RawFd>() as u32);
+        let listeners = open(MAP_CREATE, &[MAP_TYPE_SOCKHASH, key_bytes, value_bytes, LISTENERS_MAX, 0])?;
+        let refused = open(MAP_CREATE, &[MAP_TYPE_HASH, key_bytes, value_bytes, REFUSED_MAX, NO_PREALLOC])?;
+        let code = program(listeners.as_raw_fd(), refused.as_raw_fd(), own);
+        let load = Load {
+            kind: PROG_TYPE_SK_LOOKUP,
+            count: code.len() as u32,
+            code: code.as_ptr(),
+            license: c"Apache-2.0".as_ptr(),
+            log: [0; 4],
+            kernel: 0,
+            flags: 0,
+            name: [0; 16],
+            interface: 0,
+            attach: ATTACH_SK_LOOKUP,
+        };
+        let program = open(PROG_LOAD, &load)?;
+        let link =
+            open(LINK_CREATE, &[program.as_raw_fd(), network.as_raw_fd(), ATTACH_SK_LOOKUP as i32, 0])?;
+        Ok(Self { listeners, refused, _link: link })
+    }
+
+    /// Leads connections to `at` to `listener`, until that is closed.
+    pub fn lead(&self, at: SocketAddrV4, listener: &impl AsFd) -> io::Result<()> {
+        self.set(&self.listeners, &Key::of(at), listener.as_fd().as_raw_fd())
+    }
+
+    /// Leads connections to any port of `address` to `listener`, unless another is led there, or they come from `address` itself.
+    pub fn lead_all(&self, address: Ipv4Addr, listener: &impl AsFd) -> io::Result<()> {
+        self.set(&self.listeners, &Key::of(SocketAddrV4::new(address, 0)), listener.as_fd().as_raw_fd())
+    }
+
+    /// Ends that.
+    pub fn forget(&self, address: Ipv4Addr) {
+        let (map, key) = (self.listeners.as_raw_fd(), Key::of(SocketAddrV4::new(address, 0)));
+        // It fails for what was not led.
+        call(MAP_DELETE_ELEM, &Delete { map, key: &key }).ok();
+    }
+
+    /// Leads datagrams to `at` to `socket`, until that is closed.
+    pub fn lead_datagrams(&self, at: SocketAddrV4, socket: &impl AsFd) -> io::Result<()> {
+        let Key { address, port } = Key::of(at);
+        let key = Key { address, port: port | DATAGRAMS as u32 };
+        self.set(&self.listeners, &key, socket.as_fd().as_raw_fd())
+    }
+
+    /// Leads all other datagrams to `socket`, but those to the pod itself.
+    pub fn lead_other_datagrams(&self, socket: &impl AsFd) -> io::Result<()> {
+        let key = Key { address: [0; 4], port: DATAGRAMS as u32 };
+        self.set(&self.listeners, &key, socket.as_fd().as_raw_fd())
+    }
+
+    /// Leads all other connections to `listener`, but those to the pod itself. It finds in them where they wanted to go.
+    pub fn lead_others(&self, listener: &impl AsFd) -> io::Result<()> {
+        self.set(&self.listeners, &Key::OTHERS, listener.as_fd().as_raw_fd())
+    }
+
+    /// Whether connections to this address are among those, in any pod that does not have it itself.
+    pub fn is_other(address: IpAddr) -> bool {
+        matches!(address, IpAddr::V4(address) if !matches!(address.octets(), [127, 0, _, _]))
+    }
+
+    /// Refuses connections to `at`, as if nobody listened there.
+    pub fn refuse(&self, at: SocketAddrV4) -> io::Result<()> {
+        self.set(&self.refused, &Key::of(at), 0)
+    }
+
+    /// Ends that.
+    pub fn admit(&self, at: SocketAddrV4) {
+        let (map, key) = (self.refused.as_raw_fd(), Key::of(at));
+        // It fails for what was not refused.
+        call(MAP_DELETE_ELEM, &Delete { map, key: &key }).ok();
+    }
+
+    fn set(&self, map: &OwnedFd, key: &Key, value: RawFd) -> io::Result<()> {
+        call(MAP_UPDATE_ELEM, &Update { map: map.as_raw_fd(), key, value: &value, flags: 0 }).map(drop)
+    }
+}
+
+/// Where datagrams go stands in the table with this in its port.
+const DATAGRAMS: i32 = 1 << 16;
+
+/// An address, as the instructions find it in a connection.
+#[repr(C)]
+struct Key {
+    address: [u8; 4],
+    port: u32,
+}
+
+impl Key {
+    /// No connection goes there.
+    const OTHERS: Self = Self { address: [0; 4], port: 0 };
+
+    fn of(at: SocketAddrV4) -> Self {
+        Self { address: at.ip().octets(), port: at.port().into() }
+    }
+}
+
+#[repr(C)]
+struct Update<'a> {
+    map: RawFd,
+    key: &'a Key,
+    value: &'a RawFd,
+    flags: u64,
+}
+
+#[repr(C)]
+struct Delete<'a> {
+    map: RawFd,
+    key: &'a Key,
+}
+
+#[repr(C)]
+struct Load {
+    kind: u32,
+    count: u32,
+    code: *const u64,
+    license: *const libc::c_char,
+    log: [u32; 4],
+    kernel: u32,
+    flags: u32,
+    name: [u8; 16],
+    interface: u32,
+    attach: u32,
+}
+
+// Instructions. Registers: 0 takes results, 1 to 5 are arguments, 6 to 9 stay, and 10 is where the stack begins.
+const COPY: u8 = 0xbf;
+const SET: u8 = 0xb7;
+const SET_WIDE: u8 = 0x18;
+const ADD: u8 = 0x07;
+const OR: u8 = 0x4f;
+const XOR: u8 = 0xaf;
+const AND_32: u8 = 0x54;
+const READ: u8 = 0x61;
+const WRITE: u8 = 0x63;
+const CALL: u8 = 0x85;
+const IF_SAME: u8 = 0x15;
+const IF_SAME_32: u8 = 0x16;
+const UNLESS_SAME: u8 = 0x55;
+const EXIT: u8 = 0x95;
+// The functions called.
+const MAP_LOOKUP_ELEM: i32 = 1;
+const SK_RELEASE: i32 = 86;
+const SK_ASSIGN: i32 = 124;
+// Where `struct bpf_sk_lookup` has them.
+const FAMILY: i16 = 8;
+const PROTOCOL: i16 = 12;
+const REMOTE_ADDRESS: i16 = 16;
+const LOCAL_ADDRESS: i16 = 40;
+const LOCAL_PORT: i16 = 60;
+// What the program returns.
+const SK_DROP: i32 = 0;
+const SK_PASS: i32 = 1;
+// Says of a wide value that it is a map, given by its descriptor.
+const MAP: u8 = 1;
+// The key is on the stack.
+const KEY_ADDRESS: i16 = -8;
+const KEY_PORT: i16 = -4;
+
+/// Where instructions lead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Label {
+    /// The protocol is one that is led.
+    Known,
+    /// A listener was found, and is in register 0.
+    Found,
+    /// The kernel goes on as it would have.
+    Pass,
+    /// Nobody takes the connection.
+    Refuse,
+}
+
+/// Instructions, and the labels among them.
+#[derive(Default)]
+struct Code {
+    steps: Vec<u64>,
+    jumps: Vec<(usize, Label)>,
+    labels: Vec<(Label, usize)>,
+}
+
+impl Code {
+    fn step(&mut self, code: u8, to: u8, from: u8, offset: i16, value: i32) {
+        let [low, high] = offset.to_ne_bytes();
+        let [a, b, c, d] = value.to_ne_bytes();
+        let registers = if cfg!(target_endian = "little") { from << 4 | to } else { to << 4 | from };
+        self.steps.push(u64::from_ne_bytes([code, registers, low, high, a, b, c, d]));
+    }
+
+    /// Goes to the label if a comparison with this value holds.
+    fn jump(&mut self, comparison: u8, register: u8, value: i32, to: Label) {
+        self.jumps.push((self.steps.len(), to));
+        self.step(comparison, register, 0, 0, value);
+    }
+
+    fn label(&mut self, label: Label) {
+        self.labels.push((label, self.steps.len()));
+    }
+
+    fn finish(mut self) -> Vec<u64> {
+        for (at, to) in self.jumps {
+            let target = self.labels.iter().find(|(label, _)| *label == to).map_or(at, |(_, target)| *target);
+            // Counted from the next instruction; they are few.
+            let [low, high] = ((target - at - 1) as i16).to_ne_bytes();
+            let mut bytes = self.steps[at].to_ne_bytes();
+            (bytes[2], bytes[3]) = (low, high);
+            self.steps[at] = u64::from_ne_bytes(bytes);
+        }
+        self.steps
+    }
+}
+
+/// For a connection of TCP or a datagram of UDP over IPv4: looks up where it wants to go, and gives it to the socket found there.
+/// Of the rest, what is not for the pod itself goes to the socket of all others.
+fn program(listeners: RawFd, refused: RawFd, own: Ipv4Addr) -> Vec<u64> {
+    let mut code = Code::default();
+    let look_up = |code: &mut Code, map: RawFd| {
+        code.step(SET_WIDE, 1, MAP, 0, map);
+        code.step(0, 0, 0, 0, 0);
+        code.step(COPY, 2, 10, 0, 0);
+        code.step(ADD, 2, 0, 0, KEY_ADDRESS.into());
+        code.step(CALL, 0, 0, 0, MAP_LOOKUP_ELEM);
+    };
+    code.step(COPY, 6, 1, 0, 0);
+    code.step(READ, 2, 6, FAMILY, 0);
+    code.jump(UNLESS_SAME, 2, AF_INET, Label::Pass);
+    code.step(READ, 2, 6, PROTOCOL, 0);
+    // What datagrams have in their port, in register 9.
+    code.step(SET, 9, 0, 0, 0);
+    code.jump(IF_SAME, 2, IPPROTO_TCP, Label::Known);
+    code.step(SET, 9, 0, 0, DATAGRAMS);
+    code.jump(UNLESS_SAME, 2, IPPROTO_UDP, Label::Pass);
+    code.label(Label::Known);
+    code.step(READ, 8, 6, LOCAL_ADDRESS, 0);
+    code.step(WRITE, 10, 8, KEY_ADDRESS, 0);
+    code.step(READ, 2, 6, LOCAL_PORT, 0);
+    code.step(OR, 2, 9, 0, 0);
+    code.step(WRITE, 10, 2, KEY_PORT, 0);
+    look_up(&mut code, listeners);
+    code.jump(UNLESS_SAME, 0, 0, Label::Found);
+    look_up(&mut code, refused);
+    code.jump(UNLESS_SAME, 0, 0, Label::Refuse);
+    // Who speaks to its own address means a socket that is bound there: those of a pod's WebAssembly guests are on the machine.
+    code.step(READ, 2, 6, REMOTE_ADDRESS, 0);
+    code.step(XOR, 2, 8, 0, 0);
+    code.jump(IF_SAME, 2, 0, Label::Pass);
+    // Any port of the address.
+    code.step(WRITE, 10, 9, KEY_PORT, 0);
+    look_up(&mut code, listeners);
+    code.jump(UNLESS_SAME, 0, 0, Label::Found);
+    // The pod itself: its address, and 127.0.0.0/16.
+    code.jump(IF_SAME_32, 8, i32::from_ne_bytes(own.octets()), Label::Pass);
+    code.step(AND_32, 8, 0, 0, i32::from_ne_bytes([0xff, 0xff, 0, 0]));
+    code.jump(IF_SAME_32, 8, i32::from_ne_bytes([127, 0, 0, 0]), Label::Pass);
+    code.step(SET, 2, 0, 0, 0);
+    code.step(WRITE, 10, 2, KEY_ADDRESS, 0);
+    look_up(&mut code, listeners);
+    code.jump(IF_SAME, 0, 0, Label::Pass);
+    code.label(Label::Found);
+    code.step(COPY, 7, 0, 0, 0);
+    code.step(COPY, 1, 6, 0, 0);
+    code.step(COPY, 2, 7, 0, 0);
+    code.step(SET, 3, 0, 0, 0);
+    code.step(CALL, 0, 0, 0, SK_ASSIGN);
+    code.step(COPY, 1, 7, 0, 0);
+    code.step(CALL, 0, 0, 0, SK_RELEASE);
+    code.label(Label::Pass);
+    code.step(SET, 0, 0, 0, SK_PASS);
+    code.step(EXIT, 0, 0, 0, 0);
+    code.label(Label::Refuse);
+    code.step(SET, 0, 0, 0, SK_DROP);
+    code.step(EXIT, 0, 0, 0, 0);
+    code.finish()
+}
+
+/// A call that makes something.
+#[expect(unsafe_code, reason = "the kernel gives a bare descriptor")]
+fn open<T>(command: i32, attributes: &T) -> io::Result<OwnedFd> {
+    let made = call(command, attributes)?;
+    // SAFETY: these commands return a new descriptor, which nobody else knows.
+    Ok(unsafe { OwnedFd::from_raw_fd(made) })
+}
+
+#[expect(unsafe_code, reason = "the libraries that have this system call bring a loader and a compiler")]
+fn call<T>(command: i32, attributes: &T) -> io::Result<i32> {
+    // SAFETY: the kernel reads `size_of::<T>()` bytes of the attributes and what they point to, all of which the callers hold
+    // until this returns; it writes nothing there, and keeps no pointer.
+    let result =
+        unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), size_of::<T>()) };
+    // Descriptors are small.
+    i32::try_from(result).ok().filter(|result| *result >= 0).ok_or_else(io::Error::last_os_error)
+}

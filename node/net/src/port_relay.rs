@@ -1,0 +1,244 @@
+//! A pod's ports on the machine, at its own address and at the machine's: whoever connects or sends datagrams is carried
+//! to where the pod's container takes them.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
+use tokio::task::JoinSet;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::listener::{Sharing, bind};
+use crate::local::{DatagramPort, LocalPods, Receiving};
+use crate::netns::{HostRoutes, LOCALHOST, NetNs};
+use crate::traffic::{Stream, Traffic};
+use crate::{tcp_relay, udp_relay};
+
+/// Connections of one port at a time; more wait in the kernel.
+const CONNECTIONS: usize = 512;
+/// Without a file descriptor left, accepting rests this long.
+const REST: Duration = Duration::from_millis(50);
+/// A port that another has is tried again this often,
+const RETRY: Duration = Duration::from_millis(250);
+/// and so many times: a load balancer soon gives way to a pod, and a program that keeps its port shall find it free when
+/// it restarts.
+const RETRIES: usize = 240;
+
+/// A port that is open. Dropping it closes the port and its connections.
+pub struct PortRelay {
+    _task: AbortOnDropHandle<()>,
+    _taking: Option<Receiving>,
+}
+
+/// How a pod is reached.
+#[derive(Clone)]
+pub enum PodNetwork {
+    /// In a network of its own.
+    Into(Arc<NetNs>),
+    /// On the machine's network, where its container has sockets of its own. Where it has none, another program of the
+    /// machine that has the port on all addresses could be the one who answers: nothing goes there.
+    Here(LocalPods),
+}
+
+impl PodNetwork {
+    async fn connect(&self, to: SocketAddr, client: IpAddr, node: IpAddr) -> io::Result<TcpStream> {
+        match self {
+            Self::Into(network) => network.connect(to, Some(client)).await,
+            Self::Here(local) if local.listens(to) => connect(to, guest_source(to, client, node)).await,
+            Self::Here(_) => Err(io::ErrorKind::ConnectionRefused.into()),
+        }
+    }
+
+    async fn datagrams(&self, to: SocketAddr, client: IpAddr, node: IpAddr) -> io::Result<UdpSocket> {
+        match self {
+            Self::Into(network) => network.datagrams_to(to, Some(client)).await,
+            Self::Here(local) if local.takes_datagrams(to) => {
+                let socket = UdpSocket::bind(SocketAddr::new(guest_source(to, client, node), 0)).await?;
+                socket.connect(to).await?;
+                Ok(socket)
+            }
+            Self::Here(_) => Err(io::ErrorKind::ConnectionRefused.into()),
+        }
+    }
+}
+
+async fn connect(to: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
+    let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    socket.bind(SocketAddr::new(source, 0))?;
+    socket.connect(to).await
+}
+
+/// The source address that a guest sees. Its socket is on the host's network, so the address must be one of the host: the
+/// client's if that is local, else the node's, else the pod's own. Never 127.0.0.1.
+fn guest_source(to: SocketAddr, client: IpAddr, node: IpAddr) -> IpAddr {
+    let local = Some(client).filter(|client| client.is_loopback() || HostRoutes::cover(*client));
+    let is_usable = |source: &IpAddr| *source != LOCALHOST && source.is_ipv4() == to.is_ipv4();
+    local.into_iter().chain([node]).find(is_usable).unwrap_or(to.ip())
+}
+
+impl PortRelay {
+    /// Opens a port of this machine, which leads to the pod's own address `to`. What passes is counted as the pod's.
+    pub fn open(at: SocketAddr, to: SocketAddr, way: PodNetwork, traffic: Arc<Traffic>) -> io::Result<Self> {
+        let listener = bind(at, Sharing::Alone)?;
+        let task = AbortOnDropHandle::new(tokio::spawn(accept(listener, to, way, traffic)));
+        Ok(Self { _task: task, _taking: None })
+    }
+
+    /// The same for datagrams. The port is one that the pod declares, or one of the machine that leads there.
+    pub fn take(at: &DatagramPort, to: SocketAddr, way: PodNetwork) -> io::Result<Self> {
+        let socket = std::net::UdpSocket::bind(at.addr())?;
+        socket.set_nonblocking(true)?;
+        let node = at.addr().ip();
+        let carry = udp_relay::carry(UdpSocket::from_std(socket)?, move |client| {
+            let way = way.clone();
+            Box::pin(async move { way.datagrams(to, client.ip(), node).await })
+        });
+        Ok(Self { _task: AbortOnDropHandle::new(tokio::spawn(carry)), _taking: Some(at.taking()) })
+    }
+
+    /// What `open` opens: now, or within a minute if whoever has the port lets it go. The first failure is told.
+    pub fn when_free(
+        open: impl Fn() -> io::Result<Self> + Send + 'static,
+        tell: impl FnOnce(&io::Error),
+    ) -> Option<Self> {
+        match open().inspect_err(tell) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            opened => return opened.ok(),
+        }
+        let retry = async move {
+            for _ in 0..RETRIES {
+                tokio::time::sleep(RETRY).await;
+                if let Ok(_open) = open() {
+                    std::future::pending::<()>().await;
+                }
+            }
+        };
+        Some(Self { _task: AbortOnDropHandle::new(tokio::spawn(retry)), _taking: None })
+    }
+}
+
+async fn accept(listener: TcpListener, to: SocketAddr, way: PodNetwork, traffic: Arc<Traffic>) {
+    let mut connections = JoinSet::new();
+    loop {
+        while connections.try_join_next().is_some() {}
+        if connections.len() >= CONNECTIONS {
+            connections.join_next().await;
+            continue;
+        }
+        match listener.accept().await {
+            Ok((stream, peer)) => {
+                connections.spawn(carry(stream, peer.ip(), to, way.clone(), traffic.clone()));
+            }
+            Err(error) => {
+                tracing::debug!(%to, %error, "a connection was not accepted");
+                tokio::time::sleep(REST).await;
+            }
+        }
+    }
+}
+
+async fn carry(client: TcpStream, from: IpAddr, to: SocketAddr, way: PodNetwork, traffic: Arc<Traffic>) {
+    let carried = async {
+        let pod = Stream::new(way.connect(to, from, client.local_addr()?.ip()).await?, Some(traffic));
+        client.set_nodelay(true)?;
+        tcp_relay::pass(client.into(), pod).await
+    };
+    if let Err(error) = carried.await {
+        tracing::debug!(%from, %to, %error, "a connection into a pod ended early");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+    use crate::local::LocalPods;
+
+    #[test]
+    fn a_guest_never_sees_localhost() {
+        for (client, node, seen) in [
+            ("192.0.2.9", "192.0.2.1", "192.0.2.1"),
+            ("127.64.0.8", "192.0.2.1", "127.64.0.8"),
+            ("127.0.0.1", "127.0.0.1", "127.64.0.7"),
+            ("2001:db8::9", "2001:db8::1", "127.64.0.7"),
+        ] {
+            let source = guest_source(
+                "127.64.0.7:80".parse().unwrap(),
+                client.parse().unwrap(),
+                node.parse().unwrap(),
+            );
+            assert_eq!(source.to_string(), seen);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_port_of_the_machine_leads_to_the_pod_only_while_its_container_listens() {
+        let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (to, local) = (pod.local_addr().unwrap(), LocalPods::default());
+        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let _open = PortRelay::open(free, to, PodNetwork::Here(local.clone()), Arc::default()).unwrap();
+        let read_all = async || {
+            let (mut client, mut answer) = (TcpStream::connect(free).await.unwrap(), String::new());
+            client.read_to_string(&mut answer).await.map(|_| answer)
+        };
+        assert!(
+            read_all().await.is_ok_and(|answer| answer.is_empty()),
+            "whoever listens there is not the pod's"
+        );
+        let port = local.port(to).unwrap();
+        let _listening = port.listening();
+        let answer = async {
+            let (mut connection, _) = pod.accept().await.unwrap();
+            connection.write_all(b"here").await.unwrap();
+        };
+        let (answer, ()) = tokio::join!(read_all(), answer);
+        assert_eq!(answer.unwrap(), "here");
+    }
+
+    #[tokio::test]
+    async fn a_port_that_another_has_is_opened_when_it_is_let_go() {
+        // At an address of its own, where no other test takes the port meanwhile.
+        let other = std::net::TcpListener::bind("127.5.0.77:0").unwrap();
+        let (at, mut told) = (other.local_addr().unwrap(), None);
+        let open = move || PortRelay::open(at, at, PodNetwork::Here(LocalPods::default()), Arc::default());
+        let _open = PortRelay::when_free(open, |error| told = Some(error.kind()));
+        assert_eq!(told, Some(io::ErrorKind::AddrInUse));
+        drop(other);
+        let opened = async {
+            let mut tries = tokio::time::interval(REST);
+            while TcpStream::connect(at).await.is_err() {
+                tries.tick().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), opened).await.expect("the port is opened");
+    }
+
+    #[tokio::test]
+    async fn datagrams_are_carried_into_the_network_of_the_pod_and_back() {
+        if NetNs::may_enter().await.is_err() {
+            eprintln!("not tested here: needs root");
+            return;
+        }
+        // This process's own network stands for the pod's.
+        let network = Arc::new(NetNs::of_process(std::process::id()).unwrap());
+        let inside = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let to = inside.local_addr().unwrap();
+        let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let (local, client) = (LocalPods::default(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+        let open = PortRelay::take(&local.datagram_port(free), to, PodNetwork::Into(network)).unwrap();
+        assert!(local.takes_datagrams(free));
+        client.connect(free).await.unwrap();
+        client.send(b"there").await.unwrap();
+        let mut datagram = [0; 16];
+        let (length, from) = inside.recv_from(&mut datagram).await.unwrap();
+        assert_eq!(datagram[..length], *b"there");
+        inside.send_to(b"back", from).await.unwrap();
+        let length = client.recv(&mut datagram).await.unwrap();
+        assert_eq!(datagram[..length], *b"back");
+        drop(open);
+        assert!(!local.takes_datagrams(free));
+    }
+}

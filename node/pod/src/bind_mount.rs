@@ -1,0 +1,97 @@
+//! Names for folders and files that have none of their own, or need another one for a moment.
+//!
+//! What is held open by this process has no name that stays its own, but the Docker daemon takes names only, and some
+//! properties of a mount are set by name. So it is mounted at a name in the node's own folder, which nobody else may
+//! write, for as long as that is needed.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use rustix::io::Errno;
+use rustix::mount::{UnmountFlags, mount_bind, unmount};
+
+/// Below the folder that the names are made in. No pod has this name for its uid.
+pub const FOLDER: &str = "parts";
+
+/// Something that has another name until this is dropped. What is mounted below it is not there under this name.
+pub struct BindMount {
+    name: PathBuf,
+}
+
+impl BindMount {
+    /// Makes a name in `home` for the folder or file that `path` leads to now.
+    pub fn new(home: &Path, path: &Path) -> io::Result<BindMount> {
+        let name = home.join(FOLDER).join(uuid::Uuid::new_v4().simple().to_string());
+        if fs::metadata(path)?.is_dir() {
+            fs::create_dir_all(&name)?;
+        } else {
+            fs::create_dir_all(home.join(FOLDER))?;
+            fs::write(&name, "")?;
+        }
+        let named = BindMount { name };
+        mount_bind(path, &named.name)?;
+        Ok(named)
+    }
+
+    /// The name.
+    pub fn path(&self) -> &Path {
+        &self.name
+    }
+}
+
+impl Drop for BindMount {
+    fn drop(&mut self) {
+        if let Err(error) = forget(&self.name) {
+            tracing::warn!(path = %self.name.display(), %error, "a part of a volume keeps its name until the node starts again");
+        }
+    }
+}
+
+/// Takes back the names that an earlier life of this node left in `home`.
+pub fn forget_all(home: &Path) -> io::Result<()> {
+    let names = match fs::read_dir(home.join(FOLDER)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        other => other?,
+    };
+    for name in names {
+        forget(&name?.path())?;
+    }
+    Ok(())
+}
+
+/// Never goes into what is mounted there: only an empty folder or file is removed.
+fn forget(name: &Path) -> io::Result<()> {
+    match unmount(name, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
+        // Nothing is mounted there.
+        Ok(()) | Err(Errno::INVAL) => {}
+        Err(error) => return Err(error.into()),
+    }
+    if fs::symlink_metadata(name)?.is_dir() { fs::remove_dir(name) } else { fs::remove_file(name) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_has_a_name_for_a_while_and_keeps_its_content() {
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let (home, volume) = (folder.path().join("home"), folder.path().join("volume"));
+        fs::create_dir(&volume).unwrap();
+        fs::write(volume.join("file"), "content").unwrap();
+        let dir = BindMount::new(&home, &volume).unwrap();
+        let file = BindMount::new(&home, &volume.join("file")).unwrap();
+        assert_eq!(fs::read_to_string(dir.path().join("file")).unwrap(), "content");
+        assert_eq!(fs::read_to_string(file.path()).unwrap(), "content");
+        drop(file);
+        // As after a kill.
+        std::mem::forget(dir);
+        forget_all(&home).unwrap();
+        assert_eq!(fs::read_dir(home.join(FOLDER)).unwrap().count(), 0);
+        assert_eq!(fs::read_to_string(volume.join("file")).unwrap(), "content");
+    }
+}

@@ -1,0 +1,159 @@
+//! Folders that containers and images have filled. They may be deeper than a path can name, than a stack can hold and than this
+//! process may open files; and a link may take the place of a folder at any moment. So they are gone through by descriptors, to a
+//! bounded depth, and no link is followed.
+
+use std::fs;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::path::Path;
+
+use rustix::fs::{
+    AtFlags, CWD, Dir, DirEntry, FileType, Mode, OFlags, Stat, openat, renameat, statat, unlinkat,
+};
+use rustix::io::Errno;
+
+/// Levels that are open at a time while a folder is removed.
+const REMOVED_AT_ONCE: usize = 16;
+/// Levels that [`visit`] goes down.
+const DEPTH_MAX: usize = 256;
+
+fn open(from: impl AsFd, name: impl rustix::path::Arg) -> Result<Dir, Errno> {
+    Dir::new(openat(from, name, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?)
+}
+
+fn next(folder: &mut Dir) -> Result<Option<DirEntry>, Errno> {
+    let is_own = |entry: &DirEntry| matches!(entry.file_name().to_bytes(), b"." | b"..");
+    folder.find(|entry| !entry.as_ref().is_ok_and(is_own)).transpose()
+}
+
+/// The names in a folder of the node's own; none if it is not there. Blocks on the disk.
+pub fn names(folder: &Path) -> io::Result<Vec<String>> {
+    match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+    }
+}
+
+/// Removes a file, a link or a folder with all that is in it, if it is there. Blocks on the disk.
+pub fn remove(path: &Path) -> io::Result<()> {
+    let top = match open(CWD, path) {
+        Err(Errno::NOENT) => return Ok(()),
+        Err(Errno::NOTDIR | Errno::LOOP) => return fs::remove_file(path),
+        top => top?,
+    };
+    while empty(top.fd()?, open(top.fd()?, ".")?, 1)? {}
+    match fs::remove_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Removes what is in `folder`, but moves what is too deep up into `top`; returns whether there was such.
+fn empty(top: BorrowedFd<'_>, mut folder: Dir, depth: usize) -> Result<bool, Errno> {
+    let mut has_moved = false;
+    while let Some(entry) = next(&mut folder)? {
+        let (here, name) = (folder.fd()?, entry.file_name());
+        let gone = match unlinkat(here, name, AtFlags::empty()) {
+            Err(Errno::ISDIR) if depth == REMOVED_AT_ONCE => {
+                has_moved = true;
+                renameat(here, name, top, uuid::Uuid::new_v4().to_string())
+            }
+            Err(Errno::ISDIR) => open(here, name).and_then(|inner| {
+                has_moved |= empty(top, inner, depth + 1)?;
+                unlinkat(here, name, AtFlags::REMOVEDIR)
+            }),
+            other => other,
+        };
+        gone.or_else(|error| if error == Errno::NOENT { Ok(()) } else { Err(error) })?;
+    }
+    Ok(has_moved)
+}
+
+/// How a [`visit`] ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VisitOutcome {
+    /// Nothing is left out.
+    All,
+    /// Who was told had enough.
+    Enough,
+    /// There are more than 256 levels of folders.
+    TooDeep,
+}
+
+/// Tells of everything below `folder` until `is_enough`. What goes away meanwhile is left out, and what is mounted there. Blocks on
+/// the disk.
+pub fn visit(folder: &Path, mut is_enough: impl FnMut(&Stat) -> bool) -> VisitOutcome {
+    // The folder itself is the node's, and may be reached through a link.
+    let Ok(top) = open(CWD, folder.join(".")) else { return VisitOutcome::All };
+    let Ok(disk) = top.stat().map(|top| top.st_dev) else { return VisitOutcome::All };
+    let mut way = vec![top];
+    while let Some(folder) = way.last_mut() {
+        let (Ok(Some(entry)), Ok(here)) = (next(folder), folder.fd()) else {
+            way.pop();
+            continue;
+        };
+        let found = statat(here, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW);
+        let Some(found) = found.ok().filter(|found| found.st_dev == disk) else { continue };
+        if is_enough(&found) {
+            return VisitOutcome::Enough;
+        }
+        if FileType::from_raw_mode(found.st_mode).is_dir() {
+            let inner = open(here, entry.file_name());
+            if way.len() > DEPTH_MAX {
+                return VisitOutcome::TooDeep;
+            }
+            way.extend(inner);
+        }
+    }
+    VisitOutcome::All
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use rustix::fs::mkdirat;
+    use tempfile::TempDir;
+
+    use super::*;
+
+    /// So many folders of long names in each other, in the last of which is a link to `outside`.
+    fn nested(levels: usize, outside: &Path) -> TempDir {
+        let (top, name) = (TempDir::new().unwrap(), "n".repeat(200));
+        let mut folder = open(CWD, top.path()).unwrap();
+        for _ in 0..levels {
+            mkdirat(folder.fd().unwrap(), &name, Mode::RWXU).unwrap();
+            folder = open(folder.fd().unwrap(), &name).unwrap();
+        }
+        rustix::fs::symlinkat(outside, folder.fd().unwrap(), "link").unwrap();
+        top
+    }
+
+    #[test]
+    fn a_folder_of_any_depth_is_removed_and_nothing_that_a_link_leads_to() {
+        let outside = TempDir::new().unwrap();
+        fs::write(outside.path().join("kept"), "").unwrap();
+        for levels in [0, REMOVED_AT_ONCE, 30_000] {
+            let top = nested(levels, outside.path());
+            remove(top.path()).unwrap();
+            assert!(!top.path().exists());
+            remove(top.path()).unwrap();
+        }
+        let link = outside.path().join("link");
+        symlink(outside.path(), &link).unwrap();
+        remove(&link).unwrap();
+        assert!(outside.path().join("kept").exists() && !link.exists());
+    }
+
+    #[test]
+    fn a_visit_goes_beyond_the_longest_path_and_says_where_it_ends() {
+        for (levels, expected) in [(DEPTH_MAX, VisitOutcome::All), (DEPTH_MAX + 1, VisitOutcome::TooDeep)] {
+            let (top, mut count) = (nested(levels, Path::new("/")), 0);
+            let visited = visit(top.path(), |_| {
+                count += 1;
+                false
+            });
+            assert_eq!((visited, count), (expected, DEPTH_MAX + 1));
+        }
+    }
+}

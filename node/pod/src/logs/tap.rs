@@ -1,0 +1,93 @@
+//! Those who hear what a container says while it says it, before it is cut into lines.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+use super::{ContainerLog, Stream, lock};
+
+/// What waits for a listener. A container that says more is made to wait for it, as for the disk.
+const WAITING_BYTES: usize = 256 * 1024;
+
+/// One listener. Dropping it ends the listening.
+pub struct Tap {
+    log: Arc<ContainerLog>,
+    heard: Arc<TapQueue>,
+}
+
+/// What one listener has yet to take.
+#[derive(Default)]
+pub(super) struct TapQueue {
+    waiting: Mutex<Waiting>,
+    more: Notify,
+}
+
+#[derive(Default)]
+struct Waiting {
+    pieces: VecDeque<(Stream, Bytes)>,
+    bytes: usize,
+    ended: bool,
+}
+
+impl TapQueue {
+    pub(super) fn room(&self) -> usize {
+        WAITING_BYTES.saturating_sub(lock(&self.waiting).bytes)
+    }
+
+    pub(super) fn say(&self, stream: Stream, bytes: &Bytes) {
+        let mut waiting = lock(&self.waiting);
+        waiting.bytes += bytes.len();
+        waiting.pieces.push_back((stream, bytes.clone()));
+        drop(waiting);
+        self.more.notify_one();
+    }
+
+    pub(super) fn end(&self) {
+        lock(&self.waiting).ended = true;
+        self.more.notify_one();
+    }
+}
+
+impl Tap {
+    pub(super) fn new(log: Arc<ContainerLog>) -> Self {
+        let heard = Arc::new(TapQueue::default());
+        let mut queue = lock(&log.queue);
+        if queue.closed {
+            heard.end();
+        } else {
+            queue.listeners.push(heard.clone());
+        }
+        drop(queue);
+        Self { log, heard }
+    }
+
+    /// What was said next; `None` once the container has ended.
+    pub async fn next(&mut self) -> Option<(Stream, Bytes)> {
+        loop {
+            let (piece, ended) = {
+                let mut waiting = lock(&self.heard.waiting);
+                let piece = waiting.pieces.pop_front();
+                waiting.bytes -= piece.as_ref().map_or(0, |(_, bytes)| bytes.len());
+                (piece, waiting.ended)
+            };
+            if piece.is_some() {
+                // Whoever waits for room looks again.
+                self.log.changed.notify_waiters();
+                return piece;
+            }
+            if ended {
+                return None;
+            }
+            self.heard.more.notified().await;
+        }
+    }
+}
+
+impl Drop for Tap {
+    fn drop(&mut self) {
+        lock(&self.log.queue).listeners.retain(|other| !Arc::ptr_eq(other, &self.heard));
+        self.log.changed.notify_waiters();
+    }
+}

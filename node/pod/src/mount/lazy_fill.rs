@@ -1,0 +1,52 @@
+//! Folders that are filled when a guest first looks for them.
+//!
+//! Nearly every pod has a volume with its token, and few guests ever read it. Making the token and its files would take
+//! longer than all else that a pod needs to start.
+
+use std::fmt;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use tokio::sync::OnceCell;
+
+type Fill = dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync;
+
+/// How a folder is filled. Clones share whether it has been.
+#[derive(Clone)]
+pub struct LazyFill(Arc<Late>);
+
+struct Late {
+    done: OnceCell<()>,
+    fill: Box<Fill>,
+}
+
+impl LazyFill {
+    /// `fill` is called until it succeeds once.
+    pub fn new(fill: impl Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(Late { done: OnceCell::new(), fill: Box::new(fill) }))
+    }
+
+    /// Whether the folder has been filled.
+    pub fn is_done(&self) -> bool {
+        self.0.done.initialized()
+    }
+
+    /// Fills the folder, or waits for whoever does.
+    pub async fn fill(&self) -> Result<(), String> {
+        self.0.done.get_or_try_init(|| (self.0.fill)()).await.copied()
+    }
+}
+
+impl fmt::Debug for LazyFill {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Filling").field("is_done", &self.is_done()).finish()
+    }
+}
+
+impl PartialEq for LazyFill {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for LazyFill {}

@@ -1,0 +1,96 @@
+//! The interface through which the agent drives a started container, whichever runtime runs it.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use tokio::sync::watch;
+
+use crate::console::Attach;
+use crate::exec::Exec;
+use crate::stats::{StatsSource, Traps};
+
+/// A container that a runtime has started.
+pub trait StartedContainer: Debug + Send + Sync {
+    /// The `containerID` for the pod's status: `<runtime>://<id>`.
+    fn id(&self) -> &str;
+
+    /// Its current state and every later one.
+    fn state(&self) -> watch::Receiver<State>;
+
+    /// Stops it, by force after `grace`, and returns once it has exited.
+    ///
+    /// The future may be dropped, and the call repeated with a shorter grace period.
+    fn stop(&self, grace: Duration) -> BoxFuture<'_, ()>;
+
+    /// The source of its resource statistics.
+    fn stats(&self) -> Arc<dyn StatsSource>;
+
+    /// Connects clients to the standard streams of its main program.
+    fn attach(&self) -> Arc<dyn Attach>;
+
+    /// Runs other programs in it. `None` if the runtime cannot.
+    fn exec(&self) -> Option<Exec>;
+
+    /// Failures of its guests. `None` if the runtime does not see them.
+    fn traps(&self) -> Option<watch::Receiver<Traps>>;
+
+    /// Whether the runtime calls it for each HTTP request, instead of running a main program.
+    fn is_http_handler(&self) -> bool;
+
+    /// Whether it listens on a socket in the node's own network namespace.
+    fn listens(&self) -> bool;
+
+    /// Whether it may accept requests between the call of [`Self::stop`] and its exit.
+    fn serves_while_stopping(&self) -> bool;
+
+    /// Whether the message of [`State::Exited`] already holds the termination message that the container wrote.
+    fn reads_termination_message(&self) -> bool;
+}
+
+/// Where a container is in its life.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum State {
+    /// Serving, or executing.
+    Running {
+        /// Since when.
+        started_at: Timestamp,
+    },
+    /// Over.
+    Exited {
+        /// As a process would have ended: 128 and more for a signal.
+        code: i32,
+        /// In Kubernetes' words.
+        reason: Reason,
+        /// More about it, for a person; empty if there is nothing to tell.
+        message: String,
+        /// When it began.
+        started_at: Timestamp,
+        /// When it was over.
+        finished_at: Timestamp,
+    },
+}
+
+/// Why a container ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// By itself, with exit code 0; or an HTTP container that was stopped.
+    Completed,
+    /// Any other end.
+    Error,
+    /// It failed after it was refused memory beyond its limit.
+    OomKilled,
+}
+
+impl Reason {
+    /// As written in a container's status.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Completed => "Completed",
+            Self::Error => "Error",
+            Self::OomKilled => "OOMKilled",
+        }
+    }
+}

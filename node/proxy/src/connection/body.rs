@@ -1,0 +1,75 @@
+//! The body of an HTTP/1 request. What a pod leaves unread is discarded, so that the connection can be used again.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use isopod_node_net::body::BoxError;
+use tokio::runtime::Handle;
+use tokio_util::task::TaskTracker;
+
+/// A client that takes longer to send the rest loses its connection.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct RequestBody {
+    /// None after its end.
+    body: Option<Incoming>,
+    /// True while the client waits for `100 Continue`, which the first read sends.
+    awaits_continue: Option<Arc<AtomicBool>>,
+    tasks: TaskTracker,
+    /// Guests drop bodies on threads outside the runtime.
+    runtime: Handle,
+}
+
+impl RequestBody {
+    pub(super) fn new(
+        body: Incoming,
+        awaits_continue: Option<Arc<AtomicBool>>,
+        tasks: TaskTracker,
+    ) -> RequestBody {
+        RequestBody { body: Some(body), awaits_continue, tasks, runtime: Handle::current() }
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        if let Some(awaits_continue) = self.awaits_continue.take() {
+            awaits_continue.store(false, Ordering::Relaxed);
+        }
+        let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        let frame = ready!(Pin::new(body).poll_frame(cx));
+        if frame.is_none() {
+            self.body = None;
+        }
+        Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.as_ref().is_none_or(Body::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.as_ref().map_or(SizeHint::with_exact(0), Body::size_hint)
+    }
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        let unread = self.body.take().filter(|body| !body.is_end_stream() && self.awaits_continue.is_none());
+        let Some(mut body) = unread else { return };
+        let discard = async move { while let Some(Ok(_)) = body.frame().await {} };
+        self.tasks.spawn_on(async { tokio::time::timeout(DISCARD_TIMEOUT, discard).await }, &self.runtime);
+    }
+}

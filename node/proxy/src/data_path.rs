@@ -1,0 +1,151 @@
+//! The data path: what every connection and every request of a pod shares.
+
+pub(crate) mod dial;
+pub(crate) mod endpoint;
+mod forward;
+pub(crate) mod link;
+pub(crate) mod remote;
+pub(crate) mod response;
+pub(crate) mod routes;
+pub(crate) mod splice;
+pub(crate) mod upgrade;
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use isopod_node_net::local::{Caller, LocalPods};
+use isopod_node_net::range::Range;
+use tokio::sync::watch;
+use tokio_util::task::TaskTracker;
+
+use self::endpoint::{Clock, Endpoint, Endpoints};
+use self::link::Peers;
+use self::remote::Wire;
+use self::routes::{Backends, PortRoute, Route, Routes};
+use crate::balance::{self, State};
+use crate::facts::{Affinity, AppProtocol, Locality};
+use crate::metrics::Metrics;
+use crate::sessions::Sessions;
+
+/// What the data path works with. Reading the routes takes no lock.
+pub(crate) struct DataPath {
+    pub(crate) local: LocalPods,
+    pub(crate) endpoints: Endpoints,
+    pub(crate) peers: Peers,
+    pub(crate) node_addr: IpAddr,
+    pub(crate) metrics: Metrics,
+    pub(crate) clock: Clock,
+    pub(crate) sessions: Sessions,
+    /// Owns the tasks that shutdown waits for.
+    pub(crate) tasks: TaskTracker,
+    /// Owns the tasks of outgoing connections, which may be idle.
+    pub(crate) pooled: TaskTracker,
+    /// Addresses of this node's pods, from which connections to others are made.
+    pod_range: Option<Range>,
+    routes: ArcSwap<Routes>,
+    /// Counts the swaps.
+    swaps: watch::Sender<u64>,
+}
+
+impl DataPath {
+    pub(crate) fn new(
+        local: LocalPods,
+        metrics: Metrics,
+        pod_range: Option<Range>,
+        node_addr: IpAddr,
+    ) -> DataPath {
+        let tasks = TaskTracker::new();
+        DataPath {
+            endpoints: Endpoints::new(local.clone()),
+            peers: Peers::default(),
+            node_addr,
+            pooled: TaskTracker::new(),
+            local,
+            metrics,
+            clock: Clock::start(),
+            sessions: Sessions::new(),
+            tasks,
+            pod_range,
+            routes: ArcSwap::default(),
+            swaps: watch::Sender::new(0),
+        }
+    }
+
+    /// The routes of now.
+    pub(crate) fn routes(&self) -> arc_swap::Guard<Arc<Routes>> {
+        self.routes.load()
+    }
+
+    /// Puts new routes in the place of the old.
+    pub(crate) fn swap(&self, routes: Routes) {
+        self.routes.store(Arc::new(routes));
+        self.swaps.send_modify(|swaps| *swaps += 1);
+    }
+
+    /// Tells of each swap from now on.
+    pub(crate) fn swaps(&self) -> watch::Receiver<u64> {
+        self.swaps.subscribe()
+    }
+
+    /// Picks the endpoint for a request, leaving out those tried before.
+    pub(crate) fn pick(&self, route: &Route, caller: Caller, tried: &[SocketAddr]) -> Option<Arc<Endpoint>> {
+        let Backends { endpoints, preferred, .. } = route.backends();
+        let state = |index: usize| {
+            let endpoint = &endpoints[index];
+            match endpoint.state(|| self.clock.now_ms()) {
+                _ if tried.contains(&endpoint.addr) => State::Unusable,
+                State::Fit(_) | State::Ejected(_) if self.is_node_down(endpoint.addr, endpoint.place) => {
+                    State::Ejected(u32::MAX)
+                }
+                state => state,
+            }
+        };
+        let among_first = |count| match route.port.affinity {
+            Affinity::None => balance::least_loaded(count, rand::random(), state),
+            Affinity::ClientIp(idle) => {
+                let session = self.sessions.number(&route.port.service, caller.addr, idle);
+                balance::by_client(count, (caller.addr, session), |index| endpoints[index].addr, state)
+            }
+        };
+        let mut near = preferred.iter().copied().filter(|count| *count > 0).filter_map(among_first);
+        let index = near
+            .find(|index| matches!(state(*index), State::Fit(_)))
+            .or_else(|| among_first(endpoints.len()))?;
+        Some(Arc::clone(&endpoints[index]))
+    }
+
+    /// Notes that an endpoint could not be reached.
+    pub(crate) fn eject(&self, endpoint: &Endpoint) {
+        endpoint.failed(self.clock.now_ms());
+        self.metrics.ejections.inc();
+        tracing::debug!(endpoint = %endpoint.addr, "endpoint ejected");
+    }
+
+    /// Where the pod with this address would run; None if it is in no node's range.
+    pub(crate) fn place_of(&self, addr: IpAddr) -> Option<Locality> {
+        if self.is_pod_address(addr) {
+            Some(Locality::Here)
+        } else {
+            self.peers.owner(addr).map(|_| Locality::Elsewhere)
+        }
+    }
+
+    /// Whether the address is one that the proxy itself answers for a Service: never an endpoint, or
+    /// requests would go round in circles.
+    pub(crate) fn is_service_address(&self, addr: SocketAddr) -> bool {
+        self.routes().by_addr(addr).is_some()
+    }
+
+    /// Whether this is an address of a pod of this node's range.
+    pub(crate) fn is_pod_address(&self, addr: IpAddr) -> bool {
+        self.pod_range.is_some_and(|range| range.contains(addr))
+    }
+}
+
+impl PortRoute {
+    /// How requests travel to its endpoints.
+    pub(crate) fn wire(&self) -> Wire {
+        if self.protocol == AppProtocol::Http2 { Wire::Http2 } else { Wire::Http1 }
+    }
+}

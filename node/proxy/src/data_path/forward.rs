@@ -1,0 +1,328 @@
+//! One request: pick an endpoint, call it, try elsewhere what was not sent.
+//!
+//! A request is tried again only while no pod has read any of it. Where
+//! every endpoint known is gone or refuses, as happens for some milliseconds of a rolling update when pods
+//! change faster than the news of it, the request waits for better routes.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{Request, Response, StatusCode};
+use isopod_node_net::body::Body;
+use isopod_node_net::local::{CallError, Caller};
+use isopod_node_net::traffic::Traffic;
+use tokio::time::{Instant, timeout};
+
+use super::DataPath;
+use super::endpoint::Endpoint;
+use super::remote::{ConnectError, Failed, Wire};
+use super::response::{ResponseBody, text};
+use super::routes::Route;
+use super::upgrade::Offer;
+use crate::facts::Policy;
+use crate::headers::{is_grpc, strip_request, strip_response};
+
+/// Endpoints tried for one request before the client hears of it.
+const MAX_ATTEMPTS: usize = 3;
+
+/// How long a request waits for an endpoint that takes it. Longer than news takes to arrive, shorter than a
+/// client's patience.
+pub(crate) const LONGEST_HOLD: Duration = Duration::from_secs(1);
+
+/// How often a waiting request looks again, besides at each change of the routes: a container that restarts
+/// at the same address changes no route.
+const HOLD_TICK: Duration = Duration::from_millis(20);
+
+/// Why an attempt gave no answer.
+enum AttemptError {
+    /// The endpoint is gone or refuses; another, or the same a moment later, may take it.
+    Refused,
+    /// No connection could be made.
+    Connect(ConnectError),
+}
+
+enum Outcome {
+    Answered(Response<ResponseBody>),
+    /// The request is whole, and may be tried elsewhere.
+    Unsent(Request<Body>, AttemptError),
+}
+
+impl DataPath {
+    /// Has an endpoint of the route answer, and counts the answer.
+    pub(crate) async fn forward(
+        &self,
+        route: Route,
+        caller: Caller,
+        mut request: Request<Body>,
+    ) -> Response<ResponseBody> {
+        strip_request(&mut request);
+        let stats = Arc::clone(&route.port.stats);
+        let mut response = self.answer(route, caller, request).await;
+        strip_response(&mut response);
+        stats.answered(response.status());
+        response
+    }
+
+    async fn answer(
+        &self,
+        mut route: Route,
+        caller: Caller,
+        mut request: Request<Body>,
+    ) -> Response<ResponseBody> {
+        let mut tried: Vec<SocketAddr> = Vec::new();
+        let mut held_since: Option<Instant> = None;
+        let mut setback = AttemptError::Refused;
+        loop {
+            let picked = if tried.len() < MAX_ATTEMPTS { self.pick(&route, caller, &tried) } else { None };
+            let Some(endpoint) = picked else {
+                let since = *held_since.get_or_insert_with(Instant::now);
+                if !may_hold(&route, &setback) || since.elapsed() >= LONGEST_HOLD {
+                    return no_endpoint(&route, &setback);
+                }
+                route = self.hold(route).await;
+                tried.clear();
+                continue;
+            };
+            match self.attempt(&endpoint, &route, caller, request).await {
+                Outcome::Answered(response) => return response,
+                Outcome::Unsent(unsent, why) => {
+                    self.metrics.retries.inc();
+                    tried.push(endpoint.addr);
+                    (request, setback) = (unsent, why);
+                }
+            }
+        }
+    }
+
+    /// Waits for a change of the routes, or a moment; the route as it is then.
+    pub(crate) async fn hold(&self, route: Route) -> Route {
+        let mut swaps = self.swaps();
+        // Either way it is time to look again.
+        let _ = timeout(HOLD_TICK, swaps.changed()).await;
+        self.routes().renewed(&route).unwrap_or(route)
+    }
+
+    async fn attempt(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        route: &Route,
+        caller: Caller,
+        request: Request<Body>,
+    ) -> Outcome {
+        let about = ErrorSubject::Service(route, endpoint);
+        if endpoint.is_called_in_process() {
+            return self.call_local(endpoint, about, caller, request).await;
+        }
+        if self.is_service_address(endpoint.addr) {
+            let line = format!("{about} is the address of a service, not of a pod");
+            return Outcome::Answered(text(StatusCode::LOOP_DETECTED, line));
+        }
+        Box::pin(self.call_remote(endpoint, route.port.wire(), about, caller, request)).await
+    }
+
+    /// One request to one pod, whatever Services there are.
+    pub(crate) async fn call_pod(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        caller: Caller,
+        mut request: Request<Body>,
+    ) -> Response<ResponseBody> {
+        strip_request(&mut request);
+        let about = ErrorSubject::Pod(endpoint);
+        // As in balancing: a pod of this node is called in process or not at all.
+        let outcome = if endpoint.is_called_in_process() {
+            self.call_local(endpoint, about, caller, request).await
+        } else {
+            Box::pin(self.call_remote(endpoint, Wire::Http1, about, caller, request)).await
+        };
+        let mut response = match outcome {
+            Outcome::Answered(response) => response,
+            Outcome::Unsent(_, AttemptError::Refused) => {
+                text(StatusCode::SERVICE_UNAVAILABLE, format!("{about} takes no requests now"))
+            }
+            Outcome::Unsent(_, AttemptError::Connect(error)) => no_connection(&format!("{about}"), &error),
+        };
+        strip_response(&mut response);
+        response
+    }
+
+    /// One request from another node to a handler of this one. None if the handler did not take it.
+    pub(crate) async fn call_handler(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        caller: Caller,
+        request: Request<Body>,
+    ) -> Option<Response<ResponseBody>> {
+        let outcome = self.call_local(endpoint, ErrorSubject::Pod(endpoint), caller, request).await;
+        let Outcome::Answered(mut response) = outcome else { return None };
+        strip_response(&mut response);
+        Some(response)
+    }
+
+    async fn call_local(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        about: ErrorSubject<'_>,
+        caller: Caller,
+        request: Request<Body>,
+    ) -> Outcome {
+        let in_flight = endpoint.enter();
+        let registered = endpoint.slot.registered();
+        let (call, traffic) = match registered.as_ref() {
+            Some(_) if request.extensions().get::<Offer>().is_some() => {
+                return Outcome::Answered(no_upgrade(about));
+            }
+            Some(local) => {
+                let traffic = Arc::clone(&local.pod.traffic);
+                let request = request.map(|body| traffic.count(body, Traffic::received));
+                (local.handler.call(caller, request), traffic)
+            }
+            None => return Outcome::Unsent(request, AttemptError::Refused),
+        };
+        drop(registered);
+        match call.await {
+            Ok(response) => Outcome::Answered(
+                response.map(|body| ResponseBody::local(traffic.count(body, Traffic::sent), in_flight)),
+            ),
+            Err(CallError::Refused(request)) => Outcome::Unsent(*request, AttemptError::Refused),
+            Err(error) => Outcome::Answered(failed_call(about, &error)),
+        }
+    }
+
+    async fn call_remote(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        wire: Wire,
+        about: ErrorSubject<'_>,
+        caller: Caller,
+        request: Request<Body>,
+    ) -> Outcome {
+        match self.send(endpoint, wire, about, caller, request).await {
+            Ok(response) => {
+                endpoint.reached();
+                Outcome::Answered(response)
+            }
+            Err(Failed::Connect(request, ConnectError::Unavailable)) => {
+                // What takes the port next may not be a handler.
+                endpoint.set_remote_handler(false);
+                Outcome::Unsent(*request, AttemptError::Refused)
+            }
+            Err(Failed::Connect(request, error)) => {
+                if error.ejects() {
+                    self.eject(endpoint);
+                }
+                Outcome::Unsent(*request, AttemptError::Connect(error))
+            }
+            Err(Failed::Lost(error)) => {
+                tracing::debug!(endpoint = %endpoint.addr, error, "connection lost before a response");
+                let line = format!("{about} closed the connection before it answered");
+                Outcome::Answered(text(StatusCode::BAD_GATEWAY, line))
+            }
+        }
+    }
+
+    /// Sends over a connection to the pod, or as a request on the link once its node has said that it is a handler.
+    async fn send(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        wire: Wire,
+        about: ErrorSubject<'_>,
+        caller: Caller,
+        mut request: Request<Body>,
+    ) -> Result<Response<ResponseBody>, Failed> {
+        let in_flight = endpoint.enter();
+        if request.extensions().get::<Offer>().is_some() {
+            return match Box::pin(self.upgrade(endpoint, caller, request)).await {
+                Err(Failed::Connect(_, ConnectError::HttpOnly)) => Ok(no_upgrade(about)),
+                sent => Ok(sent?.map(|body| ResponseBody::local(body, in_flight))),
+            };
+        }
+        if !endpoint.is_remote_handler() {
+            let wire = if is_grpc(&request) { Wire::Http2 } else { wire };
+            match self.exchange(&in_flight, wire, caller, request).await {
+                Err(Failed::Connect(unsent, ConnectError::HttpOnly)) => request = *unsent,
+                sent => return Ok(sent?.map(|body| ResponseBody::remote(body, in_flight))),
+            }
+        }
+        let Ok(Some(peer)) = self.peer_for(endpoint.addr, endpoint.place) else {
+            return Err(Failed::Connect(Box::new(request), ConnectError::Unavailable));
+        };
+        let response = peer.request(self.envelope(endpoint.addr, endpoint.place, caller), request).await?;
+        Ok(response.map(|body| ResponseBody::local(body, in_flight)))
+    }
+}
+
+/// Whether waiting may help: there are endpoints, and not just some that cannot be connected to.
+fn may_hold(route: &Route, setback: &AttemptError) -> bool {
+    let endpoints = &route.backends().endpoints;
+    match setback {
+        AttemptError::Refused | AttemptError::Connect(ConnectError::Link(_)) => !endpoints.is_empty(),
+        AttemptError::Connect(_) => endpoints.iter().any(|endpoint| !endpoint.is_connected_to()),
+    }
+}
+
+/// What an error is about, as its text names it.
+#[derive(Clone, Copy)]
+enum ErrorSubject<'a> {
+    Service(&'a Route, &'a Endpoint),
+    Pod(&'a Endpoint),
+}
+
+impl fmt::Display for ErrorSubject<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ErrorSubject::Service(route, endpoint) => {
+                write!(f, "service {}: the pod at {}", route.port.service, endpoint.addr)
+            }
+            ErrorSubject::Pod(endpoint) => write!(f, "the pod at {}", endpoint.addr),
+        }
+    }
+}
+
+/// The answer for a call that gave none. What a guest trapped on is for its log, not for its clients.
+fn failed_call(about: ErrorSubject<'_>, error: &CallError) -> Response<ResponseBody> {
+    let (status, what) = match error {
+        CallError::Refused(_) | CallError::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "is unavailable"),
+        CallError::Trap(_) => (StatusCode::INTERNAL_SERVER_ERROR, "trapped; its log says where"),
+        CallError::NoResponse => (StatusCode::BAD_GATEWAY, "ended without a response"),
+        CallError::BodyTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "does not take a body this large"),
+        CallError::Timeout => (StatusCode::GATEWAY_TIMEOUT, "took too long to respond"),
+    };
+    text(status, format!("{about} {what}"))
+}
+
+fn no_upgrade(about: ErrorSubject<'_>) -> Response<ResponseBody> {
+    let line = format!(
+        "{about} is a wasi:http handler, which cannot take CONNECT or upgrades; serve them from a pod that listens on a socket"
+    );
+    text(StatusCode::NOT_IMPLEMENTED, line)
+}
+
+fn no_connection(about: &str, error: &ConnectError) -> Response<ResponseBody> {
+    match error {
+        ConnectError::Timeout => text(StatusCode::GATEWAY_TIMEOUT, format!("{about}: timed out connecting")),
+        _ => {
+            let cause =
+                std::error::Error::source(error).map(|cause| format!(": {cause}")).unwrap_or_default();
+            text(StatusCode::BAD_GATEWAY, format!("{about}: {error}{cause}"))
+        }
+    }
+}
+
+/// The answer where no endpoint took the request.
+fn no_endpoint(route: &Route, setback: &AttemptError) -> Response<ResponseBody> {
+    let service = &route.port.service;
+    let backends = route.backends();
+    if let (AttemptError::Connect(error), false) = (setback, backends.endpoints.is_empty()) {
+        return no_connection(&format!("service {service}"), error);
+    }
+    let why = match (backends.endpoints.len(), backends.of, backends.policy) {
+        (0, 0, _) => "it has no endpoints".to_owned(),
+        (0, of, Policy::Cluster) => format!("none of its {of} endpoints is ready"),
+        (0, of, Policy::Local) => format!("none of its {of} endpoints is ready on this node"),
+        (count, ..) => format!("none of its {count} endpoints takes requests now"),
+    };
+    text(StatusCode::SERVICE_UNAVAILABLE, format!("service {service}: {why}"))
+}

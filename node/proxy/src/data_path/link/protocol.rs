@@ -1,0 +1,132 @@
+//! What both ends of the link agree on: limits, the envelope of a stream, and refusals.
+
+use std::net::{IpAddr, SocketAddr};
+
+use http::{HeaderName, HeaderValue, Response, StatusCode};
+
+use crate::facts::PodId;
+
+/// Negotiated in TLS. A future version of the protocol takes another name.
+pub(super) const ALPN: &[u8] = b"isopod-link/1";
+
+/// Holds the [`Envelope`] in a request and a [`Refusal`] in a response. Clients and pods cannot set it.
+pub(super) const HEADER: HeaderName = HeaderName::from_static("isopod-link");
+
+/// Streams that a sender opens on one connection.
+pub(super) const STREAMS: usize = 256;
+/// Streams that a receiver accepts on one connection: those that the sender has just dropped still count there.
+pub(super) const ACCEPTED_STREAMS: u32 = 2 * STREAMS as u32;
+/// Unread bytes of one stream.
+pub(super) const STREAM_WINDOW: u32 = 512 * 1024;
+/// Room for the windows of all streams, so that slow readers cannot stall the others.
+pub(super) const CONNECTION_WINDOW: u32 = ACCEPTED_STREAMS * STREAM_WINDOW;
+/// The largest frame.
+pub(super) const FRAME_BYTES: u32 = 64 * 1024;
+/// Bytes of one stream that wait to be written to the connection.
+pub(super) const SEND_BUFFER: usize = 256 * 1024;
+/// The largest header section.
+pub(super) const HEADER_BYTES: u32 = 1024 * 1024;
+/// How much of a request body is sent, and kept for a retry, before the pod is known to have taken the request.
+pub(super) const REPLAY_BYTES: usize = 64 * 1024;
+
+/// What a stream carries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Http,
+    Tcp,
+    Udp,
+}
+
+/// Where a stream comes from and goes to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Envelope {
+    pub(crate) source: IpAddr,
+    pub(crate) destination: SocketAddr,
+    /// None: whichever pod has the address.
+    pub(crate) pod: Option<PodId>,
+}
+
+impl Envelope {
+    pub(super) fn encode(self, kind: Kind) -> HeaderValue {
+        let kind = match kind {
+            Kind::Http => "http",
+            Kind::Tcp => "tcp",
+            Kind::Udp => "udp",
+        };
+        let pod = self.pod.map_or(0, |pod| pod.0);
+        let text = format!("{kind} {} {} {pod:x}", self.source, self.destination);
+        HeaderValue::try_from(text).expect("addresses and numbers are ASCII")
+    }
+
+    /// Further words are ignored, so that later releases can add some.
+    pub(super) fn decode(value: &HeaderValue) -> Option<(Kind, Envelope)> {
+        let mut words = value.to_str().ok()?.split(' ');
+        let kind = match words.next()? {
+            "http" => Kind::Http,
+            "tcp" => Kind::Tcp,
+            "udp" => Kind::Udp,
+            _ => return None,
+        };
+        let source = words.next()?.parse::<IpAddr>().ok()?.to_canonical();
+        let destination = words.next()?.parse().ok()?;
+        let pod = u64::from_str_radix(words.next()?, 16).ok()?;
+        Some((kind, Envelope { source, destination, pod: (pod != 0).then_some(PodId(pod)) }))
+    }
+}
+
+/// Why a receiver delivered nothing of a stream. The sender may try another pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Refusal {
+    /// The pod is gone, starting, stopping or at its limit.
+    Unavailable,
+    /// The pod did not accept a connection at that port.
+    Closed,
+    /// The port is a `wasi:http` handler, which takes requests instead of connections.
+    HttpOnly,
+    /// The envelope is malformed, or the sender is not entitled to its source or destination.
+    Forbidden,
+}
+
+impl Refusal {
+    fn word(self) -> &'static str {
+        match self {
+            Refusal::Unavailable => "unavailable",
+            Refusal::Closed => "closed",
+            Refusal::HttpOnly => "http-only",
+            Refusal::Forbidden => "forbidden",
+        }
+    }
+
+    pub(super) fn response(self) -> Response<()> {
+        let mut response = Response::new(());
+        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+        response.headers_mut().insert(HEADER, HeaderValue::from_static(self.word()));
+        response
+    }
+
+    pub(super) fn of<B>(response: &Response<B>) -> Option<Refusal> {
+        let word = response.headers().get(HEADER)?;
+        let known = [Refusal::Unavailable, Refusal::Closed, Refusal::HttpOnly];
+        Some(known.into_iter().find(|known| word == known.word()).unwrap_or(Refusal::Forbidden))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_envelope_of_version_1_is_stable() {
+        let text = HeaderValue::from_static("tcp 192.0.2.9 127.64.0.5:80 af63dc4c8601ec8c");
+        let (kind, envelope) = Envelope::decode(&text).unwrap();
+        assert_eq!((kind, envelope.pod), (Kind::Tcp, Some(PodId::of("a"))));
+        assert_eq!(envelope.encode(kind), text);
+    }
+
+    #[test]
+    fn malformed_envelopes_are_refused() {
+        for text in ["", "tcp", "sctp 192.0.2.9 127.64.0.5:80 0", "tcp 192.0.2.9 localhost:80 0"] {
+            assert_eq!(Envelope::decode(&HeaderValue::from_static(text)), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! Routes: the immutable table that the data path reads, swapped whole when a Service changes.
+//!
+//! Parts that did not change are shared between one table and the next.
+
+use std::collections::hash_map::Entry as MapEntry;
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use super::endpoint::Endpoint;
+use crate::facts::{Addressing, Affinity, AppProtocol, Locality, Policy, ServiceName};
+use crate::metrics::ServiceStats;
+use crate::names::{Directory, spelled_address};
+
+/// Everything the proxy knows of where requests go.
+#[derive(Default)]
+pub(crate) struct Routes {
+    by_addr: HashMap<SocketAddr, Route>,
+    /// The ports of load balancers, at the node's address.
+    balanced: HashMap<SocketAddr, Route>,
+    /// Where Services take datagrams.
+    datagrams: HashMap<SocketAddr, (Arc<DatagramRoute>, Side)>,
+    /// The pods behind them, by address and port.
+    takers: HashMap<SocketAddr, Locality>,
+    /// By namespace, then name, so that a lookup allocates nothing.
+    services: HashMap<Box<str>, HashMap<Box<str>, Arc<ServiceRoute>>>,
+}
+
+/// A Service's port, as seen by who calls it.
+#[derive(Debug, Clone)]
+pub(crate) struct Route {
+    pub(crate) port: Arc<PortRoute>,
+    pub(crate) side: Side,
+}
+
+/// Where a request comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Side {
+    /// From a pod, or to a cluster address.
+    Inside,
+    /// Through a node port, a load balancer's port or the ingress.
+    Outside,
+}
+
+/// A Service.
+#[derive(Debug)]
+pub(crate) struct ServiceRoute {
+    pub(crate) name: Arc<ServiceName>,
+    pub(crate) uid: Box<str>,
+    pub(crate) reach: Addressing,
+    /// Its ports are open at the node's address too.
+    pub(crate) is_balanced: bool,
+    pub(crate) ports: Vec<Arc<PortRoute>>,
+    /// Its ports of protocol UDP.
+    pub(crate) datagrams: Vec<Arc<DatagramRoute>>,
+    /// Its pods as names see them: those that are ready, or published before they are.
+    pub(crate) hosts: Vec<Host>,
+}
+
+/// A pod behind a Service, by name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Host {
+    pub(crate) addr: IpAddr,
+    pub(crate) hostname: Option<Box<str>>,
+}
+
+/// One port of a Service, and who serves it.
+#[derive(Debug)]
+pub(crate) struct PortRoute {
+    pub(crate) service: Arc<ServiceName>,
+    pub(crate) name: Box<str>,
+    pub(crate) port: u16,
+    pub(crate) node_port: Option<u16>,
+    pub(crate) protocol: AppProtocol,
+    pub(crate) affinity: Affinity,
+    pub(crate) stats: Arc<ServiceStats>,
+    pub(crate) inside: Backends,
+    pub(crate) outside: Backends,
+}
+
+/// One port of a Service that takes datagrams, and the pods that do.
+#[derive(Debug)]
+pub(crate) struct DatagramRoute {
+    pub(crate) service: Arc<ServiceName>,
+    pub(crate) name: Box<str>,
+    pub(crate) port: u16,
+    pub(crate) node_port: Option<u16>,
+    pub(crate) affinity: Affinity,
+    pub(crate) inside: UdpBackends,
+    pub(crate) outside: UdpBackends,
+}
+
+/// Where datagrams go, in the order of the addresses.
+pub(crate) type UdpBackends = Arc<[(SocketAddr, Locality)]>;
+
+/// The endpoints that new requests go to.
+#[derive(Debug, Clone)]
+pub(crate) struct Backends {
+    /// The preferred ones first, then in the order of their addresses.
+    pub(crate) endpoints: Arc<[Arc<Endpoint>]>,
+    /// How many of the first are preferred for being on this node, and for being in its zone.
+    pub(crate) preferred: [usize; 2],
+    /// How many endpoints there are in all, ready or not, here or not.
+    pub(crate) of: usize,
+    pub(crate) policy: Policy,
+}
+
+impl Routes {
+    /// The table of these services. `node_port_addr` is where node ports listen.
+    pub(crate) fn new(
+        services: impl IntoIterator<Item = Arc<ServiceRoute>>,
+        node_port_addr: IpAddr,
+    ) -> Routes {
+        let mut all: Vec<_> = services.into_iter().collect();
+        // Two Services never have the same address; if they did, the answer must not change from one table
+        // to the next.
+        all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        let mut routes = Routes::default();
+        for service in all {
+            for (addr, route) in service.addresses(node_port_addr) {
+                if let MapEntry::Vacant(free) = routes.by_addr.entry(addr) {
+                    free.insert(route);
+                }
+            }
+            for port in &service.datagrams {
+                routes.takers.extend(port.inside.iter().chain(port.outside.iter()).copied());
+                for (addr, side) in service.reach.addresses(port.port, port.node_port, node_port_addr) {
+                    routes.datagrams.entry(addr).or_insert_with(|| (Arc::clone(port), side));
+                }
+            }
+            let named = routes.services.entry(service.name.namespace.clone()).or_default();
+            named.insert(service.name.name.clone(), service);
+        }
+        routes
+    }
+
+    /// The same table with the ports of load balancers at the node's address, as far as they are free there.
+    pub(crate) fn balanced_at(mut self, node: IpAddr) -> Routes {
+        let mut all: Vec<_> = self.services().filter(|service| service.is_balanced).cloned().collect();
+        if all.is_empty() || node.is_unspecified() {
+            return self;
+        }
+        all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        // An address of a Service is no endpoint: one with the API's port would cut pods off from the API.
+        let served: HashSet<SocketAddr> = self
+            .services()
+            .flat_map(|service| &service.ports)
+            .flat_map(|port| port.inside.endpoints.iter().chain(port.outside.endpoints.iter()))
+            .map(|endpoint| endpoint.addr)
+            .filter(|addr| addr.ip() == node)
+            .collect();
+        for port in all.iter().flat_map(|service| &service.ports) {
+            let addr = SocketAddr::new(node, port.port);
+            if self.by_addr(addr).is_none() && !served.contains(&addr) {
+                self.balanced.insert(addr, Route { port: Arc::clone(port), side: Side::Outside });
+            }
+        }
+        for port in all.iter().flat_map(|service| &service.datagrams) {
+            let addr = SocketAddr::new(node, port.port);
+            if !self.takers.contains_key(&addr) {
+                self.datagrams.entry(addr).or_insert_with(|| (Arc::clone(port), Side::Outside));
+            }
+        }
+        self
+    }
+
+    /// The route that an address stands for.
+    pub(crate) fn by_addr(&self, addr: SocketAddr) -> Option<&Route> {
+        self.by_addr.get(&addr).or_else(|| self.balanced.get(&addr))
+    }
+
+    /// Every address that the proxy answers for a Service on the node itself.
+    pub(crate) fn host_addresses(&self) -> impl Iterator<Item = (SocketAddr, &Route)> {
+        self.addresses().chain(self.balanced.iter().map(|(addr, route)| (*addr, route)))
+    }
+
+    /// The Services' own addresses and node ports. Not the ports of load balancers: in a pod's network the node's address
+    /// may be `localhost`, where such a port is the pod's own.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = (SocketAddr, &Route)> {
+        self.by_addr.iter().map(|(addr, route)| (*addr, route))
+    }
+
+    /// Where datagrams to this address go, if a Service has it.
+    pub(crate) fn takers(&self, addr: SocketAddr) -> Option<(&UdpBackends, &DatagramRoute)> {
+        let (port, side) = self.datagrams.get(&addr)?;
+        Some((if *side == Side::Inside { &port.inside } else { &port.outside }, port))
+    }
+
+    /// Every address at which a Service takes datagrams.
+    pub(crate) fn datagrams(&self) -> impl Iterator<Item = (SocketAddr, &DatagramRoute, Side)> {
+        self.datagrams.iter().map(|(addr, (port, side))| (*addr, &**port, *side))
+    }
+
+    /// Where the pod is that takes datagrams at this address, if one of a Service does.
+    pub(crate) fn taker(&self, addr: SocketAddr) -> Option<Locality> {
+        self.takers.get(&addr).copied()
+    }
+
+    /// The Service of this name.
+    pub(crate) fn service(&self, namespace: &str, name: &str) -> Option<&Arc<ServiceRoute>> {
+        self.services.get(namespace)?.get(name)
+    }
+
+    /// All Services.
+    pub(crate) fn services(&self) -> impl Iterator<Item = &Arc<ServiceRoute>> {
+        self.services.values().flat_map(HashMap::values)
+    }
+
+    /// The same route in this table, if the Service still has the port.
+    pub(crate) fn renewed(&self, route: &Route) -> Option<Route> {
+        let service = self.service(&route.port.service.namespace, &route.port.service.name)?;
+        let port = service.ports.iter().find(|port| port.port == route.port.port)?;
+        Some(Route { port: Arc::clone(port), side: route.side })
+    }
+}
+
+impl Directory for Routes {
+    type Service = Arc<ServiceRoute>;
+
+    fn service(&self, namespace: &str, name: &str) -> Option<Arc<ServiceRoute>> {
+        Routes::service(self, namespace, name).map(Arc::clone)
+    }
+
+    fn host(&self, service: &Arc<ServiceRoute>, hostname: &str) -> Option<IpAddr> {
+        let named = service.hosts.iter().find(|host| host.hostname.as_deref() == Some(hostname));
+        // Those without a name have that of their address.
+        let spelled = || service.hosts.iter().find(|host| Some(host.addr) == spelled_address(hostname));
+        named.or_else(spelled).map(|host| host.addr)
+    }
+}
+
+impl ServiceRoute {
+    /// The port of this number.
+    pub(crate) fn port(&self, port: u16) -> Option<&Arc<PortRoute>> {
+        self.ports.iter().find(|known| known.port == port)
+    }
+
+    /// What its name resolves to: its own addresses, or those of its pods.
+    pub(crate) fn resolved(&self) -> Vec<IpAddr> {
+        match &self.reach {
+            Addressing::Addresses(addrs) => addrs.clone(),
+            Addressing::Headless | Addressing::Alias(_) => self.hosts.iter().map(|host| host.addr).collect(),
+        }
+    }
+
+    /// Its port for people who name none: the one called or said to be HTTP, else the first.
+    pub(crate) fn main_port(&self) -> Option<&Arc<PortRoute>> {
+        let http =
+            |port: &&Arc<PortRoute>| &*port.name == "http" || matches!(port.protocol, AppProtocol::Http);
+        self.ports.iter().find(http).or_else(|| self.ports.first())
+    }
+
+    fn addresses(&self, node_port_addr: IpAddr) -> Vec<(SocketAddr, Route)> {
+        let of_port = |port: &Arc<PortRoute>| {
+            let route = |side| Route { port: Arc::clone(port), side };
+            let all = self.reach.addresses(port.port, port.node_port, node_port_addr);
+            all.map(|(addr, side)| (addr, route(side))).collect::<Vec<_>>()
+        };
+        self.ports.iter().flat_map(of_port).collect()
+    }
+}
+
+impl Addressing {
+    /// The addresses of a port: its number at the Service's own, and its node port.
+    fn addresses(
+        &self,
+        port: u16,
+        node_port: Option<u16>,
+        node_port_addr: IpAddr,
+    ) -> impl Iterator<Item = (SocketAddr, Side)> {
+        let own = match self {
+            Addressing::Addresses(addrs) => addrs.as_slice(),
+            Addressing::Headless | Addressing::Alias(_) => &[],
+        };
+        let own = own.iter().map(move |addr| (SocketAddr::new(*addr, port), Side::Inside));
+        let node_port = node_port.map(|port| (node_port_addr, port));
+        own.chain(node_port.map(|(addr, port)| (SocketAddr::new(addr, port), Side::Outside)))
+    }
+}
+
+impl Route {
+    /// The endpoints that serve it.
+    pub(crate) fn backends(&self) -> &Backends {
+        match self.side {
+            Side::Inside => &self.port.inside,
+            Side::Outside => &self.port.outside,
+        }
+    }
+}
+
+impl PortRoute {
+    /// Whether pods serve it at this port of theirs.
+    pub(crate) fn is_served_at(&self, port: u16) -> bool {
+        self.inside.endpoints.iter().any(|endpoint| endpoint.addr.port() == port)
+    }
+}
+
+impl fmt::Display for PortRoute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &*self.name {
+            "" => write!(f, "{}", self.port),
+            name => write!(f, "{name} ({})", self.port),
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Connections whose bytes are not ours to read: passed on to one endpoint, both ways, until both ends are
+//! done.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use isopod_node_net::local::Caller;
+use isopod_node_net::traffic::Stream;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::DataPath;
+use super::endpoint::InFlight;
+use super::forward::LONGEST_HOLD;
+use super::remote::ConnectError;
+use super::routes::Route;
+
+/// Endpoints tried before the client's connection is closed.
+const MAX_ATTEMPTS: usize = 3;
+
+/// How long a connection goes on once its listener is gone.
+const GRACE: Duration = Duration::from_secs(30);
+
+/// Runs a relay to its end, or until some time after `stop`.
+pub(crate) async fn until_stopped<E: std::fmt::Display>(
+    relay: impl Future<Output = Result<(), E>>,
+    stop: CancellationToken,
+) {
+    // Dropping it closes both connections, which is what an end by force means.
+    tokio::select! {
+        ended = relay => {
+            if let Err(error) = ended {
+                tracing::debug!(%error, "connection ended early");
+            }
+        }
+        () = async { stop.cancelled().await; tokio::time::sleep(GRACE).await } => {}
+    }
+}
+
+/// What connecting to a Service found.
+pub(crate) enum Backend {
+    Socket(Stream, InFlight),
+    /// A `wasi:http` handler: the connection is to be served as HTTP.
+    Handler,
+    None,
+}
+
+/// Connects to an endpoint of the route. If its pods have just gone, waits a moment for newer routes.
+pub(crate) async fn connect(path: &DataPath, route: &Route, peer: SocketAddr) -> Backend {
+    let (caller, mut route) = (Caller { addr: peer.ip() }, route.clone());
+    let mut held_since = None;
+    loop {
+        let (mut tried, mut may_hold) = (Vec::new(), false);
+        while tried.len() < MAX_ATTEMPTS
+            && let Some(endpoint) = path.pick(&route, caller, &tried)
+        {
+            tried.push(endpoint.addr);
+            if endpoint.answers_in_process() {
+                return Backend::Handler;
+            }
+            if path.is_service_address(endpoint.addr) {
+                continue;
+            }
+            let in_flight = endpoint.enter();
+            match path.open(&endpoint, caller).await {
+                Ok(stream) => {
+                    endpoint.reached();
+                    return Backend::Socket(stream, in_flight);
+                }
+                Err(ConnectError::HttpOnly) => return Backend::Handler,
+                Err(error) => {
+                    if error.ejects() {
+                        path.eject(&endpoint);
+                    } else {
+                        may_hold = true;
+                    }
+                    path.metrics.retries.inc();
+                    tracing::debug!(service = %route.port.service, endpoint = %endpoint.addr, %error, "cannot connect");
+                }
+            }
+        }
+        if !may_hold || held_since.get_or_insert_with(Instant::now).elapsed() >= LONGEST_HOLD {
+            tracing::debug!(service = %route.port.service, "no endpoint takes the connection");
+            return Backend::None;
+        }
+        route = path.hold(route).await;
+    }
+}

@@ -1,0 +1,74 @@
+//! Requests that leave HTTP: WebSocket and other upgrades (RFC 9110 §7.8), and CONNECT to a pod that is a proxy.
+
+use std::sync::Arc;
+
+use http::header::{CONNECTION, UPGRADE};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use isopod_node_net::body::{Body, BoxError};
+use isopod_node_net::local::Caller;
+
+use super::DataPath;
+use super::endpoint::{Endpoint, InFlight};
+use super::remote::Failed;
+use crate::headers::to_origin_form;
+
+/// Marks such a request, with its `Upgrade` header.
+#[derive(Clone)]
+pub(crate) struct Offer(pub(crate) Option<HeaderValue>);
+
+/// Marks the response of a pod that has switched protocols, and holds both connections.
+#[derive(Clone)]
+pub(crate) struct Switched {
+    client: OnUpgrade,
+    pod: OnUpgrade,
+    _in_flight: Arc<InFlight>,
+}
+
+impl Switched {
+    /// Copies bytes until both sides are done.
+    pub(crate) async fn relay(self) -> Result<(), BoxError> {
+        let (client, pod) = tokio::try_join!(self.client, self.pod)?;
+        tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(pod)).await?;
+        Ok(())
+    }
+}
+
+impl DataPath {
+    /// Sends the request on a connection of its own.
+    pub(crate) async fn upgrade(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        caller: Caller,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, Failed> {
+        let stream = match self.open(endpoint, caller).await {
+            Ok(stream) => stream,
+            Err(error) => return Err(Failed::Connect(Box::new(request), error)),
+        };
+        let lost = |error: hyper::Error| Failed::Lost(error.into());
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(lost)?;
+        self.pooled.spawn(connection.with_upgrades());
+        let (client, is_connect) = (hyper::upgrade::on(&mut request), request.method() == Method::CONNECT);
+        if let Some(Offer(Some(protocol))) = request.extensions_mut().remove() {
+            request.headers_mut().insert(UPGRADE, protocol);
+            request.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+        }
+        to_origin_form(&mut request);
+        let mut response = sender.send_request(request).await.map_err(lost)?;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS
+            || (is_connect && response.status().is_success())
+        {
+            let pod = hyper::upgrade::on(&mut response);
+            response.extensions_mut().insert(Switched {
+                client,
+                pod,
+                _in_flight: Arc::new(endpoint.enter()),
+            });
+        }
+        Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()))
+    }
+}

@@ -1,0 +1,84 @@
+//! Connections from programs of this host to pods with a network of their own, at any port, declared or not.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use isopod_node_net::listener::{Sharing, bind};
+use isopod_node_net::netns::{LOCALHOST, NetNs, Steering};
+use isopod_node_net::tcp_relay;
+use isopod_node_net::traffic::Stream;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use crate::data_path::DataPath;
+
+/// Such connections at once; more wait in the kernel.
+const CONNECTIONS: usize = 2048;
+/// When accepting fails, it rests this long.
+const REST: Duration = Duration::from_millis(50);
+
+/// Leads them there. Dropped, it leaves them to the ports that containers declare.
+pub(crate) struct HostAccess {
+    steering: Steering,
+    listener: Arc<TcpListener>,
+}
+
+impl HostAccess {
+    /// Fails where the kernel cannot do it, or this process may not ask for it.
+    pub(crate) fn open(path: &Arc<DataPath>, stop: &CancellationToken) -> io::Result<HostAccess> {
+        // Nothing on the machine's network is a pod itself.
+        let steering = NetNs::of_process(std::process::id())?.steering(Ipv4Addr::UNSPECIFIED)?;
+        let listener = Arc::new(bind(SocketAddr::new(LOCALHOST, 0), Sharing::Alone)?);
+        path.tasks.spawn(accept(Arc::clone(path), Arc::clone(&listener), stop.clone()));
+        Ok(HostAccess { steering, listener })
+    }
+
+    /// Leads to the pod with this address.
+    pub(crate) fn lead(&self, pod: IpAddr) {
+        if let IpAddr::V4(pod) = pod
+            && let Err(error) = self.steering.lead_all(pod, &self.listener)
+        {
+            tracing::debug!(%pod, %error, "the pod is reached at the ports that it declares");
+        }
+    }
+
+    /// The address may be another pod's from now on.
+    pub(crate) fn forget(&self, pod: IpAddr) {
+        if let IpAddr::V4(pod) = pod {
+            self.steering.forget(pod);
+        }
+    }
+}
+
+async fn accept(path: Arc<DataPath>, listener: Arc<TcpListener>, stop: CancellationToken) {
+    let room = Arc::new(Semaphore::new(CONNECTIONS));
+    while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
+        let Ok((near, peer)) = accepted else {
+            tokio::time::sleep(REST).await;
+            continue;
+        };
+        let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return };
+        let on = Arc::clone(&path);
+        path.tasks.spawn(async move {
+            if let Err(error) = enter(&on, near, peer.ip()).await {
+                tracing::debug!(%peer, %error, "a connection to a pod ended early");
+            }
+            drop(permit);
+        });
+    }
+}
+
+async fn enter(path: &DataPath, near: TcpStream, from: IpAddr) -> io::Result<()> {
+    let to = near.local_addr()?;
+    let network = path.local.network(to.ip()).ok_or(io::ErrorKind::ConnectionRefused)?;
+    match network.connect(to, Some(from)).await {
+        Ok(far) => tcp_relay::pass(near.into(), Stream::new(far, path.local.traffic_of(to.ip()))).await,
+        Err(error) => {
+            near.set_zero_linger().ok();
+            Err(error)
+        }
+    }
+}

@@ -1,0 +1,324 @@
+//! The service proxy: the network between pods, Services and clients.
+//!
+//! [`Proxy`] follows Services and EndpointSlices and compiles them to [`routes::Routes`], swapped whole. It
+//! listens on every address that a Service or a pod of this node has, and on the ingress address. Requests to
+//! pods of this node are calls in this process. The parts, in the order a request meets them: `listen`,
+//! `connection`, `ingress` or `outbound`, `forward`, `balance`, then `link` for a handler on another node, or `remote`
+//! and `dial` for an endpoint that listens on a socket.
+//!
+//! Invariants: requests take no lock; nothing is bound but single addresses; a request is tried again
+//! only while nothing of it was given away; what belongs to the proxy ends before [`Proxy::run`] does.
+
+mod balance;
+mod compile;
+mod connection;
+mod data_path;
+mod facts;
+pub(crate) mod headers;
+mod host_access;
+mod ingress;
+mod interim;
+mod listen;
+mod listener_permit;
+mod metrics;
+pub mod names;
+mod observe;
+mod outbound;
+mod pod_netns;
+mod report;
+mod sessions;
+mod spawn;
+#[cfg(test)]
+mod tests;
+pub mod watches;
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use isopod_node_client::{CertResolver, TlsError};
+use isopod_node_net::listener::{Sharing, bind};
+use isopod_node_net::local::{LocalPods, Outbound};
+use isopod_node_net::netns::HostRoutes;
+use isopod_node_net::range::Range;
+use isopod_spec::core::pod::egress::Egress;
+use prometheus_client::registry::Registry;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use self::connection::{Server, Target};
+use self::data_path::{DataPath, link};
+use self::listen::Listeners;
+use self::metrics::Metrics;
+use self::observe::Observer;
+use self::outbound::OutboundProxy;
+use self::outbound::egress::EgressClient;
+use self::outbound::udp::{DatagramListeners, Relays};
+use self::pod_netns::PodListeners;
+use self::report::Reporter;
+use self::spawn::Spawn;
+use self::watches::Watches;
+
+/// How long requests may take to end once the proxy is told to.
+const DRAIN: Duration = Duration::from_secs(5);
+
+/// What a proxy needs to know.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The node whose pods are registered in process.
+    pub node_name: String,
+    /// Where any Service answers by host name; port 0 lets the kernel choose. None: nowhere.
+    pub ingress: Option<SocketAddr>,
+    /// The addresses of this node's pods.
+    pub pod_range: Option<Range>,
+    /// The node's own address, where node ports and the ports of load balancers listen.
+    pub node_addr: IpAddr,
+    /// Whether other nodes in this host listen on the same Service addresses.
+    pub sharing: Sharing,
+    /// The most client connections at once, of all listeners; more wait in the kernel.
+    pub max_connections: usize,
+    /// Which hosts outside the cluster pods may reach.
+    pub egress: Egress,
+}
+
+impl Config {
+    /// The configuration of loopback mode for this node: no ingress, no egress, node ports on 127.0.0.1, and
+    /// half of a common limit of 20,000 open files for connections.
+    pub fn new(node_name: impl Into<String>) -> Config {
+        Config {
+            node_name: node_name.into(),
+            ingress: None,
+            pod_range: None,
+            node_addr: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            sharing: Sharing::Alone,
+            max_connections: 8_000,
+            egress: Egress::default(),
+        }
+    }
+}
+
+/// What a proxy needs to exchange traffic with other nodes.
+pub struct Network {
+    /// The port of the link; 0 takes any free one. None: 15008, or any free one on a loopback address.
+    pub link_port: Option<u16>,
+    /// The cluster's range of Service addresses, if it is outside 127.0.0.0/8.
+    pub service_range: Option<Range>,
+    /// The cluster's CA certificate, PEM.
+    pub authority_pem: String,
+    /// The node's client certificate.
+    pub client: Arc<CertResolver>,
+    /// The node's server certificate.
+    pub server: Arc<CertResolver>,
+}
+
+/// Why a proxy could not be made.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The ingress address is taken or not ours.
+    #[error("cannot listen on {address}, where Services are to answer by name")]
+    Ingress {
+        /// The address asked for.
+        address: SocketAddr,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+}
+
+/// Why a proxy could not join the network between nodes.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// The node's certificates are unusable.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The link's address or the routes for the cluster's ranges could not be set up.
+    #[error("failed to listen on {address}")]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+}
+
+/// The service proxy of a node.
+pub struct Proxy {
+    config: Config,
+    path: Arc<DataPath>,
+    out: OutboundProxy,
+    ingress: Option<TcpListener>,
+    host_routes: Option<HostRoutes>,
+    link: Option<link::Listener>,
+    /// What is wrong with the links to other nodes.
+    problems: watch::Sender<Option<String>>,
+    handle: Handle,
+    synced: watch::Sender<bool>,
+}
+
+/// What others need of a proxy. A cheap clone.
+#[derive(Clone)]
+pub struct Handle {
+    ingress_addr: Option<SocketAddr>,
+    link_port: Option<u16>,
+    outbound: Arc<dyn Outbound>,
+    synced: watch::Receiver<bool>,
+}
+
+impl Proxy {
+    /// Makes a proxy that answers for the pods in `local`, and opens its ingress address. Its metrics go to
+    /// `registry`, under names without a prefix of their own. Needs a tokio runtime.
+    pub fn new(config: Config, local: LocalPods, registry: &mut Registry) -> Result<Proxy, Error> {
+        let ingress = config.ingress.map(open_ingress).transpose()?;
+        let ingress_addr = ingress.as_ref().and_then(|listener| listener.local_addr().ok());
+        let path =
+            Arc::new(DataPath::new(local, Metrics::registered(registry), config.pod_range, config.node_addr));
+        let outside = EgressClient::new(config.egress.clone(), Spawn(path.pooled.clone()));
+        let server = Arc::new(Server::new(&path));
+        let out = OutboundProxy {
+            path: Arc::clone(&path),
+            outside: Arc::new(outside),
+            server,
+            doors: Arc::new(Relays::egress()),
+            relays: Arc::new(Relays::cluster()),
+        };
+        let (synced, is_synced) = watch::channel(false);
+        let handle =
+            Handle { ingress_addr, link_port: None, outbound: Arc::new(out.clone()), synced: is_synced };
+        Ok(Proxy {
+            config,
+            path,
+            out,
+            ingress,
+            host_routes: None,
+            link: None,
+            problems: watch::Sender::new(None),
+            handle,
+            synced,
+        })
+    }
+
+    /// Joins the network between nodes.
+    pub fn join(&mut self, network: Network) -> Result<(), JoinError> {
+        let ranges: Vec<Range> = self.config.pod_range.into_iter().chain(network.service_range).collect();
+        let routes = HostRoutes::install(&ranges).map_err(|source| {
+            let private = ranges.iter().map(Range::first).find(|first| !first.is_loopback());
+            JoinError::Listen { address: (private.unwrap_or(self.config.node_addr), 0).into(), source }
+        })?;
+        self.host_routes = Some(routes);
+        let (connector, acceptor) = link::tls(&network)?;
+        let own = self.config.node_addr;
+        // Several nodes may share a loopback address.
+        let default_port = if own.is_loopback() { 0 } else { isopod_spec::node::LINK_PORT };
+        let address = SocketAddr::new(own, network.link_port.unwrap_or(default_port));
+        let socket = bind(address, Sharing::Alone).map_err(|error| {
+            let remedy =
+                format!("{error}; other nodes connect there: choose another --link-port or --address");
+            JoinError::Listen { address, source: io::Error::new(error.kind(), remedy) }
+        })?;
+        self.handle.link_port = socket.local_addr().ok().map(|address| address.port());
+        self.link = Some(link::Listener { socket, tls: acceptor });
+        let (tasks, close) = (self.path.pooled.clone(), CancellationToken::new());
+        self.path
+            .peers
+            .dialer
+            .get_or_init(|| Arc::new(link::Dialer { tls: connector, address: own, tasks, close }));
+        Ok(())
+    }
+
+    /// What others need of it.
+    pub fn handle(&self) -> Handle {
+        self.handle.clone()
+    }
+
+    /// Follows the cluster's Services until `shutdown`, then lets open requests end for some seconds.
+    pub async fn run(self, client: kube::Client, shutdown: CancellationToken) {
+        let changes = Watches::of_cluster(&client);
+        Box::pin(self.run_on(changes, client, shutdown)).await;
+    }
+
+    /// [`Proxy::run`] with the caller's watches.
+    pub async fn run_on(self, changes: Watches, client: kube::Client, shutdown: CancellationToken) {
+        let (reporter, writer) = report::events(client.clone(), &self.config.node_name);
+        let condition = self
+            .link
+            .is_some()
+            .then(|| link::publish(client, self.config.node_name.clone(), self.problems.subscribe()));
+        // The writer ends when the last reporter is gone, or with the proxy.
+        tokio::join!(
+            self.run_with(changes, reporter, shutdown.clone()),
+            shutdown.run_until_cancelled(writer.run()),
+            shutdown.run_until_cancelled(OptionFuture::from(condition))
+        );
+    }
+
+    async fn run_with(self, changes: Watches, reporter: Arc<dyn Reporter>, shutdown: CancellationToken) {
+        let Proxy { config, path, out, ingress, link, problems, synced, host_routes: _host_routes, .. } =
+            self;
+        let stop = shutdown.child_token();
+        out.outside.report_to(Arc::clone(&reporter));
+        let datagrams = DatagramListeners {
+            path: Arc::clone(&path),
+            reporter: Arc::clone(&reporter),
+            sharing: config.sharing,
+            stop: stop.clone(),
+        };
+        let listeners =
+            Listeners::new(Arc::clone(&path), reporter, config.sharing, config.max_connections, stop.clone());
+        if let Some(ingress) = ingress {
+            listeners.accept_on(ingress, Target::Ingress);
+        }
+        let observer = Observer::new(Arc::clone(&path), config.node_name, config.node_addr, synced);
+        path.tasks.spawn(listeners.run());
+        path.tasks.spawn(datagrams.run());
+        if let Some(listener) = link {
+            path.tasks.spawn(listener.run(Arc::clone(&path), stop.clone()));
+            let monitor = link::Monitor { path: Arc::clone(&path), problems };
+            path.tasks.spawn(stop.clone().run_until_cancelled_owned(monitor.run()));
+        }
+        let inside = PodListeners { out, stop: stop.clone() };
+        path.tasks.spawn(inside.run());
+        let _ = shutdown.run_until_cancelled(observer.run(changes)).await;
+        stop.cancel();
+        path.tasks.close();
+        if tokio::time::timeout(DRAIN, path.tasks.wait()).await.is_err() {
+            tracing::warn!(open = path.tasks.len(), "connections cut off at shutdown");
+        }
+        path.endpoints.close_idle(|_| true);
+        if let Some(dialer) = path.peers.dialer.get() {
+            dialer.close.cancel();
+        }
+    }
+}
+
+fn open_ingress(address: SocketAddr) -> Result<TcpListener, Error> {
+    bind(address, Sharing::Alone).map_err(|source| Error::Ingress { address, source })
+}
+
+impl Handle {
+    /// Where the ingress listens, with the port that the kernel chose if it was to.
+    pub fn ingress_addr(&self) -> Option<SocketAddr> {
+        self.ingress_addr
+    }
+
+    /// The port at which other nodes connect, if the proxy has a link.
+    pub fn link_port(&self) -> Option<u16> {
+        self.link_port
+    }
+
+    /// The way out for requests of this node's pods.
+    pub fn outbound(&self) -> Arc<dyn Outbound> {
+        Arc::clone(&self.outbound)
+    }
+
+    /// Waits until the routes are those of the cluster for the first time; never, if the proxy has ended.
+    pub async fn synced(&self) {
+        let mut synced = self.synced.clone();
+        if synced.wait_for(|synced| *synced).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! How many addresses this process listens on. Each takes a descriptor, and without one the API takes no connection: not even that of
+//! whoever comes to delete what is too much.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rustix::process::{Resource, getrlimit};
+
+/// By all nodes of this process, which have one limit together.
+static TAKEN: AtomicU64 = AtomicU64::new(0);
+
+/// Room for the socket of one address, until it is dropped.
+pub(crate) struct ListenerPermit(());
+
+impl ListenerPermit {
+    /// Fails with [`io::ErrorKind::QuotaExceeded`] at two thirds of the limit of open files, as it is now. Guests may take a quarter.
+    pub(crate) fn take() -> io::Result<ListenerPermit> {
+        let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let (before, seat) = (TAKEN.fetch_add(1, Ordering::Relaxed), ListenerPermit(()));
+        if before < files / 3 * 2 {
+            return Ok(seat);
+        }
+        let why = format!(
+            "the addresses of pods and Services have taken their two thirds of the {files} files that this process may open; \
+             raise that limit (ulimit -Hn, LimitNOFILE)"
+        );
+        Err(io::Error::new(io::ErrorKind::QuotaExceeded, why))
+    }
+}
+
+impl Drop for ListenerPermit {
+    fn drop(&mut self) {
+        TAKEN.fetch_sub(1, Ordering::Relaxed);
+    }
+}

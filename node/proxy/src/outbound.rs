@@ -1,0 +1,217 @@
+//! Requests of pods: to the cluster by a call in this process wherever the other pod is one of this node,
+//! to the world outside where a rule allows it.
+
+pub(crate) mod egress;
+pub(crate) mod name_server;
+mod tcp;
+pub(crate) mod udp;
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use http::uri::{Authority, Scheme};
+use http::{Method, Request, Response};
+use http_body_util::BodyExt;
+use isopod_node_net::body::Body;
+use isopod_node_net::local::{Caller, Connected, Outbound, OutboundError, PodIdentity};
+use isopod_node_net::traffic::Traffic;
+
+use self::egress::EgressClient;
+use self::udp::Relays;
+use crate::connection::Server;
+use crate::data_path::DataPath;
+use crate::data_path::endpoint::Endpoint;
+use crate::data_path::routes::{Route, Routes, ServiceRoute, Side};
+use crate::facts::Addressing;
+use crate::names::{Lookup, lookup};
+
+/// External names followed for one request: a chain that is longer goes in circles.
+pub(crate) const MAX_ALIASES: usize = 8;
+
+/// The way out for this node's pods.
+#[derive(Clone)]
+pub(crate) struct OutboundProxy {
+    pub(crate) path: Arc<DataPath>,
+    pub(crate) outside: Arc<EgressClient>,
+    /// Speaks HTTP with pods that open a connection by themselves.
+    pub(crate) server: Arc<Server>,
+    pub(crate) doors: Arc<Relays>,
+    pub(crate) relays: Arc<Relays>,
+}
+
+/// Where a request or a connection goes.
+pub(crate) enum Destination {
+    Service(Route),
+    Pod(Arc<Endpoint>),
+    /// A host outside.
+    Outside {
+        host: String,
+        port: u16,
+    },
+}
+
+impl Outbound for OutboundProxy {
+    fn send(
+        &self,
+        from: &PodIdentity,
+        request: Request<Body>,
+    ) -> BoxFuture<'static, Result<Response<Body>, OutboundError>> {
+        let destination = self.destination(from, &request);
+        let path = Arc::clone(&self.path);
+        // Shared by all threads: a call in process does not touch it.
+        let is_outside = matches!(destination, Ok(Destination::Outside { .. }));
+        let outside = is_outside.then(|| Arc::clone(&self.outside));
+        let (caller, traffic) = (Caller { addr: from.addr }, Arc::clone(&from.traffic));
+        Box::pin(async move {
+            let destination = destination?;
+            let request = request.map(|body| traffic.count(body, Traffic::sent));
+            let answer = match destination {
+                Destination::Service(route) => path.forward(route, caller, request).await,
+                Destination::Pod(endpoint) => path.call_pod(&endpoint, caller, request).await,
+                Destination::Outside { host, port } => {
+                    let outside = outside.expect("taken for this destination");
+                    let answer = outside.send(&host, port, request).await?;
+                    return Ok(answer.map(|body| traffic.count(body, Traffic::received)));
+                }
+            };
+            Ok(answer.map(|body| traffic.count(body.boxed_unsync(), Traffic::received)))
+        })
+    }
+
+    fn connect(
+        &self,
+        from: &PodIdentity,
+        to: SocketAddr,
+    ) -> BoxFuture<'static, Result<Connected, OutboundError>> {
+        self.carry(from, to)
+    }
+
+    fn datagram(
+        &self,
+        from: &PodIdentity,
+        port: u16,
+        to: SocketAddr,
+        last: Option<SocketAddr>,
+    ) -> Result<SocketAddr, OutboundError> {
+        self.datagram_to(from, port, to, last)
+    }
+
+    fn resolve(&self, from: &PodIdentity, name: &str) -> BoxFuture<'static, Option<Vec<IpAddr>>> {
+        let found = match self.follow(name, &from.namespace) {
+            _ if is_localhost(name) => Some(vec![from.addr]),
+            ResolvedName::Service(service) => Some(service.resolved()),
+            ResolvedName::Addr(addr) => Some(vec![addr]),
+            ResolvedName::Nothing => None,
+            ResolvedName::Outside(host) => {
+                let (outside, from) = (Arc::clone(&self.outside), from.clone());
+                return Box::pin(async move { outside.resolve(&from, &host).await });
+            }
+        };
+        Box::pin(std::future::ready(found))
+    }
+}
+
+/// What a name leads to, behind all external names.
+enum ResolvedName {
+    Service(Arc<ServiceRoute>),
+    Addr(IpAddr),
+    Outside(String),
+    Nothing,
+}
+
+impl OutboundProxy {
+    fn follow(&self, name: &str, namespace: &str) -> ResolvedName {
+        let routes: &Routes = &self.path.routes();
+        let mut found = lookup(name, namespace, routes);
+        let mut outside = name.to_owned();
+        for _ in 0..MAX_ALIASES {
+            let service = match found {
+                Lookup::Service(service) => service,
+                Lookup::Host(_, addr) | Lookup::Pod(addr) => return ResolvedName::Addr(addr),
+                Lookup::NoSuchName => return ResolvedName::Nothing,
+                Lookup::Foreign => return ResolvedName::Outside(outside),
+            };
+            let Addressing::Alias(target) = &service.reach else { return ResolvedName::Service(service) };
+            // An external name is never completed by search domains.
+            outside = target.trim_end_matches('.').to_owned();
+            found = lookup(&format!("{outside}."), namespace, routes);
+        }
+        ResolvedName::Nothing
+    }
+
+    fn destination(&self, from: &PodIdentity, request: &Request<Body>) -> Result<Destination, OutboundError> {
+        if request.method() == Method::CONNECT {
+            return Err(OutboundError::BadRequest("CONNECT is not carried"));
+        }
+        let uri = request.uri();
+        let authority = uri.authority().ok_or(OutboundError::BadRequest("its URI names no host"))?;
+        let host = bare_host(authority);
+        let port = port_of(authority, uri.scheme());
+        let destination = match host.parse::<IpAddr>() {
+            Ok(addr) => Ok(self.to_address(from.meant(SocketAddr::new(addr, port)))),
+            Err(_) if is_localhost(host) => Ok(self.to_address(SocketAddr::new(from.addr, port))),
+            Err(_) => self.to_name(host, port, from),
+        };
+        if let Ok(Destination::Outside { host, port }) = &destination {
+            self.outside.check(from, host, *port)?;
+            return destination;
+        }
+        let is_unknown = matches!(destination, Err(OutboundError::UnknownName { .. }));
+        if uri.scheme() == Some(&Scheme::HTTPS) && !is_unknown {
+            return Err(OutboundError::BadRequest("names of the cluster are reached by http, not https"));
+        }
+        destination
+    }
+
+    pub(crate) fn to_address(&self, addr: SocketAddr) -> Destination {
+        if let Some(route) = self.path.routes().by_addr(addr) {
+            return Destination::Service(route.clone());
+        }
+        // No Service may name it, and it may answer all the same.
+        let unnamed = || Some(self.path.endpoints.intern(addr, self.path.place_of(addr.ip())?));
+        match self.path.endpoints.get(addr).or_else(unnamed) {
+            Some(endpoint) => Destination::Pod(endpoint),
+            None => Destination::Outside { host: addr.ip().to_string(), port: addr.port() },
+        }
+    }
+
+    fn to_name(&self, name: &str, port: u16, from: &PodIdentity) -> Result<Destination, OutboundError> {
+        match self.follow(name, &from.namespace) {
+            ResolvedName::Service(service) => to_service(&service, name, port),
+            ResolvedName::Addr(addr) => Ok(self.to_address(SocketAddr::new(addr, port))),
+            ResolvedName::Outside(host) => Ok(Destination::Outside { host, port }),
+            ResolvedName::Nothing => Err(OutboundError::UnknownName { name: name.to_owned() }),
+        }
+    }
+}
+
+/// A port of a Service. A headless one has no address of its own: its name leads to its pods, at their ports.
+fn to_service(service: &ServiceRoute, name: &str, port: u16) -> Result<Destination, OutboundError> {
+    let found = match service.reach {
+        Addressing::Headless => service.ports.iter().find(|known| known.is_served_at(port)),
+        Addressing::Addresses(_) | Addressing::Alias(_) => service.port(port),
+    };
+    if let Some(found) = found {
+        return Ok(Destination::Service(Route { port: Arc::clone(found), side: Side::Inside }));
+    }
+    let known: Vec<String> = service.ports.iter().map(ToString::to_string).collect();
+    let source = format!("service {} has no port {port}; it has {}", service.name, known.join(", ")).into();
+    Err(OutboundError::Connect { host: format!("{name}:{port}"), source })
+}
+
+/// The host of an authority, without the brackets of an IPv6 address.
+fn bare_host(authority: &Authority) -> &str {
+    let host = authority.host();
+    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+}
+
+fn port_of(authority: &Authority, scheme: Option<&Scheme>) -> u16 {
+    authority.port_u16().unwrap_or(if scheme == Some(&Scheme::HTTPS) { 443 } else { 80 })
+}
+
+/// Whether a name is the pod's own (RFC 6761 §6.3).
+pub(crate) fn is_localhost(name: &str) -> bool {
+    let name = name.strip_suffix('.').unwrap_or(name);
+    name.eq_ignore_ascii_case("localhost")
+}

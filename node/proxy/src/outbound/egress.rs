@@ -1,0 +1,413 @@
+//! Hosts outside the cluster, where a rule allows them: their names, requests and connections.
+
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use std::{io, vec};
+
+use hickory_proto::rr::{Name, RecordType};
+use hickory_resolver::TokioResolver;
+use http::header::{HOST, HeaderValue};
+use http::uri::{Authority, PathAndQuery, Scheme, Uri};
+use http::{Request, Response};
+use http_body_util::BodyExt;
+use hyper_rustls::{ConfigBuilderExt, HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns;
+use isopod_node_net::body::{Body, BoxError};
+use isopod_node_net::hop_headers::strip_connection;
+use isopod_node_net::local::{OutboundError, PodIdentity};
+use isopod_node_net::netns::HostRoutes;
+use isopod_spec::core::pod::egress::Egress;
+use moka::ops::compute::{CompResult, Op};
+use moka::sync::Cache;
+use rustls::{ClientConfig, RootCertStore};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+use tokio::sync::OnceCell;
+use tower::Service;
+
+use super::name_server::addresses;
+use crate::headers::{drop_repeated_host, keep_body_of_get};
+use crate::names::dns::Answer;
+use crate::report::{Report, Reporter, Subject};
+use crate::spawn::Spawn;
+
+/// Time for the connection to a host that may be far away.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Idle time before the first TCP keepalive probe, and between probes. A pod's own keepalive ends at the node, and NAT
+/// gateways forget a silent connection after a few minutes.
+const KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// How long a name may take to be found.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Addresses whose names are remembered, and for how long: programs keep an address for as long as they run, and few for longer
+/// than this without a connection.
+const ADDRESSES: u64 = 4096;
+const REMEMBERED: Duration = Duration::from_secs(60 * 60);
+/// Names that one address may have at a time.
+const NAMES: usize = 64;
+
+/// Refusals that were told lately, and are not told again so soon: of so many pods, and of each so many hosts.
+const TOLD_PODS: u64 = 1024;
+const TOLD_HOSTS: usize = 16;
+const TELL_AGAIN: Duration = Duration::from_secs(10 * 60);
+
+/// The client for the world outside, by the rules.
+pub(crate) struct EgressClient {
+    /// What all pods of the node may reach.
+    egress: Egress,
+    /// The names that pods asked for, by the addresses they were told: where a rule allows a name, it allows those.
+    names: Cache<IpAddr, Arc<[Box<str>]>>,
+    /// Who is told of refusals, and the hosts that were told lately, by the uid of the pod.
+    reporter: OnceLock<Arc<dyn Reporter>>,
+    told: Cache<String, Arc<[Box<str>]>>,
+    /// Asks for other records than addresses. Made for the first question, by the host's configuration.
+    resolver: OnceCell<TokioResolver>,
+    spawn: Spawn,
+    /// Made for the first request that is allowed: it reads the host's root certificates.
+    clients: OnceLock<Clients>,
+}
+
+struct Clients {
+    /// Offers HTTP/2 with TLS.
+    any: Client<HttpsConnector<HttpConnector<Resolver>>, Body>,
+    /// For requests with a `host`, which in HTTP/2 may not differ from the URI (RFC 9113 §8.3.1).
+    http_1: Client<HttpsConnector<HttpConnector<Resolver>>, Body>,
+}
+
+impl EgressClient {
+    pub(crate) fn new(egress: Egress, spawn: Spawn) -> EgressClient {
+        let names = Cache::builder().max_capacity(ADDRESSES).time_to_live(REMEMBERED).build();
+        let told = Cache::builder().max_capacity(TOLD_PODS).time_to_live(TELL_AGAIN).build();
+        EgressClient {
+            egress,
+            names,
+            reporter: OnceLock::new(),
+            told,
+            resolver: OnceCell::new(),
+            spawn,
+            clients: OnceLock::new(),
+        }
+    }
+
+    /// Fails unless the pod may reach this host: because a rule allows it, or because it is the address of a name that one allows.
+    pub(crate) fn check(&self, from: &PodIdentity, host: &str, port: u16) -> Result<(), OutboundError> {
+        if host.parse().is_ok_and(HostRoutes::cover) {
+            // A host program that listens on all addresses would answer.
+            let source = "no pod or Service has this cluster address and port".into();
+            return Err(OutboundError::Connect { host: format!("{host}:{port}"), source });
+        }
+        let by_rule = |host: &str| self.egress.allows(host, port) || from.egress.allows(host, port);
+        let by_name =
+            |addr: IpAddr| self.names.get(&addr).is_some_and(|names| names.iter().any(|name| by_rule(name)));
+        if by_rule(host) || host.parse().is_ok_and(by_name) {
+            Ok(())
+        } else {
+            let host = format!("{host}:{port}");
+            self.tell_denied(from, &host);
+            Err(OutboundError::Denied { host })
+        }
+    }
+
+    /// Renews what a DNS answer allowed this pod: like a connection, a UDP flow in use outlives that answer.
+    pub(crate) fn renew(&self, from: &PodIdentity, addr: IpAddr) {
+        let names = self.names.get(&addr).unwrap_or_default();
+        names.iter().filter(|name| self.knows(from, name)).for_each(|name| self.remember(addr, name));
+    }
+
+    /// From now on, refusals become events of their pods.
+    pub(crate) fn report_to(&self, reporter: Arc<dyn Reporter>) {
+        // There is one for the life of a proxy.
+        self.reporter.set(reporter).ok();
+    }
+
+    fn tell_denied(&self, from: &PodIdentity, host: &str) {
+        let Some(reporter) = self.reporter.get() else { return };
+        let told = self.told.entry_by_ref(&from.uid).and_compute_with(|told| {
+            let told = told.map(moka::Entry::into_value).unwrap_or_default();
+            if told.len() >= TOLD_HOSTS || told.iter().any(|known| **known == *host) {
+                return Op::Nop;
+            }
+            Op::Put(told.iter().cloned().chain([host.into()]).collect())
+        });
+        if matches!(told, CompResult::Inserted(_) | CompResult::ReplacedWith(_)) {
+            let message = format!(
+                "{host} is no host of the cluster, and no rule lets the pod reach it: name it in the pod's annotation \
+                 isopod.dev/egress, or for all pods in the node's option --egress"
+            );
+            reporter.report(Report { subject: Subject::pod(from), reason: "EgressDenied", message });
+        }
+    }
+
+    /// Whether the pod may know where this host is.
+    fn knows(&self, from: &PodIdentity, host: &str) -> bool {
+        self.egress.knows(host) || from.egress.knows(host)
+    }
+
+    /// The addresses of a host that the pod may reach; `None` if it may not, or there is none.
+    pub(crate) async fn resolve(&self, from: &PodIdentity, host: &str) -> Option<Vec<IpAddr>> {
+        if !self.knows(from, host) {
+            self.tell_denied(from, host);
+            return None;
+        }
+        let found = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
+        let mut addrs: Vec<IpAddr> = match found {
+            Ok(Ok(found)) => found.map(|addr| addr.ip()).filter(|addr| is_external(*addr)).collect(),
+            Ok(Err(error)) => {
+                tracing::debug!(host, %error, "a name outside is not found");
+                return None;
+            }
+            Err(_) => return None,
+        };
+        addrs.dedup();
+        for addr in &addrs {
+            self.remember(*addr, host);
+        }
+        Some(addrs)
+    }
+
+    /// What the world outside has of a name. Of its addresses those of IPv4, as pods with a network of their own reach no others.
+    pub(crate) async fn records(&self, from: &PodIdentity, name: &Name, kind: RecordType) -> Answer {
+        let found = tokio::time::timeout(LOOKUP_TIMEOUT, self.query(from, name, kind)).await;
+        found.unwrap_or_else(|_| Answer::server_failure())
+    }
+
+    async fn query(&self, from: &PodIdentity, name: &Name, kind: RecordType) -> Answer {
+        let host = name.to_ascii();
+        let host = host.trim_end_matches('.');
+        let wants_address = matches!(kind, RecordType::A | RecordType::AAAA);
+        // The host's resolver does not say why a lookup failed; the query below finds that out.
+        if wants_address && let Some(found) = self.resolve(from, host).await {
+            return addresses(name, kind, found.into_iter().filter(IpAddr::is_ipv4).collect());
+        }
+        // The name of an address is known by who may reach the address.
+        let subject =
+            name.parse_arpa_name().map_or_else(|_| host.to_owned(), |range| range.addr().to_string());
+        if !self.knows(from, &subject) {
+            return Answer::no_such_name();
+        }
+        let asked = self.resolver.get_or_try_init(|| async { TokioResolver::builder_tokio()?.build() }).await;
+        let found = match asked {
+            Ok(resolver) => resolver.lookup(name.clone(), kind).await,
+            Err(error) => Err(error),
+        };
+        match found {
+            // The failure was transient. These addresses have not been checked, so the client has to ask again.
+            Ok(_) if wants_address => Answer::server_failure(),
+            Ok(found) => Answer { records: found.answers().to_vec(), ..Answer::default() },
+            Err(error) if error.is_no_records_found() => {
+                let answer = if error.is_nx_domain() { Answer::no_such_name() } else { Answer::default() };
+                Answer { soa: error.into_soa().map(|soa| Box::new(soa.into_record_of_rdata())), ..answer }
+            }
+            Err(error) => {
+                tracing::debug!(%name, %error, "a name outside is not found");
+                Answer::server_failure()
+            }
+        }
+    }
+
+    fn remember(&self, addr: IpAddr, host: &str) {
+        let host = host.strip_suffix('.').unwrap_or(host);
+        self.names.entry(addr).and_upsert_with(|before| {
+            let before = before.map(moka::Entry::into_value).unwrap_or_default();
+            // The newest is the first.
+            let others = before.iter().filter(|name| ***name != *host).take(NAMES - 1).cloned();
+            std::iter::once(host.into()).chain(others).collect()
+        });
+    }
+
+    /// Sends a request to this host, whatever host its URI names. Whether it may be reached was [checked](Self::check).
+    pub(crate) async fn send(
+        &self,
+        host: &str,
+        port: u16,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, OutboundError> {
+        let shown = format!("{host}:{port}");
+        readdress(&mut request, host, port)?;
+        strip_connection(request.headers_mut());
+        keep_body_of_get(&mut request).await;
+        let clients = self.clients.get_or_init(|| Clients::new(trust_of_host(), &self.spawn));
+        let client = if request.headers().contains_key(HOST) { &clients.http_1 } else { &clients.any };
+        match client.request(request).await {
+            Ok(response) => Ok(response.map(|body| body.map_err(Into::into).boxed_unsync())),
+            Err(error) if error.is_connect() => {
+                Err(OutboundError::Connect { host: shown, source: error.into() })
+            }
+            Err(error) => Err(OutboundError::NoResponse { host: shown, source: error.into() }),
+        }
+    }
+
+    /// Connects to a host. Whether it may be reached was [checked](Self::check).
+    pub(crate) async fn connect(host: &str, port: u16) -> Result<TcpStream, OutboundError> {
+        let shown = format!("{host}:{port}");
+        let connect = async {
+            let stream = TcpStream::connect((host, port)).await?;
+            let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
+            SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+            io::Result::Ok(stream)
+        };
+        match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
+            Ok(Ok(stream)) => Ok(stream),
+            Ok(Err(error)) => Err(OutboundError::Connect { host: shown, source: error.into() }),
+            Err(_) => Err(OutboundError::Timeout { host: shown }),
+        }
+    }
+}
+
+impl Clients {
+    fn new(tls: ClientConfig, spawn: &Spawn) -> Clients {
+        let mut http = HttpConnector::new_with_resolver(Resolver);
+        http.enforce_http(false);
+        http.set_nodelay(true);
+        http.set_keepalive(Some(KEEPALIVE));
+        http.set_keepalive_interval(Some(KEEPALIVE));
+        http.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        let https = || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http();
+        let builder = Client::builder(spawn.clone());
+        Clients {
+            any: builder.build(https().enable_all_versions().wrap_connector(http.clone())),
+            http_1: builder.build(https().enable_http1().wrap_connector(http)),
+        }
+    }
+}
+
+/// Whether an allowed name may resolve to this address.
+fn is_external(addr: IpAddr) -> bool {
+    Egress::allows_resolved(addr) && !HostRoutes::cover(addr)
+}
+
+/// Trusts the root certificates of this host. Where it has none, plain HTTP still works.
+fn trust_of_host() -> ClientConfig {
+    let roots = ClientConfig::builder().with_native_roots().unwrap_or_else(|error| {
+        tracing::warn!(%error, "this host has no root certificates: pods' requests by https will fail");
+        ClientConfig::builder().with_root_certificates(RootCertStore::empty())
+    });
+    roots.with_no_client_auth()
+}
+
+/// Has a request go to this host. The host it was made for stays in its `host` header, unless HTTP/2 may carry it and the URI
+/// says the same.
+fn readdress(request: &mut Request<Body>, host: &str, port: u16) -> Result<(), OutboundError> {
+    let invalid = OutboundError::BadRequest("its URI is not one of a host");
+    let mut parts = std::mem::take(request.uri_mut()).into_parts();
+    let made_for = parts.authority.take().ok_or(invalid)?;
+    if !request.headers().contains_key(HOST)
+        && let Ok(name) = HeaderValue::from_str(made_for.as_str())
+    {
+        request.headers_mut().insert(HOST, name);
+    }
+    let invalid = |_| OutboundError::BadRequest("its URI is not one of a host");
+    let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+    // A port that was left out is that of the scheme, and stays out.
+    let authority = if made_for.port().is_some() { format!("{host}:{port}") } else { host };
+    let authority: Authority = authority.parse().map_err(invalid)?;
+    parts.authority = Some(authority);
+    parts.scheme.get_or_insert(Scheme::HTTP);
+    parts.path_and_query.get_or_insert(PathAndQuery::from_static("/"));
+    *request.uri_mut() =
+        Uri::from_parts(parts).map_err(|_| OutboundError::BadRequest("its URI is not one of a host"))?;
+    if request.uri().scheme() == Some(&Scheme::HTTPS) {
+        drop_repeated_host(request);
+    }
+    Ok(())
+}
+
+/// Resolves names by the host's resolver, and leaves out addresses that a name may not lead to: this host, and
+/// its link. The connection is made to an address that was checked.
+#[derive(Clone)]
+struct Resolver;
+
+impl Service<dns::Name> for Resolver {
+    type Response = vec::IntoIter<SocketAddr>;
+    type Error = BoxError;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, BoxError>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: dns::Name) -> Self::Future {
+        Box::pin(async move {
+            let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
+            let allowed: Vec<_> = found.filter(|addr| is_external(addr.ip())).collect();
+            if allowed.is_empty() {
+                let why = "the name leads to this host or its link only";
+                return Err(io::Error::new(io::ErrorKind::PermissionDenied, why).into());
+            }
+            Ok(allowed.into_iter())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use hyper::body::Incoming;
+    use hyper::service::service_fn;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use hyper_util::server::conn::auto;
+    use isopod_node_net::body::empty_body;
+    use rustls_pki_types::PrivateKeyDer;
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+    use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+
+    use super::*;
+
+    /// Answers with the version and the `host` of each request.
+    async fn serve(listener: TcpListener, tls: TlsAcceptor) {
+        let mut serving = tokio::task::JoinSet::new();
+        loop {
+            let stream = tls.accept(listener.accept().await.unwrap().0).await.unwrap();
+            let service = service_fn(|request: Request<Incoming>| async move {
+                let text = format!("{:?} {:?}", request.version(), request.headers().get(HOST));
+                Ok::<_, Infallible>(Response::new(text))
+            });
+            serving.spawn(async move {
+                let server = auto::Builder::new(TokioExecutor::new());
+                server.serve_connection(TokioIo::new(stream), service).await.ok();
+            });
+        }
+    }
+
+    #[tokio::test]
+    async fn https_never_has_a_host_header_in_http_2() {
+        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+        let server = rustls::ServerConfig::builder().with_no_client_auth();
+        let mut server = server.with_single_cert(vec![made.cert.der().clone()], key).unwrap();
+        server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let _server = AbortOnDropHandle::new(tokio::spawn(serve(listener, Arc::new(server).into())));
+
+        let mut roots = RootCertStore::empty();
+        roots.add(made.cert.der().clone()).unwrap();
+        let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let outside = EgressClient::new(Egress::default(), Spawn(TaskTracker::new()));
+        outside.clients.get_or_init(|| Clients::new(tls, &outside.spawn));
+        let alias = format!("partner:{}", addr.port());
+        let by_alias = format!("HTTP/1.1 Some({alias:?})");
+        for (host, expected) in [(addr.to_string(), "HTTP/2.0 None".to_owned()), (alias, by_alias)] {
+            let request = Request::get(format!("https://{host}/")).header(HOST, host).body(empty_body());
+            let response = outside.send("127.0.0.1", addr.port(), request.unwrap()).await.unwrap();
+            assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), expected);
+        }
+    }
+
+    #[test]
+    fn the_port_of_the_scheme_is_not_added() {
+        let mut request = Request::get("https://api.example.com/a").body(empty_body()).unwrap();
+        readdress(&mut request, "api.example.com", 443).unwrap();
+        assert_eq!(request.uri(), "https://api.example.com/a");
+        assert!(request.headers().is_empty());
+    }
+}

@@ -1,0 +1,118 @@
+//! Connections that pods open by themselves: to a Service, to another pod, or outside where a rule allows it.
+//!
+//! The same routes as for requests. Where a WebAssembly pod answers in process, the connection is served as HTTP here;
+//! any other gets its bytes. The far end is connected first, so that a pod learns at once that nobody is there.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use isopod_node_net::local::{Caller, Connected, OutboundError, PodIdentity};
+use isopod_node_net::tcp_relay;
+use isopod_node_net::traffic::Stream;
+use tokio_util::sync::CancellationToken;
+
+use super::egress::EgressClient;
+use super::{Destination, OutboundProxy};
+use crate::connection::{Target, passes_bytes, serve};
+use crate::data_path::endpoint::Endpoint;
+use crate::data_path::remote::ConnectError;
+use crate::data_path::routes::Route;
+use crate::data_path::splice::{self, Backend};
+
+impl OutboundProxy {
+    /// Connects a pod to where an address leads.
+    pub(crate) fn carry(
+        &self,
+        from: &PodIdentity,
+        to: SocketAddr,
+    ) -> BoxFuture<'static, Result<Connected, OutboundError>> {
+        let to = from.meant(to);
+        let destination = self.to_address(to);
+        if let Destination::Outside { host, port } = &destination
+            && let Err(error) = self.outside.check(from, host, *port)
+        {
+            return Box::pin(std::future::ready(Err(error)));
+        }
+        let (out, peer) = (self.clone(), SocketAddr::new(from.addr, 0));
+        Box::pin(async move {
+            match destination {
+                Destination::Service(route) => out.connect_route(route, to, peer).await,
+                Destination::Pod(endpoint) => out.connect_pod(endpoint, peer).await,
+                Destination::Outside { host, port } => {
+                    let far = EgressClient::connect(&host, port).await?;
+                    Ok(passed_on(far.into(), ()))
+                }
+            }
+        })
+    }
+
+    async fn connect_route(
+        self,
+        route: Route,
+        to: SocketAddr,
+        peer: SocketAddr,
+    ) -> Result<Connected, OutboundError> {
+        // Who waits for a Service by connecting to it must not be let in before a pod is ready.
+        if !passes_bytes(&route) && !route.backends().endpoints.is_empty() {
+            // It ends with the calling pod, which drops it.
+            return Ok(self.served(Target::Service(to), peer, CancellationToken::new()));
+        }
+        match splice::connect(&self.path, &route, peer).await {
+            Backend::Socket(far, in_flight) => Ok(passed_on(far, in_flight)),
+            Backend::Handler => Ok(self.served(Target::Service(to), peer, CancellationToken::new())),
+            Backend::None => {
+                Err(refused(to, format!("no pod of service {} takes the connection", route.port.service)))
+            }
+        }
+    }
+
+    async fn connect_pod(
+        self,
+        endpoint: Arc<Endpoint>,
+        peer: SocketAddr,
+    ) -> Result<Connected, OutboundError> {
+        // It ends with the container that answers now: the address may be another pod's later.
+        let ended = endpoint.slot.registered().as_ref().map(|local| local.ended.clone());
+        if let Some(ended) = ended {
+            return Ok(self.served(Target::Pod(endpoint), peer, ended));
+        }
+        if endpoint.is_silent() {
+            return Err(refused(endpoint.addr, "the pod does not listen there".to_owned()));
+        }
+        let in_flight = endpoint.enter();
+        match self.path.open(&endpoint, Caller { addr: peer.ip() }).await {
+            Err(ConnectError::HttpOnly) => {
+                Ok(self.served(Target::Pod(endpoint), peer, CancellationToken::new()))
+            }
+            Ok(far) => Ok(passed_on(far, in_flight)),
+            Err(error) => {
+                Err(OutboundError::Connect { host: endpoint.addr.to_string(), source: error.into() })
+            }
+        }
+    }
+
+    fn served(self, target: Target, peer: SocketAddr, stop: CancellationToken) -> Connected {
+        Box::new(move |near| {
+            Box::pin(async move {
+                serve(self.path, &self.server, near, peer, target, stop).await;
+            })
+        })
+    }
+}
+
+/// Passes the bytes on; `held` is kept for as long as that takes.
+fn passed_on(far: Stream, held: impl Send + 'static) -> Connected {
+    Box::new(move |near| {
+        Box::pin(async move {
+            if let Err(error) = tcp_relay::pass(near, far).await {
+                tracing::debug!(%error, "a pod's connection ended early");
+            }
+            drop(held);
+        })
+    })
+}
+
+fn refused(to: SocketAddr, why: String) -> OutboundError {
+    OutboundError::Connect { host: to.to_string(), source: why.into() }
+}

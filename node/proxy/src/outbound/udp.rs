@@ -1,0 +1,291 @@
+//! Datagrams: to Services from anywhere, and from pods to wherever they may send.
+//!
+//! A pod's own datagrams take no way through here: it is told the address of who takes them, and sends by its own socket,
+//! so that the other side sees who it is; where that socket cannot reach, it is given a relay instead. Everybody else sends to the address of a Service, where a session leads to one
+//! of its pods. Which one is a hash of both ends, so that a client keeps its pod for as long as that one is there.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use isopod_node_net::listener::Sharing;
+use isopod_node_net::local::{Caller, OutboundError, PodIdentity};
+use isopod_node_net::udp_relay::{IDLE, OpenUpstream, Upstream, carry, carry_on};
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::net::UdpSocket;
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::OutboundProxy;
+use crate::balance;
+use crate::data_path::DataPath;
+use crate::data_path::dial::connected;
+use crate::facts::{Affinity, Locality};
+use crate::listen::{RETRY, explain};
+use crate::listener_permit::ListenerPermit;
+use crate::report::{Report, Reporter, Subject};
+
+/// Hosts outside to which the pods of this node send datagrams at a time.
+const RELAYS_MAX: usize = 256;
+/// Those of one pod.
+const RELAYS_PER_POD: usize = 64;
+/// The same two limits for cluster addresses that need a relay.
+const RELAYS: usize = 4096;
+const RELAYS_OF_POD: usize = 1024;
+
+/// What an address is to datagrams.
+enum UdpTarget {
+    /// That of a pod: its own, or one of the Service's that has the address.
+    Pod(SocketAddr, Locality),
+    /// Nobody takes datagrams there now.
+    Nobody,
+    /// None of the cluster.
+    Outside,
+}
+
+impl DataPath {
+    /// `last` is the pod that the client had: the hash alone would move some clients to a pod that is new.
+    fn taker(&self, client: SocketAddr, at: SocketAddr, last: Option<SocketAddr>) -> UdpTarget {
+        let routes = self.routes();
+        let takes = |addr: SocketAddr, place| place != Locality::Here || self.takes_datagrams(addr);
+        if let Some((takers, port)) = routes.takers(at) {
+            let state = |index: usize| {
+                let (addr, place) = takers[index];
+                match takes(addr, place) {
+                    true if self.is_node_down(addr, place) => balance::State::Ejected(0),
+                    true => balance::State::Fit(0),
+                    false => balance::State::Unusable,
+                }
+            };
+            let session = match port.affinity {
+                Affinity::None => client.port().into(),
+                Affinity::ClientIp(idle) => self.sessions.number(&port.service, client.ip(), idle),
+            };
+            let client = (client.ip(), session);
+            let by_hash = || balance::by_client(takers.len(), client, |index| takers[index].0, state);
+            let kept = takers.iter().position(|&(addr, place)| Some(addr) == last && takes(addr, place));
+            let chosen = kept.or_else(by_hash);
+            return chosen
+                .map_or(UdpTarget::Nobody, |index| UdpTarget::Pod(takers[index].0, takers[index].1));
+        }
+        match routes.taker(at).or_else(|| self.place_of(at.ip())) {
+            Some(place) if takes(at, place) => UdpTarget::Pod(at, place),
+            Some(_) => UdpTarget::Nobody,
+            None => UdpTarget::Outside,
+        }
+    }
+}
+
+impl OutboundProxy {
+    /// Where a pod has to send what is for `to`.
+    pub(crate) fn datagram_to(
+        &self,
+        from: &PodIdentity,
+        port: u16,
+        to: SocketAddr,
+        last: Option<SocketAddr>,
+    ) -> Result<SocketAddr, OutboundError> {
+        let to = from.meant(to);
+        let failed = |error: io::Error| OutboundError::Connect { host: to.to_string(), source: error.into() };
+        match self.path.taker(SocketAddr::new(from.addr, port), to, last) {
+            UdpTarget::Pod(addr, place) => {
+                let is_direct = match place {
+                    Locality::Here => self.path.local.takes_datagrams(addr),
+                    _ => addr.ip().is_loopback() && matches!(self.path.peer_for(addr, place), Ok(None)),
+                };
+                // A client of the relay keeps the pod that its session there has.
+                if is_direct
+                    && last.is_none_or(|last| last == addr || !self.relays.is_at(from.addr, to, last))
+                {
+                    return Ok(addr);
+                }
+                self.relays.to(from.addr, to, to_service(&self.path, to, None)).map_err(failed)
+            }
+            UdpTarget::Nobody => {
+                let source = "nobody takes datagrams there".into();
+                Err(OutboundError::Connect { host: to.to_string(), source })
+            }
+            UdpTarget::Outside => {
+                self.outside.check(from, &to.ip().to_string(), to.port())?;
+                let open = move |_| -> OpenUpstream<Upstream> {
+                    Box::pin(async move { Ok(connected(None, to).await?.into()) })
+                };
+                self.doors.to(from.addr, to, open).map_err(failed)
+            }
+        }
+    }
+}
+
+/// Relays to destinations that a socket bound to a pod's address cannot reach: one for each pod and destination.
+pub(crate) struct Relays {
+    open: Mutex<HashMap<(IpAddr, SocketAddr), Relay>>,
+    per_node: usize,
+    per_pod: usize,
+    /// The destinations, for errors.
+    what: &'static str,
+}
+
+struct Relay {
+    at: SocketAddr,
+    /// A socket that is connected asks for the door once, and then only sends.
+    used: watch::Sender<Instant>,
+    _carry: AbortOnDropHandle<()>,
+}
+
+impl Relays {
+    /// For hosts outside the cluster.
+    pub(crate) fn egress() -> Relays {
+        Relays {
+            open: Mutex::default(),
+            per_node: RELAYS_MAX,
+            per_pod: RELAYS_PER_POD,
+            what: "hosts outside",
+        }
+    }
+
+    /// For pods and Services.
+    pub(crate) fn cluster() -> Relays {
+        Relays {
+            open: Mutex::default(),
+            per_node: RELAYS,
+            per_pod: RELAYS_OF_POD,
+            what: "addresses on other nodes",
+        }
+    }
+
+    fn is_at(&self, pod: IpAddr, to: SocketAddr, at: SocketAddr) -> bool {
+        self.open
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&(pod, to))
+            .is_some_and(|door| door.at == at)
+    }
+
+    fn to(
+        &self,
+        pod: IpAddr,
+        to: SocketAddr,
+        session: impl Fn(SocketAddr) -> OpenUpstream<Upstream> + Send + 'static,
+    ) -> io::Result<SocketAddr> {
+        let Relays { per_node, per_pod, what, .. } = *self;
+        let mut doors = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(door) = doors.get_mut(&(pod, to)) {
+            door.used.send_replace(Instant::now());
+            return Ok(door.at);
+        }
+        doors.retain(|_, door| door.used.borrow().elapsed() < IDLE);
+        if doors.keys().filter(|(of, _)| *of == pod).count() >= per_pod {
+            return Err(io::Error::other(format!("the pod sends datagrams to {per_pod} {what}")));
+        }
+        if doors.len() >= per_node {
+            return Err(io::Error::other(format!("pods of this node send datagrams to {per_node} {what}")));
+        }
+        let near = open(SocketAddr::new(pod, 0), Sharing::Alone)?;
+        let at = near.local_addr()?;
+        let used = watch::Sender::new(Instant::now());
+        let sent = used.clone();
+        let open = move |client: SocketAddr| -> OpenUpstream<Upstream> {
+            // Others of this machine may find the door; it is not theirs.
+            if client.ip() != pod {
+                return Box::pin(async { Err(io::ErrorKind::PermissionDenied.into()) });
+            }
+            session(client)
+        };
+        let carry = carry_on(near, None, open, move || _ = sent.send_replace(Instant::now()));
+        let carry = AbortOnDropHandle::new(tokio::spawn(carry));
+        doors.insert((pod, to), Relay { at, used, _carry: carry });
+        Ok(at)
+    }
+}
+
+fn open(addr: SocketAddr, sharing: Sharing) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(addr), Type::DGRAM.nonblocking(), Some(Protocol::UDP))?;
+    if sharing == Sharing::WithOtherNodes {
+        socket.set_reuse_port(true)?;
+    }
+    socket.bind(&addr.into())?;
+    UdpSocket::from_std(socket.into())
+}
+
+/// Opens the session of a client at the address of a Service. A client inside a pod's network is that pod.
+pub(crate) fn to_service(
+    path: &Arc<DataPath>,
+    at: SocketAddr,
+    pod: Option<IpAddr>,
+) -> impl Fn(SocketAddr) -> OpenUpstream<Upstream> + use<> {
+    let path = Arc::clone(path);
+    move |client| {
+        let client = SocketAddr::new(pod.unwrap_or(client.ip()), client.port());
+        let path = Arc::clone(&path);
+        Box::pin(async move {
+            match path.taker(client, at, None) {
+                UdpTarget::Pod(to, place) => {
+                    path.open_datagrams(to, place, Caller { addr: client.ip() }).await
+                }
+                UdpTarget::Nobody | UdpTarget::Outside => Err(io::Error::other("no pod takes datagrams")),
+            }
+        })
+    }
+}
+
+/// Takes datagrams at every address at which a Service does, and at no other. Level-driven, as the listeners of
+/// connections.
+pub(crate) struct DatagramListeners {
+    pub(crate) path: Arc<DataPath>,
+    pub(crate) reporter: Arc<dyn Reporter>,
+    pub(crate) sharing: Sharing,
+    pub(crate) stop: CancellationToken,
+}
+
+/// Nothing, where an address could not be had; that was told.
+type Open = HashMap<SocketAddr, Option<(AbortOnDropHandle<()>, ListenerPermit)>>;
+
+impl DatagramListeners {
+    /// Follows the changes until stopped.
+    pub(crate) async fn run(self) {
+        let (mut open, mut swaps) = (Open::new(), self.path.swaps());
+        let mut retry = interval(RETRY);
+        retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            // Cancel-safe: each branch only says that it is time to look.
+            tokio::select! {
+                swapped = swaps.changed() => if swapped.is_err() { return },
+                _ = retry.tick(), if open.values().any(Option::is_none) => {}
+                () = self.stop.cancelled() => return,
+            }
+            self.follow(&mut open);
+        }
+    }
+
+    fn follow(&self, all: &mut Open) {
+        let routes = Arc::clone(&self.path.routes());
+        all.retain(|addr, _| routes.takers(*addr).is_some());
+        for (addr, port, _) in routes.datagrams() {
+            let before = all.get(&addr);
+            if before.is_some_and(Option::is_some) {
+                continue;
+            }
+            let opened = match ListenerPermit::take().and_then(|seat| Ok((seat, open(addr, self.sharing)?))) {
+                Ok((seat, socket)) => {
+                    let carry = carry(socket, to_service(&self.path, addr, None));
+                    Some((AbortOnDropHandle::new(tokio::spawn(carry)), seat))
+                }
+                Err(error) => {
+                    if before.is_none() {
+                        let name = &port.service;
+                        let uid =
+                            routes.service(&name.namespace, &name.name).map_or("", |service| &service.uid);
+                        let (subject, message) = (Subject::service(name, uid), explain(addr, &error));
+                        tracing::warn!(%addr, %subject, %error, "cannot take datagrams");
+                        self.reporter.report(Report { subject, reason: "ListenFailed", message });
+                    }
+                    None
+                }
+            };
+            all.insert(addr, opened);
+        }
+    }
+}

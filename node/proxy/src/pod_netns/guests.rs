@@ -1,0 +1,82 @@
+//! The way from a pod's network to the sockets of its own WebAssembly guests.
+//!
+//! Those are on the machine's network, at the pod's address: a guest may listen before anybody knows that its pod has a Docker
+//! container, and it outlives a sandbox. So their ports are opened inside too, at that address and at localhost, and lead out.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use isopod_node_net::local::LocalPods;
+use isopod_node_net::netns::LOCALHOST;
+use isopod_node_net::tcp_relay;
+use isopod_node_net::traffic::Stream;
+use isopod_node_net::udp_relay::carry;
+use tokio::net::TcpSocket;
+use tokio::sync::Semaphore;
+use tokio_util::sync::DropGuard;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{CONNECTIONS, PodListeners, PodNetwork};
+use crate::data_path::dial::connected;
+
+/// What is open for them in one network, by its address there.
+pub(super) struct Guests {
+    /// Apart from the pod's own connections: callers from elsewhere come this way too.
+    room: Arc<Semaphore>,
+    connections: HashMap<SocketAddr, DropGuard>,
+    datagrams: HashMap<SocketAddr, AbortOnDropHandle<()>>,
+}
+
+impl Default for Guests {
+    fn default() -> Self {
+        Self {
+            room: Arc::new(Semaphore::new(CONNECTIONS)),
+            connections: HashMap::new(),
+            datagrams: HashMap::new(),
+        }
+    }
+}
+
+impl PodListeners {
+    /// Opens the ports at which guests listen now, and closes the others. One that a Docker container has stays its own.
+    pub(super) async fn lead_to_guests(&self, house: &mut PodNetwork) {
+        let local = &self.out.path.local;
+        for (at, guest) in missing(&mut house.guests.connections, local.listening_at(house.pod.addr)) {
+            let Ok(listener) = house.network.listen(at).await else { continue };
+            let guard = self.accept(house, &house.guests.room, listener, move |path, _, near, _, _| async move {
+                if let Err(error) = pass(&path.local, near, guest).await {
+                    tracing::debug!(%guest, %error, "a connection to a guest of the same pod ended early");
+                }
+            });
+            house.guests.connections.insert(at, guard);
+        }
+        for (at, guest) in missing(&mut house.guests.datagrams, local.guests_taking_at(house.pod.addr)) {
+            let Ok(socket) = house.network.datagrams(at).await else { continue };
+            let carry = carry(socket, move |_| Box::pin(connected(Some(guest.ip()), guest)));
+            house.guests.datagrams.insert(at, AbortOnDropHandle::new(tokio::spawn(carry)));
+        }
+    }
+}
+
+/// Closes what leads to none of the `guests`; returns the addresses that are not open yet, each with its guest.
+fn missing<T>(open: &mut HashMap<SocketAddr, T>, guests: Vec<SocketAddr>) -> Vec<(SocketAddr, SocketAddr)> {
+    open.retain(|at, _| guests.iter().any(|guest| guest.port() == at.port()));
+    let both = |guest: SocketAddr| [(guest, guest), (SocketAddr::new(LOCALHOST, guest.port()), guest)];
+    guests.into_iter().flat_map(both).filter(|(at, _)| !open.contains_key(at)).collect()
+}
+
+async fn pass(local: &LocalPods, near: Stream, guest: SocketAddr) -> io::Result<()> {
+    if !local.listens(guest) {
+        // Another program of the machine might answer.
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    let socket = TcpSocket::new_v4()?;
+    // From any other address it would be led back in.
+    socket.bind(SocketAddr::new(guest.ip(), 0))?;
+    let far = socket.connect(guest).await?;
+    far.set_nodelay(true)?;
+    near.set_nodelay()?;
+    tcp_relay::pass(near, far.into()).await
+}

@@ -1,0 +1,138 @@
+//! `exec` and `attach`: clients that are connected to the standard streams of programs in this node's containers.
+//!
+//! The member hands the client's connection through, so the words are the client's (`wire`). What runs the container
+//! gives the [`Program`]; this file brings the two together, and `session` carries bytes between them.
+
+mod session;
+mod spdy;
+mod web_socket;
+mod wire;
+
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use isopod_node_pod::console::StreamOptions;
+use isopod_node_pod::consoles::{Console, Consoles};
+use tokio_util::sync::CancellationToken;
+
+use self::wire::Protocol;
+use crate::response::{Body, text};
+use crate::upgrade::{SPDY, UpgradeRequest, Upgrades, to_spdy, to_web_socket};
+
+/// Clients' connections at once on this node.
+const SESSIONS_MAX: usize = 256;
+
+/// What a client wants of a container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verb {
+    /// To run a command beside its own.
+    Exec,
+    /// To be connected to its own.
+    Attach,
+}
+
+/// Takes clients' connections to programs.
+#[derive(Clone)]
+pub struct Streams {
+    consoles: Consoles,
+    sessions: Upgrades,
+}
+
+impl Streams {
+    /// To these containers; sessions end with `shutdown`.
+    pub fn new(consoles: Consoles, shutdown: CancellationToken) -> Self {
+        Self { consoles, sessions: Upgrades::new(SESSIONS_MAX, shutdown) }
+    }
+
+    /// Waits until all sessions have ended.
+    pub async fn ended(&self) {
+        self.sessions.ended().await;
+    }
+
+    /// Takes over the connection of a request for `/exec/<namespace>/<pod>/<container>` or `/attach/…`.
+    pub fn answer(
+        &self,
+        verb: Verb,
+        (namespace, pod, container): (&str, &str, &str),
+        request: &mut Request<Incoming>,
+    ) -> Response<Body> {
+        let Some(console) = self.consoles.find(namespace, pod, container) else {
+            return text(StatusCode::NOT_FOUND, format!("container not found (\"{container}\")"));
+        };
+        let agreed = StreamOptions::from_query(request.uri().query().unwrap_or_default()).and_then(|asked| {
+            allowed(verb, &console, &asked, container)?;
+            Ok((asked, agreed(&UpgradeRequest::of(request.headers()))?))
+        });
+        let (asked, protocol) = match agreed {
+            Ok(agreed) => agreed,
+            Err(why) => return text(StatusCode::BAD_REQUEST, why),
+        };
+        let response = match protocol {
+            Transport::WebSocket(protocol) => to_web_socket(request.headers(), protocol.name()),
+            Transport::Spdy => to_spdy(spdy::PROTOCOL),
+        };
+        self.sessions.take(request, response, move |connection| async move {
+            serve(verb, &console, asked, protocol, connection).await;
+        })
+    }
+}
+
+/// Whether the container can do what is asked; else why not, and what to do instead.
+fn allowed(verb: Verb, console: &Console, asked: &StreamOptions, container: &str) -> Result<(), String> {
+    match (verb, &console.exec) {
+        (Verb::Exec, None) => Err(format!(
+            "container {container} is WebAssembly: it has no shell and no other programs that could be run in it. \
+             See what it says with kubectl logs, and what it answers with kubectl port-forward"
+        )),
+        (Verb::Exec, Some(_)) if asked.command.is_empty() => {
+            Err("you must specify at least one command for the container".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// What a client's connection carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Transport {
+    WebSocket(Protocol),
+    Spdy,
+}
+
+fn agreed(wanted: &UpgradeRequest<'_>) -> Result<Transport, String> {
+    match wanted {
+        UpgradeRequest::WebSocket(offered) => Protocol::agreed(offered).map(Transport::WebSocket),
+        UpgradeRequest::Spdy(offered) if offered.contains(&spdy::PROTOCOL) => Ok(Transport::Spdy),
+        UpgradeRequest::Spdy(_) => {
+            Err(format!("the client does not offer {}, which is spoken over {SPDY}", spdy::PROTOCOL))
+        }
+        UpgradeRequest::Other => {
+            Err(format!("this needs a connection that is upgraded to WebSocket or {SPDY}"))
+        }
+    }
+}
+
+async fn serve(
+    verb: Verb,
+    console: &Console,
+    asked: StreamOptions,
+    protocol: Transport,
+    connection: TokioIo<Upgraded>,
+) {
+    let program = Box::pin(async {
+        match (verb, &console.exec) {
+            (Verb::Exec, Some(exec)) => exec.spawn(&asked).await,
+            _ => console.attach.attach(&asked).await,
+        }
+    });
+    let served = match protocol {
+        Transport::WebSocket(protocol) => web_socket::serve(connection, protocol, &asked, program).await,
+        Transport::Spdy => spdy::serve(connection, &asked, program).await,
+    };
+    if let Err(error) = served {
+        tracing::debug!(error = &error as &dyn std::error::Error, "a session broke off");
+    }
+}
+
+#[cfg(test)]
+mod tests;

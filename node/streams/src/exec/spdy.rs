@@ -1,0 +1,215 @@
+//! A session over SPDY, where each stream of the program is one of the connection: how clients spoke before WebSockets,
+//! and many Go programs still do.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::stream::Stream;
+use futures::{sink, stream};
+use isopod_node_pod::console::{Program, StreamOptions};
+use isopod_node_pod::logs;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf};
+use tokio::sync::mpsc;
+
+use super::session::{self, ClientMessage, Error, ServerMessage};
+use super::wire::{Malformed, status};
+use crate::spdy::{self, Decoder, Deflater, Frame};
+
+/// The form that is spoken; all clients that are still about know it.
+pub(super) const PROTOCOL: &str = "v4.channel.k8s.io";
+
+/// A client opens its streams at once.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Frames that wait for the client.
+const QUEUE: usize = 16;
+/// How much is read at once.
+const PIECE_BYTES: usize = 32 << 10;
+
+/// The numbers of the program's streams on this connection; 0 for one that there is not.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct StreamIds {
+    error: u32,
+    stdin: u32,
+    stdout: u32,
+    stderr: u32,
+    resize: u32,
+}
+
+impl StreamIds {
+    /// The place of a stream that the client names.
+    fn of(&mut self, kind: &str) -> Option<&mut u32> {
+        match kind {
+            "error" => Some(&mut self.error),
+            "stdin" => Some(&mut self.stdin),
+            "stdout" => Some(&mut self.stdout),
+            "stderr" => Some(&mut self.stderr),
+            "resize" => Some(&mut self.resize),
+            _ => None,
+        }
+    }
+
+    /// Whether all are there that the client said it would use.
+    fn are_all(&self, asked: &StreamOptions) -> bool {
+        let there = |number: u32, wanted: bool| number > 0 || !wanted;
+        there(self.error, true)
+            && there(self.stdin, asked.stdin)
+            && there(self.stdout, asked.stdout)
+            && there(self.stderr, asked.stderr)
+            && there(self.resize, asked.tty)
+    }
+}
+
+/// Serves until the program has ended or the client has gone.
+pub(super) async fn serve<T>(
+    connection: T,
+    asked: &StreamOptions,
+    program: impl Future<Output = Result<Program, String>>,
+) -> Result<(), Error>
+where
+    T: AsyncRead + AsyncWrite + Unpin,
+{
+    let (read, mut write) = tokio::io::split(connection);
+    let (out, mut queue) = mpsc::channel::<Bytes>(QUEUE);
+    let written = async move {
+        while let Some(frame) = queue.recv().await {
+            if write.write_all(&frame).await.is_err() || write.flush().await.is_err() {
+                return;
+            }
+        }
+        write.shutdown().await.ok();
+    };
+    let talked = async move {
+        let mut client = Client::new(read, out.clone());
+        let opened = tokio::time::timeout(OPEN_TIMEOUT, client.open(asked));
+        let numbers = opened.await.unwrap_or(Err(Error::Left))?;
+        let outgoing = sink::unfold(out, move |out, told| async move {
+            for frame in frames(numbers, told) {
+                say(&out, frame).await?;
+            }
+            Ok(out)
+        });
+        session::run(asked, program, Box::pin(client.says()), Box::pin(outgoing)).await
+    };
+    // The writer ends once nobody has anything to tell the client any more.
+    let (talked, ()) = tokio::join!(talked, written);
+    talked
+}
+
+/// What is sent for something that the client is told.
+fn frames(numbers: StreamIds, told: ServerMessage) -> Vec<Bytes> {
+    match told {
+        ServerMessage::Output(logs::Stream::Stdout, bytes) => vec![spdy::data(numbers.stdout, &bytes, false)],
+        // A client that wants no output has no stream for the first, empty piece.
+        ServerMessage::Output(logs::Stream::Stderr, _) if numbers.stderr == 0 => Vec::new(),
+        ServerMessage::Output(logs::Stream::Stderr, bytes) => vec![spdy::data(numbers.stderr, &bytes, false)],
+        // A client ignores an odd ping that is not its own (SPDY/3.1, 2.6.5).
+        ServerMessage::Heartbeat => vec![spdy::pong(u32::MAX)],
+        ServerMessage::Outcome(outcome) => {
+            let outputs = [numbers.stdout, numbers.stderr].into_iter().filter(|number| *number > 0);
+            let mut frames: Vec<Bytes> = outputs.map(|number| spdy::data(number, b"", true)).collect();
+            frames.push(spdy::data(numbers.error, status(&outcome).as_bytes(), true));
+            frames
+        }
+    }
+}
+
+/// The client's side of the connection.
+struct Client<T> {
+    read: ReadHalf<T>,
+    decoder: Decoder,
+    deflater: Deflater,
+    numbers: StreamIds,
+    /// To the client itself.
+    out: mpsc::Sender<Bytes>,
+    /// Said already, and not yet handed on.
+    said: VecDeque<ClientMessage>,
+}
+
+impl<T: AsyncRead> Client<T> {
+    fn new(read: ReadHalf<T>, out: mpsc::Sender<Bytes>) -> Self {
+        let (decoder, deflater) = (Decoder::new(), Deflater::new());
+        Self { read, decoder, deflater, numbers: StreamIds::default(), out, said: VecDeque::new() }
+    }
+
+    /// Waits until the client has opened its streams.
+    async fn open(&mut self, asked: &StreamOptions) -> Result<StreamIds, Error> {
+        while !self.numbers.are_all(asked) {
+            // Nobody takes it yet.
+            self.said.retain(|said| !matches!(said, ClientMessage::Nothing));
+            if self.said.len() > QUEUE {
+                return Err(Malformed::Early.into());
+            }
+            self.hear().await?;
+        }
+        Ok(self.numbers)
+    }
+
+    fn says(self) -> impl Stream<Item = Result<ClientMessage, Error>> {
+        stream::unfold(Some(self), |client| async move {
+            let mut client = client?;
+            loop {
+                if let Some(said) = client.said.pop_front() {
+                    return Some((Ok(said), Some(client)));
+                }
+                match client.hear().await {
+                    Ok(()) => {}
+                    Err(Error::Left) => return None,
+                    Err(error) => return Some((Err(error), None)),
+                }
+            }
+        })
+    }
+
+    /// Takes the next bytes of the client.
+    async fn hear(&mut self) -> Result<(), Error> {
+        let mut piece = BytesMut::with_capacity(PIECE_BYTES);
+        if self.read.read_buf(&mut piece).await.unwrap_or(0) == 0 {
+            return Err(Error::Left);
+        }
+        self.decoder.feed(&piece);
+        while let Some(frame) = self.decoder.next()? {
+            self.take(frame).await?;
+        }
+        // Also a sign of life.
+        self.said.push_back(ClientMessage::Nothing);
+        Ok(())
+    }
+
+    async fn take(&mut self, frame: Frame) -> Result<(), Error> {
+        match frame {
+            Frame::Open { stream, headers, .. } => {
+                let place = headers.get("streamtype").and_then(|kind| self.numbers.of(kind));
+                let answer = match place.filter(|place| **place == 0) {
+                    Some(place) => {
+                        *place = stream;
+                        spdy::accept(stream, &mut self.deflater)
+                    }
+                    None => spdy::refuse(stream),
+                };
+                say(&self.out, answer).await?;
+            }
+            // No stream has this number, but those that are not open.
+            Frame::Data { stream: 0, .. } => {}
+            Frame::Data { stream, bytes, is_last } if stream == self.numbers.stdin => {
+                if !bytes.is_empty() {
+                    self.said.push_back(ClientMessage::Input(bytes));
+                }
+                if is_last {
+                    self.said.push_back(ClientMessage::InputEnded);
+                }
+            }
+            Frame::Data { stream, bytes, .. } if stream == self.numbers.resize && !bytes.is_empty() => {
+                let size = serde_json::from_slice(&bytes).map_err(|_| Malformed::Size)?;
+                self.said.push_back(ClientMessage::Size(size));
+            }
+            Frame::Ping { number } => say(&self.out, spdy::pong(number)).await?,
+            Frame::Data { .. } | Frame::Reset { .. } | Frame::GoAway => {}
+        }
+        Ok(())
+    }
+}
+
+async fn say(out: &mpsc::Sender<Bytes>, frame: Bytes) -> Result<(), Error> {
+    out.send(frame).await.map_err(|_| Error::Left)
+}

@@ -1,0 +1,40 @@
+//! A session over a WebSocket.
+
+use futures::sink::SinkExt as _;
+use futures::stream::{self, StreamExt as _};
+use isopod_node_pod::console::{Program, StreamOptions};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSocketConfig};
+
+use super::session::{self, Error, ServerMessage};
+use super::wire::Protocol;
+
+/// Largest message that is read, as upstream: libraries send whole files in one.
+const MESSAGE_BYTES_MAX: usize = 32 << 20;
+
+/// Serves until the program has ended or the client has gone.
+pub(super) async fn serve<T>(
+    connection: T,
+    protocol: Protocol,
+    asked: &StreamOptions,
+    program: impl Future<Output = Result<Program, String>>,
+) -> Result<(), Error>
+where
+    T: AsyncRead + AsyncWrite + Unpin,
+{
+    let config = WebSocketConfig::default()
+        .max_message_size(Some(MESSAGE_BYTES_MAX))
+        .max_frame_size(Some(MESSAGE_BYTES_MAX));
+    let socket = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
+    let (outgoing, incoming) = socket.split();
+    let incoming = incoming.map(|message| Ok(protocol.read(message?)?));
+    let messages = |told: ServerMessage| {
+        // Clients take any other goodbye for a failure.
+        let goodbye = || Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }));
+        let last = matches!(told, ServerMessage::Outcome(_)).then(goodbye);
+        stream::iter(protocol.message(&told).into_iter().chain(last).map(Ok))
+    };
+    session::run(asked, program, incoming, outgoing.sink_map_err(Error::from).with_flat_map(messages)).await
+}

@@ -1,0 +1,300 @@
+//! Port forwarding: TCP connections to a pod's ports, all carried by one connection of the client. `requests` asks
+//! pods for single requests.
+//!
+//! The member hands the client's connection through, so the words are the client's: SPDY/3.1 inside a WebSocket (kubectl),
+//! WebSocket channels (`v4.channel.k8s.io`: browsers and some libraries), or SPDY/3.1 as it is (older clients).
+
+mod channels;
+mod requests;
+mod session;
+mod wire;
+
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::HeaderMap;
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
+use isopod_node_net::local::LocalPods;
+use isopod_node_net::netns::LOCALHOST;
+use isopod_node_net::range::Range;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use crate::response::{Body, text};
+use crate::spdy;
+use crate::upgrade::{SPDY, UpgradeRequest, Upgrades, to_spdy, to_web_socket};
+
+/// Clients' connections at once on this node.
+const SESSIONS_MAX: usize = 256;
+/// Single requests to pods at once.
+const REQUESTS_MAX: usize = 1024;
+/// Connections into pods at once, and ports of one request.
+const CONNECTIONS_MAX: usize = 128;
+/// How long a pod may take to take a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A client that says nothing for so long has gone: a client that lives sends pings or bytes, or comes again.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);
+/// Pieces of data that wait for the client, and for each connection into a pod.
+const QUEUE: usize = 16;
+/// How much is read from a pod at once.
+const PIECE_BYTES: usize = 32 << 10;
+
+const SPDY_IN_WEBSOCKET: &str = "SPDY/3.1+portforward.k8s.io";
+const CHANNELS: &str = "v4.channel.k8s.io";
+const SPDY_PROTOCOL: &str = "portforward.k8s.io";
+
+/// Takes clients' connections into this node's pods.
+#[derive(Clone)]
+pub struct PortForwarder {
+    pods: PodDialer,
+    sessions: Upgrades,
+    requests: Upgrades,
+}
+
+/// The way into this node's pods.
+#[derive(Clone, Debug)]
+pub struct PodDialer {
+    /// All addresses that pods can have.
+    pub range: Range,
+    /// Which of them have a network of their own.
+    pub local: LocalPods,
+}
+
+impl PodDialer {
+    /// The address, if it is one of a pod.
+    fn find(&self, address: &str) -> Option<IpAddr> {
+        address.parse().ok().filter(|address| self.range.contains(*address))
+    }
+
+    /// Connects to a pod's port, declared or not.
+    async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
+        let connecting = async {
+            match self.local.network(to.ip()) {
+                Some(network) => network.connect(to, None).await,
+                None if self.local.has_socket(to) => TcpStream::connect(to).await,
+                None => Err(rustix::io::Errno::CONNREFUSED.into()),
+            }
+        };
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
+        let stream = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+
+    /// The same, and if nobody listens there, to the pod's localhost. Only a pod with a network of its own has one: that of any
+    /// other is the machine's.
+    async fn connect_within(&self, to: SocketAddr) -> io::Result<TcpStream> {
+        let refused = match self.connect(to).await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => error,
+            other => return other,
+        };
+        if let Some(network) = self.local.network(to.ip()) {
+            for localhost in [LOCALHOST, Ipv6Addr::LOCALHOST.into()] {
+                let connecting = network.connect(SocketAddr::new(localhost, to.port()), None);
+                if let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
+                    return Ok(stream);
+                }
+            }
+        }
+        Err(refused)
+    }
+}
+
+/// The pod that a client wants to reach.
+#[derive(Clone, Debug)]
+struct Target {
+    /// As messages name it.
+    pod: String,
+    address: IpAddr,
+    /// Cancelled before the address can be another pod's.
+    lease: CancellationToken,
+    doors: PodDialer,
+}
+
+/// What the client's connection carries.
+#[derive(Debug, PartialEq, Eq)]
+enum Protocol {
+    SpdyInWebSocket,
+    Spdy,
+    Channels(Vec<u16>),
+}
+
+impl PortForwarder {
+    /// Into these pods; sessions end with `shutdown`.
+    pub fn new(pods: PodDialer, shutdown: CancellationToken) -> Self {
+        let requests = Upgrades::new(REQUESTS_MAX, shutdown.clone());
+        Self { pods, sessions: Upgrades::new(SESSIONS_MAX, shutdown), requests }
+    }
+
+    /// Waits until all sessions have ended.
+    pub async fn ended(&self) {
+        self.sessions.ended().await;
+        self.requests.ended().await;
+    }
+
+    /// Takes over the connection of a request for `/portForward/<namespace>/<pod>/<uid>/<address>`.
+    pub fn answer(
+        &self,
+        (namespace, pod, uid): (&str, &str, &str),
+        address: &str,
+        request: &mut Request<Incoming>,
+    ) -> Response<Body> {
+        let Some(address) = self.pods.find(address) else {
+            return text(StatusCode::NOT_FOUND, format!("{address} is no address of a pod of this node"));
+        };
+        let Some(lease) = self.pods.local.lease_of(address, uid) else {
+            return text(StatusCode::NOT_FOUND, format!("pod {namespace}/{pod} is not at {address}"));
+        };
+        let protocol = match agreed(request.headers(), request.uri().query().unwrap_or_default()) {
+            Ok(protocol) => protocol,
+            Err(why) => return text(StatusCode::BAD_REQUEST, why),
+        };
+        let response = match protocol {
+            Protocol::Spdy => to_spdy(SPDY_PROTOCOL),
+            Protocol::SpdyInWebSocket => to_web_socket(request.headers(), SPDY_IN_WEBSOCKET),
+            Protocol::Channels(_) => to_web_socket(request.headers(), CHANNELS),
+        };
+        let doors = self.pods.clone();
+        let target = Arc::new(Target { pod: format!("{namespace}/{pod}"), address, lease, doors });
+        self.sessions.take(request, response, |connection| serve(protocol, target, connection))
+    }
+}
+
+/// Which protocol the client's headers ask for.
+fn agreed(headers: &HeaderMap, query: &str) -> Result<Protocol, String> {
+    let offered = match UpgradeRequest::of(headers) {
+        UpgradeRequest::Spdy(_) => return Ok(Protocol::Spdy),
+        UpgradeRequest::WebSocket(offered) => offered,
+        UpgradeRequest::Other => {
+            return Err(format!(
+                "port forwarding needs a connection that is upgraded to WebSocket or {SPDY}"
+            ));
+        }
+    };
+    if offered.is_empty() {
+        // As in Kubernetes, who names no protocol means channels.
+        return ports(query).map(Protocol::Channels);
+    }
+    for own in &offered {
+        match *own {
+            SPDY_IN_WEBSOCKET => return Ok(Protocol::SpdyInWebSocket),
+            CHANNELS => return ports(query).map(Protocol::Channels),
+            _ => {}
+        }
+    }
+    let seen = offered.join(", ");
+    Err(format!("the WebSocket protocol {seen} is not spoken: {SPDY_IN_WEBSOCKET} and {CHANNELS} are"))
+}
+
+/// The ports of `?ports=80&ports=81,82`.
+fn ports(query: &str) -> Result<Vec<u16>, String> {
+    let given = query.split('&').filter_map(|pair| pair.strip_prefix("ports="));
+    let given = given.flat_map(|value| value.split(',')).flat_map(|value| value.split("%2C"));
+    let ports: Result<Vec<u16>, String> = given
+        .map(|text| {
+            let port = text.parse().ok().filter(|port| *port > 0);
+            port.ok_or_else(|| format!("{text:?} is no port"))
+        })
+        .collect();
+    match ports? {
+        ports if ports.is_empty() => Err("the ports are missing: ?ports=80".to_owned()),
+        ports if ports.len() > CONNECTIONS_MAX => Err(format!("more than {CONNECTIONS_MAX} ports")),
+        ports => Ok(ports),
+    }
+}
+
+async fn serve<T>(protocol: Protocol, target: Arc<Target>, connection: T)
+where
+    T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
+{
+    let (pod, lease) = (target.pod.clone(), target.lease.clone());
+    let served = async move {
+        match protocol {
+            Protocol::Spdy => {
+                let (incoming, outgoing) = wire::plain(connection);
+                session::run(target, incoming, outgoing).await
+            }
+            Protocol::SpdyInWebSocket => {
+                let (incoming, outgoing) = wire::web_socket(connection).await;
+                session::run(target, incoming, outgoing).await
+            }
+            Protocol::Channels(ports) => {
+                let (incoming, outgoing) = wire::web_socket(connection).await;
+                channels::run(target, &ports, incoming, outgoing).await
+            }
+        }
+    };
+    match lease.run_until_cancelled(served).await.unwrap_or(Err(SessionError::Gone)) {
+        Ok(()) => tracing::debug!(pod, "forwarding ended"),
+        Err(error) => tracing::debug!(pod, error = &error as &dyn std::error::Error, "forwarding broke off"),
+    }
+}
+
+/// Why a session ended before its client ended it.
+#[derive(Debug, thiserror::Error)]
+enum SessionError {
+    /// The client's connection.
+    #[error("the client's connection failed")]
+    Connection(#[from] io::Error),
+    /// What the client said.
+    #[error("the client breaks the protocol")]
+    Protocol(#[from] spdy::ProtocolError),
+    /// Nothing came for too long.
+    #[error("the client said nothing for four hours")]
+    Idle,
+    /// The node has given up the pod's address.
+    #[error("the pod is gone")]
+    Gone,
+}
+
+/// Carries bytes between one connection into the pod and the client, until the pod ends it. `up` gives what the client
+/// sends; its end is passed on. `frame` makes what goes to the client.
+async fn carry(
+    target: &Target,
+    port: u16,
+    mut up: mpsc::Receiver<Bytes>,
+    down: &mpsc::Sender<Bytes>,
+    frame: impl Fn(&[u8]) -> Bytes,
+) -> Result<(), String> {
+    let failed = |error: io::Error| format!("error forwarding port {port} to pod {}: {error}", target.pod);
+    let stream = target.doors.connect_within(SocketAddr::new(target.address, port)).await.map_err(failed)?;
+    // Asked after connecting: the address may have changed hands meanwhile.
+    if target.lease.is_cancelled() {
+        return Err(failed(io::Error::other(SessionError::Gone)));
+    }
+    let (mut read, mut write) = stream.into_split();
+    let upward = async {
+        while let Some(bytes) = up.recv().await {
+            // The pod may have closed this direction; what it still says is worth having.
+            if write.write_all(&bytes).await.is_err() {
+                break;
+            }
+        }
+        write.shutdown().await.ok();
+        std::future::pending::<()>().await;
+    };
+    let downward = async {
+        let mut piece = vec![0; PIECE_BYTES];
+        loop {
+            let read = read.read(&mut piece).await.map_err(failed)?;
+            // The client has gone when nobody takes its frames any more.
+            if read == 0 || down.send(frame(&piece[..read])).await.is_err() {
+                return Ok(());
+            }
+        }
+    };
+    tokio::select! {
+        // Cancel-safe: both are given up together.
+        () = upward => Ok(()),
+        result = downward => result,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,148 @@
+//! Single requests to what a pod serves over HTTP, for `pods/proxy` and `services/proxy`.
+//!
+//! `/podProxy/<http or https>/<address>/<port>/<path>` is the request for `/<path>` at that port, with its method, headers
+//! and body; the pod's answer comes back as it is, and a connection that the pod takes over is carried on. Each request
+//! has a connection of its own.
+
+use std::io;
+use std::net::SocketAddr;
+
+use http::header::{self, HeaderName, HeaderValue};
+use http::{Request, Response, StatusCode, Uri, Version};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use isopod_node_net::hop_headers::strip_connection;
+use isopod_node_net::insecure_tls;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::PortForwarder;
+use crate::response::{Body, text};
+
+const PREFIX: &str = "/podProxy/";
+
+/// Marks what is said here, where the pod could not be asked, so that nobody takes it for the pod's answer.
+const NOT_REACHED: HeaderName = HeaderName::from_static("isopod-not-reached");
+
+/// What a request is for.
+#[derive(Debug, PartialEq, Eq)]
+struct ProxyTarget {
+    is_tls: bool,
+    at: SocketAddr,
+    path: Uri,
+}
+
+impl PortForwarder {
+    /// Whether the request is one for a pod.
+    pub fn is_for_pod<B>(request: &Request<B>) -> bool {
+        request.uri().path().starts_with(PREFIX)
+    }
+
+    /// Has the pod answer.
+    pub async fn hand_on(&self, request: Request<Incoming>) -> Response<Body> {
+        self.exchange(request).await.unwrap_or_else(|error| {
+            let mut response = text(StatusCode::BAD_GATEWAY, error.to_string());
+            response.headers_mut().insert(NOT_REACHED, HeaderValue::from_static("true"));
+            response
+        })
+    }
+
+    async fn exchange(&self, request: Request<Incoming>) -> io::Result<Response<Body>> {
+        let asked = self.asked(request.uri()).ok_or_else(|| {
+            io::Error::other(format!("{} names no port of a pod of this node", request.uri().path()))
+        })?;
+        let told =
+            |error: io::Error| io::Error::new(error.kind(), format!("connect to {}: {error}", asked.at));
+        let stream = self.pods.connect(asked.at).await.map_err(told)?;
+        if !asked.is_tls {
+            return self.over(stream, asked.path, request).await;
+        }
+        let secured = insecure_tls::connect(&asked.at.ip().to_string(), stream).await.map_err(told)?;
+        self.over(secured, asked.path, request).await
+    }
+
+    fn asked(&self, uri: &Uri) -> Option<ProxyTarget> {
+        let mut parts = uri.path_and_query()?.as_str().strip_prefix(PREFIX)?.splitn(4, '/');
+        let is_tls = match parts.next()? {
+            "http" => false,
+            "https" => true,
+            _ => return None,
+        };
+        let address = self.pods.find(parts.next()?)?;
+        let port = parts.next()?.parse().ok().filter(|port| *port > 0)?;
+        let path = format!("/{}", parts.next()?).parse().ok()?;
+        Some(ProxyTarget { is_tls, at: SocketAddr::new(address, port), path })
+    }
+
+    async fn over<T>(&self, stream: T, path: Uri, request: Request<Incoming>) -> io::Result<Response<Body>>
+    where
+        T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let (mut sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        if !self.requests.keep(connection.with_upgrades()) {
+            return Err(io::Error::other("the node carries as many connections into its pods as it may"));
+        }
+        let (mut shell, request) = for_pod(request, path);
+        let mut response = sender.send_request(request).await.map_err(io::Error::other)?;
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            strip_connection(response.headers_mut());
+            return Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync()));
+        }
+        let pod = hyper::upgrade::on(&mut response);
+        let response = response.map(|_| Body::default());
+        Ok(self.sessions.take(&mut shell, response, move |mut client| async move {
+            match pod.await {
+                // A side that breaks off has ended too.
+                Ok(pod) => drop(tokio::io::copy_bidirectional(&mut client, &mut TokioIo::new(pod)).await),
+                Err(error) => tracing::debug!(%error, "a pod did not take its connection over"),
+            }
+        }))
+    }
+}
+
+/// The pod's request, and what is left of the member's: its connection, should the pod take that over.
+fn for_pod<B>(request: Request<B>, path: Uri) -> (Request<()>, Request<B>) {
+    let upgrade = request.headers().get(header::UPGRADE).cloned();
+    let (mut parts, body) = request.into_parts();
+    let mut shell = Request::new(());
+    *shell.extensions_mut() = std::mem::take(&mut parts.extensions);
+    strip_connection(&mut parts.headers);
+    if let Some(upgrade) = upgrade {
+        parts.headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+        parts.headers.insert(header::UPGRADE, upgrade);
+    }
+    parts.uri = path;
+    parts.version = Version::HTTP_11;
+    (shell, Request::from_parts(parts, body))
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_node_net::local::LocalPods;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::port_forward::PodDialer;
+
+    #[test]
+    fn only_ports_of_pods_are_asked() {
+        let pods = PodDialer { range: "127.42.0.0/16".parse().unwrap(), local: LocalPods::default() };
+        let forwarding = PortForwarder::new(pods, CancellationToken::new());
+        let asked = |path: &str| forwarding.asked(&path.parse().unwrap());
+        let found = |is_tls, at: &str, path: &str| {
+            Some(ProxyTarget { is_tls, at: at.parse().unwrap(), path: path.parse().unwrap() })
+        };
+        for (path, expected) in [
+            ("/podProxy/http/127.42.0.5/80/", found(false, "127.42.0.5:80", "/")),
+            ("/podProxy/https/127.42.0.5/443/a%2Fb//c?d=/e", found(true, "127.42.0.5:443", "/a%2Fb//c?d=/e")),
+            ("/podProxy/http/127.0.0.1/80/", None),
+            ("/podProxy/http/127.42.0.5/0/", None),
+            ("/podProxy/http/127.42.0.5/80", None),
+            ("/podProxy/ftp/127.42.0.5/80/", None),
+        ] {
+            assert_eq!(asked(path), expected, "{path}");
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Clients' connections that leave HTTP: taken over once the answer is sent, and carried on in another protocol.
+
+use std::sync::Arc;
+
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::{Request, Response, StatusCode};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use tokio::sync::Semaphore;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::response::{Body, text};
+
+/// What older clients speak instead of WebSocket.
+pub(crate) const SPDY: &str = "SPDY/3.1";
+/// Where clients and servers of [`SPDY`] agree on what is spoken inside it.
+pub(crate) const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
+
+/// The connections that are taken over now. A cheap handle.
+#[derive(Clone)]
+pub(crate) struct Upgrades {
+    room: Arc<Semaphore>,
+    tasks: TaskTracker,
+    shutdown: CancellationToken,
+}
+
+impl Upgrades {
+    /// None yet, and so many at once at most; all end with `shutdown`.
+    pub(crate) fn new(most: usize, shutdown: CancellationToken) -> Self {
+        Self { room: Arc::new(Semaphore::new(most)), tasks: TaskTracker::new(), shutdown }
+    }
+
+    /// Waits until all have ended.
+    pub(crate) async fn ended(&self) {
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+
+    /// Drives a connection of our own until it ends; `false` if there are too many.
+    pub(crate) fn keep<E: std::fmt::Display>(
+        &self,
+        connection: impl Future<Output = Result<(), E>> + Send + 'static,
+    ) -> bool {
+        let Ok(place) = Arc::clone(&self.room).try_acquire_owned() else { return false };
+        let shutdown = self.shutdown.clone();
+        self.tasks.spawn(async move {
+            if let Some(Err(error)) = shutdown.run_until_cancelled(connection).await {
+                tracing::debug!(%error, "a connection into a pod ended");
+            }
+            drop(place);
+        });
+        true
+    }
+
+    /// Answers with `response`, and then has `serve` use the connection; or says that there are too many.
+    pub(crate) fn take<B, F>(
+        &self,
+        request: &mut Request<B>,
+        response: Response<Body>,
+        serve: impl FnOnce(TokioIo<Upgraded>) -> F + Send + 'static,
+    ) -> Response<Body>
+    where
+        F: Future<Output = ()> + Send,
+    {
+        let Ok(place) = Arc::clone(&self.room).try_acquire_owned() else {
+            return text(
+                StatusCode::TOO_MANY_REQUESTS,
+                "the node serves as many connections of this kind as it may",
+            );
+        };
+        let upgraded = hyper::upgrade::on(request);
+        let shutdown = self.shutdown.clone();
+        self.tasks.spawn(async move {
+            let served = async {
+                match upgraded.await {
+                    Ok(upgraded) => serve(TokioIo::new(upgraded)).await,
+                    Err(error) => tracing::debug!(%error, "a connection was not upgraded"),
+                }
+            };
+            shutdown.run_until_cancelled(served).await;
+            drop(place);
+        });
+        response
+    }
+}
+
+/// What a client wants its connection to become, with the protocols that it offers, in its order.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum UpgradeRequest<'a> {
+    /// A WebSocket.
+    WebSocket(Vec<&'a str>),
+    /// A SPDY session.
+    Spdy(Vec<&'a str>),
+    /// Nothing that is known here.
+    Other,
+}
+
+impl<'a> UpgradeRequest<'a> {
+    /// Reads it from the request's headers.
+    pub(crate) fn of(headers: &'a HeaderMap) -> Self {
+        let upgrade = headers.get(header::UPGRADE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        if upgrade.eq_ignore_ascii_case(SPDY) {
+            Self::Spdy(listed(headers, &STREAM_PROTOCOL))
+        } else if upgrade.eq_ignore_ascii_case("websocket") && headers.contains_key(header::SEC_WEBSOCKET_KEY)
+        {
+            Self::WebSocket(listed(headers, &header::SEC_WEBSOCKET_PROTOCOL))
+        } else {
+            Self::Other
+        }
+    }
+}
+
+fn listed<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Vec<&'a str> {
+    let lists = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
+    lists.flat_map(|list| list.split(',')).map(str::trim).filter(|own| !own.is_empty()).collect()
+}
+
+/// Tells a client that its connection becomes a WebSocket that speaks `protocol`.
+pub(crate) fn to_web_socket(headers: &HeaderMap, protocol: &'static str) -> Response<Body> {
+    let mut response = switching("websocket", header::SEC_WEBSOCKET_PROTOCOL, protocol);
+    // A client breaks off when it is told a protocol that it did not offer (RFC 6455, 4.1).
+    if listed(headers, &header::SEC_WEBSOCKET_PROTOCOL).is_empty() {
+        response.headers_mut().remove(header::SEC_WEBSOCKET_PROTOCOL);
+    }
+    if let Some(key) = headers.get(header::SEC_WEBSOCKET_KEY) {
+        let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()));
+        let accept = accept.expect("base64 is a header value");
+        response.headers_mut().insert(header::SEC_WEBSOCKET_ACCEPT, accept);
+    }
+    response
+}
+
+/// Tells a client that its connection becomes a SPDY session that carries `protocol`.
+pub(crate) fn to_spdy(protocol: &'static str) -> Response<Body> {
+    switching(SPDY, STREAM_PROTOCOL, protocol)
+}
+
+fn switching(upgrade: &'static str, name: HeaderName, protocol: &'static str) -> Response<Body> {
+    let mut response = text(StatusCode::SWITCHING_PROTOCOLS, "");
+    let out = response.headers_mut();
+    out.remove(header::CONTENT_TYPE);
+    out.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    out.insert(header::UPGRADE, HeaderValue::from_static(upgrade));
+    out.insert(name, HeaderValue::from_static(protocol));
+    response
+}

@@ -1,0 +1,119 @@
+//! Replaces the files of a volume as a whole, in the layout of the kubelet: the files lie in a folder of their own,
+//! `..data` points to it, each file's name points into `..data`, and the one rename of `..data` is the change.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+
+use crate::content::Files;
+use crate::ownership;
+
+const DATA: &str = "..data";
+
+/// The way to the files that `folder` shows now. It leads nowhere until there were some.
+pub(crate) fn current(folder: &Path) -> PathBuf {
+    folder.join(DATA)
+}
+
+/// Makes `folder` show exactly these files, which `group` may read whatever their modes say. Does nothing if it does
+/// already.
+pub(crate) fn replace(folder: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
+    make_folders(folder, Path::new(""))?;
+    if shows(&current(folder), files) {
+        // The last try may have failed before it came to them.
+        return link_names(folder, files);
+    }
+    let before = fs::read_link(folder.join(DATA)).ok();
+    let name = format!("..{}", uuid::Uuid::new_v4().simple());
+    if let Err(error) = write(folder, &name, files, group) {
+        // Every try would leave another on a disk that is full. The first error says more than a second.
+        let _ = fs::remove_dir_all(folder.join(&name));
+        return Err(error);
+    }
+    unlink_others(folder, files)?;
+    link_names(folder, files)?;
+    if let Some(before) = before {
+        fs::remove_dir_all(folder.join(before))?;
+    }
+    Ok(())
+}
+
+/// Writes the files into `name` in `folder`, and makes that the current one.
+fn write(folder: &Path, name: &str, files: &Files, group: Option<u32>) -> io::Result<()> {
+    for (path, file) in files {
+        let path = Path::new(name).join(path);
+        make_folders(folder, path.parent().unwrap_or(Path::new("")))?;
+        let path = folder.join(path);
+        let mut target = File::options().write(true).create_new(true).mode(file.mode).open(&path)?;
+        target.write_all(&file.content)?;
+        // Whatever this process takes away from the rights of new files.
+        target.set_permissions(fs::Permissions::from_mode(file.mode))?;
+        ownership::let_read(&path, file.mode, group)?;
+    }
+    make_folders(folder, Path::new(name))?;
+    let fresh = folder.join("..data_tmp");
+    remove_if_there(&fresh)?;
+    symlink(name, &fresh)?;
+    fs::rename(&fresh, folder.join(DATA))
+}
+
+/// Makes what is missing of `folder` and of the `way` in it, for every user of a container to enter.
+fn make_folders(folder: &Path, way: &Path) -> io::Result<()> {
+    let missing: Vec<_> =
+        way.ancestors().map(|way| folder.join(way)).take_while(|path| !path.exists()).collect();
+    fs::create_dir_all(folder.join(way))?;
+    missing.iter().try_for_each(|path| fs::set_permissions(path, fs::Permissions::from_mode(0o755)))
+}
+
+fn shows(data: &Path, files: &Files) -> bool {
+    let same = |(path, file): (&String, &crate::content::FileContent)| {
+        fs::read(data.join(path)).is_ok_and(|content| content == file.content)
+    };
+    files.iter().all(same) && count(data).is_ok_and(|count| count == files.len())
+}
+
+fn count(folder: &Path) -> io::Result<usize> {
+    let mut count = 0;
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        count += if entry.file_type()?.is_dir() { self::count(&entry.path())? } else { 1 };
+    }
+    Ok(count)
+}
+
+fn first(path: &str) -> &str {
+    path.split('/').next().unwrap_or(path)
+}
+
+/// Removes the names of what is gone.
+fn unlink_others(folder: &Path, files: &Files) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_gone = !name.starts_with("..") && !files.keys().any(|path| first(path) == name);
+        // A real folder is the place of another mount.
+        if is_gone && !entry.file_type()?.is_dir() {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the names that containers use, where they are missing.
+fn link_names(folder: &Path, files: &Files) -> io::Result<()> {
+    for name in files.keys().map(|path| first(path)) {
+        match symlink(Path::new(DATA).join(name), folder.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            other => other?,
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn remove_if_there(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}

@@ -1,0 +1,113 @@
+//! Volumes as dashboards for kubelets look at them: how many there are, how long they take to be made ready, and how full
+//! those of claims are.
+
+use std::fmt;
+use std::time::Duration;
+
+use isopod_node_pod::metrics::{DURATION_BUCKETS, encode_metrics, gauge};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric as _};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::Registry;
+
+use crate::{ClaimUsage, Plugin, VolumeStats};
+
+/// Counts what is done for volumes. A clone counts into the same.
+#[derive(Clone)]
+pub(crate) struct Operations {
+    durations: Family<CompletedOperation, Histogram, fn() -> Histogram>,
+    failed: Family<Operation, Counter>,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct Operation {
+    operation_name: &'static str,
+    volume_plugin: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct CompletedOperation {
+    #[prometheus(flatten)]
+    operation: Operation,
+    status: &'static str,
+}
+
+impl Default for Operations {
+    fn default() -> Self {
+        Self {
+            durations: Family::new_with_constructor(|| Histogram::new(DURATION_BUCKETS)),
+            failed: Family::default(),
+        }
+    }
+}
+
+impl Operations {
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        let durations = "Time for which containers waited for their volumes";
+        registry.register("storage_operation_duration_seconds", durations, self.durations.clone());
+        let failed = "Volumes that could not be made ready";
+        registry.register("storage_operation_errors", failed, self.failed.clone());
+    }
+
+    /// A container got its volume, or did not.
+    pub(crate) fn mounted(&self, plugin: Plugin, took: Duration, well: bool) {
+        let operation = Operation { operation_name: "volume_mount", volume_plugin: plugin.name() };
+        if !well {
+            self.failed.get_or_create(&operation).inc();
+        }
+        let status = if well { "success" } else { "fail-unknown" };
+        self.durations.get_or_create(&CompletedOperation { operation, status }).observe(took.as_secs_f64());
+    }
+}
+
+/// The volumes that the node has now.
+pub struct VolumeCollector(pub VolumeStats);
+
+impl Collector for VolumeCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let (name, help) =
+            ("volume_manager_total_volumes", "Volumes that containers want (desired) and have (actual)");
+        let mut out = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for (plugin, total) in &self.0.totals {
+            for (state, count) in
+                [("desired_state_of_world", total.wanted), ("actual_state_of_world", total.ready)]
+            {
+                let labels = [("plugin_name", plugin.name()), ("state", state)];
+                ConstGauge::new(i64::from(count)).encode(out.encode_family(&labels)?)?;
+            }
+        }
+        let numbers = [
+            gauge::<ClaimUsage>("kubelet_volume_stats_capacity_bytes", "Size of its file system", |claim| {
+                Some(claim.storage.capacity_bytes as f64)
+            }),
+            gauge("kubelet_volume_stats_available_bytes", "Room that is left for its pods", |claim| {
+                Some(claim.storage.available_bytes as f64)
+            }),
+            gauge("kubelet_volume_stats_used_bytes", "What is in use, by whomever", |claim| {
+                Some(claim.storage.used_bytes() as f64)
+            }),
+            gauge("kubelet_volume_stats_inodes", "Files that there can be", |claim| {
+                Some(claim.storage.inodes as f64)
+            }),
+            gauge("kubelet_volume_stats_inodes_free", "Files that can still be made", |claim| {
+                Some(claim.storage.inodes_free as f64)
+            }),
+            gauge("kubelet_volume_stats_inodes_used", "Files that there are", |claim| {
+                Some(claim.storage.inodes_used() as f64)
+            }),
+        ];
+        encode_metrics(&mut encoder, &numbers, &self.0.claims, |claim| {
+            Some([("namespace", claim.namespace.as_str()), ("persistentvolumeclaim", claim.name.as_str())])
+        })
+    }
+}
+
+impl fmt::Debug for VolumeCollector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Volumes")
+    }
+}

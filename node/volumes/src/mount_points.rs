@@ -1,0 +1,51 @@
+//! Where in a container its mounts lie, and the folders that those need which lie in another.
+
+use std::path::{Component, Path, PathBuf};
+
+use isopod_node_pod::mount::{Access, Mount};
+use k8s_openapi::api::core::v1::VolumeMount;
+
+use crate::MountSupport;
+use crate::mounted::Plugin;
+use crate::sub_path::{self, Missing};
+
+/// The `mountPath` in one spelling: absolute, without `.`, `..` and needless slashes.
+pub(crate) fn of(mount: &VolumeMount) -> PathBuf {
+    let mut place = PathBuf::from("/");
+    for part in Path::new(&mount.mount_path).components() {
+        match part {
+            Component::Normal(name) => place.push(name),
+            Component::ParentDir => _ = place.pop(),
+            _ => {}
+        }
+    }
+    place
+}
+
+/// The same as text.
+pub(crate) fn guest_path(mount: &VolumeMount) -> String {
+    of(mount).to_string_lossy().into_owned()
+}
+
+/// Makes an empty folder for each mount in the one around it. Touches the disk only if there is such a pair.
+pub(crate) fn make_nested(mounts: &[(Mount, Plugin)], takes: MountSupport) {
+    for (inner, _) in mounts {
+        let around = mounts.iter().filter_map(|(outer, plugin)| {
+            let way = Path::new(&inner.guest_path).strip_prefix(&outer.guest_path).ok()?.to_str()?;
+            (!way.is_empty()).then_some((outer, plugin, way))
+        });
+        let Some((outer, plugin, way)) = around.min_by_key(|(.., way)| way.len()) else { continue };
+        let is_wanted = match takes {
+            // So that a guest which lists the outer one finds it.
+            MountSupport::Folders => outer.access == Access::ReadWrite,
+            // The daemon makes it where it may write.
+            MountSupport::Files => plugin.is_in_table() && inner.host_path.is_dir(),
+        };
+        // A guest does without, and the daemon tells what it lacks.
+        if is_wanted
+            && let Err(error) = sub_path::part(&outer.host_path, way, Missing::Made, MountSupport::Files)
+        {
+            tracing::debug!(path = inner.guest_path, error, "no folder is made for a mount inside another");
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Which volumes containers want and have, for whoever counts them, and how full those of claims are.
+//!
+//! Volumes made of objects are not noted here: nearly every pod has one, and the table of them knows enough.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use isopod_node_pod::machine::Storage;
+use isopod_node_pod::volume_refs::ClaimRef;
+use k8s_openapi::api::core::v1::Volume;
+
+/// A file system that does not answer is waited for this long.
+const STATFS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What makes a volume, in the kubelet's division.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) enum Plugin {
+    ConfigMap,
+    DownwardApi,
+    EmptyDir,
+    HostPath,
+    Image,
+    /// Also all claims: their volumes are folders of this machine.
+    Local,
+    /// None that this node has: the volume will never be ready.
+    Other,
+    Projected,
+    Secret,
+}
+
+impl Plugin {
+    pub(crate) fn of(volume: &Volume) -> Self {
+        match volume {
+            Volume { config_map: Some(_), .. } => Self::ConfigMap,
+            Volume { downward_api: Some(_), .. } => Self::DownwardApi,
+            Volume { empty_dir: Some(_), .. } => Self::EmptyDir,
+            Volume { host_path: Some(_), .. } => Self::HostPath,
+            Volume { image: Some(_), .. } => Self::Image,
+            Volume { persistent_volume_claim: Some(_), .. } | Volume { ephemeral: Some(_), .. } => {
+                Self::Local
+            }
+            Volume { projected: Some(_), .. } => Self::Projected,
+            Volume { secret: Some(_), .. } => Self::Secret,
+            _ => Self::Other,
+        }
+    }
+
+    /// The kubelet's name for it.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::ConfigMap => "kubernetes.io/configmap",
+            Self::DownwardApi => "kubernetes.io/downward-api",
+            Self::EmptyDir => "kubernetes.io/empty-dir",
+            Self::HostPath => "kubernetes.io/host-path",
+            Self::Image => "kubernetes.io/image",
+            Self::Local => "kubernetes.io/local-volume",
+            Self::Other => "N/A",
+            Self::Projected => "kubernetes.io/projected",
+            Self::Secret => "kubernetes.io/secret",
+        }
+    }
+
+    /// Whether the table of volumes made of objects has it.
+    pub(crate) fn is_in_table(self) -> bool {
+        matches!(self, Self::ConfigMap | Self::DownwardApi | Self::Other | Self::Projected | Self::Secret)
+    }
+}
+
+/// How many volumes there are of each kind.
+pub(crate) type Totals = BTreeMap<Plugin, Total>;
+
+/// Volumes of one kind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Total {
+    /// Containers want them.
+    pub(crate) wanted: u32,
+    /// And have them.
+    pub(crate) ready: u32,
+}
+
+impl Total {
+    pub(crate) fn add(&mut self, is_ready: bool) {
+        self.wanted += 1;
+        self.ready += u32::from(is_ready);
+    }
+}
+
+/// The volumes of this node at a time.
+pub struct VolumeStats {
+    pub(crate) totals: Totals,
+    /// Empty if a file system does not answer.
+    pub(crate) claims: Vec<ClaimUsage>,
+}
+
+/// How full the volume of a claim is: the file system that it lies in.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ClaimUsage {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) storage: Storage,
+}
+
+/// The volumes of pods that have others than such made of objects. A cheap handle.
+#[derive(Clone, Default)]
+pub(crate) struct Mounted {
+    pods: Arc<Mutex<HashMap<String, ByName>>>,
+    /// Held while file systems are asked, so that one that does not answer takes one thread.
+    asking: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The volumes of a pod by their names in it.
+type ByName = HashMap<String, Entry>;
+
+struct Entry {
+    plugin: Plugin,
+    is_ready: bool,
+    claim: Option<Claim>,
+}
+
+/// Namespace and name.
+type ClaimName = (String, String);
+
+struct Claim {
+    name: ClaimName,
+    folder: PathBuf,
+}
+
+impl Mounted {
+    /// A container wants the volume.
+    pub(crate) fn want(&self, uid: &str, volume: &str, plugin: Plugin) {
+        if !plugin.is_in_table() {
+            let mut pods = self.lock();
+            let volumes = pods.entry(uid.to_owned()).or_default();
+            volumes.entry(volume.to_owned()).or_insert(Entry { plugin, is_ready: false, claim: None });
+        }
+    }
+
+    /// A container has the volume.
+    pub(crate) fn ready(&self, uid: &str, volume: &str) {
+        self.change(uid, volume, |entry| entry.is_ready = true);
+    }
+
+    /// The volume is that of a claim, and lies in `folder`.
+    pub(crate) fn is_of_claim(&self, uid: &str, volume: &str, claim: &ClaimRef, folder: PathBuf) {
+        let name = (claim.namespace.clone(), claim.name.clone());
+        self.change(uid, volume, |entry| entry.claim = Some(Claim { name, folder }));
+    }
+
+    /// Where the volume of a claim was found before.
+    pub(crate) fn folder_of_claim(&self, uid: &str, volume: &str) -> Option<PathBuf> {
+        Some(self.lock().get(uid)?.get(volume)?.claim.as_ref()?.folder.clone())
+    }
+
+    pub(crate) fn remove(&self, uid: &str) {
+        self.lock().remove(uid);
+    }
+
+    pub(crate) fn count(&self, totals: &mut Totals) {
+        for entry in self.lock().values().flat_map(HashMap::values) {
+            totals.entry(entry.plugin).or_default().add(entry.is_ready);
+        }
+    }
+
+    /// How full each claim's volume is. Empty if a file system does not answer.
+    pub(crate) async fn claims(&self) -> Vec<ClaimUsage> {
+        let used = async {
+            let turn = self.asking.clone().lock_owned().await;
+            let folders = self.folders();
+            let ask = move || {
+                let _turn = turn;
+                let used = folders.into_iter().filter_map(|((namespace, name), folder)| {
+                    Some(ClaimUsage { namespace, name, storage: Storage::read(&folder)? })
+                });
+                used.collect()
+            };
+            tokio::task::spawn_blocking(ask).await.unwrap_or_default()
+        };
+        tokio::time::timeout(STATFS_TIMEOUT, used).await.unwrap_or_else(|_| {
+            tracing::warn!("the file system of a claim does not answer: how full claims are is not told");
+            Vec::new()
+        })
+    }
+
+    /// Of each claim once, however many pods have it.
+    fn folders(&self) -> BTreeMap<ClaimName, PathBuf> {
+        let pods = self.lock();
+        let claims = pods.values().flat_map(HashMap::values).filter_map(|entry| entry.claim.as_ref());
+        claims.map(|claim| (claim.name.clone(), claim.folder.clone())).collect()
+    }
+
+    fn change(&self, uid: &str, volume: &str, change: impl FnOnce(&mut Entry)) {
+        if let Some(entry) = self.lock().get_mut(uid).and_then(|volumes| volumes.get_mut(volume)) {
+            change(entry);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, ByName>> {
+        // Never held while anything can panic.
+        self.pods.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

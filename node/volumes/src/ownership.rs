@@ -1,0 +1,38 @@
+//! The group that a pod wants its volumes to belong to (`fsGroup`).
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
+use std::path::Path;
+
+use isopod_node_pod::state::spec;
+use k8s_openapi::api::core::v1::Pod;
+
+/// The group may read, write and enter, and owns what is made inside.
+const FOR_GROUP: u32 = 0o2770;
+
+/// The group of the pod's volumes, if it wants one.
+pub(crate) fn group(pod: &Pod) -> Option<u32> {
+    let group = spec(pod).security_context.as_ref()?.fs_group?;
+    u32::try_from(group).ok()
+}
+
+/// Gives a folder to the group, with all that is made inside from now on. Does nothing where it has it already, nor
+/// without root: a WebAssembly container has no groups.
+pub(crate) fn give(folder: &Path, group: Option<u32>) -> io::Result<()> {
+    let Some(group) = group.filter(|_| rustix::process::geteuid().is_root()) else { return Ok(()) };
+    let data = fs::metadata(folder)?;
+    if data.gid() == group && data.mode() & FOR_GROUP == FOR_GROUP {
+        return Ok(());
+    }
+    lchown(folder, None, Some(group))?;
+    // After the change of the group, which takes such rights away.
+    fs::set_permissions(folder, fs::Permissions::from_mode(data.mode() | FOR_GROUP))
+}
+
+/// Lets the group read a file that the node made.
+pub(crate) fn let_read(file: &Path, mode: u32, group: Option<u32>) -> io::Result<()> {
+    let Some(group) = group.filter(|_| rustix::process::geteuid().is_root()) else { return Ok(()) };
+    lchown(file, None, Some(group))?;
+    fs::set_permissions(file, fs::Permissions::from_mode(mode | 0o440))
+}

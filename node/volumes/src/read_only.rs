@@ -1,0 +1,115 @@
+//! Folders as nobody can write them.
+//!
+//! A WebAssembly container is kept from writing where it may not by its runtime. Should that ever let a write through,
+//! the kernel refuses it: the container is given the folder through a read-only mount, which has no name and exists as
+//! long as it is held. Making one needs root; without it the runtime alone keeps watch.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use isopod_node_pod::bind_mount::{self, BindMount};
+use isopod_node_pod::mount::PinnedPath;
+use rustix::fs::{CWD, Mode, openat};
+use rustix::mount::{MountFlags, mount_remount};
+
+use crate::empty_dir::is_mount;
+use crate::sub_path::FOLDER;
+
+/// Makes them. A cheap handle.
+#[derive(Clone)]
+pub(crate) struct ReadOnly {
+    /// Where the volumes of all pods are.
+    root: Arc<PathBuf>,
+    /// All of them through one mount, as nearly every pod has one that it may not write.
+    all: Arc<OnceLock<Option<PinnedPath>>>,
+}
+
+impl ReadOnly {
+    pub(crate) fn new(root: Arc<PathBuf>) -> Self {
+        Self { root, all: Arc::default() }
+    }
+
+    /// Another way to the folder, on which nothing can be written, and what keeps it open. `None` where there is none.
+    pub(crate) fn way_to(&self, folder: &Path) -> Option<(PathBuf, PinnedPath)> {
+        self.all.get_or_init(|| self.open()).as_ref()?;
+        match folder.strip_prefix(&*self.root) {
+            Ok(_) if !is_mount(folder).unwrap_or(true) => self.way_inside(folder),
+            // What is mounted below it would not be seen.
+            _ if fs::canonicalize(folder).and_then(|folder| has_mounts(&folder)).unwrap_or(true) => None,
+            _ => self.mount(folder).map(|held| (held.path(), held)),
+        }
+    }
+
+    /// The same to a folder of a volume on which nothing is mounted. It need not be there yet.
+    pub(crate) fn way_inside(&self, folder: &Path) -> Option<(PathBuf, PinnedPath)> {
+        let all = self.all.get_or_init(|| self.open()).as_ref()?;
+        let inside = folder.strip_prefix(&*self.root).ok()?;
+        Some((all.path().join(inside), all.clone()))
+    }
+
+    fn open(&self) -> Option<PinnedPath> {
+        if !rustix::process::geteuid().is_root() {
+            return None;
+        }
+        let ready = fs::create_dir_all(&*self.root).and_then(|()| bind_mount::forget_all(&self.root));
+        if let Err(error) = ready {
+            tracing::warn!(%error, "what an earlier run left among the volumes is not removed");
+        }
+        self.mount(&self.root)
+    }
+
+    fn mount(&self, folder: &Path) -> Option<PinnedPath> {
+        let mounted = read_only(&self.root, folder);
+        let folder = folder.display();
+        let told = |error: &io::Error| {
+            tracing::warn!(%folder, %error, "not read-only for the kernel: the runtime alone protects it");
+        };
+        mounted.inspect_err(told).ok()
+    }
+}
+
+fn read_only(home: &Path, folder: &Path) -> io::Result<PinnedPath> {
+    let named = BindMount::new(home, folder)?;
+    // A guest has no use for devices and programs either.
+    let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    mount_remount(named.path(), MountFlags::BIND | flags, c"")?;
+    Ok(PinnedPath::new(openat(CWD, named.path(), FOLDER, Mode::empty())?))
+}
+
+fn has_mounts(folder: &Path) -> io::Result<bool> {
+    let mounts = fs::read_to_string("/proc/self/mountinfo")?;
+    let mut points = mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(Path::new);
+    Ok(points.any(|point| point != folder && point.starts_with(folder)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+
+    use super::*;
+
+    #[test]
+    fn the_kernel_refuses_to_write_what_is_read_only() {
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let (root, elsewhere) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+        let folder = root.path().join("pod/volume");
+        fs::create_dir_all(&folder).unwrap();
+        let read_only = ReadOnly::new(Arc::new(root.path().to_owned()));
+        for folder in [folder.as_path(), elsewhere.path()] {
+            let (way, _held) = read_only.way_to(folder).unwrap();
+            fs::write(folder.join("file"), "before").unwrap();
+            fs::write(folder.join("file"), "after").unwrap();
+            assert_eq!(fs::read_to_string(way.join("file")).unwrap(), "after");
+            for name in ["file", "new"] {
+                let error = fs::write(way.join(name), "x").unwrap_err();
+                assert_eq!(error.kind(), io::ErrorKind::ReadOnlyFilesystem);
+            }
+        }
+        assert!(!has_mounts(root.path()).unwrap(), "nothing has a name");
+        assert!(has_mounts(Path::new("/")).unwrap());
+    }
+}

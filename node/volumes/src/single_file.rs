@@ -1,0 +1,56 @@
+//! Single files of volumes made of objects, for WebAssembly containers.
+//!
+//! A guest sees folders only. So it is given a read-only one of its own above the `mountPath` of such a file, which
+//! holds nothing but the files that it mounts there.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use isopod_node_pod::env::Inputs;
+use isopod_node_pod::mount::{Access, Mount};
+use k8s_openapi::api::core::v1::VolumeMount;
+
+use crate::sub_path::{self, Missing};
+use crate::{COPIES, MountSupport, Volumes, atomic_writer, mount_points, termination_message};
+
+impl Volumes {
+    /// The folder that shows `part` of the `copy` of a volume where it is mounted; `None` if that is no file.
+    pub(crate) fn single_file(
+        &self,
+        copy: &Path,
+        part: &str,
+        inputs: &Inputs<'_>,
+        mount: &VolumeMount,
+    ) -> Result<Option<Mount>, String> {
+        let found = sub_path::part(copy, part, Missing::Told, MountSupport::Files).ok();
+        let Some(file) = found.filter(|found| found.path().is_file()) else { return Ok(None) };
+        let at = mount_points::of(mount);
+        let (Some(parent), Some(name)) = (at.parent(), at.file_name()) else { return Ok(None) };
+        let all = || inputs.container.volume_mounts.iter().flatten().map(mount_points::of);
+        let has_message =
+            termination_message::place(inputs.container).is_some_and(|(folder, _)| folder == parent);
+        // The new folder would hide what the container has there.
+        if has_message || all().any(|other| parent.starts_with(other)) {
+            return Err(format!(
+                "subPath {part:?} is a file, which a WebAssembly container cannot mount inside another mount: \
+                 give it another folder than {parent:?}"
+            ));
+        }
+        let first = all().take_while(|other| other.parent() != Some(parent)).count();
+        let uid = inputs.pod.metadata.uid.as_deref().unwrap_or_default();
+        let folder = self.folder(uid).join(COPIES).join(format!("{}.files.{first}", inputs.container.name));
+        link(&file.path(), &folder, Path::new(name)).map_err(|error| format!("subPath {part:?}: {error}"))?;
+        let way = self.read_only.way_inside(&folder);
+        let (host_path, held) = way.map_or((folder, None), |(path, way)| (path, Some(way)));
+        let guest_path = parent.to_string_lossy().into_owned();
+        Ok(Some(Mount { host_path, guest_path, access: Access::ReadOnly, held, filling: None }))
+    }
+}
+
+/// Gives the file a second name, in place of the file of the container's last run.
+fn link(file: &Path, folder: &Path, name: &Path) -> io::Result<()> {
+    fs::create_dir_all(folder)?;
+    atomic_writer::remove_if_there(&folder.join(name))?;
+    fs::hard_link(fs::canonicalize(file)?, folder.join(name))
+}

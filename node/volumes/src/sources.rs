@@ -1,0 +1,276 @@
+//! The ConfigMaps and Secrets that containers refer to, fetched when a container starts: what it sees is never older
+//! than its own start, unless the API is away and its pod has had them before. And the tokens
+//! by which pods show who they are.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use isopod_images::Credentials;
+use isopod_node_client::coalesce::Coalesce;
+use isopod_node_pod::env::{Objects, Reference};
+use isopod_node_pod::state::spec;
+use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount, ServiceAccountTokenProjection};
+use k8s_openapi::api::node::v1::RuntimeClass;
+use kube::Api;
+use kube::api::PostParams;
+use tokio::time::Instant;
+
+/// The ConfigMap that every namespace has.
+pub const ROOT_CA: &str = "kube-root-ca.crt";
+/// How long a pod that comes with its namespace waits for what controllers put into every namespace.
+const NEW_NAMESPACE: Duration = Duration::from_secs(2);
+/// Between two looks.
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
+
+type Fetched<T> = Result<Option<Arc<T>>, Arc<kube::Error>>;
+
+/// What variables were made of, by namespace and object: once, however many pods refer to it.
+type ObjectCache = HashMap<(String, Reference), CachedObject>;
+
+/// An object as last fetched.
+#[derive(Default)]
+struct CachedObject {
+    /// It alone; none if it did not exist.
+    found: Objects,
+    /// The uids of the pods that have had it.
+    pods: HashSet<String>,
+}
+
+/// Fetches by namespace and name.
+#[derive(Clone)]
+pub struct Sources {
+    client: kube::Client,
+    config_maps: Coalesce<(String, String), Fetched<ConfigMap>>,
+    secrets: Coalesce<(String, String), Fetched<Secret>>,
+    classes: Coalesce<String, Fetched<RuntimeClass>>,
+    kept: Arc<Mutex<ObjectCache>>,
+}
+
+impl Sources {
+    /// Over this client.
+    pub fn new(client: kube::Client) -> Self {
+        Self {
+            client,
+            config_maps: Coalesce::default(),
+            secrets: Coalesce::default(),
+            classes: Coalesce::default(),
+            kept: Arc::default(),
+        }
+    }
+
+    /// The objects that exist of those referred to.
+    pub async fn fetch(
+        &self,
+        namespace: &str,
+        references: &[Reference],
+    ) -> Result<Objects, Arc<kube::Error>> {
+        let mut objects = Objects::default();
+        for reference in references {
+            match reference {
+                Reference::ConfigMap(name) => {
+                    let found = self.config_map(namespace, name).await?;
+                    objects.config_maps.extend(found.map(|map| (name.clone(), map)));
+                }
+                Reference::Secret(name) => {
+                    let found = self.secret(namespace, name).await?;
+                    objects.secrets.extend(found.map(|secret| (name.clone(), secret)));
+                }
+            }
+        }
+        Ok(objects)
+    }
+
+    /// The same for variables of the pod. While the API is away, it gets the last of what it has had before.
+    pub async fn for_variables(&self, pod: &Pod, wanted: &[Reference]) -> Result<Objects, Arc<kube::Error>> {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let mut objects = Objects::default();
+        for reference in wanted {
+            let key = (namespace.to_owned(), reference.clone());
+            let found = match self.fetch(namespace, std::slice::from_ref(reference)).await {
+                Ok(found) => {
+                    let mut kept = self.kept();
+                    let last = kept.entry(key).or_default();
+                    last.pods.insert(uid.to_owned());
+                    last.found = found.clone();
+                    found
+                }
+                Err(error) if is_refusal(&error) => return Err(error),
+                Err(error) => {
+                    let kept = self.kept();
+                    kept.get(&key).filter(|last| last.pods.contains(uid)).ok_or(error)?.found.clone()
+                }
+            };
+            objects.config_maps.extend(found.config_maps);
+            objects.secrets.extend(found.secrets);
+        }
+        Ok(objects)
+    }
+
+    /// No container of the pod starts any more: what was kept for it alone goes.
+    pub fn forget(&self, uid: &str) {
+        self.kept().retain(|_, last| {
+            last.pods.remove(uid);
+            !last.pods.is_empty()
+        });
+    }
+
+    fn kept(&self) -> MutexGuard<'_, ObjectCache> {
+        // Never held while anything can panic.
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What the pod's `imagePullSecrets` hold. Like upstream, one that is missing or broken is passed over: the
+    /// image may do without.
+    pub async fn credentials(&self, pod: &Pod) -> Credentials {
+        let mut credentials = Credentials::named_by(pod);
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        for reference in spec(pod).image_pull_secrets.iter().flatten() {
+            let secret = match self.secret(namespace, &reference.name).await {
+                Ok(Some(secret)) => secret,
+                Ok(None) => continue,
+                Err(error) => {
+                    tracing::warn!(namespace, name = reference.name, %error, "pull secret not readable");
+                    continue;
+                }
+            };
+            let Some(data) = &secret.data else { continue };
+            let added = match (data.get(".dockerconfigjson"), data.get(".dockercfg")) {
+                (Some(json), _) => credentials.add_docker_config(&reference.name, &json.0),
+                (None, Some(json)) => credentials.add_dockercfg(&reference.name, &json.0),
+                (None, None) => continue,
+            };
+            if let Err(error) = added {
+                tracing::warn!(namespace, name = reference.name, %error, "pull secret not usable");
+            }
+        }
+        credentials
+    }
+
+    /// A new token of the pod's ServiceAccount. It ends with the pod, or when its time is over.
+    pub async fn token(
+        &self,
+        pod: &Pod,
+        wanted: &ServiceAccountTokenProjection,
+    ) -> Result<String, kube::Error> {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let account = spec(pod).service_account_name.as_deref().unwrap_or("default");
+        let bound = BoundObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Pod".to_owned()),
+            name: pod.metadata.name.clone(),
+            uid: pod.metadata.uid.clone(),
+        };
+        let request = TokenRequest {
+            spec: Some(TokenRequestSpec {
+                audiences: wanted
+                    .audience
+                    .clone()
+                    .filter(|audience| !audience.is_empty())
+                    .map(|own| vec![own]),
+                bound_object_ref: Some(bound),
+                expiration_seconds: wanted.expiration_seconds,
+            }),
+            ..TokenRequest::default()
+        };
+        let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), namespace);
+        let deadline = Instant::now() + NEW_NAMESPACE;
+        let made = loop {
+            match api.create_token_request(account, &PostParams::default(), &request).await {
+                Err(kube::Error::Api(status)) if status.is_not_found() && Instant::now() < deadline => {
+                    tokio::time::sleep(LOOK_AGAIN).await;
+                }
+                made => break made?,
+            }
+        };
+        Ok(made.status.and_then(|status| status.token).unwrap_or_default())
+    }
+
+    /// The ConfigMap with the cluster's authority, which a controller makes just after its namespace.
+    pub async fn await_root_ca(&self, namespace: &str) {
+        let deadline = Instant::now() + NEW_NAMESPACE;
+        while Instant::now() < deadline {
+            match self.config_map(namespace, ROOT_CA).await {
+                Ok(Some(_)) => return,
+                Err(error) if !is_refusal(&error) => return,
+                _ => tokio::time::sleep(LOOK_AGAIN).await,
+            }
+        }
+    }
+
+    /// The RuntimeClass of a name, if there is one.
+    pub async fn runtime_class(&self, name: &str) -> Fetched<RuntimeClass> {
+        self.classes.get(name.to_owned(), fetch(Api::all(self.client.clone()), name.to_owned())).await
+    }
+
+    async fn config_map(&self, namespace: &str, name: &str) -> Fetched<ConfigMap> {
+        let key = (namespace.to_owned(), name.to_owned());
+        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), namespace);
+        self.config_maps.get(key.clone(), async move { fetch(api, key.1).await }).await
+    }
+
+    async fn secret(&self, namespace: &str, name: &str) -> Fetched<Secret> {
+        let key = (namespace.to_owned(), name.to_owned());
+        let api: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
+        self.secrets.get(key.clone(), async move { fetch(api, key.1).await }).await
+    }
+}
+
+/// Whether the API is there, and says no.
+fn is_refusal(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.code < 500)
+}
+
+async fn fetch<K>(api: Api<K>, name: String) -> Fetched<K>
+where
+    K: Clone + std::fmt::Debug + serde::de::DeserializeOwned,
+{
+    api.get_opt(&name).await.map(|found| found.map(Arc::new)).map_err(Arc::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Asks an API that answers all with this code, and with a ConfigMap of this version if it is 200.
+    async fn version_for(uid: &str, sources: &mut Sources, code: u16, version: &str) -> Option<String> {
+        let answer = match code {
+            200 => json!({"metadata": {"name": "m", "resourceVersion": version}}),
+            _ => json!({"status": "Failure", "message": "no", "reason": "No", "code": code}),
+        };
+        let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+            let body = http_body_util::Full::new(bytes::Bytes::from(answer.to_string()));
+            std::future::ready(http::Response::builder().status(code).body(body))
+        });
+        sources.client = kube::Client::new(service, "default");
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": "ns", "uid": uid}})).unwrap();
+        let objects = sources.for_variables(&pod, &[Reference::ConfigMap("m".into())]).await.ok()?;
+        objects.config_maps["m"].metadata.resource_version.clone()
+    }
+
+    #[tokio::test]
+    async fn only_a_pod_that_has_had_an_object_gets_the_last_one_while_the_api_is_away() {
+        rustls::crypto::ring::default_provider().install_default().ok();
+        let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
+        let mut sources = Sources::new(kube::Client::try_from(config).unwrap());
+        for (uid, code, version, want) in [
+            ("a", 200, "1", Some("1")),
+            ("a", 500, "", Some("1")),
+            ("a", 403, "", None),
+            ("b", 500, "", None),
+            ("b", 200, "2", Some("2")),
+            ("a", 500, "", Some("2")),
+        ] {
+            let got = version_for(uid, &mut sources, code, version).await;
+            assert_eq!(got.as_deref(), want, "{uid} {code}");
+        }
+        sources.forget("a");
+        assert_eq!(sources.kept().len(), 1);
+        sources.forget("b");
+        assert!(sources.kept().is_empty());
+    }
+}

@@ -1,0 +1,185 @@
+//! A part of a volume, held open from the moment it was found.
+//!
+//! What lies in a volume belongs to containers, which may put a symbolic link in the place of a folder at any moment. So
+//! the kernel finds the way and does not leave the volume on it, and whoever uses the part later goes through the
+//! descriptor and not through its path again.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Component, Path};
+
+use isopod_node_pod::mount::PinnedPath;
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, openat, openat2};
+use rustix::io::Errno;
+
+/// Opens `sub_path` inside `volume`; what is missing is made if `missing` says so. Links inside the volume are followed.
+pub(crate) fn part(
+    volume: &Path,
+    sub_path: &str,
+    missing: Missing,
+    takes: MountSupport,
+) -> Result<PinnedPath, String> {
+    let told = |error: Errno| match error {
+        Errno::NOTDIR if takes == MountSupport::Folders => {
+            format!("subPath {sub_path:?} is not a folder, as a WebAssembly container needs it")
+        }
+        Errno::XDEV | Errno::LOOP => format!("subPath {sub_path:?} leads out of the volume"),
+        error => format!("subPath {sub_path:?}: {}", io::Error::from(error)),
+    };
+    let stays = |part: Component<'_>| matches!(part, Component::Normal(_) | Component::CurDir);
+    if !Path::new(sub_path).components().all(stays) {
+        return Err(format!("subPath {sub_path:?} must be a relative path without \"..\""));
+    }
+    let volume = openat(CWD, volume, FOLDER, Mode::empty()).map_err(told)?;
+    let kind = if takes == MountSupport::Folders { FOLDER } else { ANYTHING };
+    let found = match find(&volume, sub_path, kind) {
+        Err(Errno::NOENT) if missing == Missing::Made => make(&volume, sub_path),
+        other => other,
+    };
+    found.map(PinnedPath::new).map_err(told)
+}
+
+fn find(volume: &OwnedFd, sub_path: &str, kind: OFlags) -> Result<OwnedFd, Errno> {
+    let within = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+    let mut tries = 0;
+    loop {
+        match openat2(volume, sub_path, kind, Mode::empty(), within) {
+            // Something was renamed meanwhile, so that the kernel cannot tell whether it stayed inside.
+            Err(Errno::AGAIN) if tries < TRIES => tries += 1,
+            other => return other,
+        }
+    }
+}
+
+/// Makes the folders of the way that are missing, with the rights of the volume itself. Follows no links.
+fn make(volume: &OwnedFd, sub_path: &str) -> Result<OwnedFd, Errno> {
+    let rights = Mode::from_raw_mode(fstat(volume)?.st_mode);
+    let mut folder = openat(volume, ".", FOLDER, Mode::empty())?;
+    for part in Path::new(sub_path).components() {
+        let Component::Normal(part) = part else { continue };
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        folder = match mkdirat(&folder, part, rights) {
+            Ok(()) => {
+                let made = openat(&folder, part, flags, Mode::empty())?;
+                // Whatever this process takes away from the rights of new files.
+                fchmod(&made, rights)?;
+                made
+            }
+            Err(Errno::EXIST) => openat(&folder, part, flags | OFlags::PATH, Mode::empty())?,
+            Err(error) => return Err(error),
+        };
+    }
+    Ok(folder)
+}
+
+/// What a container can mount.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MountSupport {
+    /// Folders only, as WebAssembly containers.
+    Folders,
+    /// Files too, as Docker containers.
+    Files,
+}
+
+/// What happens to parts of the way that are not there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Missing {
+    /// They are made.
+    Made,
+    /// They are an error.
+    Told,
+}
+
+const ANYTHING: OFlags = OFlags::PATH.union(OFlags::CLOEXEC);
+/// To hold a folder open.
+pub(crate) const FOLDER: OFlags = ANYTHING.union(OFlags::DIRECTORY);
+/// A way that changes while it is looked for is looked for so many times more.
+const TRIES: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::{PermissionsExt, symlink};
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use tempfile::TempDir;
+
+    use super::*;
+
+    fn folder(volume: &Path, sub_path: &str, missing: Missing) -> Result<PinnedPath, String> {
+        part(volume, sub_path, missing, MountSupport::Folders)
+    }
+
+    fn names(folder: &PinnedPath) -> Vec<String> {
+        let entries = fs::read_dir(folder.path()).unwrap();
+        entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
+    }
+
+    #[test]
+    fn a_sub_path_stays_in_its_volume() {
+        let volume = TempDir::new().unwrap();
+        let volume = volume.path();
+        let made = folder(volume, "a/./b", Missing::Made).unwrap();
+        fs::write(volume.join("a/b/inside"), "").unwrap();
+        assert_eq!(names(&made), ["inside"]);
+        symlink("/", volume.join("out")).unwrap();
+        fs::write(volume.join("file"), "").unwrap();
+        for path in ["..", "a/../..", "/etc", "out", "out/etc", "file", "file/x"] {
+            assert!(folder(volume, path, Missing::Made).is_err(), "{path}");
+        }
+        assert!(folder(volume, "absent", Missing::Told).is_err());
+        symlink("a/b", volume.join("in")).unwrap();
+        assert_eq!(names(&folder(volume, "in", Missing::Told).unwrap()), ["inside"]);
+        let file = part(volume, "in/inside", Missing::Told, MountSupport::Files).unwrap();
+        assert!(fs::metadata(file.path()).unwrap().is_file());
+    }
+
+    #[test]
+    fn what_is_made_has_the_rights_of_the_volume() {
+        let volume = TempDir::new().unwrap();
+        fs::set_permissions(volume.path(), fs::Permissions::from_mode(0o2777)).unwrap();
+        let made = folder(volume.path(), "a/b", Missing::Made).unwrap();
+        assert_eq!(fs::metadata(made.path()).unwrap().permissions().mode() & 0o7777, 0o2777);
+    }
+
+    #[test]
+    fn a_link_put_in_the_place_of_a_folder_later_changes_nothing() {
+        let volume = TempDir::new().unwrap();
+        let (volume, outside) = (volume.path(), TempDir::new().unwrap());
+        fs::write(outside.path().join("secret"), "").unwrap();
+        let held = folder(volume, "a", Missing::Made).unwrap();
+        fs::write(volume.join("a/inside"), "").unwrap();
+        fs::rename(volume.join("a"), volume.join("b")).unwrap();
+        symlink(outside.path(), volume.join("a")).unwrap();
+        assert_eq!(names(&held), ["inside"]);
+    }
+
+    /// One thread exchanges a folder and a link out of the volume without pause; whatever is found meanwhile is inside.
+    #[test]
+    fn a_race_of_links_never_leads_out() {
+        let (volume, outside) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+        let volume = volume.path().to_owned();
+        fs::create_dir_all(outside.path().join("deep/secret")).unwrap();
+        fs::create_dir_all(volume.join("way/deep/inside")).unwrap();
+        symlink(outside.path(), volume.join("link")).unwrap();
+        let is_over = AtomicBool::new(false);
+        std::thread::scope(|threads| {
+            threads.spawn(|| {
+                let (way, link) = (volume.join("way"), volume.join("link"));
+                while !is_over.load(Ordering::Relaxed) {
+                    rustix::fs::renameat_with(CWD, &way, CWD, &link, rustix::fs::RenameFlags::EXCHANGE)
+                        .unwrap();
+                }
+            });
+            let mut found = 0;
+            for _ in 0..200_000 {
+                if let Ok(held) = folder(&volume, "way/deep", Missing::Told) {
+                    found += 1;
+                    assert_eq!(names(&held), ["inside"]);
+                }
+            }
+            is_over.store(true, Ordering::Relaxed);
+            assert!(found > 0, "the folder is there half of the time");
+        });
+    }
+}

@@ -1,0 +1,156 @@
+//! What a container leaves to say when it ends: a file at its `terminationMessagePath`.
+//!
+//! A guest sees folders only, so a command is given one of its own for that file, unless it mounts a volume there.
+
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use isopod_node_pod::mount::{Access, Mount};
+use isopod_node_pod::state::spec;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use rustix::fs::{Mode, OFlags, open, openat};
+
+use crate::sub_path::{self, Missing};
+use crate::{MountSupport, Volumes, mount_points};
+
+/// A longer message is cut here, as upstream.
+const BYTES: u64 = 4096;
+/// Beside the volumes of the pod: no volume may have this name.
+const FOLDER: &str = "..messages";
+
+/// The file, and the folder that it is in as the container sees it.
+pub(crate) fn place(container: &Container) -> Option<(&Path, &Path)> {
+    let path = Path::new(container.termination_message_path.as_deref().unwrap_or("/dev/termination-log"));
+    Some((path.parent()?, path))
+}
+
+impl Volumes {
+    /// An empty folder for the message of the container's next run; `None` if a volume lies there. Blocks on the disk.
+    pub fn message_folder(&self, pod: &Pod, container: &Container) -> io::Result<Option<Mount>> {
+        let Some((parent, path)) = place(container) else { return Ok(None) };
+        if mounted(container, path).is_some() {
+            return Ok(None);
+        }
+        let folder = self.own(pod, container);
+        isopod_node_pod::dirs::remove(&folder)?;
+        std::fs::create_dir_all(&folder)?;
+        let guest_path = parent.to_string_lossy().into_owned();
+        Ok(Some(Mount {
+            host_path: folder,
+            guest_path,
+            access: Access::ReadWrite,
+            held: None,
+            filling: None,
+        }))
+    }
+
+    /// Whether a volume lies where the container may leave a message.
+    pub fn mounts_message(container: &Container) -> bool {
+        place(container).is_some_and(|(_, path)| mounted(container, path).is_some())
+    }
+
+    /// Where the container may leave a message; `None` if this node has no such place.
+    pub fn message_file(&self, pod: &Pod, container: &Container) -> Option<MessageFile> {
+        let (parent, path) = place(container)?;
+        let (folder, inside) = match mounted(container, path) {
+            None => (self.own(pod, container), PathBuf::new()),
+            Some((volume, inside)) => {
+                let mut volumes = spec(pod).volumes.iter().flatten();
+                // Others are not written, or belong to the machine.
+                volumes.find(|one| one.name == volume && one.empty_dir.is_some())?;
+                let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+                (self.folder(uid).join(volume), parent.strip_prefix(&inside).unwrap_or(parent).to_owned())
+            }
+        };
+        Some(MessageFile { folder, inside, path: path.to_owned() })
+    }
+
+    fn own(&self, pod: &Pod, container: &Container) -> PathBuf {
+        self.folder(pod.metadata.uid.as_deref().unwrap_or_default()).join(FOLDER).join(&container.name)
+    }
+}
+
+/// The volume that is mounted where `path` is, and the place where it is.
+fn mounted<'a>(container: &'a Container, path: &Path) -> Option<(&'a str, PathBuf)> {
+    let mounts =
+        container.volume_mounts.iter().flatten().map(|mount| (mount.name.as_str(), mount_points::of(mount)));
+    mounts.filter(|(_, at)| path.starts_with(at)).max_by_key(|(_, at)| at.components().count())
+}
+
+/// A file that a container may have written before it ended.
+pub struct MessageFile {
+    /// Of this machine.
+    folder: PathBuf,
+    /// Below `folder`.
+    inside: PathBuf,
+    /// As the container sees it.
+    path: PathBuf,
+}
+
+impl MessageFile {
+    /// What the container left to say. Blocks on the disk.
+    pub fn read(&self) -> Option<String> {
+        read(&self.folder, &self.inside, &self.path)
+    }
+}
+
+/// Links are not followed: the container may have put them there.
+fn read(folder: &Path, inside: &Path, path: &Path) -> Option<String> {
+    let held = match inside.as_os_str().is_empty() {
+        true => open(folder, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok()?,
+        false => {
+            let held = sub_path::part(folder, inside.to_str()?, Missing::Told, MountSupport::Folders).ok()?;
+            open(held.path(), OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok()?
+        }
+    };
+    // Without waiting, should it be a pipe.
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = std::fs::File::from(openat(held, path.file_name()?, flags, Mode::empty()).ok()?);
+    let mut bytes = Vec::new();
+    if file.metadata().ok()?.is_file() {
+        file.take(BYTES).read_to_end(&mut bytes).ok()?;
+    }
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_nearest_volume_has_the_file() {
+        let mount = |name: &str, path: &str| json!({"name": name, "mountPath": path});
+        let container = |path: &str| -> Container {
+            let mounts = [mount("a", "/data"), mount("b", "/data/deep"), mount("c", "/d")];
+            let container = json!({"name": "c", "terminationMessagePath": path, "volumeMounts": mounts});
+            serde_json::from_value(container).unwrap()
+        };
+        for (path, want) in [
+            ("/dev/termination-log", None),
+            ("/data/end", Some("a")),
+            ("/data/deep/x/end", Some("b")),
+            ("/d/end", Some("c")),
+        ] {
+            let container = container(path);
+            assert_eq!(mounted(&container, Path::new(path)).map(|(name, _)| name), want, "{path}");
+        }
+    }
+
+    #[test]
+    fn only_a_file_is_a_message() {
+        let folder = tempfile::tempdir().unwrap();
+        let deep = folder.path().join("a/b");
+        std::fs::create_dir_all(&deep).unwrap();
+        std::fs::write(deep.join("end"), "x".repeat(5000)).unwrap();
+        std::os::unix::fs::symlink("/etc/passwd", deep.join("link")).unwrap();
+        let read = |inside: &str, name: &str| {
+            read(folder.path(), Path::new(inside), Path::new(name)).unwrap_or_default()
+        };
+        assert_eq!(read("a/b", "/x/end").len(), 4096);
+        for (inside, name) in [("a/b", "/x/link"), ("a", "/x/b"), ("", "/x/none"), ("../a", "/x/b")] {
+            assert_eq!(read(inside, name), "", "{inside} {name}");
+        }
+    }
+}

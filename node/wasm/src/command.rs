@@ -1,0 +1,244 @@
+//! A container that is a process: runs once, in a task, and ends with an exit code.
+
+use std::sync::Arc;
+
+use isopod_node_pod::logs::LogSink;
+use isopod_node_pod::runtime::{Reason, State};
+use jiff::Timestamp;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use wasmtime::InstancePre;
+use wasmtime_wasi::I32Exit;
+use wasmtime_wasi::p2::bindings::CommandPre;
+use wasmtime_wasi::p3::bindings as p3;
+
+use super::background::Guided;
+use super::commons::Taken;
+use super::failure::Failure;
+use super::guest::{Grants, Guest};
+use super::host::Host;
+use super::memory::MemoryLimit;
+use super::preview1::{self, ModuleGuest};
+use super::traps::TrapLog;
+
+/// `abort`: what a trap comes to.
+const ABORTED: i32 = 134;
+/// `SIGKILL`, which is what the kernel sends when memory is short.
+const KILLED: i32 = 137;
+/// `SIGTERM`.
+const TERMINATED: i32 = 143;
+/// `SIGINT`.
+const INTERRUPTED: i32 = 130;
+/// It could not be started at all.
+const NOT_STARTED: i32 = 128;
+
+/// A program that is run once, linked to everything but an instance.
+#[derive(Clone)]
+pub(super) enum Process {
+    /// A core module that exports `_start`.
+    P1(InstancePre<ModuleGuest>),
+    /// It exports `wasi:cli/run@0.2`.
+    P2(CommandPre<Guest>),
+    /// It exports `wasi:cli/run@0.3`.
+    P3(p3::CommandPre<Guest>),
+}
+
+impl Process {
+    async fn run(&self, host: &Host, grants: Arc<Grants>) -> End {
+        let meter = grants.meter.clone();
+        match self {
+            Self::P1(linked) => {
+                let mut store = match preview1::store(linked.module().engine(), &grants) {
+                    Ok(store) => store,
+                    Err(error) => return End::NotBegun(format!("{error:#}")),
+                };
+                let result = meter.cpu.run(&host.ticker, preview1::run(linked, &mut store)).await;
+                End::new(result.map(Ok), &store.data().memory)
+            }
+            Self::P2(linked) => {
+                let mut store = Guest::store(linked.engine(), grants);
+                let run = async {
+                    let command = linked.instantiate_async(&mut store).await?;
+                    command.wasi_cli_run().call_run(&mut store).await
+                };
+                let result = meter.cpu.run(&host.ticker, run).await;
+                End::new(result, &store.data().memory)
+            }
+            Self::P3(linked) => {
+                let mut store = Guest::store(linked.engine(), grants);
+                let run = async {
+                    let command = linked.instantiate_async(&mut store).await?;
+                    store.run_concurrent(async |guests| command.wasi_cli_run().call_run(guests).await).await?
+                };
+                let result = meter.cpu.run(&host.ticker, run).await;
+                End::new(result, &store.data().memory)
+            }
+        }
+    }
+}
+
+/// The task of a command.
+pub(super) struct Command {
+    cancel: CancellationToken,
+}
+
+/// How its guest ended.
+#[derive(Debug)]
+enum End {
+    /// By itself, with this code.
+    Exited(i32),
+    /// The same, after it was refused memory.
+    Starved(i32),
+    Failed(Failure),
+    /// It did not begin, for this reason.
+    NotBegun(String),
+}
+
+/// How it ended, as its state tells it.
+#[derive(Debug, PartialEq, Eq)]
+struct Ended {
+    code: i32,
+    reason: Reason,
+    message: String,
+}
+
+impl Command {
+    /// Starts it. `instance` is held until it has ended.
+    pub(super) fn start(
+        host: Arc<Host>,
+        component: Process,
+        grants: Arc<Grants>,
+        report: Report,
+        instance: Taken,
+    ) -> Self {
+        let cancel = CancellationToken::new();
+        let cancelled = cancel.clone();
+        host.handle.clone().spawn(async move {
+            let interrupted = grants.input.as_ref().map(|input| input.interrupted.clone());
+            let interrupted = interrupted.unwrap_or_default();
+            let (executor, meter) = (host.clone(), grants.meter.clone());
+            let work = Guided::new(meter, None, async move {
+                let end = execute(&executor, &component, grants).await;
+                drop(instance);
+                end
+            });
+            let end = tokio::select! {
+                biased;
+                end = work.run(&host.background) => end,
+                () = cancelled.cancelled() => End::Failed(Failure::Cancelled),
+                () = interrupted.cancelled() => End::Exited(INTERRUPTED),
+            };
+            if let End::Failed(failure) = &end {
+                report.traps.record(&"the command", failure);
+            }
+            report.end(judge(end));
+        });
+        Self { cancel }
+    }
+
+    /// Ends it at its next turn, within a few milliseconds.
+    pub(super) fn cancel(&self) {
+        self.cancel.cancel();
+    }
+}
+
+/// Tells the end, come what may.
+pub(super) struct Report {
+    state: watch::Sender<State>,
+    traps: TrapLog,
+    logs: LogSink,
+}
+
+impl Report {
+    /// Tells `state` of the end, `traps` if it was a failure, and `logs` that there is no more.
+    pub(super) fn new(state: watch::Sender<State>, traps: TrapLog, logs: LogSink) -> Self {
+        Self { state, traps, logs }
+    }
+
+    fn end(&self, Ended { code, reason, message }: Ended) {
+        // First the log, so that who sees the end can read all of it.
+        self.logs.close();
+        self.state.send_if_modified(|state| {
+            let State::Running { started_at } = *state else { return false };
+            *state = State::Exited { code, reason, message, started_at, finished_at: Timestamp::now() };
+            true
+        });
+    }
+}
+
+impl Drop for Report {
+    fn drop(&mut self) {
+        // Only if nothing was told before: the task panicked, or its runtime went down.
+        let message = "the command's task ended before it did".into();
+        self.end(Ended { code: NOT_STARTED, reason: Reason::Error, message });
+    }
+}
+
+async fn execute(host: &Host, component: &Process, grants: Arc<Grants>) -> End {
+    // A command is not begun where a folder is missing, whether it would look at it or not.
+    if let Err(error) = grants.fill_folders().await.and_then(|()| grants.check_folders()) {
+        return End::NotBegun(format!("{error:#}"));
+    }
+    component.run(host, grants).await
+}
+
+impl End {
+    /// What came of a guest.
+    fn new(result: wasmtime::Result<Result<(), ()>>, memory: &MemoryLimit) -> Self {
+        let code = match result {
+            Ok(Ok(())) => 0,
+            Ok(Err(())) => 1,
+            Err(error) => match error.downcast_ref() {
+                Some(I32Exit(code)) => *code,
+                None => return Self::Failed(Failure::new(&error, memory)),
+            },
+        };
+        if memory.refused() { Self::Starved(code) } else { Self::Exited(code) }
+    }
+}
+
+fn judge(end: End) -> Ended {
+    let (code, reason, message) = match end {
+        End::Exited(0) | End::Starved(0) => (0, Reason::Completed, String::new()),
+        End::Exited(code) => (code, Reason::Error, String::new()),
+        // Languages that catch the refusal as an exception end like this.
+        End::Starved(_) => (KILLED, Reason::OomKilled, String::new()),
+        End::Failed(Failure::Trap(message)) => (ABORTED, Reason::Error, message),
+        End::Failed(Failure::OutOfMemory(message)) => (KILLED, Reason::OomKilled, message),
+        End::Failed(Failure::NoRoom) => (NOT_STARTED, Reason::Error, "no room for another instance".into()),
+        End::Failed(Failure::Cancelled) => (TERMINATED, Reason::Error, "stopped".into()),
+        End::NotBegun(message) => (NOT_STARTED, Reason::Error, message),
+    };
+    Ended { code, reason, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use wasmtime::{ResourceLimiterAsync as _, Trap};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn ends_are_told_as_those_of_processes() {
+        let trap = || wasmtime::Error::from(Trap::UnreachableCodeReached);
+        let trap_text = "wasm trap: wasm `unreachable` instruction executed";
+        let exit = |code| Err(wasmtime::Error::from(I32Exit(code)));
+        let cases = [
+            (Ok(Ok(())), false, 0, Reason::Completed, ""),
+            (Ok(Ok(())), true, 0, Reason::Completed, ""),
+            (Ok(Err(())), false, 1, Reason::Error, ""),
+            (exit(0), false, 0, Reason::Completed, ""),
+            (exit(3), false, 3, Reason::Error, ""),
+            (exit(3), true, 137, Reason::OomKilled, ""),
+            (Err(trap()), false, 134, Reason::Error, trap_text),
+            (Err(trap()), true, 137, Reason::OomKilled, trap_text),
+        ];
+        for (result, refused, code, reason, message) in cases {
+            let mut memory = MemoryLimit::new(Some(1), Arc::default());
+            assert_eq!(memory.memory_growing(0, if refused { 2 } else { 1 }, None).await.unwrap(), !refused);
+            assert_eq!(judge(End::new(result, &memory)), Ended { code, reason, message: message.into() });
+        }
+        let stopped = Ended { code: 143, reason: Reason::Error, message: "stopped".into() };
+        assert_eq!(judge(End::Failed(Failure::Cancelled)), stopped);
+    }
+}

@@ -1,0 +1,185 @@
+//! A running container: its state, its failures, and its end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use isopod_node_net::local::{DatagramPort, HttpHandler, PodIdentity, Port};
+use isopod_node_pod::env::Variable;
+use isopod_node_pod::logs::LogSink;
+use isopod_node_pod::mount::Mount;
+use isopod_node_pod::runtime::{Reason, State};
+use isopod_node_pod::stats::Traps;
+use isopod_spec::core::pod::annotations::Instances;
+use jiff::Timestamp;
+use tokio::sync::watch;
+
+use super::artifact::Artifact;
+use super::command::Command;
+use super::console::{Console, Standard};
+use super::guest::Grants;
+use super::http::{Handler, HttpContainer};
+use super::meter::Meter;
+
+/// Exit code of a process that `SIGKILL` ended: the grace period was not enough.
+const KILLED: i32 = 137;
+
+/// What to start.
+pub struct ContainerSpec {
+    /// The pod it belongs to.
+    pub pod: PodIdentity,
+    /// The container's name in the pod; also the name a command finds as its own (`argv[0]`).
+    pub name: String,
+    /// What it runs.
+    pub artifact: Arc<Artifact>,
+    /// Arguments after the program's name.
+    pub args: Vec<String>,
+    /// The environment, complete: nothing is added to it.
+    pub env: Vec<(String, String)>,
+    /// More variables, of other names, which other containers have too.
+    pub shared_env: Vec<Variable>,
+    /// The folders it sees, and no others.
+    pub mounts: Vec<Mount>,
+    /// Linear memory and tables at most: what one instance begins with, and what all of them grow by or write.
+    pub memory_limit_bytes: Option<u64>,
+    /// Processor time of all its instances together, in thousandths of a core.
+    pub cpu_limit_millis: Option<u32>,
+    /// Its share of the processors when others want them too, in the same unit.
+    pub cpu_request_millis: Option<u32>,
+    /// What it reads through `wasi:config`.
+    pub config: Vec<(String, String)>,
+    /// Where it may listen by sockets of its own, if it is a command.
+    pub ports: Vec<Port>,
+    /// Where it may take datagrams, if it is a command.
+    pub datagram_ports: Vec<DatagramPort>,
+    /// How often an instance of it is used, if it serves.
+    pub instances: Instances,
+    /// Where standard output and error go. Closed when the container has ended.
+    pub logs: LogSink,
+    /// Its input, if it is a command, and whether it has a terminal.
+    pub standard: Standard,
+}
+
+/// A container that was started. Dropping it ends it at once.
+pub struct Container {
+    id: String,
+    kind: Kind,
+    meter: Arc<Meter>,
+    state: watch::Sender<State>,
+    traps: watch::Receiver<Traps>,
+    console: Console,
+    ports: Arc<[Port]>,
+}
+
+/// What runs it.
+pub(super) enum Kind {
+    Http(Arc<HttpContainer>),
+    Command(Command),
+}
+
+impl Container {
+    pub(super) fn new(
+        kind: Kind,
+        state: watch::Sender<State>,
+        traps: watch::Receiver<Traps>,
+        grants: &Grants,
+    ) -> Self {
+        let console = Console { logs: grants.logs.clone(), input: grants.input.clone() };
+        let (meter, ports) = (grants.meter.clone(), grants.ports.clone());
+        Self { id: new_id(), kind, meter, state, traps, console, ports }
+    }
+
+    /// `wasmtime://` and a random number: another one for every start.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Answers requests, if this is an HTTP container. Works until the container is stopped, then refuses.
+    pub fn handler(&self) -> Option<Arc<dyn HttpHandler>> {
+        match &self.kind {
+            Kind::Http(container) => Some(Arc::new(Handler(container.clone()))),
+            Kind::Command(_) => None,
+        }
+    }
+
+    /// Its state now and from now on.
+    pub fn state(&self) -> watch::Receiver<State> {
+        self.state.subscribe()
+    }
+
+    /// Failures of its guests: of single requests, or the one that ended a command and is in its state as well.
+    pub fn traps(&self) -> watch::Receiver<Traps> {
+        self.traps.clone()
+    }
+
+    /// How clients are attached to it.
+    pub fn console(&self) -> Console {
+        self.console.clone()
+    }
+
+    /// Whether it listens on a port by a socket of its own.
+    pub fn listens(&self) -> bool {
+        self.ports.iter().any(Port::is_listening)
+    }
+
+    /// What it uses and does.
+    pub fn meter(&self) -> &Arc<Meter> {
+        &self.meter
+    }
+
+    /// Ends the container, and returns when it has ended.
+    ///
+    /// An HTTP container takes no more requests, and those under way have `grace` to end. A command has no way to
+    /// hear of a signal, and like a process without a handler for `SIGTERM` it ends at once, with exit code 143.
+    pub async fn stop(&self, grace: Duration) {
+        match &self.kind {
+            Kind::Http(container) => {
+                let drained = container.drain(grace).await;
+                self.end(drained);
+            }
+            Kind::Command(command) => {
+                command.cancel();
+                let mut state = self.state.subscribe();
+                // The sender is ours, so this cannot fail.
+                let _ = state.wait_for(|state| matches!(state, State::Exited { .. })).await;
+            }
+        }
+        self.console.logs.close();
+    }
+
+    fn end(&self, drained: bool) {
+        self.state.send_if_modified(|state| {
+            let State::Running { started_at } = *state else { return false };
+            let (code, reason, message) = if drained {
+                (0, Reason::Completed, String::new())
+            } else {
+                (
+                    KILLED,
+                    Reason::Error,
+                    "requests under way at the end of the grace period were cancelled".into(),
+                )
+            };
+            *state = State::Exited { code, reason, message, started_at, finished_at: Timestamp::now() };
+            true
+        });
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        match &self.kind {
+            Kind::Http(container) => container.abandon(),
+            Kind::Command(command) => command.cancel(),
+        }
+        self.console.logs.close();
+    }
+}
+
+impl std::fmt::Debug for Container {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Container").field("id", &self.id).field("state", &*self.state.borrow()).finish()
+    }
+}
+
+fn new_id() -> String {
+    format!("wasmtime://{}", uuid::Uuid::new_v4().simple())
+}

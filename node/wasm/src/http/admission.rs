@@ -1,0 +1,109 @@
+//! Who is let in to a container: so many requests at once, of which one caller has most at most.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use isopod_node_net::local::Caller;
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::commons::Stock;
+
+/// Requests one container works on at once.
+pub(super) const CONCURRENT: usize = 512;
+/// How many of them may be one caller's. The others are let in however many that one sends.
+const OF_ONE_CALLER: usize = 448;
+/// When so many callers are known, those that ask for nothing now are forgotten.
+const CALLERS: usize = 64;
+
+/// The way in to one container.
+pub(super) struct Admission {
+    all: Stock,
+    /// Places that one caller may have.
+    of_one_caller: usize,
+    callers: Mutex<HashMap<IpAddr, Arc<Stock>>>,
+}
+
+/// A request's place, until it is dropped.
+pub(super) struct Place {
+    _of_all: OwnedSemaphorePermit,
+    _of_caller: OwnedSemaphorePermit,
+    /// Keeps the caller known.
+    _caller: Arc<Stock>,
+}
+
+impl Admission {
+    /// For a component of which an instance takes the room of `weight` usual ones, and which gets no more of it for that.
+    pub(super) fn new(weight: usize) -> Self {
+        Self {
+            all: Stock::new(CONCURRENT / weight),
+            of_one_caller: OF_ONE_CALLER / weight,
+            callers: Mutex::default(),
+        }
+    }
+
+    /// Waits for room, but not long, and not behind many. `None`: there is none, or nobody is let in any more.
+    pub(super) async fn enter(&self, caller: Caller) -> Option<Place> {
+        let caller = self.places_of(caller.addr);
+        let of_caller = caller.take(1).await?;
+        Some(Place { _of_all: self.all.take(1).await?, _of_caller: of_caller, _caller: caller })
+    }
+
+    /// Lets nobody in from now on.
+    pub(super) fn close(&self) {
+        self.all.free.close();
+        self.callers().values().for_each(|places| places.free.close());
+    }
+
+    fn places_of(&self, caller: IpAddr) -> Arc<Stock> {
+        let mut callers = self.callers();
+        if callers.len() >= CALLERS && !callers.contains_key(&caller) {
+            callers.retain(|_, places| Arc::strong_count(places) > 1);
+        }
+        callers.entry(caller).or_insert_with(|| Arc::new(Stock::new(self.of_one_caller))).clone()
+    }
+
+    fn callers(&self) -> MutexGuard<'_, HashMap<IpAddr, Arc<Stock>>> {
+        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    fn caller(number: usize) -> Caller {
+        Caller { addr: IpAddr::from([127, 42, 1, u8::try_from(number).unwrap()]) }
+    }
+
+    #[tokio::test]
+    async fn no_caller_has_all_places() {
+        let admission = Admission::new(1);
+        let mut inside = Vec::new();
+        while let Some(entered) = admission.enter(caller(1)).now_or_never() {
+            inside.push(entered.unwrap());
+        }
+        assert_eq!(inside.len(), OF_ONE_CALLER);
+        for _ in OF_ONE_CALLER..CONCURRENT {
+            inside.push(admission.enter(caller(2)).now_or_never().expect("there is room").unwrap());
+        }
+        assert!(admission.enter(caller(2)).now_or_never().is_none(), "now it waits");
+        inside.remove(0);
+        assert!(admission.enter(caller(3)).now_or_never().is_some());
+        admission.close();
+        assert!(admission.enter(caller(3)).await.is_none());
+    }
+
+    #[tokio::test]
+    async fn callers_that_are_gone_are_forgotten() {
+        let admission = Admission::new(1);
+        let stays = admission.enter(caller(0)).await;
+        for number in 1..=255 {
+            admission.enter(caller(number)).await.expect("there is room");
+        }
+        assert!(admission.callers().len() <= CALLERS && admission.callers().contains_key(&caller(0).addr));
+        drop(stays);
+    }
+}

@@ -1,0 +1,145 @@
+//! One request handed to an instance, whichever version of `wasi:http` its component speaks.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use http::{Request, Response, Uri, header, uri};
+use http_body_util::BodyExt as _;
+use isopod_node_net::body::Body;
+use tokio::sync::oneshot;
+use wasmtime::component::Accessor;
+use wasmtime::{Engine, Store};
+use wasmtime_wasi_http::p2::bindings::http::types::{ErrorCode, Scheme};
+use wasmtime_wasi_http::p2::bindings::{Proxy, ProxyPre};
+use wasmtime_wasi_http::p3::bindings::{Service, ServicePre};
+use wasmtime_wasi_http::{WasiBody, WasiHttpView as _, p3};
+
+use super::IncomingError;
+use crate::guest::Guest;
+
+/// Where a response arrives.
+pub(super) type ResponseSender = oneshot::Sender<Result<Response<WasiBody>, ErrorCode>>;
+
+/// A component that answers requests, linked to everything but an instance.
+#[derive(Clone)]
+pub(crate) enum Linked {
+    /// It exports `wasi:http/incoming-handler@0.2`.
+    P2(ProxyPre<Guest>),
+    /// It exports `wasi:http/handler@0.3`.
+    P3(ServicePre<Guest>),
+}
+
+impl Linked {
+    pub(super) fn engine(&self) -> &Engine {
+        match self {
+            Self::P2(linked) => linked.engine(),
+            Self::P3(linked) => linked.engine(),
+        }
+    }
+
+    /// Has a fresh instance answer one request, and do what it still wants to do afterwards.
+    pub(super) async fn answer_once(
+        &self,
+        store: &mut Store<Guest>,
+        request: Request<Body>,
+        sender: ResponseSender,
+    ) -> wasmtime::Result<()> {
+        match self {
+            Self::P2(linked) => {
+                let proxy = linked.instantiate_async(&mut *store).await?;
+                answer_alone(&proxy, store, request, sender).await.map(drop)
+            }
+            Self::P3(linked) => {
+                let service = linked.instantiate_async(&mut *store).await?;
+                let work = store.run_concurrent(async |guests| {
+                    let (is_read, gone) = oneshot::channel::<()>();
+                    answer_beside_others(&service, guests, request, sender, is_read).await?;
+                    // Streams and trailers that the guest only passes on flow through its store, though it has nothing to do.
+                    let _ = gone.await;
+                    poll_fn(|cx| guests.poll_no_interesting_tasks(cx)).await;
+                    Ok(())
+                });
+                work.await?
+            }
+        }
+    }
+}
+
+/// Has an instance of WASI 0.2 answer a request. It is done with it on return. False if it set no response: the instance may
+/// still hold `sender` then, and must be dropped.
+pub(super) async fn answer_alone(
+    proxy: &Proxy,
+    store: &mut Store<Guest>,
+    request: Request<Body>,
+    sender: ResponseSender,
+) -> wasmtime::Result<bool> {
+    let scheme = scheme(&request);
+    let mut http = store.data_mut().http();
+    let request = http.new_incoming_request(scheme, request.map(incoming))?;
+    let has_responded = Arc::new(AtomicBool::new(false));
+    let flag = has_responded.clone();
+    let out = http.new_response_outparam_from_callback(move |response| {
+        flag.store(true, Ordering::Relaxed);
+        // The caller may have gone.
+        let _ = sender.send(response);
+    })?;
+    proxy.wasi_http_incoming_handler().call_handle(store, request, out).await?;
+    Ok(has_responded.load(Ordering::Relaxed))
+}
+
+/// Has an instance of WASI 0.3 answer a request. On return it may still be writing the body, which keeps `kept` until it is dropped.
+pub(super) async fn answer_beside_others(
+    service: &Service,
+    guests: &Accessor<Guest>,
+    request: Request<Body>,
+    sender: ResponseSender,
+    kept: impl Send + 'static,
+) -> wasmtime::Result<()> {
+    let request = with_whole_uri(request).map(incoming);
+    let (request, sent) = guests.with(|mut guest| {
+        let (request, sent) = p3::Request::from_http(guest.get().http().hooks, request);
+        (request, Box::pin(sent) as Pin<Box<dyn Future<Output = _> + Send>>)
+    });
+    let response = match service.handle(guests, request).await? {
+        Ok(response) => {
+            let keeping = move |error| {
+                let _kept = &kept;
+                error
+            };
+            Ok(guests
+                .with(|guest| response.into_http(guest, sent))?
+                .map(|body| body.map_err(keeping).boxed_unsync()))
+        }
+        Err(code) => Err(ErrorCode::InternalError(Some(format!("{code:?}")))),
+    };
+    // Whoever asked may have gone.
+    let _ = sender.send(response);
+    Ok(())
+}
+
+fn scheme(request: &Request<Body>) -> Scheme {
+    match request.uri().scheme() {
+        Some(scheme) if *scheme == uri::Scheme::HTTPS => Scheme::Https,
+        _ => Scheme::Http,
+    }
+}
+
+fn incoming(body: Body) -> WasiBody {
+    body.map_err(|error| IncomingError(error).into()).boxed_unsync()
+}
+
+/// With 0.3 a guest learns authority and scheme from the target alone, which over HTTP/1.1 is only a path.
+fn with_whole_uri(mut request: Request<Body>) -> Request<Body> {
+    if request.uri().authority().is_none()
+        && let Some(host) = request.headers().get(header::HOST).and_then(|host| host.to_str().ok())
+    {
+        let path = request.uri().path_and_query().map_or("/", uri::PathAndQuery::as_str);
+        // It is a host: requests with another one were answered before.
+        if let Ok(whole) = Uri::builder().scheme("http").authority(host).path_and_query(path).build() {
+            *request.uri_mut() = whole;
+        }
+    }
+    request
+}

@@ -1,0 +1,186 @@
+//! The task of one instance that answers more than one request.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use wasmtime::Store;
+use wasmtime::component::Accessor;
+use wasmtime_wasi_http::p2::bindings::Proxy;
+use wasmtime_wasi_http::p3::bindings::Service;
+
+use super::call::{Linked, answer_alone, answer_beside_others};
+use super::reuse::{Job, Pool, Seated};
+use super::{FINISH_TIME, HttpContainer};
+use crate::background::Tally;
+use crate::commons::Taken;
+use crate::failure::Failure;
+use crate::guest::Guest;
+use crate::host::Host;
+use crate::memory::Written;
+
+/// Runs an instance until it has answered all that it may, was idle for long, or failed.
+pub(super) async fn run(
+    container: Arc<HttpContainer>,
+    pool: Arc<Pool>,
+    seated: Seated,
+    tally: Tally,
+    instance: Taken,
+) {
+    let Seated { id, mut jobs, deadline, ended } = seated;
+    let mut store = Guest::store(container.component.engine(), container.grants.clone());
+    let (component, host) = (&container.component, &container.host);
+    let worker = Worker { component, host, instance: &instance, pool: &pool, id, tally };
+    let work = Written::watch(store.data().memory.written(), worker.work(&mut store, &mut jobs));
+    let work = container.grants.meter.cpu.run(&container.host.ticker, work);
+    let result = tokio::select! {
+        biased;
+        result = work => result.map_err(Some),
+        () = container.cancel.cancelled() => Err(None),
+        () = passed(deadline) => Err(None),
+        () = pool.forsaken(id, &ended, pool.reuse.idle + FINISH_TIME) => Err(None),
+    };
+    let failure = match result {
+        Ok(()) => None,
+        Err(Some(error)) => Some(Failure::new(&error, &store.data().memory)),
+        Err(None) => Some(Failure::Cancelled),
+    };
+    pool.retire(id);
+    if let Some(failure) = failure {
+        container.count(&"an instance", &failure);
+        // Before the store goes, and with it the bodies, which would look whole.
+        ended.send_replace(Some(failure));
+    }
+    drop(store);
+    while let Ok(job) = jobs.try_recv() {
+        job.give_back();
+    }
+    pool.remove(id);
+}
+
+async fn passed(mut deadline: watch::Receiver<Option<Instant>>) {
+    loop {
+        let at = *deadline.borrow_and_update();
+        let changed = deadline.changed();
+        let passed = async {
+            match at {
+                Some(at) => tokio::time::sleep_until(at).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            changed = changed => if changed.is_err() { return std::future::pending().await },
+            () = passed => return,
+        }
+    }
+}
+
+struct Worker<'a> {
+    component: &'a Linked,
+    host: &'a Host,
+    instance: &'a Taken,
+    pool: &'a Pool,
+    id: u64,
+    tally: Tally,
+}
+
+impl Worker<'_> {
+    async fn work(&self, store: &mut Store<Guest>, jobs: &mut mpsc::Receiver<Job>) -> wasmtime::Result<()> {
+        match self.component {
+            Linked::P2(linked) => {
+                let proxy = linked.instantiate_async(&mut *store).await?;
+                self.one_by_one(&proxy, store, jobs).await
+            }
+            Linked::P3(linked) => {
+                let service = linked.instantiate_async(&mut *store).await?;
+                store.run_concurrent(async |guests| self.side_by_side(&service, guests, jobs).await).await?
+            }
+        }
+    }
+
+    /// A guest of WASI 0.2 waits inside its call, so no other can begin meanwhile.
+    async fn one_by_one(
+        &self,
+        proxy: &Proxy,
+        store: &mut Store<Guest>,
+        jobs: &mut mpsc::Receiver<Job>,
+    ) -> wasmtime::Result<()> {
+        while let Some(Job { request, sender, turn, .. }) = self.next(jobs).await {
+            self.tally.add();
+            if !answer_alone(proxy, store, request, sender).await? {
+                self.pool.retire(self.id);
+                turn.answered();
+                break;
+            }
+            self.retire_if_starved(store.data());
+            turn.answered();
+        }
+        Ok(())
+    }
+
+    async fn side_by_side(
+        &self,
+        service: &Service,
+        guests: &Accessor<Guest>,
+        jobs: &mut mpsc::Receiver<Job>,
+    ) -> wasmtime::Result<()> {
+        let mut calls = FuturesUnordered::new();
+        let mut open = true;
+        while open || !calls.is_empty() {
+            let is_idle = calls.is_empty();
+            let next = async { if is_idle { self.next(jobs).await } else { jobs.recv().await } };
+            // Cancel-safe: jobs stay in the queue, calls in the set.
+            tokio::select! {
+                biased;
+                Some(done) = calls.next() => {
+                    let () = done?;
+                    guests.with(|mut guest| self.retire_if_starved(guest.get()));
+                }
+                job = next, if open => match job {
+                    Some(job) => {
+                        self.tally.add();
+                        calls.push(call(service, guests, job));
+                    }
+                    None => open = false,
+                },
+            }
+        }
+        poll_fn(|cx| guests.poll_no_interesting_tasks(cx)).await;
+        Ok(())
+    }
+
+    /// The next job of an instance that has none. `None`: there are no more, it has been idle for as long as it may, or
+    /// another wants its place. Cancel-safe.
+    async fn next(&self, jobs: &mut mpsc::Receiver<Job>) -> Option<Job> {
+        loop {
+            tokio::select! {
+                biased;
+                job = jobs.recv() => return job,
+                () = tokio::time::sleep(self.pool.reuse.idle) => {}
+                () = self.host.instances.wanted(self.instance) => {}
+            }
+            if self.pool.leave(self.id) {
+                return None;
+            }
+        }
+    }
+
+    /// An instance that was refused memory, or soon will be, gets no more requests.
+    fn retire_if_starved(&self, guest: &Guest) {
+        if guest.memory.refused() || guest.memory.is_worn() {
+            self.pool.retire(self.id);
+        }
+    }
+}
+
+async fn call(service: &Service, guests: &Accessor<Guest>, job: Job) -> wasmtime::Result<()> {
+    let Job { request, sender, turn, gone } = job;
+    answer_beside_others(service, guests, request, sender, ()).await?;
+    turn.answered();
+    // It may still be writing the body, and works on the request until that has been taken.
+    let _ = gone.await;
+    Ok(())
+}

@@ -1,0 +1,328 @@
+//! Wasm containers in wasmtime.
+//!
+//! The agent prepares an artifact once per digest and starts containers of it. An HTTP container is a row in a
+//! table until it is asked something: each request gets a fresh instance, which is gone with it. A command is a
+//! process that runs in a task. Whatever a guest does (traps, spins, fills its memory, floods its log), it does to
+//! itself: guests yield by epochs, are refused memory beyond their limit, and touch only what they were granted.
+
+mod adapt;
+mod artifact;
+mod background;
+mod cache;
+mod code;
+mod command;
+mod commons;
+mod compiler;
+mod componentize;
+mod console;
+mod container;
+mod contention;
+mod cpu;
+mod descriptors;
+mod digest;
+mod engine;
+mod excuses;
+mod failure;
+mod fields;
+mod files;
+mod guest;
+mod held;
+mod host;
+mod http;
+mod interface;
+mod limits;
+mod lookup;
+mod memory;
+mod meter;
+mod offer;
+mod outgoing;
+mod output;
+mod parts;
+mod precompile;
+mod preparations;
+mod preview1;
+mod remarks;
+mod sockets;
+mod terminal;
+mod ticker;
+mod traps;
+
+use std::collections::HashSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use isopod_node_net::local::Outbound;
+use jiff::Timestamp;
+use tokio::sync::watch;
+
+use self::artifact::{Artifacts, Compiling, Entry};
+use self::background::Background;
+use self::cache::CodeCache;
+use self::command::{Command, Report};
+use self::commons::Commons;
+use self::console::Input;
+use self::container::Kind;
+use self::contention::Contention;
+use self::descriptors::Descriptors;
+use self::engine::Engines;
+use self::files::OpenMounts;
+use self::guest::Grants;
+use self::host::Host;
+use self::http::HttpContainer;
+use self::limits::HostLimits;
+use self::ticker::Ticker;
+use self::traps::TrapLog;
+
+pub use isopod_spec::component::{MissingImport, World};
+pub use isopod_spec::core::pod::annotations::{Instances, Reuse};
+
+pub use self::artifact::{Artifact, PrepareError};
+pub use self::compiler::{Compiler, work as compile};
+pub use self::console::{Console, Standard, Stdin};
+pub use self::container::{Container, ContainerSpec};
+pub use self::failure::first_lines;
+pub use self::meter::Meter;
+pub use isopod_node_pod::env::Variable;
+pub use isopod_node_pod::mount::{Access, LazyFill, Mount};
+pub use isopod_node_pod::runtime::{Reason, State};
+pub use isopod_node_pod::stats::{Latencies, Traps};
+
+/// The wasmtime release line that runs WebAssembly: an LTS, see `Cargo.toml`.
+pub const WASMTIME_VERSION: &str = "48";
+
+/// Instances to which each container has a claim, however many others want.
+const OWN_INSTANCES: usize = 8;
+
+/// Settings of the runtime.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Where compiled code is kept. Must belong to this user alone, else nothing is kept.
+    pub cache_dir: PathBuf,
+    /// Instances that may live at once; the host's limits may allow fewer.
+    pub live_instances: u32,
+    /// Files that this process may have open, of which guests get a part.
+    pub open_files: usize,
+    /// Artifacts compiled at once.
+    pub compile_parallel: usize,
+    /// Size of an artifact at most.
+    pub compile_bytes: usize,
+    /// How long compiling one artifact may take.
+    pub compile_time: Duration,
+    /// What compiles, with a bound for its memory. None: threads of this process, which have none.
+    pub compiler: Option<Compiler>,
+}
+
+impl Config {
+    /// The defaults, with compiled code kept in `cache_dir`. Raises this process' limit of open files as far as may be.
+    pub fn new(cache_dir: PathBuf) -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Self {
+            cache_dir,
+            // Each slot costs the idle process 2 KB. Instances live for milliseconds, except those of commands.
+            live_instances: 2_000,
+            open_files: limits::raise_open_files(),
+            // Half of the cores go on serving.
+            compile_parallel: cores.div_ceil(2),
+            // A Python interpreter with its libraries has 40 MB.
+            compile_bytes: 128 << 20,
+            compile_time: Duration::from_secs(120),
+            compiler: None,
+        }
+    }
+}
+
+/// The host allows no instances, or the engine does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum RuntimeError {
+    /// Not enough memory maps or address space.
+    #[error(
+        "this host has no room for instances: raise vm.max_map_count or the limit of address space (ulimit -v)"
+    )]
+    NoRoom,
+    /// The engine refused its settings, or could not reserve its pools.
+    #[error("the engine cannot start: {0}")]
+    Engine(String),
+    /// The thread that interrupts guests could not be started.
+    #[error("cannot start the thread that interrupts guests")]
+    Ticker(#[source] io::Error),
+}
+
+/// Why a container did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// As many instances live as this node allows.
+    #[error("all {live_instances} instances of this node are in use")]
+    AtCapacity {
+        /// How many that is.
+        live_instances: u32,
+    },
+}
+
+/// The runtime of this process: to be made once. A cheap clone is another handle.
+#[derive(Clone)]
+pub struct Runtime {
+    host: Arc<Host>,
+    artifacts: Artifacts,
+    live_instances: u32,
+}
+
+impl Runtime {
+    /// Starts the engine. Must be called within a Tokio runtime, where the containers will run.
+    pub fn new(config: Config) -> Result<Self, RuntimeError> {
+        let allowed = HostLimits::read().live_instances(config.live_instances);
+        let (engines, live_instances) = start_engines(limits::within_address_space(allowed))?;
+        if live_instances < config.live_instances {
+            tracing::warn!(
+                live_instances,
+                wanted = config.live_instances,
+                "this host limits live instances: its address space, vm.max_map_count or commit limit is small"
+            );
+        }
+        // A guest that writes one byte would be given 2 MiB, and be charged for 4 KiB.
+        if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+            tracing::warn!(%error, "guests may take more memory than they are charged for");
+        }
+        let cache = CodeCache::open(&config.cache_dir, &engines)
+            .inspect_err(|error| {
+                let path = config.cache_dir.display();
+                tracing::warn!(%path, %error, "compiled code is not kept");
+            })
+            .ok();
+        let how = Compiling {
+            parallel: config.compile_parallel.max(1),
+            bytes: config.compile_bytes,
+            time: config.compile_time,
+            compiler: config.compiler,
+        };
+        let artifacts = Artifacts::new(engines.clone(), cache, how);
+        let background = Arc::new(Background::new(tokio::runtime::Handle::current()));
+        let mut lookout = background.lookout();
+        let ticker = Ticker::start(move || {
+            engines.increment_epoch();
+            lookout.tick();
+        });
+        let host = Host {
+            ticker: ticker.map_err(RuntimeError::Ticker)?,
+            instances: Commons::new(live_instances as usize, OWN_INSTANCES),
+            descriptors: Descriptors::new(config.open_files),
+            trapped: AtomicU64::new(0),
+            out_of_memory: AtomicU64::new(0),
+            background,
+            contention: Contention::new(),
+            handle: tokio::runtime::Handle::current(),
+        };
+        Ok(Self { host: Arc::new(host), artifacts, live_instances })
+    }
+
+    /// Makes an artifact ready to start: checked and compiled in a subprocess or
+    /// loaded from the disk, and linked. Done once per digest, however many ask.
+    pub async fn prepare(&self, digest: &str, bytes: Bytes) -> Result<Arc<Artifact>, PrepareError> {
+        self.artifacts.prepare(digest, bytes).await
+    }
+
+    /// The artifact of a digest if it is ready in memory, as it is while any container runs it.
+    pub fn cached(&self, digest: &str) -> Option<Arc<Artifact>> {
+        self.artifacts.get(digest)
+    }
+
+    /// Digests of the artifacts that containers run, or ran a moment ago.
+    pub fn in_use(&self) -> HashSet<String> {
+        self.artifacts.in_use()
+    }
+
+    /// Deletes the compiled code of all others. Returns how many bytes that gave. Blocks on the disk.
+    pub fn remove_unused(&self) -> io::Result<u64> {
+        self.artifacts.remove_unused()
+    }
+
+    /// Starts a container. One that serves is ready at once; a command begins to run.
+    pub fn start(&self, spec: ContainerSpec, outbound: Arc<dyn Outbound>) -> Result<Container, StartError> {
+        let logs = spec.logs.clone();
+        let mut args = vec![spec.name];
+        args.extend(spec.args);
+        let input = match &spec.artifact.entry {
+            Entry::Http(_) => None,
+            Entry::Command(_) => Input::new(spec.standard),
+        };
+        let mut mounts = spec.mounts;
+        // They stay as they are for the life of the container.
+        mounts.shrink_to_fit();
+        let grants = Arc::new(Grants {
+            pod: spec.pod,
+            args,
+            env: spec.env.into_iter().map(Arc::new).chain(spec.shared_env).collect(),
+            mounts,
+            memory_limit_bytes: spec.memory_limit_bytes,
+            has_gc_heap: spec.artifact.has_gc_heap,
+            logs: spec.logs,
+            remarks: remarks::Remarks::new(logs.clone()),
+            input,
+            config: spec.config.into_iter().collect(),
+            ports: spec.ports.into(),
+            datagram_ports: spec.datagram_ports.into(),
+            open_mounts: OpenMounts::default(),
+            sockets: OnceLock::new(),
+            descriptors: self.host.descriptors.quota(logs.clone()),
+            outbound,
+            background: self.host.background.clone(),
+            meter: Arc::new(Meter::new(spec.cpu_limit_millis, spec.cpu_request_millis)),
+        });
+        let state = watch::Sender::new(State::Running { started_at: Timestamp::now() });
+        let log = TrapLog::new(logs.clone());
+        let traps = log.subscribe();
+        let weight = spec.artifact.weight;
+        let kind = match &spec.artifact.entry {
+            Entry::Http(component) => {
+                let (host, component, grants) = (self.host.clone(), component.clone(), grants.clone());
+                Kind::Http(HttpContainer::new(host, component, grants, log, spec.instances, weight))
+            }
+            Entry::Command(component) => {
+                let Some(instance) = self.host.instances.share(weight).try_take() else {
+                    return Err(StartError::AtCapacity { live_instances: self.live_instances });
+                };
+                let (host, component) = (self.host.clone(), component.clone());
+                let report = Report::new(state.clone(), log, logs);
+                Kind::Command(Command::start(host, component, grants.clone(), report, instance))
+            }
+        };
+        Ok(Container::new(kind, state, traps, &grants))
+    }
+
+    /// Instances that live now: of commands that run, and of requests that are being answered.
+    pub fn instances_in_use(&self) -> u32 {
+        let free = u32::try_from(self.host.instances.all.free.available_permits()).unwrap_or(u32::MAX);
+        self.live_instances.saturating_sub(free)
+    }
+
+    /// Requests that failed so far because their instance trapped, and those whose instance wanted memory beyond its
+    /// limit.
+    pub fn failed_requests(&self) -> (u64, u64) {
+        let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        (count(&self.host.trapped), count(&self.host.out_of_memory))
+    }
+
+    /// Instances that can live at once on this node.
+    pub fn live_instances(&self) -> u32 {
+        self.live_instances
+    }
+}
+
+/// Engines for as many of `instances` as the kernel grants: without overcommit it charges for whole pools.
+fn start_engines(mut instances: u32) -> Result<(Arc<Engines>, u32), RuntimeError> {
+    let mut failure = RuntimeError::NoRoom;
+    while instances > 0 {
+        match Engines::new(instances) {
+            Ok(engines) => return Ok((Arc::new(engines), instances)),
+            Err(error) => failure = RuntimeError::Engine(format!("{error:#}")),
+        }
+        instances /= 4;
+    }
+    Err(failure)
+}
+
+#[cfg(test)]
+mod tests;

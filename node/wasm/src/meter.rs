@@ -1,0 +1,201 @@
+//! What one container uses and does: counted by its instances as they go, read by whoever wants to know.
+//!
+//! An instance pays for this with a handful of additions to numbers that all instances of its container share.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use isopod_node_pod::stats::{Counts, Latencies};
+
+use super::contention::Load;
+use super::cpu::{Allowance, Cpu};
+use super::memory::Growth;
+
+/// The upper bounds, in microseconds, by which requests are sorted after the time until their response began. A fresh
+/// instance that only answers takes less than the first.
+const BOUNDS_US: [u64; 14] = [
+    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 2_500_000,
+    10_000_000,
+];
+
+/// Thousandths of a core that a container may use in turns which are only just heavy, before its guests go to the background; a
+/// tenth of that in the longest ones.
+const HEAVY_MILLIS: u64 = 100;
+/// What that grants in so long may be used at once.
+const HEAVY_SAVED: Duration = Duration::from_millis(20);
+
+/// The counters of one container.
+pub struct Meter {
+    pub(super) cpu: Cpu,
+    pub(super) memory: Memory,
+    /// The part of that by which they share its limit.
+    pub(super) growth: Growth,
+    /// Drawn on by the calls that its guests send from the background.
+    pub(super) sending: Allowance,
+    /// Drawn on by the turns of its guests that others notice.
+    pub(super) heavy: Allowance,
+    /// Told of their turns on the threads that serve.
+    pub(super) load: Load,
+    /// Requests that its guests have sent, until they are answered.
+    pub(super) calls: AtomicUsize,
+    /// Requests to it while it computes, until they are answered.
+    pub(super) computing: AtomicUsize,
+    /// Its guests that have worked on one request for long.
+    pub(super) lasting: AtomicUsize,
+    /// Its instances that may do long copies which nothing interrupts: see [`super::memory`].
+    pub(super) unwieldy: AtomicUsize,
+    /// Made with the first request: most pods are idle.
+    requests: OnceLock<Box<Requests>>,
+}
+
+/// One in a count of a [`Meter`], until it is dropped.
+pub(super) struct Counted(Arc<Meter>, fn(&Meter) -> &AtomicUsize);
+
+impl Counted {
+    /// Returns how many there were before, too.
+    pub(super) fn begin(meter: &Arc<Meter>, count: fn(&Meter) -> &AtomicUsize) -> (Self, usize) {
+        let before = count(meter).fetch_add(1, Ordering::Relaxed);
+        (Self(meter.clone(), count), before)
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.1(&self.0).fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Linear memory and tables of all instances of a container.
+#[derive(Default)]
+pub(super) struct Memory {
+    held_bytes: AtomicU64,
+    /// The most that was held since somebody looked.
+    most_bytes: AtomicU64,
+}
+
+#[derive(Default)]
+struct Requests {
+    /// One more than bounds: the last takes what is slower than all of them.
+    answered: [AtomicU64; BOUNDS_US.len() + 1],
+    total_ns: AtomicU64,
+}
+
+impl Default for Meter {
+    fn default() -> Self {
+        Self::new(None, None)
+    }
+}
+
+impl Meter {
+    /// Counters of a container that may use so many thousandths of a core, and requests so many.
+    pub(super) fn new(cpu_limit_millis: Option<u32>, cpu_request_millis: Option<u32>) -> Self {
+        Self {
+            cpu: Cpu::new(cpu_limit_millis, cpu_request_millis),
+            memory: Memory::default(),
+            growth: Growth::default(),
+            sending: Allowance::new(1000),
+            heavy: Allowance::new(HEAVY_MILLIS).saved_for(HEAVY_SAVED),
+            load: Load::default(),
+            calls: AtomicUsize::new(0),
+            computing: AtomicUsize::new(0),
+            lasting: AtomicUsize::new(0),
+            unwieldy: AtomicUsize::new(0),
+            requests: OnceLock::new(),
+        }
+    }
+
+    /// Its share of processors that others want, too: 1024 for a core.
+    pub(crate) fn cpu_weight(&self) -> u64 {
+        self.cpu.share.weight
+    }
+
+    /// Whether one of its instances is unwieldy.
+    pub(super) fn is_unwieldy(&self) -> bool {
+        self.unwieldy.load(Ordering::Relaxed) > 0
+    }
+
+    /// Counts a request whose response began after so long.
+    pub(super) fn answered(&self, took: Duration) {
+        let requests = self.requests.get_or_init(Box::default);
+        let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        let bucket = BOUNDS_US.partition_point(|bound_us| bound_us * 1000 < took_ns);
+        requests.answered[bucket].fetch_add(1, Ordering::Relaxed);
+        requests.total_ns.fetch_add(took_ns, Ordering::Relaxed);
+    }
+
+    /// What was used so far. Its memory is the most that instances held at once since this was last asked: many live
+    /// for less than a millisecond, and would hardly ever be met.
+    pub fn counts(&self) -> Counts {
+        let memory_bytes = self.memory.take_most();
+        let (periods, throttled_periods) = self.cpu.periods();
+        Counts {
+            periods,
+            throttled_periods,
+            cpu: self.cpu.used(),
+            throttled: self.cpu.waited(),
+            working_set_bytes: memory_bytes,
+            resident_bytes: memory_bytes,
+            ..Counts::default()
+        }
+    }
+
+    /// Requests answered so far; `None` if there was none.
+    pub fn latencies(&self) -> Option<Latencies> {
+        let requests = self.requests.get()?;
+        let bounds = BOUNDS_US.iter().map(|bound_us| Duration::from_micros(*bound_us).as_secs_f64());
+        let counts = requests.answered.iter().map(|count| count.load(Ordering::Relaxed));
+        let total = Duration::from_nanos(requests.total_ns.load(Ordering::Relaxed));
+        Some(Latencies {
+            sum_seconds: total.as_secs_f64(),
+            buckets: bounds.chain([f64::MAX]).zip(counts).collect(),
+        })
+    }
+}
+
+impl Memory {
+    pub(super) fn grow(&self, by_bytes: usize) {
+        let held_bytes = self.held_bytes.fetch_add(by_bytes as u64, Ordering::Relaxed) + by_bytes as u64;
+        if held_bytes > self.most_bytes.load(Ordering::Relaxed) {
+            self.most_bytes.fetch_max(held_bytes, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn shrink(&self, by_bytes: usize) {
+        self.held_bytes.fetch_sub(by_bytes as u64, Ordering::Relaxed);
+    }
+
+    fn take_most(&self) -> u64 {
+        let held_bytes = self.held_bytes.load(Ordering::Relaxed);
+        self.most_bytes.swap(held_bytes, Ordering::Relaxed).max(held_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_sorted_by_the_time_they_took() {
+        let meter = Meter::default();
+        assert_eq!(meter.latencies(), None);
+        for took_us in [20, 100, 101, 60_000_000] {
+            meter.answered(Duration::from_micros(took_us));
+        }
+        let latencies = meter.latencies().unwrap();
+        assert_eq!(latencies.count(), 4);
+        assert_eq!(latencies.buckets[..3], [(0.0001, 2), (0.00025, 1), (0.0005, 0)]);
+        assert_eq!(latencies.buckets.last(), Some(&(f64::MAX, 1)));
+        assert!((latencies.sum_seconds - 60.000_221).abs() < 1e-9);
+    }
+
+    #[test]
+    fn memory_that_was_given_back_is_told_of_once() {
+        let meter = Meter::default();
+        meter.memory.grow(300);
+        meter.memory.grow(200);
+        meter.memory.shrink(400);
+        assert_eq!(meter.counts().working_set_bytes, 500);
+        assert_eq!(meter.counts().working_set_bytes, 100);
+    }
+}
