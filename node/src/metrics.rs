@@ -1,4 +1,4 @@
-//! What a node counts and measures, in the forms in which its server tells it.
+//! Collects the WebAssembly runtime's metrics, and adds timestamps to samples for metrics-server.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Config to wiring of a node, and the order in which its parts end.
+//! Builds a node from its configuration, runs its tasks, and stops them in order.
 
 mod error;
 mod tasks;

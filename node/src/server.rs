@@ -1,8 +1,8 @@
-//! What members and administrators ask of a node: the logs of its containers, connections into its pods and to their
-//! programs, what its pods serve over HTTP, and what it counts.
+//! The node's HTTPS server, the counterpart of the kubelet's API: container logs, exec, attach, port forwarding, pod
+//! proxying and metrics.
 //!
-//! HTTPS with a client certificate of the cluster's authority; beyond that the caller must be in one of the groups
-//! that the node was told of, so that one node cannot read another's logs.
+//! A client needs a certificate from the cluster's CA that names one of the configured groups, so one node cannot
+//! read another's logs.
 
 mod caller;
 mod log;

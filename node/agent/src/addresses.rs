@@ -1,5 +1,5 @@
-//! Addresses of this node's pods: each is given once, and a freed one comes up again as late as possible, so that
-//! nobody who still remembers a pod talks to another in its place.
+//! Allocates pod addresses from the node's range. A freed address is reused as late as possible, so that a client
+//! with a stale route does not reach a different pod.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,10 +1,9 @@
-//! The agent: makes the pods bound to this node run, and tells the API what became of them.
+//! The reconciliation loop: runs the pods that are bound to this node and writes their status.
 //!
-//! One loop owns everything that is known of the pods. Whatever happens (the API changed a pod, a container ended, a
-//! probe found something, time passed) only moves that knowledge and marks the pod; then [`crate::plan::plan`] decides from
-//! the whole of it, and what it asks for is begun. Nothing in the loop waits: starting, stopping and writing are tasks
-//! whose outcome comes back as another thing that happened. The work for one change does not depend on how many pods
-//! there are.
+//! One loop owns the state of all pods. An event (a pod update, a container exit, a probe result, a timer) only
+//! updates that state and queues the pod. [`crate::plan::plan`] then decides from the whole state, and the loop
+//! begins the actions. The loop never blocks: starts, stops and API writes are tasks whose results return as events.
+//! The cost of one event does not depend on the number of pods.
 
 mod admission;
 mod api;

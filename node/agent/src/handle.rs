@@ -1,4 +1,4 @@
-//! What others may ask the loop: which pods there are and what of them runs, and that one of them ends.
+//! The handle through which other tasks list the agent's pods or request an eviction.
 
 use std::sync::Arc;
 

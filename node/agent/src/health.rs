@@ -1,5 +1,5 @@
-//! How this node is, as far as it bears on pods: found out by several of its parts, told to the API as conditions, and
-//! heeded by the agent when another pod comes.
+//! The node's health: set by the pressure monitor and by shutdown, published as Node conditions, and checked when a
+//! pod is admitted.
 
 use isopod_spec::core::pod::qos::{self, QosClass};
 use k8s_openapi::api::core::v1::PodSpec;

@@ -1,4 +1,4 @@
-//! What a pod wants done right after a container has started and before it is stopped.
+//! Runs a container's `postStart` and `preStop` lifecycle hooks.
 
 use std::time::Duration;
 

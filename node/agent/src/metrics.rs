@@ -1,4 +1,4 @@
-//! The node as dashboards for kubelets look at it: its pods, and how long it takes to start them.
+//! The agent's metrics under the kubelet's names: pod counts, start latency, runtime operations and evictions.
 
 pub mod containers;
 mod startup;

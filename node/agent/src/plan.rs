@@ -1,5 +1,5 @@
-//! What to do about one pod: a pure function of what is known and of the time. It is never told what changed, gives
-//! the same plan for the same state, and nothing at all once the pod is as it should be.
+//! Decides what to do for one pod, as a pure function of its state and the time. The plan does not depend on what
+//! changed, and is empty once the pod has reached its desired state.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! What a node does when it runs short of memory, disk space or processes: it says so in its conditions, which keep new
-//! pods away, and ends one pod after the other until there is enough again.
+//! Node-pressure eviction: when memory, disk space or process ids run low, sets the node's conditions and evicts pods
+//! one at a time.
 //!
-//! [`plan`] decides; the monitor looks at the machine, and hands what was decided to the agent.
+//! [`plan`] decides. The monitor observes the machine and sends evictions to the agent.
 
 mod observe;
 mod plan;

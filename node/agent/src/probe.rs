@@ -1,7 +1,7 @@
-//! Liveness, readiness and startup probes, by the kubelet's rules: thresholds in a row, the startup probe before the
-//! others, readiness false and liveness true until proven otherwise.
+//! Runs liveness, readiness and startup probes by the kubelet's rules: thresholds count consecutive results, the
+//! startup probe runs first, and a container starts out live but not ready.
 //!
-//! A pod that answers in process is asked in process: the probe is a request to its handler, not a connection.
+//! An in-process HTTP handler is probed by calling it, without a connection.
 
 mod attempt;
 mod declared;

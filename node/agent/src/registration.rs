@@ -1,9 +1,9 @@
-//! The Node object and its Lease: says that this node is there, what it is and has, and that it still lives.
+//! Registers the Node object, keeps its status current, and renews its Lease.
 //!
-//! The object is written at the start, when something in it changes, and every five minutes; between, only the small
-//! Lease is renewed, and a connection kept whose end tells at once that this process has ended. The object is also
-//! watched: if the cluster has given the node up meanwhile, because it was held or cut off for a while, it hears at once
-//! that the node is there. Nothing is taken back at a graceful stop: a node that restarts at once was never away.
+//! The status is written at start, on a change, and every five minutes. Between writes only the Lease is renewed, and
+//! an open request lets the control plane notice at once when this process exits. The node also watches its own
+//! object, and corrects a not-ready condition immediately. A graceful stop changes nothing, so a quick restart causes
+//! no disruption.
 
 mod connection;
 mod lease;

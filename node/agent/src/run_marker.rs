@@ -1,5 +1,5 @@
-//! A mark on the disk for a WebAssembly container that must not run twice. Its guest runs before its status says so:
-//! if the node ends in between, only the mark tells the next life of the agent that it ran.
+//! A marker file for a WebAssembly container that must run at most once. The guest starts before its status is
+//! written; if the node stops in between, only the marker shows that it ran.
 
 use std::io;
 use std::path::PathBuf;

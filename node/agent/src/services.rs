@@ -1,5 +1,5 @@
-//! The Services of the cluster, as far as containers are told of them in variables. Each variable is made once and shared by
-//! all containers that have it: copies would grow with the product of pods and Services.
+//! Watches Services and builds their environment variables (service links). Each variable is shared by all
+//! containers, since copies would grow with the product of pods and Services.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, PoisonError, RwLock};

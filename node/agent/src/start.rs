@@ -1,5 +1,5 @@
-//! Brings up one container: its image, its environment, its folders, and the start itself. What fails on the way is
-//! told as the reason the container waits for.
+//! Starts one container: resolves its image, picks the runtime, and reports a failure as the container's waiting
+//! reason.
 
 mod docker;
 mod ports;

@@ -1,6 +1,6 @@
-//! Container states to PodStatus: what the agent knows, in the words of the API.
+//! Builds a PodStatus from the agent's state of a pod.
 //!
-//! Pure: the same state gives the same status, and times of conditions move only when the condition does.
+//! Pure: the same state gives the same status, and a condition's transition time changes only with the condition.
 
 mod conditions;
 mod containers;

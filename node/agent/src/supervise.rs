@@ -1,6 +1,6 @@
-//! Looks after one running container until it has ended: probes it, tells of its failures, and stops it when asked.
+//! Supervises one running container until it exits: runs its probes, reports its traps, and stops it on request.
 //!
-//! There is one of these for each container that runs, and most containers idle: it holds little of the pod.
+//! There is one supervisor for each running container, so it keeps as little of the pod as possible.
 
 use std::sync::Arc;
 use std::time::Duration;

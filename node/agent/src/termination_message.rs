@@ -1,4 +1,4 @@
-//! What a container leaves to say about its end, which its status tells as the termination message.
+//! Determines a container's termination message from its message file, its log or the runtime.
 
 use isopod_node_pod::identity::pod_ref;
 use isopod_node_pod::logs::{Logs, PodRef};

@@ -1,8 +1,7 @@
-//! What the pods of this node and the machine use, measured in rounds.
+//! Takes snapshots of the resource usage of the node and its pods.
 //!
-//! A round looks at every running container once. One is made when somebody asks and the last is no longer fresh, and
-//! one from time to time without being asked, so that the next has something recent to compare with: how much
-//! processor time is used *now* is what was used since the round before. Everybody who asks gets the same numbers.
+//! A snapshot samples every running container once, and is shared by all readers. One is taken on demand when the
+//! last is stale, and periodically, because current CPU usage is the difference from the previous sample.
 
 mod machine;
 

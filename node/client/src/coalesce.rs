@@ -1,8 +1,8 @@
-//! Shares one fetch among those who asked for the same thing before it began.
+//! Coalesces concurrent fetches of the same key, without ever returning a stale result.
 //!
-//! A thousand pods of one template that start together need one look at their ConfigMap, not a thousand; but a pod
-//! must never get an answer that was fetched before it existed. So whoever comes while a fetch is under way waits
-//! for the next one, and shares that with the others who came meanwhile.
+//! A thousand pods that start together need one read of their ConfigMap, but none may get a value that was fetched
+//! before it existed. So a caller that arrives during a fetch waits for the next one, and shares that with the other
+//! late callers.
 
 use std::collections::HashMap;
 use std::hash::Hash;

@@ -1,4 +1,4 @@
-//! The deadlines of API requests.
+//! Timeouts of API requests.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
-//! What happens to pods and the node, as core/v1 Events with the words of the kubelet.
+//! Records core/v1 Events for pods and the node, with the kubelet's reasons.
 //!
-//! Events are told, never waited for: [`Events`] hands them over at once, and [`EventWriter`] writes them beside the
-//! agent's real work, at a bounded rate, so that the start of ten thousand pods is not slowed by thirty thousand
-//! remarks about it. Warnings are written at once; when more is said than can be written, ordinary remarks are dropped. The
-//! same event again moves the count and the time of the one before.
+//! Recording never blocks: [`Events`] queues an event, and [`EventWriter`] writes it at a limited rate, so that
+//! events do not slow down a mass start. Warnings are written at once; normal events are dropped when the queue is
+//! full. A repeated event updates the count and time of the earlier one.
 
 mod write;
 

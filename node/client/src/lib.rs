@@ -1,6 +1,8 @@
-//! The node's connection to the API: one HTTP/2 connection over mutual TLS, to whichever of the members answers. Who they
-//! are, and the certificate that is shown to them, may change while the node runs: connections that there are go on. A member in
-//! the same process is asked without a connection.
+//! The node's API client: one HTTP/2 connection over mutual TLS to any reachable member, with watches, events,
+//! certificate renewal and the offline cache on top.
+//!
+//! The list of members and the client certificate may change at run time without affecting open connections. A member
+//! in the same process is called directly.
 
 pub mod cache;
 pub mod coalesce;

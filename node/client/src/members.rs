@@ -1,5 +1,5 @@
-//! Follows where the members are: the endpoints of `default/kubernetes`, as the cluster writes them whenever one joins or
-//! leaves. Those that the node was told of are asked last, for one of them may stand for all (a name, a load balancer).
+//! Keeps the list of members current from the endpoints of `default/kubernetes`. The configured addresses are tried
+//! last, because one may be a DNS name or a load balancer for all members.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What a node knows of its cluster and must not forget: where the members are, and its own certificates.
+//! Persists what a node needs to reconnect after a restart: the members' addresses and its own certificates.
 
 use std::io;
 use std::sync::Arc;

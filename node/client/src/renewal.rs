@@ -1,5 +1,5 @@
-//! The node's certificates are renewed before they end: after two thirds of their life the node, by showing those it has,
-//! asks for new ones. A server certificate that lacks the node's DNS name is renewed at start.
+//! Renews the node's certificates after two thirds of their lifetime, authenticating with the current ones. A server
+//! certificate that lacks the node's DNS name is renewed at start.
 
 pub mod metrics;
 

@@ -1,4 +1,4 @@
-//! The certificate that is shown, which may be replaced: connections that are made from then on show the new one.
+//! A TLS certificate resolver whose certificate can be replaced at run time. New connections present the new one.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Which of the API's servers is asked.
+//! Selects the member that receives API requests, and fails over to the next.
 
 use std::task::{Context, Poll};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The one way the node watches the API.
+//! Opens the node's API watches, and resumes them after errors.
 
 use std::fmt::Debug;
 

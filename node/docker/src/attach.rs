@@ -1,4 +1,4 @@
-//! Programs in a container that a client is connected to.
+//! Connects clients to programs in a container, for `exec` and `attach`.
 
 use std::pin::Pin;
 use std::time::Duration;

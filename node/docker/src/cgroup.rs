@@ -1,5 +1,5 @@
-//! What the processes of a container use, from the files in which the kernel counts it: faster than the daemon, which
-//! takes a second for the same numbers. Both versions of control groups, also side by side.
+//! Reads a container's resource usage from cgroup v1 or v2 files. The daemon takes a second to report the same
+//! figures.
 
 mod disks;
 

@@ -1,4 +1,4 @@
-//! A Docker container of a pod, from its making to its end.
+//! The lifecycle of a Docker container: create, start, copy its log, stop, and report its exit.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

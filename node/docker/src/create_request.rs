@@ -1,4 +1,4 @@
-//! What the daemon is asked to make: pure functions of the pod.
+//! Builds the daemon's create requests for containers and sandboxes, as pure functions of the pod.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};

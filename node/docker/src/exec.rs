@@ -1,4 +1,4 @@
-//! Programs run in a container beside its own.
+//! Runs a command in a container to completion, for probes and hooks.
 
 use std::time::Duration;
 

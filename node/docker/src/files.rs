@@ -1,5 +1,5 @@
-//! Files that are mounted into a pod's containers: `/etc/hosts`, `/etc/resolv.conf`, and what a container leaves to
-//! say when it ends.
+//! Writes the files that are mounted into a pod's containers: `/etc/hosts`, `/etc/resolv.conf` and the termination
+//! message file.
 
 use std::collections::HashSet;
 use std::io::{self, Read};

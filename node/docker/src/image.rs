@@ -1,4 +1,4 @@
-//! Images in the Docker daemon: what is there, and pulling what is not.
+//! Inspects, lists, pulls and loads images in the Docker daemon.
 
 use std::fs::File;
 use std::future::ready;

@@ -1,9 +1,8 @@
-//! Docker containers, for images that are not WebAssembly.
+//! The runtime for Docker containers, which runs images that are not WebAssembly.
 //!
-//! A pod's containers share the network of its sandbox, a container that only waits. Everything that is made carries
-//! labels with the pod, the container and the run it belongs to and with this node's folder, so that another life of
-//! the agent finds it again, and only its own. What is a decision (the body of a create call, what an end means) is a
-//! pure function of the pod; this file and `sandbox` hold the state.
+//! A pod's containers share the network namespace of its sandbox, a pause container. Every container is labelled with
+//! its pod, name and attempt and with this node's data directory, so that a restarted agent finds its own containers
+//! and no others.
 
 mod attach;
 mod cgroup;

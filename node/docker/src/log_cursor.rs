@@ -1,4 +1,4 @@
-//! How much of a container's log was copied, so that it can be read again without losing or doubling anything.
+//! Tracks how much of a container's log was copied, so that reading resumes without lost or duplicate lines.
 
 use std::cmp::Ordering;
 

@@ -1,7 +1,7 @@
-//! Watches a pull that the daemon does: a registry that never comes to an end does not fill the disk, nor hold up a
-//! pod for ever. The daemon itself checks digests and nothing else.
+//! Limits the size and duration of a pull by the daemon, which itself checks only digests. An endless registry
+//! response can neither fill the disk nor block a pod for ever.
 //!
-//! Pure: what the daemon tells and the time are arguments.
+//! Pure: the daemon's progress reports and the time are arguments.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The sandbox of a pod: the container that holds its network, and the way into it.
+//! Creates and monitors a pod's sandbox: the pause container that holds its network namespace.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! What a container may do, by the security contexts of the container and its pod: the container's own words count first.
+//! Translates security contexts to Docker's settings. A container's context overrides its pod's.
 
 use isopod_node_pod::state::spec;
 use k8s_openapi::api::core::v1::{Container as Declared, Pod, SELinuxOptions, SecurityContext};

@@ -1,8 +1,7 @@
-//! Connections to a program that has a terminal.
+//! Attaches to, and reads the log of, containers that have a TTY, without bollard.
 //!
-//! The daemon passes on what a terminal shows without frames. The library guesses at every read whether there are any, and
-//! would take a program's bytes for a length to wait for. So these requests are made here. So is that for its log, of which
-//! the library would hold a whole line, however long.
+//! The daemon does not frame TTY output. bollard guesses at every read whether there are frames, and may take a
+//! program's bytes for a length. It also buffers a whole log line, however long.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

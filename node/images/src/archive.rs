@@ -1,4 +1,4 @@
-//! Images as `docker load` takes them: a tar of a manifest, a config and layers.
+//! Writes images in the format of `docker load`: a tar of a manifest, a config and layers.
 
 use std::io::{self, Read, Write};
 

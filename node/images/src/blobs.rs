@@ -1,5 +1,5 @@
-//! Blobs on the disk, by digest. A file is only ever put in place whole and checked, and is checked again when read:
-//! what is run is what was asked for, whatever happened to the disk in between.
+//! The content-addressed blob store on disk. A blob is verified before it is renamed into place, and again on every
+//! read.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! The cluster's own registry, behind the API server's `/v2/`, with the node's own identity.
+//! The client for the cluster's registry at the API server's `/v2/`, authenticated as the node.
 
 use std::io;
 

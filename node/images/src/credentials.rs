@@ -1,6 +1,6 @@
-//! Names and passwords for registries, from Secrets of type `kubernetes.io/dockerconfigjson` and `dockercfg`.
+//! Reads registry credentials from Secrets of type `kubernetes.io/dockerconfigjson` and `dockercfg`.
 //!
-//! They are matched with an image as by the kubelet's keyring (`pkg/credentialprovider/keyring.go`).
+//! They are matched to images as by the kubelet's keyring (`pkg/credentialprovider/keyring.go`).
 
 use std::collections::BTreeMap;
 

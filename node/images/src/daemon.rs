@@ -1,4 +1,4 @@
-//! Images of the cluster's registry for the Docker daemon, which cannot ask it itself.
+//! Loads images from the cluster's registry into the Docker daemon, which cannot reach that registry itself.
 
 use std::fs::File;
 use std::io::{self, Seek};

@@ -1,7 +1,7 @@
-//! Walking through a layer that may be hostile.
+//! Iterates over the entries of an untrusted tar layer with bounded memory.
 //!
-//! The `tar` crate reads long names and extended headers whole into memory, however long they say they are. Here it gets no
-//! further than a little past the end of the entry that it told of last.
+//! The `tar` crate reads long names and extended headers into memory whatever their declared size. Here it can read
+//! only a little past the end of the previous entry.
 
 use std::cell::Cell;
 use std::io::{self, Read};

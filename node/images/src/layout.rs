@@ -1,7 +1,7 @@
-//! Where in an artifact the WebAssembly is: pure functions of manifests and configs.
+//! Locates the WebAssembly in an artifact, as pure functions of manifests and configs.
 //!
-//! Understood are the OCI Wasm artifact (config `application/vnd.wasm.config.v0+json`, one layer `application/wasm`),
-//! the older types for the same, and a container image of platform `wasi/wasm` whose file system holds the module.
+//! Supported are the OCI Wasm artifact (config `application/vnd.wasm.config.v0+json`, one layer `application/wasm`),
+//! its older media types, and container images for `wasi/wasm` whose file system holds the module.
 
 use isopod_spec::artifact::{is_wasm_layer, wasm_rank};
 use oci_client::manifest::{

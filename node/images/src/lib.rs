@@ -1,11 +1,11 @@
-//! Artifacts by reference: pulled, verified and kept on this node.
+//! Pulls, verifies and stores the node's OCI images.
 //!
-//! Blobs lie on the disk under their digest and are checked each time they are read; what a reference was last
-//! resolved to is remembered beside them, so that `IfNotPresent` and `Never` also hold after a restart. The host
-//! `registry.local` is the cluster's own registry, asked over the connection to the API server; any other is asked
-//! over the OCI distribution protocol.
+//! Blobs are stored by digest and verified on every read. The last resolution of each reference is stored too, so
+//! `IfNotPresent` and `Never` hold across restarts. `registry.local` is the cluster's registry, reached through the
+//! API connection; any other host is reached by the OCI distribution protocol.
 //!
-//! What was pulled with a secret is there only for pods that name that secret. For any other the registry is asked.
+//! An image that was pulled with a secret is available only to pods that name that secret. Other pods must
+//! authenticate to the registry again.
 
 pub mod archive;
 mod blobs;

@@ -1,8 +1,8 @@
-//! Turns to pull. Each pull takes room on the disk, so the node has only so many; and a few slow registries hold up
-//! nobody who wants something of another.
+//! Limits concurrent pulls, per registry and in total, so that pulls cannot fill the disk and slow registries do not
+//! block others.
 //!
-//! A registry has one first turn and some further ones, and the node counts the two kinds apart: however many pulls
-//! wait for a registry, it takes only one of the first turns. The cluster's registry shares nothing with others.
+//! Each registry has one primary permit and several extra ones, counted against separate totals. However many pulls
+//! wait for a registry, it holds only one primary permit. The cluster's registry has limits of its own.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

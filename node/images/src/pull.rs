@@ -1,4 +1,4 @@
-//! One pull: manifest, the part of it that is WebAssembly, and the record of what the reference means.
+//! Pulls one image: fetches the manifest and the WebAssembly, and records what the reference resolved to.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};

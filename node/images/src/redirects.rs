@@ -1,8 +1,7 @@
-//! How far a registry may send this node: no closer to home than the registry is itself.
+//! Restricts where a registry may redirect the node, to prevent server-side request forgery.
 //!
-//! A registry answers for a blob with a redirect, and names the service that gives tokens. One on the internet could so
-//! have the node ask for what only the node can reach: services of its network, of the machine, or of the cloud that
-//! gives machines their passwords.
+//! A registry names the hosts for blobs and tokens. None may be more local than the registry itself, or a public
+//! registry could make the node call its private network, the machine, or a cloud metadata service.
 
 use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -1,7 +1,7 @@
-//! `image:` to registry, repository, tag and digest.
+//! Parses `image:` into registry, repository, tag and digest.
 //!
-//! The library has a parser, too. It compiles a pattern for tags in all scripts of the world, which the grammar does not allow, and
-//! keeps 7 MB for that from a node's first pod on.
+//! The library's parser is not used: it compiles a Unicode pattern that the grammar does not need, and keeps 7 MB for
+//! it.
 
 use oci_client::{ParseError, Reference};
 

@@ -1,7 +1,7 @@
-//! Registries elsewhere, over the OCI distribution protocol.
+//! The client for external registries, by the OCI distribution protocol.
 //!
-//! Any registry may be asked, also one that means harm: each answer has a size and a pace, and redirects and token
-//! services a [`RedirectPolicy`]. What was answered is believed only by its digest, which is looked at elsewhere.
+//! Registries are untrusted: every response has a size limit and a minimum rate, and redirects and token services
+//! must pass the [`RedirectPolicy`]. The caller verifies content against its digest.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};

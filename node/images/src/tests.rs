@@ -1,4 +1,4 @@
-//! Pulls from a tiny registry on this machine, honest and otherwise.
+//! Tests of pulls from a fake registry on loopback.
 
 mod hostile;
 mod resources;

@@ -1,7 +1,7 @@
-//! Images as folders, for volumes: the files that a container of the image would find, or those that an artifact holds.
+//! Unpacks images and artifacts into directories, for image volumes.
 //!
-//! `trees/<hash of repository and manifest>` never changes once it is there; `tree-names/<hash of a reference>` is a link
-//! to the one that the reference was last resolved to. Each pull secret has links of its own.
+//! `trees/<hash of repository and manifest>` is immutable. `tree-names/<hash of a reference>` links to the tree that
+//! the reference last resolved to. Each pull secret has its own links.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,4 @@
-//! Makes room on the disk: removes what no container uses.
+//! Garbage-collects images that no container uses.
 
 use std::collections::HashSet;
 use std::fs;

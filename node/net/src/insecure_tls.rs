@@ -1,5 +1,5 @@
-//! TLS to a container that is probed, or asked through the API: whoever answers at the pod's address is the one who is
-//! meant, whatever its certificate says, as with the kubelet.
+//! A TLS client that does not verify certificates, for probes and pod proxying. Like the kubelet, it trusts whatever
+//! listens at the pod's address.
 
 use std::io;
 use std::sync::{Arc, LazyLock};

@@ -1,8 +1,8 @@
-//! Pods of this node that answer HTTP in process, and the way out for their own requests.
+//! The interfaces between pods and the proxy within one process.
 //!
-//! The runtime implements [`HttpHandler`] for a running container and asks [`Outbound`] to send what the
-//! guest sends. The agent registers each handler under its pod's address in [`LocalPods`]. The proxy listens
-//! on those addresses, dispatches to the handlers without a socket, and implements [`Outbound`].
+//! The runtime implements [`HttpHandler`] for a running container, and sends its guests' traffic through
+//! [`Outbound`]. The agent registers each handler under its pod's address in [`LocalPods`]. The proxy listens on
+//! those addresses, calls the handlers without a socket, and implements [`Outbound`].
 
 mod pods;
 

@@ -1,7 +1,7 @@
-//! The way into a container's network: sockets opened there and used from here.
+//! Opens sockets inside a container's network namespace.
 //!
-//! A socket belongs to the network namespace of the thread that opens it, and stays there whoever uses it. One thread
-//! of the process, which does nothing else, enters the namespace asked for and opens the socket.
+//! A socket stays in the namespace of the thread that opened it, whichever thread uses it later. One dedicated thread
+//! enters the requested namespace and opens the socket.
 
 mod host_routes;
 mod raw_udp;

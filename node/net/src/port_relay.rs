@@ -1,5 +1,4 @@
-//! A pod's ports on the machine, at its own address and at the machine's: whoever connects or sends datagrams is carried
-//! to where the pod's container takes them.
+//! Opens a pod's port on the host, and relays its connections or datagrams to the container.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

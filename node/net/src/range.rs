@@ -1,4 +1,4 @@
-//! A range of addresses, as `127.42.0.0/16`.
+//! An address range in CIDR notation, such as `127.42.0.0/16`.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! What pods receive and send, counted where the node carries it: the bytes of connections, and where a request is a call in
-//! this process, those of its body and of the response's.
+//! Counts the bytes that pods send and receive: on relayed connections, and in the bodies of in-process requests and
+//! responses.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;

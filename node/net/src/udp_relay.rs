@@ -1,8 +1,7 @@
-//! Datagrams carried on from one socket: a session for each client that sends to it.
+//! Relays UDP from one socket, with a session for each client.
 //!
-//! A client's first datagram opens a socket towards where it goes; what comes back on that one goes to the client. Like
-//! the kernel's own tracking of connections (`nf_conntrack`), a session ends when nothing has passed for a while, and the
-//! next datagram opens another, which may lead elsewhere.
+//! A client's first datagram opens an upstream socket, whose replies go back to the client. As in the kernel's
+//! connection tracking, an idle session expires, and the next datagram may get a different upstream.
 
 use std::collections::HashMap;
 use std::io;

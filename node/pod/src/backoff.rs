@@ -1,5 +1,5 @@
-//! How long to wait before trying again what failed: ten seconds, doubled each time up to five minutes, and forgotten
-//! once things went well for twice that. The same rule for containers that exit and images that cannot be pulled.
+//! The kubelet's back-off for crashing containers and failed image pulls: 10 seconds, doubling up to 5 minutes, and
+//! reset after 10 minutes without a failure.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
-//! Names for folders and files that have none of their own, or need another one for a moment.
+//! Temporary bind mounts that give a path to an open directory or file.
 //!
-//! What is held open by this process has no name that stays its own, but the Docker daemon takes names only, and some
-//! properties of a mount are set by name. So it is mounted at a name in the node's own folder, which nobody else may
-//! write, for as long as that is needed.
+//! The Docker daemon takes only paths, and some mount flags can be set only by path. So the descriptor is mounted in
+//! the node's private directory for as long as the path is needed.
 
 use std::fs;
 use std::io;

@@ -1,6 +1,7 @@
-//! Folders that containers and images have filled. They may be deeper than a path can name, than a stack can hold and than this
-//! process may open files; and a link may take the place of a folder at any moment. So they are gone through by descriptors, to a
-//! bounded depth, and no link is followed.
+//! Walks and removes directory trees that containers or images have written.
+//!
+//! Such a tree may be deeper than the limits on paths, stack and open files, and a directory may be replaced by a
+//! symlink at any time. So the walk uses descriptors, has a bounded depth, and follows no links.
 
 use std::fs;
 use std::io;

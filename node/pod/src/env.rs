@@ -1,7 +1,8 @@
-//! The environment, command and arguments of a container: pure functions of the pod and of what it refers to.
+//! Computes a container's environment, command and arguments, as pure functions of the pod and the objects it refers
+//! to.
 //!
-//! In the order of upstream: `envFrom`, then `env` over it, each value expanded with what came before it; variables
-//! of Services and of the image only where the pod does not set them itself.
+//! The order is the kubelet's: `envFrom`, then `env`, each value expanded with the variables before it. Service links
+//! and the image's variables apply only where the pod sets none of that name.
 
 mod expand;
 mod fields;

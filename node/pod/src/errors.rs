@@ -1,4 +1,4 @@
-//! Errors as text for a status or a log, where nobody can follow `source`.
+//! Formats an error with its causes on one line, for statuses and logs.
 
 /// An error with its causes in one line.
 pub fn chain(error: &dyn std::error::Error) -> String {

@@ -1,10 +1,9 @@
-//! Container logs: written without ever blocking a guest's thread, rotated, and read back.
+//! Container logs: written without blocking the guest, rotated, and read back.
 //!
-//! A guest's output goes through a [`Writer`] (one per output stream of one instance, so that lines of concurrent
-//! instances never mix) into the container's bounded queue, and from there by the one [`Flusher`] of the node into
-//! `<root>/<namespace>_<pod>_<uid>/<container>/<restart>.log` in the line format of the container runtime
-//! interface, so that common log collectors read the folder as it is. A container that never writes costs neither
-//! a file nor a buffer. When a file reaches its limit it becomes `<restart>.log.1`, replacing the one before.
+//! Output passes through a [`Writer`] (one per stream and instance, so that concurrent lines never mix) into the
+//! container's bounded queue. The node's [`Flusher`] appends it to
+//! `<root>/<namespace>_<pod>_<uid>/<container>/<restart>.log` in the CRI format, which common log collectors read. A
+//! silent container has neither a file nor a buffer. A full file replaces `<restart>.log.1`.
 
 mod flush;
 mod line;

@@ -1,4 +1,4 @@
-//! What this machine is: read once from the kernel, for the Node object.
+//! Reads the machine's capacity and system information, and the usage of its file systems.
 
 use std::fs;
 use std::path::Path;

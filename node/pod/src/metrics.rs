@@ -1,5 +1,4 @@
-//! Metrics that are read off things when somebody asks: each is declared in one line, with its name, what it means and
-//! where its value is found.
+//! Helpers for metrics that are computed at scrape time, and for encoding registries as text.
 
 use std::fmt;
 

@@ -1,8 +1,7 @@
-//! Values of the API's types in their short form.
+//! Keeps rarely used API objects in memory as compressed JSON.
 //!
-//! In its own type a pod of one container takes some fifteen kilobytes, nearly all of it room for fields that it does
-//! not have; as JSON it takes two or three. And the pods of a Deployment differ in their names only: beside the text of
-//! one of them, the others are a few hundred bytes. So what is looked at only now and then is kept as that.
+//! A typed pod with one container takes about 15 KB, mostly for absent fields, and its JSON 2 to 3 KB. With a similar
+//! object as the dictionary, such as another pod of the Deployment, it takes a few hundred bytes.
 
 use std::any::TypeId;
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! The query of a request that a member passes on.
+//! Parses the query string of a request that a member forwards.
 
 /// Names and values in their order, with their escapes undone.
 pub(crate) fn pairs(query: &str) -> impl Iterator<Item = (&str, String)> {

@@ -1,5 +1,5 @@
-//! What the agent knows of one pod: the object as last seen and the state of each container. Plain data, so that
-//! the plan and the status are functions of it.
+//! The agent's state of one pod: the object as last seen, and the state of each container. It is plain data, so that
+//! plans and statuses are pure functions of it.
 
 mod container;
 

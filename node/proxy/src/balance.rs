@@ -1,9 +1,8 @@
-//! Which endpoint takes a request: a pure choice.
+//! Picks the endpoint for a request, as a pure function.
 //!
-//! The less loaded of two taken at random comes close to the best choice without looking at all of them
-//! (Mitzenmacher, "The power of two choices in randomized load balancing"). Clients with affinity get the
-//! endpoint of the highest hash of both (rendezvous hashing): without any memory, a client keeps its endpoint
-//! until that one goes.
+//! By default it takes the less loaded of two random endpoints (Mitzenmacher, "The power of two choices in randomized
+//! load balancing"). With client affinity it uses rendezvous hashing, so a client keeps its endpoint without any
+//! stored state.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;

@@ -1,8 +1,8 @@
-//! From the facts of a Service and its EndpointSlices to its route: a pure function.
+//! Compiles a Service and its EndpointSlices into its route, as a pure function.
 //!
-//! New requests go to ready endpoints; to those that terminate and still serve only where none is ready. A
-//! policy of `Local` leaves those of this node. Source: KEP-1669 (terminating endpoints), KEP-2086 (internal
-//! traffic policy), and kube-proxy's `CategorizeEndpoints`.
+//! New requests go to ready endpoints, or to terminating ones that still serve if none is ready. The policy `Local`
+//! keeps only this node's endpoints. Sources: KEP-1669 (terminating endpoints), KEP-2086 (internal traffic policy),
+//! and kube-proxy's `CategorizeEndpoints`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

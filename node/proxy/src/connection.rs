@@ -1,8 +1,7 @@
-//! One connection of a client: HTTP answered request by request, or bytes passed on.
+//! Serves one client connection, as HTTP or as a byte stream.
 //!
-//! A connection ends gracefully when its listener does: what it has open is finished, nothing new is taken.
-//! Time limits are kept by one timer per connection, which looks now and then at what happened since: a timer
-//! per request would cost the hot path two turns through the runtime's timer wheel.
+//! When its listener closes, a connection finishes its open requests and accepts no new ones. One periodic timer per
+//! connection enforces the timeouts, because a timer per request would slow the hot path.
 
 mod body;
 mod socket;

@@ -1,4 +1,4 @@
-//! The data path: what every connection and every request of a pod shares.
+//! The data path: the routes, endpoints and peers that all connections and requests share, and endpoint selection.
 
 pub(crate) mod dial;
 pub(crate) mod endpoint;

@@ -1,7 +1,7 @@
-//! What the proxy keeps of Services and EndpointSlices: the routing facts, in a fraction of the objects' size.
+//! Extracts from Services and EndpointSlices the few fields that routing needs.
 //!
-//! Reading is total: what cannot be used (SCTP, an address that is none, a port out of range) is left out, as the API's
-//! validation has the last word on it.
+//! Extraction never fails: unusable parts (SCTP, invalid addresses or ports) are skipped, since validation is the
+//! API's job.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! What an intermediary does to headers (RFC 9110 §7.6).
+//! Rewrites the headers of forwarded messages (RFC 9110 §7.6).
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Connections from programs of this host to pods with a network of their own, at any port, declared or not.
+//! Lets programs on the host connect to any port, declared or not, of pods that have their own network namespace.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -1,7 +1,7 @@
-//! The ingress address: any Service by host name, `<service>.<namespace>.localhost`.
+//! Routes requests on the ingress address by host name: `<service>.<namespace>.localhost`.
 //!
-//! Names below `localhost` lead to the loopback address on every system that follows RFC 6761, so they work
-//! in browsers and with curl without any set-up. A label in front picks a port by name or number.
+//! Names under `localhost` resolve to loopback (RFC 6761), so they work in browsers and curl without setup. An extra
+//! leading label selects a port by name or number.
 
 use std::time::Duration;
 

@@ -1,13 +1,12 @@
-//! The service proxy: the network between pods, Services and clients.
+//! The service proxy: carries traffic between pods, Services and clients.
 //!
-//! [`Proxy`] follows Services and EndpointSlices and compiles them to [`routes::Routes`], swapped whole. It
-//! listens on every address that a Service or a pod of this node has, and on the ingress address. Requests to
-//! pods of this node are calls in this process. The parts, in the order a request meets them: `listen`,
-//! `connection`, `ingress` or `outbound`, `forward`, `balance`, then `link` for a handler on another node, or `remote`
-//! and `dial` for an endpoint that listens on a socket.
+//! [`Proxy`] watches Services and EndpointSlices and compiles them into a routing table that is replaced atomically.
+//! It listens on every address of a Service or a local pod, and on the ingress address. A request passes through
+//! `listen`, `connection`, `ingress` or `outbound`, and then `data_path`, which picks an endpoint and calls it: in
+//! process, over the link to another node, or over a socket.
 //!
-//! Invariants: requests take no lock; nothing is bound but single addresses; a request is tried again
-//! only while nothing of it was given away; what belongs to the proxy ends before [`Proxy::run`] does.
+//! Invariants: requests take no lock; only single addresses are bound; a request is retried only if none of it was
+//! delivered; all of the proxy's tasks end before [`Proxy::run`] returns.
 
 mod balance;
 mod compile;

@@ -1,8 +1,7 @@
-//! Listeners: one for each address that a Service or a pod of this node has, and no other.
+//! Keeps one listener open for each address of a Service or a local pod.
 //!
-//! Level-driven: whatever changed, an address is listened on exactly while something is to answer there. An
-//! address that cannot be had (a port under 1024 without the right to it, a port of another program) is
-//! reported on its Service or Pod and tried again on a timer; all others work.
+//! Level-triggered: an address has a listener exactly while something serves it. An address that cannot be bound (a
+//! privileged port, a port in use) is reported on its Service or Pod and retried periodically.
 
 use std::collections::{HashMap, HashSet};
 use std::io;

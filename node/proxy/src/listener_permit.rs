@@ -1,5 +1,5 @@
-//! How many addresses this process listens on. Each takes a descriptor, and without one the API takes no connection: not even that of
-//! whoever comes to delete what is too much.
+//! Limits the number of listeners in this process. Each takes a descriptor, and running out would also stop the API
+//! from accepting the request that deletes the excess.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};

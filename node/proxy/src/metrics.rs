@@ -1,4 +1,4 @@
-//! What the proxy counts, under the prefix of the registry it is given.
+//! The proxy's metrics, registered under the prefix of the given registry.
 
 use std::collections::HashMap;
 use std::fmt;

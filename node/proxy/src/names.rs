@@ -1,9 +1,8 @@
-//! Cluster names, answered without a DNS server.
+//! Resolves cluster names to addresses in process, without DNS.
 //!
-//! A pure resolver with the rules a pod's `resolv.conf` gives it under Kubernetes: names of fewer than five
-//! dots are tried under the search domains `<namespace>.svc.cluster.local`, `svc.cluster.local` and
-//! `cluster.local` first, then as they are; a trailing dot means "as it is". Source: the Kubernetes DNS
-//! specification 1.1. Questions for other records than addresses are for the name server.
+//! It follows the rules of a pod's `resolv.conf` (Kubernetes DNS specification 1.1): a name with fewer than five dots
+//! is tried under `<namespace>.svc.cluster.local`, `svc.cluster.local` and `cluster.local`, then as given; a trailing
+//! dot skips the search. Other record types are handled by the name server.
 
 pub(crate) mod dns;
 

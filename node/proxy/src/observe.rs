@@ -1,8 +1,7 @@
-//! Follows Services, EndpointSlices and Nodes, and keeps the routes and the peers as they say.
+//! Applies changes of Services, EndpointSlices and Nodes to the routes and the table of peers.
 //!
-//! The first change after a quiet time is compiled at once; in a storm of changes, compiling takes at most a
-//! tenth of the time. Only Services that a change concerns are compiled anew. Without news from the API the
-//! last routes stay.
+//! The first change after a quiet period is compiled at once; under a burst, compiling takes at most a tenth of the
+//! time. Only affected Services are recompiled. While the API is unreachable the last routes stay.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;

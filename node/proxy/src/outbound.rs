@@ -1,5 +1,5 @@
-//! Requests of pods: to the cluster by a call in this process wherever the other pod is one of this node,
-//! to the world outside where a rule allows it.
+//! Routes the requests that pods send: to Services and pods of the cluster, or to external hosts that an egress rule
+//! allows.
 
 pub(crate) mod egress;
 pub(crate) mod name_server;

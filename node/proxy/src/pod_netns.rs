@@ -1,9 +1,9 @@
-//! Services, names and other pods inside the networks of pods that have one of their own: the same addresses answer there as
-//! elsewhere, through listeners opened in there.
+//! Opens the proxy's listeners inside pods' network namespaces, so that Services, DNS and other pods are reachable
+//! there.
 //!
-//! Level-driven as the listeners outside. Each network has one listener for connections to Services and to anywhere else, and one
-//! for each node port at a loopback address and each port that a WebAssembly container of the same pod answers. Only where the kernel cannot lead
-//! connections does each Service need its own: a hundred pods and two hundred Services then want 20,000 descriptors.
+//! Level-triggered, like `listen`. Each namespace has one listener for all outgoing connections, one for each node
+//! port on a loopback address, and one for each port that a WebAssembly container of the same pod serves. Without BPF
+//! steering each Service needs its own listener: 100 pods and 200 Services then take 20,000 descriptors.
 
 mod guests;
 mod relay;

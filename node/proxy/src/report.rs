@@ -1,4 +1,4 @@
-//! What a person must know of a Service or Pod, as Warning events on it.
+//! Reports problems with a Service or Pod as Warning events on it.
 
 use std::fmt;
 use std::sync::Arc;

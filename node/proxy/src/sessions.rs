@@ -1,5 +1,4 @@
-//! How long a client keeps its endpoint where a Service wants it to (`sessionAffinity: ClientIP`): for as long as it comes back
-//! in time.
+//! Tracks `sessionAffinity: ClientIP` sessions: a client keeps its endpoint until it has been idle for the timeout.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Lets hyper start tasks that the proxy owns.
+//! An executor for hyper whose tasks the proxy tracks.
 
 use tokio_util::task::TaskTracker;
 

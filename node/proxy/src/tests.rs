@@ -1,4 +1,4 @@
-//! The proxy as a whole, on real sockets, with pods that are closures and a cluster that is a channel.
+//! Tests of the whole proxy on real sockets, with closures as pods and a channel as the cluster.
 
 mod balancing;
 mod bodies;

@@ -1,4 +1,4 @@
-//! Why a node does not start, or no longer runs.
+//! Errors that keep a node from starting, or that stop it.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The running parts of a node, by name: which ended first, and that all of some have ended.
+//! The node's named long-running tasks: waits for the first to exit, or for a group of them.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Who asks, by the certificate that TLS has verified.
+//! Authorizes a client by the groups in its verified certificate.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! `GET /containerLogs/<namespace>/<pod>/<container>`, with the parameters of `pods/log`, and `run`.
+//! Serves `GET /containerLogs/<namespace>/<pod>/<container>`, with the parameters of `pods/log` and `run`.
 
 use futures::TryStreamExt;
 use http::{Response, StatusCode};

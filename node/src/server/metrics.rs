@@ -1,4 +1,4 @@
-//! What the node has measured: `/metrics` and what lies below it, and `/stats/summary`; and `/pods`, the pods that it is about.
+//! Serves `/metrics` and its subpaths, `/stats/summary` and `/pods`.
 
 use std::sync::Arc;
 

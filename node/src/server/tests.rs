@@ -1,4 +1,4 @@
-//! The server as members meet it, over TLS.
+//! Tests of the node's server over TLS.
 
 use http_body_util::BodyExt;
 use isopod_agent::handle::{AgentRequest, PodSummary, channel};

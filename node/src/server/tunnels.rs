@@ -1,4 +1,4 @@
-//! The way from members back to this node, which may be behind NAT or a firewall.
+//! Reverse tunnels through which members reach a node behind NAT or a firewall.
 //!
 //! The node keeps a connection to every member and upgrades it to HTTP/2 with the roles reversed. Each CONNECT stream
 //! that the member opens is a connection to the node's server, with the same mutual TLS as one over TCP.

@@ -1,7 +1,7 @@
-//! `exec` and `attach`: clients that are connected to the standard streams of programs in this node's containers.
+//! Serves `exec` and `attach`: connects clients to the standard streams of programs in containers.
 //!
-//! The member hands the client's connection through, so the words are the client's (`wire`). What runs the container
-//! gives the [`Program`]; this file brings the two together, and `session` carries bytes between them.
+//! The member passes the client's connection through, so the node speaks the client's protocol, WebSocket or SPDY.
+//! The runtime provides the program, and `session` copies bytes between the two.
 
 mod session;
 mod spdy;

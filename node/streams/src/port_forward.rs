@@ -1,8 +1,9 @@
-//! Port forwarding: TCP connections to a pod's ports, all carried by one connection of the client. `requests` asks
-//! pods for single requests.
+//! Serves port forwarding: TCP connections to a pod's ports, multiplexed on one client connection. `requests` proxies
+//! single HTTP requests to pods.
 //!
-//! The member hands the client's connection through, so the words are the client's: SPDY/3.1 inside a WebSocket (kubectl),
-//! WebSocket channels (`v4.channel.k8s.io`: browsers and some libraries), or SPDY/3.1 as it is (older clients).
+//! The member passes the client's connection through, so the node speaks the client's protocol: SPDY/3.1 inside a
+//! WebSocket (kubectl), WebSocket channels (`v4.channel.k8s.io`: browsers and some libraries), or plain SPDY/3.1
+//! (older clients).
 
 mod channels;
 mod requests;

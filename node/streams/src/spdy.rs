@@ -1,8 +1,6 @@
-//! The part of SPDY/3.1 that clients of Kubernetes speak: frames to bytes and back (draft-mbelshe-httpbis-spdy-00
-//! §2.6).
+//! Encodes and decodes the SPDY/3.1 frames that Kubernetes clients use (draft-mbelshe-httpbis-spdy-00 §2.6).
 //!
-//! They use no flow control, no pushed streams and no settings; those frames are read over. Everything
-//! that a frame may make grow has a bound.
+//! Frames for flow control, server push and settings are skipped. Every buffer has a size limit.
 
 mod headers;
 

@@ -1,4 +1,4 @@
-//! Clients' connections that leave HTTP: taken over once the answer is sent, and carried on in another protocol.
+//! Negotiates upgrades to WebSocket and SPDY, and limits and tracks the upgraded connections.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Replaces the files of a volume as a whole, in the layout of the kubelet: the files lie in a folder of their own,
-//! `..data` points to it, each file's name points into `..data`, and the one rename of `..data` is the change.
+//! Replaces a volume's files atomically, in the kubelet's layout: each name links into `..data`, which links to a
+//! directory with the files. Renaming `..data` commits an update.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,7 +1,7 @@
-//! Volumes that outlive pods: folders of this node, made for claims, and others that the machine has.
+//! Resolves PersistentVolumeClaims to directories on this node.
 //!
-//! A claim names a volume, the volume a folder. One that was made for the claim lies below a folder of the node's own
-//! data: it is made when it is first mounted, and removed when the control plane asks for that.
+//! A dynamically provisioned volume lives in the node's data directory. It is created when first mounted, and removed
+//! when the control plane requests it.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;

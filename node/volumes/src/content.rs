@@ -1,4 +1,4 @@
-//! The files that a volume made of objects consists of.
+//! Computes the files of a ConfigMap, Secret, downward API or projected volume.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Folders that live as long as their pod: on the disk, or in memory where the pod asks for that.
+//! Creates and removes `emptyDir` volumes, on disk or in tmpfs.
 
 use std::ffi::CString;
 use std::fs;

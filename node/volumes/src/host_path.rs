@@ -1,4 +1,4 @@
-//! What the machine has and a pod names by its path.
+//! Checks, and where requested creates, `hostPath` volumes.
 
 use std::fs::{self, FileType};
 use std::io;

@@ -1,4 +1,4 @@
-//! Volumes that are images: a link in the pod's folder to the files of the image, which all pods of this node share.
+//! Image volumes: a link from the pod's directory to the unpacked image, which all pods of the node share.
 
 use std::collections::HashSet;
 use std::fs;

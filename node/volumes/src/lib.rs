@@ -1,9 +1,9 @@
-//! The folders of pods, and which of them a container sees.
+//! Prepares the volumes of pods, and the mounts of their containers.
 //!
-//! A volume lies in `<root>/<uid>/<volume>` as long as its pod lives. Volumes made of objects (ConfigMap, Secret,
-//! downward API, projected) are read-only for containers, follow their objects, and are replaced as a whole: readers
-//! see the old files or the new ones, never a mixture. A WebAssembly guest sees a volume as a preopened folder, so what it
-//! mounts must be one, or a file of a volume made of objects; a Docker container mounts any file.
+//! A volume lives in `<root>/<uid>/<volume>` for the lifetime of its pod. Projected volumes (ConfigMap, Secret,
+//! downward API, projected) are read-only, follow their objects, and are updated atomically. A WebAssembly guest sees
+//! a volume as a preopened directory, so it can mount only directories and files of projected volumes; a Docker
+//! container can mount any file.
 
 mod atomic_writer;
 mod claims;

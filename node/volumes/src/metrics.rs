@@ -1,5 +1,4 @@
-//! Volumes as dashboards for kubelets look at them: how many there are, how long they take to be made ready, and how full
-//! those of claims are.
+//! Volume metrics under the kubelet's names: counts, mount latency, and the usage of claims.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Where in a container its mounts lie, and the folders that those need which lie in another.
+//! Computes mount paths in a container, and creates the mount points of nested mounts.
 
 use std::path::{Component, Path, PathBuf};
 

@@ -1,6 +1,6 @@
-//! Which volumes containers want and have, for whoever counts them, and how full those of claims are.
+//! Tracks desired and mounted volumes for metrics, and measures the usage of claims.
 //!
-//! Volumes made of objects are not noted here: nearly every pod has one, and the table of them knows enough.
+//! Projected volumes are counted from their own table instead, since nearly every pod has one.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;

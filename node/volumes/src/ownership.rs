@@ -1,4 +1,4 @@
-//! The group that a pod wants its volumes to belong to (`fsGroup`).
+//! Applies a pod's `fsGroup` to its volumes.
 
 use std::fs;
 use std::io;

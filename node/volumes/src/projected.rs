@@ -1,4 +1,4 @@
-//! Volumes made of objects: what each is made of, how it is made again, and which of them an object is in.
+//! Tracks projected volumes: their sources, how to rebuild them, and which volumes use a given object.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

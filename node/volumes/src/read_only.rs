@@ -1,8 +1,8 @@
-//! Folders as nobody can write them.
+//! Read-only bind mounts as a second line of defence for WebAssembly containers.
 //!
-//! A WebAssembly container is kept from writing where it may not by its runtime. Should that ever let a write through,
-//! the kernel refuses it: the container is given the folder through a read-only mount, which has no name and exists as
-//! long as it is held. Making one needs root; without it the runtime alone keeps watch.
+//! The runtime enforces read-only access. In case it ever lets a write through, the guest gets the directory through
+//! an anonymous read-only mount that exists while its descriptor is open. That needs root; without it only the
+//! runtime's check applies.
 
 use std::fs;
 use std::io;

@@ -1,8 +1,7 @@
-//! Brings changes of ConfigMaps and Secrets into the volumes made of them.
+//! Updates projected volumes when their ConfigMaps and Secrets change, and renews their tokens before they expire.
 //!
-//! Two watches for the whole node say which objects changed; they carry metadata only, and begin when the first pod
-//! mounts such a volume. Tokens are replaced by newer ones before they end. What changed is fetched again and put in place as a whole. Like upstream, a volume whose
-//! object is gone keeps its last files, unless the object is optional.
+//! Two metadata-only watches for the whole node begin when the first such volume is mounted. As in the kubelet, a
+//! volume whose object was deleted keeps its files, unless the object is optional.
 
 use std::sync::Arc;
 use std::time::Duration;

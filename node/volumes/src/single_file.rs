@@ -1,7 +1,7 @@
-//! Single files of volumes made of objects, for WebAssembly containers.
+//! Mounts single files of projected volumes into WebAssembly containers.
 //!
-//! A guest sees folders only. So it is given a read-only one of its own above the `mountPath` of such a file, which
-//! holds nothing but the files that it mounts there.
+//! A guest can mount only directories. So it gets a private read-only directory at the parent of the `mountPath`,
+//! holding only the files mounted there.
 
 use std::fs;
 use std::io;

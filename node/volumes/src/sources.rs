@@ -1,6 +1,7 @@
-//! The ConfigMaps and Secrets that containers refer to, fetched when a container starts: what it sees is never older
-//! than its own start, unless the API is away and its pod has had them before. And the tokens
-//! by which pods show who they are.
+//! Fetches the ConfigMaps, Secrets and service account tokens that pods use, for volumes, variables and pull secrets.
+//!
+//! A container never sees an object older than its own start, unless the API is unreachable and its pod has fetched
+//! the object before.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,8 +1,7 @@
-//! A part of a volume, held open from the moment it was found.
+//! Opens a `subPath` of a volume safely.
 //!
-//! What lies in a volume belongs to containers, which may put a symbolic link in the place of a folder at any moment. So
-//! the kernel finds the way and does not leave the volume on it, and whoever uses the part later goes through the
-//! descriptor and not through its path again.
+//! A container may replace a directory in the volume with a symlink at any time. So the kernel resolves the path
+//! without leaving the volume (`RESOLVE_BENEATH`), and later users go through the descriptor, never the path.
 
 use std::io;
 use std::os::fd::OwnedFd;

@@ -1,6 +1,7 @@
-//! What a container leaves to say when it ends: a file at its `terminationMessagePath`.
+//! Provides and reads the file at a container's `terminationMessagePath`.
 //!
-//! A guest sees folders only, so a command is given one of its own for that file, unless it mounts a volume there.
+//! A guest can mount only directories, so a command gets a private one for that file, unless it mounts a volume
+//! there.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Volumes as a container finds them on a real disk.
+//! Tests of volumes on a real file system.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Folders of pods that have a limit. How much they hold is looked at from time to time: a pod that outgrew one must go.
+//! Measures directories periodically, and reports pods whose volumes exceed their size limit.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
-//! Whether a pod that names this node itself fits on it.
+//! Checks whether a pod that sets `nodeName` itself fits on the node.
 //!
-//! A pod that a scheduler bound, or that has started, is only counted: nothing here delays it or turns it away. The others
-//! wait until the Node has been read after they came, so that none is judged by labels, taints or amounts of the past.
-//! One reading serves all that wait. In doubt a pod is taken.
+//! Pods that a scheduler bound, or that have started, are only counted. The others wait for a read of the Node that
+//! began after they arrived, so none is judged by stale labels, taints or capacity. One read serves all waiting pods.
+//! If the check is inconclusive, the pod is admitted.
 
 use std::time::Duration;
 

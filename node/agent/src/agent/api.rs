@@ -1,4 +1,4 @@
-//! The few writes that the agent makes for a pod, each one request.
+//! The agent's API writes for a pod: patching its status and deleting it.
 
 use http::{Request, header};
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! Begins what a plan asks for, and writes what became of the pod.
+//! Carries out the actions of a pod's plan, and writes its status.
 
 use isopod_node_client::cache::is_exclusive;
 use isopod_node_client::events::Kind;

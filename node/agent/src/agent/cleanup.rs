@@ -1,5 +1,5 @@
-//! Removes what a pod no longer needs: most of it when the pod has ended, the rest when its object is gone. What the
-//! Docker daemon did not remove is asked for until it has.
+//! Removes a pod's volumes and network when it has terminated, and everything else when its object is deleted. Failed
+//! removals in the Docker daemon are retried.
 
 use std::io;
 use std::sync::Arc;

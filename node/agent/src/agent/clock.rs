@@ -1,4 +1,4 @@
-//! Notices when somebody sets the machine's clock: whatever waits for a time would wait for too long, or not at all.
+//! Detects steps of the system clock, which would make the agent's timers fire late or early.
 
 use std::time::Duration;
 

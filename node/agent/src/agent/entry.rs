@@ -1,4 +1,4 @@
-//! What the loop keeps of one pod besides its state: what the API holds, and the strings to its running containers.
+//! The loop's record of one pod: its state, the status that the API holds, and handles to its running containers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What happened: it moves what is known and marks the pod, and decides nothing.
+//! Event handlers: update a pod's state and queue the pod for reconciliation.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What earlier runs of this node left of pods that are gone. It is listed before any pod is started and removed beside
-//! them, so nothing of a pod that comes meanwhile is taken for it.
+//! Removes the containers and files that earlier runs left of deleted pods. They are listed before any pod starts, so
+//! a new pod's files are never mistaken for them.
 
 use std::collections::HashSet;
 use std::io;

@@ -1,5 +1,5 @@
-//! Follows the pods that are bound to this node. Who owns which of their fields is passed over unread: the agent has no use for
-//! it, and it is a tree of as many objects as the pod has fields.
+//! Watches the pods that are bound to this node. `managedFields` is skipped while decoding: it is large, and the
+//! agent does not use it.
 
 use std::borrow::{Borrow, Cow};
 

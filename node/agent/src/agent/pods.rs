@@ -1,5 +1,4 @@
-//! The pods of this node. Most of them idle: after a while without news a pod is packed, and whoever asks for it finds
-//! it whole again.
+//! The table of this node's pods. An idle pod is packed to save memory, and unpacked on access.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};

@@ -1,5 +1,4 @@
-//! The node ends: its pods first, as the kubelet does it when its machine is shut down. Those that the system needs go
-//! last, so that the others still have them.
+//! Graceful node shutdown, as in the kubelet: ordinary pods stop first and critical pods last.
 
 use std::mem::replace;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The agent with the real runtime, against a tiny API server.
+//! Tests of the agent with the real WebAssembly runtime and a fake API server.
 
 mod admission;
 mod api;

@@ -1,4 +1,4 @@
-//! When which pod is to be looked at again.
+//! The queue of times at which pods are reconciled again.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Containers as Prometheus sees them: under `/metrics/cadvisor` with all that is known, under `/metrics/resource` with
-//! the few numbers by which is scaled. Names and labels are those that dashboards for Kubernetes select by.
+//! Container metrics for `/metrics/cadvisor` and `/metrics/resource`, with the names and labels that Kubernetes
+//! dashboards use.
 
 use std::fmt;
 use std::sync::Arc;

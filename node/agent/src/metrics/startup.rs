@@ -1,5 +1,5 @@
-//! How long pods take to start by Kubernetes' own promise: from when a pod was made until all its containers run, without
-//! the time in which its images were pulled or its init containers ran.
+//! Pod startup latency as the Kubernetes SLO defines it: from creation until all containers run, excluding image
+//! pulls and init containers.
 //! <https://github.com/kubernetes/community/blob/master/sig-scalability/slos/pod_startup_latency.md>
 
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! `/stats/summary`: a round as the kubelet tells of it.
+//! Converts a usage snapshot to the kubelet's `/stats/summary`.
 
 use isopod_node_pod::machine::Storage;
 use isopod_spec::stats::{

@@ -1,4 +1,4 @@
-//! Plans of pods in every state of their life.
+//! Tests of the plans for pods in every lifecycle state.
 
 use std::sync::Arc;
 

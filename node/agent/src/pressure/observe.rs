@@ -1,4 +1,4 @@
-//! How much is left of this machine, by its kernel.
+//! Reads the machine's available memory, disk space, inodes and process ids.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! What a node does that runs short of something: pure functions of what was observed.
+//! Decides pressure conditions and which pod to evict, as pure functions of the observations.
 //!
 //! The rules are those of <https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/>.
 

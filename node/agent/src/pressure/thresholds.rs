@@ -1,4 +1,4 @@
-//! How much of everything must be left on a node, as the kubelet's `--eviction-hard` says it:
+//! Parses eviction thresholds in the syntax of the kubelet's `--eviction-hard`:
 //! `memory.available<100Mi,nodefs.available<10%`.
 
 use std::fmt::{self, Display, Formatter};

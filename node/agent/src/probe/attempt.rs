@@ -1,4 +1,4 @@
-//! One attempt of a probe.
+//! Makes one attempt of a probe: HTTP, TCP, gRPC or exec.
 
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;

@@ -1,4 +1,4 @@
-//! A probe as the pod declares it, with the kubelet's defaults.
+//! Reads a probe from the pod's spec and applies the kubelet's defaults.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The health check of gRPC servers: a call of `grpc.health.v1.Health/Check` that names a service, and is answered with
-//! a status. Both messages have one field, so they are written and read here.
+//! gRPC health checks (`grpc.health.v1.Health/Check`). Request and response have one field each, so they are encoded
+//! by hand.
 //!
 //! <https://github.com/grpc/grpc/blob/master/doc/health-checking.md>,
 //! <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>

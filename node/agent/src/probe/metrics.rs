@@ -1,4 +1,4 @@
-//! How probes went, as kubelets tell it under `/metrics/probes`.
+//! Counts probe results for `/metrics/probes`.
 
 use isopod_node_pod::identity::pod_ref;
 use isopod_node_pod::logs::PodRef;

@@ -1,4 +1,4 @@
-//! When results in a row become a verdict.
+//! Applies a probe's success and failure thresholds to consecutive results.
 
 /// One result, or the verdict of several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Probes of a container that answers in process, and of one that does not, asked more often than a pod can declare.
+//! Tests of probes against in-process handlers and sockets, with shorter periods than a pod can declare.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,7 @@
-//! A request to some member that stays open for as long as this process lives: when its connection closes, the cluster need
-//! not wait until a Lease runs out.
+//! Keeps a request open to a member, so that the control plane detects this process's exit without waiting for the
+//! Lease to expire.
 //!
-//! An API of another make does not know the path; then there is only the Lease, as with any node.
+//! An API server that does not serve the path leaves the node with the Lease alone.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The sign of life in `kube-node-lease`.
+//! Renews the node's Lease in `kube-node-lease`.
 
 use http::{Request, StatusCode, header};
 use jiff::Timestamp;

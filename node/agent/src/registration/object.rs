@@ -1,4 +1,4 @@
-//! The Node object: pure functions of what the node is.
+//! Builds the Node object, its status and its conditions, as pure functions.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a node says of itself, against an API that is only asked about nodes and Leases.
+//! Tests of node registration against a fake API for Nodes and Leases.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};

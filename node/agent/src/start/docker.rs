@@ -1,4 +1,5 @@
-//! Brings up a Docker container, or takes up one that an earlier life of the agent started.
+//! Resolves an image to a runtime, and starts a Docker container or adopts one that an earlier run of the agent
+//! started.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Where a container answers: at the pod's address, and at ports of the machine that the pod wants.
+//! Opens a container's ports on the pod's address, and its host ports on the machine.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};

@@ -1,4 +1,4 @@
-//! What a container of either runtime is given: its command line, its variables and its folders.
+//! Builds a container's command line, environment and mounts, for either runtime.
 
 use isopod_node_client::events::Kind;
 use isopod_node_pod::env::{self, Inputs, Objects, Variable};

@@ -1,4 +1,4 @@
-//! What a container says of memory and processors, as the numbers that both runtimes take.
+//! Converts a container's CPU and memory requests and limits to the units that the runtimes take.
 
 use isopod_spec::quantity::Amount;
 use k8s_openapi::api::core::v1::Container as Declared;

@@ -1,5 +1,6 @@
-//! The component of a container, ready to run: made so once for all that wait for it. After a restart of the node
-//! thousands of containers want the same one at the same moment.
+//! Starts a WebAssembly container: compiles its component and fills in its [`ContainerSpec`].
+//!
+//! Concurrent starts of one image share a compilation; after a node restart there may be thousands.
 
 use std::sync::Arc;
 

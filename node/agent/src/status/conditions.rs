@@ -1,4 +1,4 @@
-//! The conditions of a pod that its node owns. Those of others (the scheduler's, readiness gates) stay as they are.
+//! Computes the pod conditions that the node owns. Others (the scheduler's, readiness gates) are left unchanged.
 
 use isopod_node_pod::state::{Phase as Container, PodState, Role, spec};
 use jiff::Timestamp;

@@ -1,4 +1,4 @@
-//! The status of each container.
+//! Computes the status of each container.
 
 use std::time::Duration;
 

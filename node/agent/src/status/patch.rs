@@ -1,5 +1,5 @@
-//! The difference between two statuses as a strategic merge patch, so that a write touches only what changed and
-//! never undoes what someone else wrote in between.
+//! Expresses the difference between two statuses as a strategic merge patch, so that a write never undoes another
+//! writer's change.
 
 use k8s_openapi::api::core::v1::PodStatus;
 use serde_json::{Map, Value, json};

@@ -1,4 +1,4 @@
-//! The phase of a pod, by the rules of the kubelet.
+//! Computes a pod's phase by the kubelet's rules.
 
 use isopod_node_pod::state::{ContainerState, Phase as Container, PodState, RestartPolicy, Role};
 use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};

@@ -1,4 +1,4 @@
-//! Statuses as a client reads them, for pods in every state of their life.
+//! Tests of the status of pods in every lifecycle state.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the whole machine uses. In a container of its own, what that container uses.
+//! Reads the machine's CPU and memory usage, or that of the enclosing container if the node runs in one.
 
 use std::fs;
 use std::time::Duration;

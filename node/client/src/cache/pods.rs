@@ -1,4 +1,4 @@
-//! Which cached pods may be started, and which cached objects they still need.
+//! Decides which cached pods may be started, and which cached objects they still need.
 //!
 //! The control plane replaces a StatefulSet pod, or reuses its volumes, once the node reports that the pod has ended.
 //! The cache lags behind the API, so the node first writes `released/UID`, and never restores a pod with that marker.

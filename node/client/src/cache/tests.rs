@@ -1,4 +1,4 @@
-//! The cache's format, its limits, and what it restores.
+//! Tests of the cache's format and limits, and of what it restores.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Writes events: new ones are created, repeated ones counted.
+//! Writes events to the API: creates new ones and increments the count of repeated ones.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;

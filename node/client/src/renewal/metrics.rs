@@ -1,4 +1,4 @@
-//! For how long the node's certificates still hold.
+//! Exports the remaining lifetime of the node's certificates.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! What a container read from disks and wrote to them, as the kernel counts it: what it found in memory was not read, and
-//! what is yet to be written is not counted yet.
+//! Reads a container's block I/O counters. They exclude reads from the page cache and writes that are not yet
+//! flushed.
 
 use std::collections::BTreeMap;
 use std::fs;

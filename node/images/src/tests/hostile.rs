@@ -1,4 +1,4 @@
-//! Registries that mean harm: each gets a clear reason, and neither time nor room without end.
+//! Tests that a malicious registry causes a clear error, in bounded time and space.
 
 use std::sync::atomic::AtomicBool;
 

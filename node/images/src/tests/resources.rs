@@ -1,4 +1,4 @@
-//! What pulls take of the node's memory and disk.
+//! Tests of the memory and disk space that pulls use.
 
 use std::fs::File;
 use std::io::Read;

@@ -1,4 +1,4 @@
-//! Private images: which of a pod's logins gets them, and who may have them once they are on the node.
+//! Tests of private images: which pull secret is used, and which pods may use a stored image.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

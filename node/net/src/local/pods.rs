@@ -1,7 +1,7 @@
-//! The addresses of this node's pods, and what answers at each.
+//! The table of this node's pod addresses: the handler, socket or network namespace behind each.
 //!
-//! Invariant: an address answers with the handler registered last; dropping an older [`Registration`] never removes a
-//! younger one.
+//! Invariant: an address is served by the handler registered last; dropping an older [`Registration`] never removes a
+//! newer one.
 
 mod datagrams;
 mod port;

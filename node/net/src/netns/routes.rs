@@ -1,4 +1,4 @@
-//! Addresses, routes and routing rules of the calling thread's network namespace, set through rtnetlink(7).
+//! Sets addresses, routes and routing rules in the calling thread's network namespace, through rtnetlink(7).
 
 use std::io::{self, Read as _, Write as _};
 use std::net::Ipv4Addr;

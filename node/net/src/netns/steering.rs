@@ -1,9 +1,9 @@
-//! Connections led past what listens at their port.
+//! Steers connections and datagrams inside a pod's network namespace to the proxy's sockets, with a BPF `sk_lookup`
+//! program (Linux 5.9).
 //!
-//! Services answer inside a pod's network, where the pod's own programs listen too, mostly on all addresses, and often at the
-//! port of a Service. The kernel lets only one of the two bind that. So the node's listeners have ports of their own, and a
-//! few instructions in the kernel lead the connections to them (BPF, `sk_lookup`, since Linux 5.9): those to a certain address to one,
-//! and whatever else is meant for others than the pod to another, and the same for datagrams.
+//! The pod's programs often listen on all addresses at the port of a Service, so the proxy cannot bind that port. It
+//! listens on ports of its own instead. The program steers TCP for specific addresses to specific listeners, all
+//! other TCP that is not for the pod to a catch-all listener, and UDP likewise.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! What a client asks for: the query parameters of `pods/exec` and `pods/attach`.
+//! Parses the query parameters of `pods/exec` and `pods/attach`.
 
 use crate::logs::Stream;
 use crate::query;

@@ -1,4 +1,4 @@
-//! `$(NAME)` in values, commands and arguments. `$$` is a dollar sign; what is not known stays as it is written.
+//! Expands `$(NAME)` in values, commands and arguments. `$$` is a dollar sign, and unknown names stay as written.
 
 use k8s_openapi::api::core::v1::Pod;
 

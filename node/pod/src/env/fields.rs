@@ -1,4 +1,4 @@
-//! Fields of the pod and amounts of its resources, as variables.
+//! Resolves the downward API: `fieldRef` and `resourceFieldRef`.
 
 use isopod_spec::quantity::Amount;
 use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};

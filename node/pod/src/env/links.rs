@@ -1,6 +1,5 @@
-//! Variables that tell a container of the Services in its namespace: `WEB_SERVICE_HOST`, `WEB_SERVICE_PORT`, and the
-//! older `WEB_PORT_80_TCP…`. The API server's own are always there; the others unless the pod says
-//! `enableServiceLinks: false`.
+//! Builds service link variables: `WEB_SERVICE_HOST`, `WEB_SERVICE_PORT` and `WEB_PORT_80_TCP…`. Those of the API
+//! server are always set, the others unless `enableServiceLinks` is false.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Environments as a container sees them.
+//! Tests of container environments and command lines.
 
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};

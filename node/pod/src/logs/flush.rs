@@ -1,4 +1,4 @@
-//! The one task that moves queued lines to the disk, many logs per turn on a blocking thread.
+//! The task that writes queued log lines to disk, in batches on a blocking thread.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

@@ -1,5 +1,5 @@
-//! One line of a log file: `<RFC 3339 time with nanoseconds> <stdout|stderr> <F|P> <bytes>`, the format of the
-//! container runtime interface. `P` marks a part of a line that goes on in the next record of that stream.
+//! Formats and parses CRI log records: `<RFC 3339 time with nanoseconds> <stdout|stderr> <F|P> <bytes>`. `P` marks a
+//! partial line that continues in the stream's next record.
 
 use jiff::Timestamp;
 

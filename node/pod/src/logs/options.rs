@@ -1,4 +1,4 @@
-//! What a reader may ask for: the query parameters of `pods/log`.
+//! Parses the query parameters of `pods/log`.
 
 use std::str::FromStr;
 use std::time::Duration;

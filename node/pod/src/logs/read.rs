@@ -1,5 +1,5 @@
-//! Reads a log back: the rotated file and the current one as one text, from the asked line on, and further as it
-//! grows. Disk reads happen on blocking threads, a bounded piece at a time, as fast as the reader takes them.
+//! Reads and follows a log across its rotated and current files. Reads run on blocking threads in bounded chunks, at
+//! the reader's pace.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};

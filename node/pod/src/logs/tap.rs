@@ -1,4 +1,4 @@
-//! Those who hear what a container says while it says it, before it is cut into lines.
+//! Delivers a container's live output to attached clients, before it is split into lines.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};

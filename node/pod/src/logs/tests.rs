@@ -1,4 +1,4 @@
-//! Logs as a guest writes them and a client reads them, over a real folder.
+//! Tests of writing and reading logs on a real file system.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
-//! Folders that are filled when a guest first looks for them.
+//! Defers filling a mounted directory until a guest first asks for its directories.
 //!
-//! Nearly every pod has a volume with its token, and few guests ever read it. Making the token and its files would take
-//! longer than all else that a pod needs to start.
+//! Nearly every pod has a token volume, few guests read it, and creating it would dominate the start of a pod.
 
 use std::fmt;
 use std::sync::Arc;

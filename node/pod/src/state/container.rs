@@ -1,4 +1,4 @@
-//! What the agent knows of one container, from its first try to start to its end.
+//! The state of one container, from its first start attempt to its termination.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tables: objects in, routes out.
+//! Table tests from Services and EndpointSlices to routes.
 
 use std::fmt::Write;
 

@@ -1,7 +1,7 @@
-//! The live state of one endpoint address: who answers, how many requests it has, whether it is ejected.
+//! The live state of one endpoint: its handler, its requests in flight, and whether it is ejected.
 //!
-//! Routes come and go with every change of a Service; an [`Endpoint`] lasts as long as any route names its
-//! address, so that load and health survive the change. All of it is atomics: the data path takes no lock.
+//! An [`Endpoint`] lives as long as any route names its address, so load and health survive route changes. Its fields
+//! are atomics: the data path takes no lock.
 
 use std::collections::HashMap;
 use std::fmt;

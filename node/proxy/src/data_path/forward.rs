@@ -1,8 +1,7 @@
-//! One request: pick an endpoint, call it, try elsewhere what was not sent.
+//! Forwards one request: picks an endpoint, calls it, and retries elsewhere if nothing was delivered.
 //!
-//! A request is tried again only while no pod has read any of it. Where
-//! every endpoint known is gone or refuses, as happens for some milliseconds of a rolling update when pods
-//! change faster than the news of it, the request waits for better routes.
+//! If every known endpoint is gone or refuses, as happens briefly during a rolling update, the request waits for
+//! newer routes.
 
 use std::fmt;
 use std::net::SocketAddr;

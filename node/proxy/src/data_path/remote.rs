@@ -1,7 +1,7 @@
-//! HTTP to an endpoint that is not in process: over a TCP connection, used again and again.
+//! Sends HTTP to an endpoint that listens on a socket, over pooled connections.
 //!
-//! Idle connections wait in their endpoint's [`Pool`], each bound to the address of the pod that calls, so
-//! that the called one sees who it is. What fails before anything was sent gives the request back.
+//! Idle connections wait in the endpoint's [`Pool`]. Each is bound to the calling pod's address, so the server sees
+//! the real client. A failure before anything was sent returns the request for a retry.
 
 use std::io;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! What the proxy answers with: a pod's response as it comes, or a short text of its own.
+//! The proxy's response body: a pod's response passed through, or a short error text.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Routes: the immutable table that the data path reads, swapped whole when a Service changes.
+//! The immutable routing table that the data path reads. A change of a Service replaces it atomically.
 //!
-//! Parts that did not change are shared between one table and the next.
+//! Unchanged parts are shared between successive tables.
 
 use std::collections::hash_map::Entry as MapEntry;
 use std::collections::{HashMap, HashSet};

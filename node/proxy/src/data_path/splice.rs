@@ -1,5 +1,4 @@
-//! Connections whose bytes are not ours to read: passed on to one endpoint, both ways, until both ends are
-//! done.
+//! Connects an opaque TCP stream to an endpoint of a Service, and bounds how long it outlives its listener.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Requests that leave HTTP: WebSocket and other upgrades (RFC 9110 §7.8), and CONNECT to a pod that is a proxy.
+//! Forwards protocol upgrades such as WebSocket (RFC 9110 §7.8), and CONNECT to a pod that is itself a proxy.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Questions for names in the format of DNS (RFC 1035), and their answers.
+//! Decodes DNS queries and encodes responses (RFC 1035).
 
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::Record;

@@ -1,4 +1,4 @@
-//! Tables of the resolver.
+//! Table tests of cluster name resolution.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Hosts outside the cluster, where a rule allows them: their names, requests and connections.
+//! Egress: name resolution, requests and connections to external hosts, subject to the egress rules.
 
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;

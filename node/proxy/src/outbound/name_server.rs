@@ -1,5 +1,5 @@
-//! The name server of pods that have a network of their own: the names of the cluster (Kubernetes DNS specification 1.1), and of
-//! the hosts outside that the pod may reach.
+//! The DNS server for pods with their own network namespace. It resolves cluster names (Kubernetes DNS specification
+//! 1.1) and the external hosts that the pod may reach.
 
 use std::collections::BTreeSet;
 use std::io;

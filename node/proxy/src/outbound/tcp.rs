@@ -1,7 +1,7 @@
-//! Connections that pods open by themselves: to a Service, to another pod, or outside where a rule allows it.
+//! Routes the TCP connections that pods open: to a Service, to another pod, or to a host that an egress rule allows.
 //!
-//! The same routes as for requests. Where a WebAssembly pod answers in process, the connection is served as HTTP here;
-//! any other gets its bytes. The far end is connected first, so that a pod learns at once that nobody is there.
+//! A connection to an in-process handler is served as HTTP; any other is relayed. The destination is connected first,
+//! so that the pod sees a refusal immediately.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! Datagrams: to Services from anywhere, and from pods to wherever they may send.
+//! Routes UDP: to Services from any client, and from pods to any destination they may reach.
 //!
-//! A pod's own datagrams take no way through here: it is told the address of who takes them, and sends by its own socket,
-//! so that the other side sees who it is; where that socket cannot reach, it is given a relay instead. Everybody else sends to the address of a Service, where a session leads to one
-//! of its pods. Which one is a hash of both ends, so that a client keeps its pod for as long as that one is there.
+//! A pod is given the destination's address and sends from its own socket, so the receiver sees its source address;
+//! where that socket cannot reach, it is given a relay. Other clients send to the Service's address, and a session
+//! relays to one endpoint, chosen by a hash of both ends.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,7 +1,7 @@
-//! The way from a pod's network to the sockets of its own WebAssembly guests.
+//! Relays from a pod's network namespace to the sockets of its own WebAssembly guests.
 //!
-//! Those are on the machine's network, at the pod's address: a guest may listen before anybody knows that its pod has a Docker
-//! container, and it outlives a sandbox. So their ports are opened inside too, at that address and at localhost, and lead out.
+//! Those sockets are in the host's namespace at the pod's address, because a guest may listen before the pod has a
+//! sandbox, and outlives it. Their ports are opened inside too, at that address and at localhost.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,6 +1,7 @@
-//! What a pod with a network of its own sends to other pods and to hosts outside, and its datagrams to Services.
+//! Relays what a pod sends from its own network namespace to other pods and external hosts, and its UDP to Services.
 //!
-//! Its connections and datagrams arrive at one socket each, wherever they were to go (see [`isopod_node_net::netns::Steering`]).
+//! Whatever their destination, its connections arrive at one socket and its datagrams at another (see
+//! [`isopod_node_net::netns::Steering`]).
 
 use std::collections::HashMap;
 use std::io::{self, IoSliceMut};

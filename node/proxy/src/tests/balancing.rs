@@ -1,4 +1,4 @@
-//! Who gets a request.
+//! Tests of load balancing.
 
 use std::collections::BTreeMap;
 

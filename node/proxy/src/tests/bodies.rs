@@ -1,4 +1,4 @@
-//! What a guest's request and its answer keep over a connection.
+//! Tests that bodies, lengths and trailers survive forwarding over a connection.
 
 use std::convert::Infallible;
 

@@ -1,4 +1,4 @@
-//! Services that take datagrams, from pods and from anybody else.
+//! Tests of UDP Services, from pods and from other clients.
 
 use isopod_node_net::local::OutboundError;
 use tokio::net::UdpSocket;

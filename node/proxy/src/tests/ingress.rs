@@ -1,4 +1,4 @@
-//! The ingress address.
+//! Tests of the ingress address.
 
 use super::*;
 

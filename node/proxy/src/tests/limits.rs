@@ -1,4 +1,4 @@
-//! What clients may not do.
+//! Tests of the limits on clients.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

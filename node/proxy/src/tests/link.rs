@@ -1,4 +1,4 @@
-//! Traffic between two nodes, and what the receiver refuses.
+//! Tests of traffic between two nodes, and of what the receiver refuses.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Which addresses are listened on, and what happens where one cannot be.
+//! Tests of which addresses get listeners, and of bind failures.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What the name server inside pods' networks answers.
+//! Tests of the DNS server for pods.
 
 use hickory_proto::op::{Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};

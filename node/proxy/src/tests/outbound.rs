@@ -1,4 +1,4 @@
-//! Requests of pods.
+//! Tests of requests that pods send.
 
 use isopod_node_net::body::empty_body;
 use isopod_node_net::local::OutboundError;

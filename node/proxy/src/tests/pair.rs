@@ -1,4 +1,4 @@
-//! Two proxies joined by a link: `near` has the Services, `far` the pods.
+//! A fixture of two proxies joined by a link: `near` has the Services, `far` the pods.
 
 use isopod_node_client::Identity;
 use isopod_node_net::local::{Listening, Port};

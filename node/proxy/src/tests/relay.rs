@@ -1,4 +1,4 @@
-//! What a client and a pod with a socket see of each other, byte by byte, on one node and across the link.
+//! Byte-level tests of relaying between a client and a pod's socket, on one node and across the link.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

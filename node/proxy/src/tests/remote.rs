@@ -1,4 +1,4 @@
-//! Endpoints that are not in process.
+//! Tests of endpoints that listen on sockets.
 
 use std::sync::atomic::AtomicUsize;
 

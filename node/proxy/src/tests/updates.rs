@@ -1,4 +1,4 @@
-//! Pods that come and go under load.
+//! Tests of endpoint changes under load.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

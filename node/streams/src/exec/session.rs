@@ -1,4 +1,4 @@
-//! One client and one program: bytes both ways until the program has ended, then how it ended.
+//! Copies streams between one client and one program until the program exits, then sends its status.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A session over SPDY, where each stream of the program is one of the connection: how clients spoke before WebSockets,
-//! and many Go programs still do.
+//! `exec` and `attach` over SPDY, with one SPDY stream for each standard stream. Older clients and many Go programs
+//! use it.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Sessions over a pipe, with a program of the test's own.
+//! Tests of `exec` sessions over a pipe, with an echo program.
 
 use std::time::Duration;
 

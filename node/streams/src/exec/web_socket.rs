@@ -1,4 +1,4 @@
-//! A session over a WebSocket.
+//! `exec` and `attach` over a WebSocket.
 
 use futures::sink::SinkExt as _;
 use futures::stream::{self, StreamExt as _};

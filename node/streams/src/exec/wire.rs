@@ -1,7 +1,7 @@
-//! How the streams of a program share a WebSocket: `v5.channel.k8s.io` and its older forms.
+//! Encodes and decodes `v5.channel.k8s.io` and its predecessors, which multiplex streams on a WebSocket.
 //!
-//! The first byte of a message is the number of its stream. In the base64 forms, for clients that can only send text,
-//! it is that number as a digit, and the rest is base64. Pure: messages to meanings, and back.
+//! A message's first byte is its stream number. In the base64 variants, for text-only clients, it is a digit and the
+//! rest is base64.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

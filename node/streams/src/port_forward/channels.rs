@@ -1,5 +1,5 @@
-//! `v4.channel.k8s.io`: for each port of the request a channel for its bytes and one for the error that ended it. The
-//! first byte of a message is the channel's number; the first message of each channel holds its port, low byte first.
+//! Port forwarding over `v4.channel.k8s.io`. Each port has a data channel and an error channel. A message's first
+//! byte is its channel number, and each channel's first message holds its port, little-endian.
 
 use std::io;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
-//! Single requests to what a pod serves over HTTP, for `pods/proxy` and `services/proxy`.
+//! Proxies single HTTP requests to pods, for `pods/proxy` and `services/proxy`.
 //!
-//! `/podProxy/<http or https>/<address>/<port>/<path>` is the request for `/<path>` at that port, with its method, headers
-//! and body; the pod's answer comes back as it is, and a connection that the pod takes over is carried on. Each request
-//! has a connection of its own.
+//! `/podProxy/<http or https>/<address>/<port>/<path>` forwards method, headers and body to `/<path>` at that port,
+//! on a new connection. The response is returned unchanged, and upgrades are relayed.
 
 use std::io;
 use std::net::SocketAddr;

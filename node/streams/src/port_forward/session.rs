@@ -1,5 +1,5 @@
-//! A SPDY session: each connection into the pod is a pair of streams with the same request id, one for its data and one
-//! for the error that ended it.
+//! Port forwarding over SPDY. Each connection to the pod is a data stream and an error stream with the same request
+//! id.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

@@ -1,4 +1,4 @@
-//! Sessions over a pipe, with a real listener where the pod would be.
+//! Tests of port forwarding over a pipe, with a real listener as the pod.
 
 use std::net::Ipv4Addr;
 

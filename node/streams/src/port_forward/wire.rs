@@ -1,4 +1,4 @@
-//! The client's connection as pieces of bytes, whatever they are wrapped in.
+//! Presents a plain or WebSocket connection as a stream and a sink of byte chunks.
 
 use std::io;
 

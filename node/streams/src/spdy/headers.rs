@@ -1,5 +1,5 @@
-//! Blocks of names and values, compressed with the dictionary that SPDY/3 names (§2.6.10.1). All blocks of one direction
-//! are one zlib stream.
+//! Compresses and decompresses SPDY/3 header blocks with the standard dictionary (§2.6.10.1). All blocks in one
+//! direction form one zlib stream.
 
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 

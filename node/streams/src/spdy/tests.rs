@@ -1,4 +1,4 @@
-//! Frames as clients send them, broken ones, and random bytes.
+//! Tests of the SPDY decoder with real, malformed and random frames.
 
 use flate2::{Compress, Compression, FlushCompress};
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! Pods that do not fit the node.
+//! Tests of pods that do not fit on the node.
 
 use super::*;
 

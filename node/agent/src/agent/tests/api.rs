@@ -1,5 +1,5 @@
-//! An API server just large enough for an agent: pods with a watch, ConfigMaps and Secrets, events, and the
-//! registry. It keeps what it was told, so that a test can wait for it.
+//! A fake API server for the agent's tests: pods with a watch, ConfigMaps, Secrets, events and the registry. It
+//! records writes so that tests can wait for them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;

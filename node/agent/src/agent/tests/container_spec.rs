@@ -1,4 +1,4 @@
-//! What a pod says reaches its container.
+//! Tests that the settings in a pod's spec reach its containers.
 
 use super::*;
 

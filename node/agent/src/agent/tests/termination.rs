@@ -1,4 +1,4 @@
-//! What is told of containers that do not come up, and of pods on their way out.
+//! Tests of the status of containers that fail to start, and of terminating pods.
 
 use super::*;
 

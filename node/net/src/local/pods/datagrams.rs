@@ -1,4 +1,4 @@
-//! Ports at which containers of this node take datagrams by sockets of their own.
+//! Tracks the UDP ports on which this node's containers receive datagrams.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};

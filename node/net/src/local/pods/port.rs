@@ -1,4 +1,4 @@
-//! Ports of a pod that one of its containers listens on by a socket of its own, in this machine's network.
+//! Tracks the TCP ports on which WebAssembly commands listen in the host's network namespace.
 
 use std::fmt;
 use std::net::SocketAddr;

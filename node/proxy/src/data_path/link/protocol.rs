@@ -1,4 +1,4 @@
-//! What both ends of the link agree on: limits, the envelope of a stream, and refusals.
+//! The link's wire protocol: limits, the envelope of a stream, and refusals.
 
 use std::net::{IpAddr, SocketAddr};
 
