@@ -15,20 +15,19 @@ mod tests;
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use isopod_cluster::membership::record::MemberStore;
 use isopod_raft_store::WatchEnd;
 use isopod_spec::registry;
 use isopod_spec::resource::Resource;
 use isopod_spec::status::Status;
+use isopod_storage::objects::{DeleteOptions, Objects};
+use isopod_storage::outcome;
 use k8s_openapi::api::core::v1::{Endpoints, Namespace, Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use tokio::time::Duration;
 use tokio_util::sync::CancellationToken;
-
-use crate::controllers::outcome;
-use crate::membership::record::Roll;
-use crate::objects::{DeleteOptions, Objects};
 
 /// What the objects say.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,12 +52,12 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// Creates what is missing, trying until it succeeds, and again whenever the members change; until `shutdown`.
 pub(crate) async fn run(objects: Objects, config: Config, shutdown: CancellationToken) {
-    let (store, roll) = (objects.store().clone(), Roll::of(objects.store()));
+    let (store, member_store) = (objects.store().clone(), MemberStore::of(objects.store()));
     let mut members = store.members();
     loop {
         let state = store.snapshot();
         let voters = members.borrow_and_update().voters.clone();
-        let places = places::of(&roll.all(&state), &voters, config.api).await;
+        let places = places::of(&member_store.all(&state), &voters, config.api).await;
         if let Err(status) = create(&objects, &config, &places).await {
             tracing::warn!(%status, "the cluster's first objects are not complete yet");
             match shutdown.run_until_cancelled(tokio::time::sleep(RETRY_AFTER)).await {
@@ -66,7 +65,7 @@ pub(crate) async fn run(objects: Objects, config: Config, shutdown: Cancellation
                 None => return,
             }
         }
-        let mut changes = match store.watch(roll.range(), state.revision()) {
+        let mut changes = match store.watch(member_store.range(), state.revision()) {
             Ok(changes) => changes,
             Err(WatchEnd::Closed) => return shutdown.cancelled().await,
             // The state moved on between the two.

@@ -5,25 +5,25 @@
 
 use std::sync::Arc;
 
+use isopod_auth::CertificateAuthority;
+use isopod_auth::tokens::Tokens;
+use isopod_cluster::membership::{reconciler, token_cleaner};
+use isopod_controllers::event_expiry;
+use isopod_kubelet_client::node_api::NodeApi;
+use isopod_kubelet_client::usage::Usage;
 use isopod_raft_store::{Leadership, MemberId};
+use isopod_reconcile::cache::feed::Feed;
+use isopod_reconcile::events::Recorder;
+use isopod_reconcile::runner::Context;
+use isopod_reconcile::runner::metrics::WorkQueues;
+use isopod_scheduler::Scheduler;
+use isopod_storage::objects::Objects;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::NodeApi;
 use crate::bootstrap;
-use crate::cache::feed::Feed;
-use crate::controllers::runner::Shell;
-use crate::controllers::runner::meters::WorkQueues;
-use crate::controllers::{self, event_expiry};
-use crate::events::Recorder;
-use crate::membership::{cleaner, keeper};
-use crate::objects::Objects;
-use crate::scheduler::Scheduler;
-use crate::security::CertificateAuthority;
-use crate::security::tokens::Tokens;
-use crate::usage::Usage;
 
 /// Options of what the leader runs.
 #[derive(Clone)]
@@ -31,9 +31,9 @@ pub struct Config {
     /// This member.
     pub member: MemberId,
     /// When a silent node is given up.
-    pub nodes: controllers::NodeConfig,
+    pub nodes: isopod_controllers::NodeConfig,
     /// How fast such nodes lose their pods.
-    pub(crate) eviction: controllers::EvictionRates,
+    pub(crate) eviction: isopod_controllers::EvictionRates,
     /// The objects that every cluster has.
     pub bootstrap: bootstrap::Config,
     /// Signs what Secrets of ServiceAccounts hold.
@@ -42,6 +42,19 @@ pub struct Config {
     pub(crate) authority: Arc<CertificateAuthority>,
     /// Where the queues of controllers count.
     pub(crate) queues: WorkQueues,
+}
+
+impl Config {
+    fn for_controllers(&self) -> isopod_controllers::Config {
+        isopod_controllers::Config {
+            nodes: self.nodes,
+            eviction: self.eviction,
+            root_ca_pem: self.bootstrap.root_ca_pem.clone(),
+            tokens: Arc::clone(&self.tokens),
+            authority: Arc::clone(&self.authority),
+            queues: self.queues.clone(),
+        }
+    }
 }
 
 /// The field manager of what the leader writes: upstream's name, by which tools know to leave its fields alone.
@@ -126,15 +139,15 @@ async fn lead(
     let mut feed = Feed::new(objects.clone());
     let (recorder, writer) = Recorder::new(objects.clone());
     let usage = Arc::new(Usage::new(nodes.clone()));
-    let shell = Shell { objects: objects.clone(), recorder, nodes, usage };
-    let scheduler = Scheduler::new(Shell { objects: objects.managed_by(SCHEDULER), ..shell.clone() });
+    let context = Context { objects: objects.clone(), recorder, nodes, usage };
+    let scheduler = Scheduler::new(Context { objects: objects.managed_by(SCHEDULER), ..context.clone() });
     let batches = feed.subscribe();
     let token = stop.clone();
     tasks.spawn(async {
         scheduler.run(batches, token).await;
         "scheduler"
     });
-    controllers::spawn_all(&mut tasks, &shell, &mut feed, config);
+    isopod_controllers::spawn_all(&mut tasks, &context, &mut feed, &config.for_controllers());
     let token = stop.clone();
     tasks.spawn(async {
         writer.run(token).await;
@@ -147,12 +160,12 @@ async fn lead(
     });
     let (token, store, member) = (stop.clone(), objects.store().clone(), config.member);
     tasks.spawn(async move {
-        keeper::run(member, term, store, token).await;
+        reconciler::run(member, term, store, token).await;
         "membership"
     });
     let (token, for_tokens) = (stop.clone(), objects.clone());
     tasks.spawn(async {
-        cleaner::run(for_tokens, token).await;
+        token_cleaner::run(for_tokens, token).await;
         "join tokens"
     });
     let (token, bootstrap) = (stop.clone(), config.bootstrap.clone());

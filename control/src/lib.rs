@@ -1,24 +1,17 @@
-//! The control plane: API server, artifact registry, scheduler and controllers over one replicated store.
+//! A control plane member: starts the store, the API server and the registry, and runs the controllers and the scheduler on
+//! the leader. Each of those is a crate in a subdirectory, re-exported here.
 
-pub mod admission;
-pub mod api;
 pub mod bootstrap;
-mod cache;
-pub mod controllers;
-mod custom;
-mod events;
-mod fairness;
 pub mod leader;
-pub mod membership;
-mod node_client;
-pub mod objects;
-pub mod peers;
-pub mod registry;
 pub mod run;
-pub mod scheduler;
-pub mod security;
 mod serve;
-mod usage;
+#[cfg(test)]
+mod tests;
 
-/// The version of Kubernetes whose API this control plane speaks.
-pub const KUBERNETES_VERSION: &str = "v1.36.0";
+pub use isopod_apiserver::{KUBERNETES_VERSION, api};
+pub use isopod_auth as security;
+pub use isopod_cluster::{membership, peers};
+pub use isopod_controllers as controllers;
+pub use isopod_registry as registry;
+pub use isopod_scheduler as scheduler;
+pub use isopod_storage::{admission, objects};

@@ -11,43 +11,42 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+pub use isopod_apiserver::fairness::Limits;
+use isopod_auth::ca::{self, CertificateAuthority, IssuedCertificate};
+use isopod_auth::{Identity, tls};
+use isopod_cluster::membership::follow::Follower;
+use isopod_cluster::membership::local::LocalNodes;
+use isopod_cluster::membership::presence::DisconnectReporter;
+use isopod_cluster::membership::ranges::PodRange;
+use isopod_cluster::membership::record::MemberStore;
+use isopod_cluster::membership::{data_dir, join};
+use isopod_cluster::peers::{Peers, StoreInbound};
+use isopod_controllers::{EvictionRates, NodeConfig};
 use isopod_raft_store::{BackupError, Driver, DriverError, KeyRange, MemberId, OpenError, Store};
+pub use isopod_raft_store::{Saved, Timing, inspect};
+use isopod_storage::admission::{InvalidRange, ServiceRange};
+use isopod_storage::objects::Objects;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-pub use self::begin::{Began, Beginning};
-use crate::admission::{InvalidRange, ServiceRange};
+pub use self::begin::{StartMode, StartOutcome};
 use crate::bootstrap;
-use crate::controllers::{EvictionRates, NodeConfig};
-pub use crate::fairness::Limits;
 use crate::leader::Singletons;
-use crate::membership::follow::Follower;
-use crate::membership::local::LocalNodes;
-use crate::membership::presence::Mourner;
-use crate::membership::ranges::PodRange;
-use crate::membership::record::Roll;
-use crate::membership::{folder, join};
-use crate::objects::Objects;
-use crate::peers::{Peers, StoreInbound};
-use crate::registry;
-use crate::security::ca::{self, CertificateAuthority, IssuedCertificate};
-use crate::security::{Identity, tls};
-pub use crate::serve::Beside;
-use crate::serve::{self, Front};
-pub use isopod_raft_store::{Saved, Timing, inspect};
+pub use crate::serve::InProcessClient;
+use crate::serve::{self, Handlers};
 
-/// Name of the administrator's kubeconfig in the data folder.
+/// Name of the administrator's kubeconfig in the data directory.
 pub const KUBECONFIG_FILE: &str = "admin.kubeconfig";
 
 /// Options of a member.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Folder of the member's store, certificates and artifacts.
+    /// Directory of the member's store, certificates and artifacts.
     pub data_dir: PathBuf,
-    /// What to do with that folder.
-    pub beginning: Beginning,
+    /// What to do with that directory.
+    pub beginning: StartMode,
     /// Where the API listens. Port 0 lets the kernel choose.
     pub listen: SocketAddr,
     /// Where other members are listened to; `None` for a cluster of this process only.
@@ -81,19 +80,19 @@ pub struct Options {
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The folder is empty, and nothing says what to do about that.
+    /// The directory is empty, and nothing says what to do about that.
     #[error(
         "{} holds no member yet: start a new cluster with --init, or join one with --join HOST:6443 --token T (`isopod token create` on a machine of that cluster makes the token)",
         dir.display()
     )]
     NobodyHome {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
     /// There are no others that have its data.
     #[error("{} is the folder of a member that has no others: nobody has its data", dir.display())]
     NobodyToAsk {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
     /// It could not be made the only member.
@@ -102,7 +101,7 @@ pub enum StartError {
     /// It has others, and was started in a way that does not reach them.
     #[error("{} belongs to a cluster of several members: start it with `isopod server`", dir.display())]
     NotAlone {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
     /// Its Services have their addresses from another range.
@@ -131,19 +130,19 @@ pub enum StartError {
         dir.display()
     )]
     StoreLost {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
-    /// What the folder says of its member cannot be read or written.
+    /// What the directory says of its member cannot be read or written.
     #[error("cannot use the data folder")]
-    Folder(#[from] folder::Error),
+    Folder(#[from] data_dir::Error),
     /// The cluster did not let it in.
     #[error("cannot join the cluster")]
     Join(#[from] join::Error),
     /// The range of Service addresses is not one.
     #[error("the range of Service addresses cannot be used")]
     ServiceRange(#[from] InvalidRange),
-    /// The data folder cannot be used; the message names the file.
+    /// The data directory cannot be used; the message names the file.
     #[error("cannot open the store")]
     Store(#[from] OpenError),
     /// Certificates cannot be read or made.
@@ -152,9 +151,9 @@ pub enum StartError {
     /// TLS cannot be set up with them.
     #[error("cannot set up TLS")]
     Tls(#[from] tls::Error),
-    /// The registry's folder cannot be used.
+    /// The registry's directory cannot be used.
     #[error("cannot open the artifact registry")]
-    Registry(#[from] registry::OpenError),
+    Registry(#[from] isopod_registry::OpenError),
     /// The address is taken or not ours.
     #[error("cannot listen on {address}")]
     Listen {
@@ -199,7 +198,7 @@ pub enum RunError {
     Removed {
         /// This member.
         member: MemberId,
-        /// Its folder.
+        /// Its directory.
         dir: PathBuf,
     },
     /// A listener ended.
@@ -228,12 +227,12 @@ impl RunError {
 
     /// How the member gets a state again that can be trusted, where that needs nobody's decision: what differs from most
     /// others, or is older than what they were told, is fetched from them, what changed in memory is still right on the disk.
-    pub fn remedy(&self) -> Option<Beginning> {
+    pub fn remedy(&self) -> Option<StartMode> {
         match self {
             RunError::Store(DriverError::Diverged { .. } | DriverError::Forgot { .. }) => {
-                Some(Beginning::Reseed)
+                Some(StartMode::Reseed)
             }
-            RunError::Store(DriverError::Unsound) => Some(Beginning::Continue),
+            RunError::Store(DriverError::Unsound) => Some(StartMode::Continue),
             _ => None,
         }
     }
@@ -244,7 +243,7 @@ pub struct Member {
     data_dir: PathBuf,
     own: MemberId,
     name: String,
-    began: Began,
+    began: StartOutcome,
     api_address: SocketAddr,
     peer_address: Option<SocketAddr>,
     authority: Arc<CertificateAuthority>,
@@ -258,10 +257,10 @@ pub struct Member {
     driver: Driver,
     follower: Follower,
     singletons: Singletons,
-    front: Arc<Front>,
+    handlers: Arc<Handlers>,
     /// Ends the API's watches and makes `/readyz` fail: cancelled first when the member stops.
     draining: CancellationToken,
-    mourner: Mourner,
+    disconnect_reporter: DisconnectReporter,
 }
 
 impl Member {
@@ -286,11 +285,14 @@ impl Member {
         let driver = self.driver.beside(async { drop(talked.send(talk.await)) });
         let mut driver = tokio::spawn(driver.run(store_stop.clone()));
         let mut parts = JoinSet::new();
-        parts.spawn(part("authorization", self.front.access.clone().run(serving.clone())));
-        let (registry, members) = (self.front.registry.clone(), store.members());
+        parts.spawn(part("authorization", self.handlers.access.clone().run(serving.clone())));
+        let (registry, members) = (self.handlers.registry.clone(), store.members());
         parts.spawn(part("the registry's copies", registry.keep_complete(members, serving.clone())));
-        parts.spawn(part("the registry's sweeper", self.front.registry.clone().keep_clean(serving.clone())));
-        let listener = serve::run(self.listener, self.tls, self.front, serving.clone());
+        parts.spawn(part(
+            "the registry's sweeper",
+            self.handlers.registry.clone().keep_clean(serving.clone()),
+        ));
+        let listener = serve::run(self.listener, self.tls, self.handlers, serving.clone());
         parts.spawn(async {
             listener
                 .await
@@ -299,7 +301,7 @@ impl Member {
         });
         parts.spawn(part("the custom kinds", self.objects.follow_kinds(serving.clone())));
         parts.spawn(part("the controllers", self.singletons.run(serving.clone())));
-        parts.spawn(part("the watch over nodes' connections", self.mourner.run(serving.clone())));
+        parts.spawn(part("the watch over nodes' connections", self.disconnect_reporter.run(serving.clone())));
         parts.spawn(part("the membership", self.follower.run(serving.clone())));
         let mut has_store = true;
         // Cancel-safe: the handles are polled again below.
@@ -313,7 +315,7 @@ impl Member {
             Ok(error) = &mut talking => Err(RunError::Listener("members", error)),
             _ = peers.removed() => Err(removed(own)),
             Some(ended) = parts.join_next() => Err(match ended? {
-                Ok(_) if Roll::of(&store).is_removed(&store.snapshot(), own) => removed(own),
+                Ok(_) if MemberStore::of(&store).is_removed(&store.snapshot(), own) => removed(own),
                 Ok(name) => RunError::Ended(name),
                 Err(error) => error,
             }),
@@ -365,8 +367,8 @@ impl Member {
         &self.name
     }
 
-    /// What was done with the data folder.
-    pub fn began(&self) -> &Began {
+    /// What was done with the data directory.
+    pub fn began(&self) -> &StartOutcome {
         &self.began
     }
 
@@ -392,13 +394,13 @@ impl Member {
 
     /// Enrols nodes that run in this process.
     pub fn local_nodes(&self) -> LocalNodes {
-        LocalNodes(Arc::clone(&self.front.membership))
+        LocalNodes(Arc::clone(&self.handlers.membership))
     }
 
     /// Its API for a node in this process, which is who its certificate says.
-    pub fn beside(&self, node: &IssuedCertificate) -> Beside {
+    pub fn beside(&self, node: &IssuedCertificate) -> InProcessClient {
         let identity = Identity::from_certificate(&node.certificate_der());
-        Beside { front: Arc::clone(&self.front), identity: Arc::new(identity) }
+        InProcessClient { handlers: Arc::clone(&self.handlers), identity: Arc::new(identity) }
     }
 
     /// The client and server identity of a node on this machine.
@@ -420,8 +422,12 @@ async fn part(name: &'static str, work: impl Future<Output = ()> + Send) -> Resu
 /// Messages to and from other members, until it fails; a member without others only waits.
 async fn talk(peers: Peers, listener: Option<TcpListener>, store: Store) -> io::Error {
     let Some(listener) = listener else { return std::future::pending().await };
-    let (known, roll) = (store.clone(), Roll::of(&store));
-    let is_removed = move |member| roll.is_removed(&known.snapshot(), member);
+    let (known, member_store) = (store.clone(), MemberStore::of(&store));
+    let is_removed = move |member| member_store.is_removed(&known.snapshot(), member);
     let inbound = Arc::new(StoreInbound { store, is_removed });
     peers.run(listener, inbound).await
 }
+
+// Former names.
+#[doc(hidden)]
+pub use self::{InProcessClient as Beside, StartMode as Beginning, StartOutcome as Began};

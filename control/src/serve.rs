@@ -5,11 +5,10 @@
 //! an answer may wait to be taken, and that a connection may have nothing to do.
 
 mod activity;
+mod coalesce;
 mod connection;
-mod gather;
-mod patience;
 mod stall;
-pub(crate) mod strangers;
+mod write_timeout;
 
 use std::io;
 use std::sync::Arc;
@@ -20,6 +19,13 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::Full;
+use isopod_apiserver::api::{self, Api};
+use isopod_auth::identity::ANONYMOUS;
+use isopod_auth::{Access, Attributes, Decision, Identity};
+use isopod_cluster::membership::{self, Membership};
+use isopod_cluster::unauthenticated::{UnauthenticatedLimit, is_transient};
+use isopod_kubelet_client::tunnels::Tunnels;
+use isopod_registry::Registry;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustls::ServerConfig;
 use tokio::net::TcpListener;
@@ -28,24 +34,16 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use self::strangers::Strangers;
-use crate::api::{self, Api};
-use crate::membership::{self, Membership};
-use crate::node_client::Tunnels;
-use crate::registry::{self, Registry};
-use crate::security::identity::ANONYMOUS;
-use crate::security::{Access, Attributes, Decision, Identity};
-
 /// Connections at once, if the system gives so many descriptors. Each costs some tens of kilobytes; past the bound new
 /// ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 16_384;
 /// Connections of callers who are not known: in their handshake, or anonymous.
-const STRANGERS_MAX: usize = 1024;
+const UNAUTHENTICATED_MAX: usize = 1024;
 /// Time that requests in flight get when the member stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a connection is answered with.
-pub(crate) struct Front {
+pub(crate) struct Handlers {
     pub(crate) api: Arc<Api>,
     pub(crate) access: Access,
     pub(crate) registry: Registry,
@@ -56,12 +54,12 @@ pub(crate) struct Front {
 pub(crate) async fn run(
     listener: TcpListener,
     tls: Arc<ServerConfig>,
-    front: Arc<Front>,
+    handlers: Arc<Handlers>,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     let acceptor = TlsAcceptor::from(tls);
     let room = Arc::new(Semaphore::new(connections_max()));
-    let strangers = Strangers::new(STRANGERS_MAX);
+    let unauthenticated = UnauthenticatedLimit::new(UNAUTHENTICATED_MAX);
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -73,17 +71,17 @@ pub(crate) async fn run(
         };
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
-            Err(error) if is_momentary(&error) => {
+            Err(error) if is_transient(&error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
             Err(error) => return Err(error),
         };
-        let (acceptor, front, shutdown) = (acceptor.clone(), Arc::clone(&front), shutdown.clone());
-        let stranger = strangers.enter();
+        let (acceptor, handlers, shutdown) = (acceptor.clone(), Arc::clone(&handlers), shutdown.clone());
+        let slot = unauthenticated.enter();
         connections.spawn(async move {
-            connection::run(stream, peer, &acceptor, front, stranger, shutdown).await;
+            connection::run(stream, peer, &acceptor, handlers, slot, shutdown).await;
             drop(permit);
         });
     }
@@ -113,41 +111,38 @@ fn connections_max() -> usize {
     max
 }
 
-/// Out of descriptors, or the client has gone already: the listener itself is sound.
-pub(crate) fn is_momentary(error: &io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(code) if code == rustix::io::Errno::MFILE.raw_os_error() || code == rustix::io::Errno::NFILE.raw_os_error())
-        || matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
-}
-
 /// The API for a caller in this process: the same answers without a connection.
-pub struct Beside {
-    pub(crate) front: Arc<Front>,
+pub struct InProcessClient {
+    pub(crate) handlers: Arc<Handlers>,
     pub(crate) identity: Arc<Identity>,
 }
 
-impl Beside {
+impl InProcessClient {
     /// Answers a request. Never fails: errors are answers.
-    pub fn answer(&self, request: Request<Full<Bytes>>) -> BoxFuture<'static, Response<api::ResponseBody>> {
-        answer(&self.front, Arc::clone(&self.identity), request)
+    pub fn answer(
+        &self,
+        request: Request<Full<Bytes>>,
+    ) -> BoxFuture<'static, Response<isopod_kubelet_client::body::ResponseBody>> {
+        answer(&self.handlers, Arc::clone(&self.identity), request)
     }
 }
 
 /// One request. Boxed, so that the connection's own future does not carry every verb's inside.
 fn answer<B>(
-    front: &Front,
+    handlers: &Handlers,
     identity: Arc<Identity>,
     request: Request<B>,
-) -> BoxFuture<'static, Response<api::ResponseBody>>
+) -> BoxFuture<'static, Response<isopod_kubelet_client::body::ResponseBody>>
 where
     B: http_body::Body<Data = Bytes> + Unpin + Send + Sync + 'static,
-    B::Error: Into<api::BoxError> + Send,
+    B::Error: Into<isopod_kubelet_client::body::BoxError> + Send,
 {
     let path = request.uri().path();
     let is_registry = path == "/v2" || path.starts_with("/v2/");
     let is_membership = path.starts_with("/isopod/");
     // Without this, a node's watches would resume here and miss what the majority writes.
     if identity.node().is_some()
-        && front.membership.presence.is_isolated()
+        && handlers.membership.presence.is_isolated()
         && !is_registry
         && !Tunnels::is_requested(request.headers())
     {
@@ -157,15 +152,15 @@ where
         if identity.node().is_some()
             && request.uri().query().is_some_and(|query| query.contains("watch=true"))
         {
-            let presence = front.membership.presence.clone();
-            let response = api::handle(Arc::clone(&front.api), identity, request);
+            let presence = handlers.membership.presence.clone();
+            let response = api::handle(Arc::clone(&handlers.api), identity, request);
             return response.map(move |response| response.map(|body| presence.until_isolated(body))).boxed();
         }
-        return api::handle(Arc::clone(&front.api), identity, request).boxed();
+        return api::handle(Arc::clone(&handlers.api), identity, request).boxed();
     }
-    let (access, method) = (front.access.clone(), request.method().clone());
+    let (access, method) = (handlers.access.clone(), request.method().clone());
     let is_open = membership::serve::is_open(&method, path);
-    let (registry, membership) = (front.registry.clone(), Arc::clone(&front.membership));
+    let (registry, membership) = (handlers.registry.clone(), Arc::clone(&handlers.membership));
     async move {
         let verb = method.as_str().to_ascii_lowercase();
         let mut is_known = false;
@@ -175,7 +170,7 @@ where
                 is_known = caller.user != ANONYMOUS;
                 let attributes = match is_registry {
                     true => Attributes::Path { verb: &verb, path },
-                    false => Attributes::Resource(membership::serve::attributes(&method, path)),
+                    false => Attributes::Resource(isopod_auth::attributes::of_isopod_path(&method, path)),
                 };
                 access.authorize(&caller, &attributes).await
             }
@@ -183,12 +178,12 @@ where
         };
         let mut response = match decision {
             Decision::Allow if is_registry => registry.handle(request).await,
-            Decision::Deny(reason) if is_registry => registry::denied(&reason),
+            Decision::Deny(reason) if is_registry => isopod_registry::denied(&reason),
             Decision::Deny(reason) if !is_open => membership::serve::denied(&reason),
             _ => membership::serve::handle(membership, &identity, request).await,
         };
         if is_known {
-            response.extensions_mut().insert(api::Known);
+            response.extensions_mut().insert(api::Authenticated);
         }
         response
     }

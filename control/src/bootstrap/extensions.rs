@@ -2,12 +2,12 @@
 
 use isopod_spec::node::runtime_class;
 use isopod_spec::status::Status;
+use isopod_storage::objects::Objects;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::rbac::v1::{PolicyRule, Role};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::keep;
-use crate::objects::Objects;
 
 /// Servers that extend the API, and many that only let its users in, read it at their start.
 const AUTHENTICATION: &str = "extension-apiserver-authentication";

@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use isopod_cluster::membership::record::{DesiredState, Record};
 use isopod_raft_store::MemberId;
+use isopod_reconcile::cache::SERVICE_NAME;
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints};
-use k8s_openapi::api::discovery::v1::{self as discovery, Endpoint, EndpointConditions, EndpointSlice};
+use k8s_openapi::api::discovery::v1 as discovery;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 
 use super::{API, API_PORT_NAME, metadata};
-use crate::controllers::endpoint_slice::SERVICE_NAME;
-use crate::membership::record::{Record, Standing};
 
 /// The APIs of those that vote and stay, in the order of their numbers; that of this member alone while no record says
 /// anything, in the first moments of a cluster. A host that has no address now is left out.
@@ -21,7 +22,7 @@ pub(super) async fn of(
 ) -> Vec<SocketAddr> {
     let mut places = Vec::new();
     for (member, record) in records {
-        if record.standing != Standing::Stays || !voters.contains(member) {
+        if record.standing != DesiredState::Stays || !voters.contains(member) {
             continue;
         }
         match tokio::net::lookup_host(&record.api_address).await.map(|mut found| found.next()) {

@@ -2,11 +2,11 @@
 
 use isopod_spec::scheduling::priority_class::SYSTEM;
 use isopod_spec::status::Status;
+use isopod_storage::objects::Objects;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::keep;
-use crate::objects::Objects;
 
 const DESCRIPTIONS: [&str; 2] = [
     "Used for system critical pods that must run in the cluster, but can be moved to another node if necessary.",

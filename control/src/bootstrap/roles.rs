@@ -3,14 +3,14 @@
 //! this away from an object.
 
 use futures::future::try_join_all;
+use isopod_auth::rbac::defaults::{self, AUTOUPDATE};
+use isopod_auth::rbac::escalation::uncovered;
 use isopod_spec::status::Status;
+use isopod_storage::objects::Objects;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::keep;
-use crate::objects::Objects;
-use crate::security::rbac::defaults::{self, AUTOUPDATE};
-use crate::security::rbac::escalation::uncovered;
 
 /// Creates and completes them, all at once: the writes share Raft entries.
 pub(super) async fn create(objects: &Objects) -> Result<(), Status> {
@@ -78,7 +78,7 @@ mod tests {
         let mut less = wanted.clone();
         let rules = less.rules.as_mut().expect("rules");
         let removed = rules.remove(0);
-        rules.extend(crate::security::rbac::escalation::full_authority().pop());
+        rules.extend(isopod_auth::rbac::escalation::full_authority().pop());
         let expected = [rules.clone(), vec![removed]].concat();
         assert_eq!(completed_role(&less, &wanted).expect("completed").rules, Some(expected));
         less.metadata.annotations.get_or_insert_default().insert(AUTOUPDATE.to_owned(), "false".to_owned());

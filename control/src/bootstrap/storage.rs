@@ -1,13 +1,13 @@
-//! The StorageClass that every cluster has: folders of nodes.
+//! The StorageClass that every cluster has: directories of nodes.
 
+use isopod_reconcile::volumes::PROVISIONER;
 use isopod_spec::status::Status;
 use isopod_spec::storage::storage_class::DEFAULT_CLASS;
+use isopod_storage::objects::Objects;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::keep;
-use crate::controllers::volumes::PROVISIONER;
-use crate::objects::Objects;
 
 const NAME: &str = "local-path";
 

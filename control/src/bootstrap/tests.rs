@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use isopod_cluster::membership::record::{DesiredState, Record};
 use isopod_raft_store::MemberId;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::{Config, at_real_port, places, service};
-use crate::membership::record::{Record, Standing};
 
 fn config(api: &str) -> Config {
     Config {
@@ -50,10 +50,10 @@ async fn endpoints_are_the_members_that_vote_and_stay() {
         (MemberId(number), Record { name, peer_address, api_address, standing, asked_by: None })
     };
     let records = [
-        record(1, Standing::Stays),
-        record(2, Standing::Leaves),
-        record(3, Standing::Stays),
-        record(4, Standing::Stays),
+        record(1, DesiredState::Stays),
+        record(2, DesiredState::Leaves),
+        record(3, DesiredState::Stays),
+        record(4, DesiredState::Stays),
     ];
     let voters = [1, 2, 3].map(MemberId);
     let found = places::of(&BTreeMap::from(records), &voters, "192.0.2.9:1".parse().unwrap()).await;

@@ -1,25 +1,26 @@
-//! Who this member is: the one that lives in the data folder, the first of a new cluster, or one that joins.
+//! Who this member is: the one that lives in the data directory, the first of a new cluster, or one that joins.
 //!
 //! Nothing is written before it is decided, so a start that fails can be tried again.
 
 use std::fs;
 
+use isopod_auth::CertificateAuthority;
+use isopod_auth::ca::{self, AuthorityHash};
+use isopod_auth::tokens::SERVICE_ACCOUNT_KEY;
+use isopod_cluster::membership::data_dir::DataDir;
+use isopod_cluster::membership::join;
+use isopod_cluster::membership::protocol::{self, JoinRequest, JoinResponse};
+use isopod_cluster::membership::ranges::DEFAULT_SERVICE_CIDR;
+use isopod_cluster::membership::token::JoinToken;
 use isopod_raft_store::{ClusterId, Founding, MemberId};
 use jiff::Timestamp;
 
 use super::{Config, StartError};
-use crate::membership::SERVICE_ACCOUNT_KEY;
-use crate::membership::folder::Folder;
-use crate::membership::join;
-use crate::membership::protocol::{self, JoinAnswer, JoinRequest};
-use crate::membership::ranges::DEFAULT_SERVICE_CIDR;
-use crate::membership::token::{AuthorityHash, JoinToken};
-use crate::security::{CertificateAuthority, ca};
 
-/// What to do with a data folder.
+/// What to do with a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Beginning {
-    /// Go on with the member that lives in it; an empty folder is an error.
+pub enum StartMode {
+    /// Go on with the member that lives in it; an empty directory is an error.
     Continue,
     /// Found a cluster when it is empty.
     Found,
@@ -38,7 +39,7 @@ pub enum Beginning {
 
 /// What was done with it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Began {
+pub enum StartOutcome {
     /// Its member goes on.
     Continued,
     /// It is the first member of a new cluster.
@@ -52,23 +53,23 @@ pub enum Began {
 
 /// A member that is decided.
 pub(super) struct Identity {
-    pub(super) folder: Folder,
+    pub(super) directory: DataDir,
     pub(super) service_cidr: String,
     pub(super) authority: CertificateAuthority,
-    pub(super) began: Began,
+    pub(super) began: StartOutcome,
 }
 
 /// Decides, and writes down who is new. What changes of a member that goes on is written once its store has agreed.
 pub(super) async fn begin(config: &Config, api: &str, peers: Option<&str>) -> Result<Identity, StartError> {
-    if let Some(folder) = Folder::read(&config.data_dir)? {
-        return go_on(config, folder);
+    if let Some(directory) = DataDir::read(&config.data_dir)? {
+        return go_on(config, directory);
     }
     match &config.beginning {
-        Beginning::Continue | Beginning::ForceNewCluster | Beginning::Reseed => {
+        StartMode::Continue | StartMode::ForceNewCluster | StartMode::Reseed => {
             Err(StartError::NobodyHome { dir: config.data_dir.clone() })
         }
-        Beginning::Found => found(config),
-        Beginning::Join { server, token } => {
+        StartMode::Found => found(config),
+        StartMode::Join { server, token } => {
             let request = JoinRequest {
                 version: protocol::VERSION,
                 token: token.credential.to_string(),
@@ -85,32 +86,32 @@ pub(super) async fn begin(config: &Config, api: &str, peers: Option<&str>) -> Re
     }
 }
 
-fn go_on(config: &Config, mut folder: Folder) -> Result<Identity, StartError> {
+fn go_on(config: &Config, mut directory: DataDir) -> Result<Identity, StartError> {
     let has_store = fs::read_dir(config.data_dir.join("store")).is_ok_and(|mut files| files.next().is_some());
-    if folder.had_store && !has_store && folder.founding == Founding::Alone {
+    if directory.had_store && !has_store && directory.founding == Founding::Alone {
         return Err(StartError::StoreLost { dir: config.data_dir.clone() });
     }
     if let Some(name) = &config.name {
-        folder.name.clone_from(name);
+        directory.name.clone_from(name);
     }
-    if config.beginning == Beginning::Reseed {
-        if folder.introduced.is_empty() {
+    if config.beginning == StartMode::Reseed {
+        if directory.introduced.is_empty() {
             return Err(StartError::NobodyToAsk { dir: config.data_dir.clone() });
         }
-        folder.founding = Founding::Reseed;
+        directory.founding = Founding::Reseed;
     }
-    let told = config.service_cidr.as_ref().or(folder.service_cidr.as_ref());
+    let told = config.service_cidr.as_ref().or(directory.service_cidr.as_ref());
     let service_cidr = told.map_or(DEFAULT_SERVICE_CIDR, String::as_str).to_owned();
     let authority = CertificateAuthority::load_or_create(&config.data_dir)?;
-    Ok(Identity { folder, service_cidr, authority, began: Began::Continued })
+    Ok(Identity { directory, service_cidr, authority, began: StartOutcome::Continued })
 }
 
 fn found(config: &Config) -> Result<Identity, StartError> {
     let service_cidr = config.service_cidr.clone().unwrap_or_else(|| DEFAULT_SERVICE_CIDR.to_owned());
-    let folder = Folder::founder(config.name.clone(), service_cidr.clone());
+    let directory = DataDir::founder(config.name.clone(), service_cidr.clone());
     let authority = CertificateAuthority::load_or_create(&config.data_dir)?;
-    folder.write(&config.data_dir)?;
-    Ok(Identity { folder, service_cidr, authority, began: Began::Founded })
+    directory.write(&config.data_dir)?;
+    Ok(Identity { directory, service_cidr, authority, began: StartOutcome::Founded })
 }
 
 /// Writes down what the cluster said.
@@ -118,7 +119,7 @@ fn take_in(
     config: &Config,
     server: &str,
     pinned: AuthorityHash,
-    answer: JoinAnswer,
+    answer: JoinResponse,
 ) -> Result<Identity, StartError> {
     let unsound = || StartError::Join(join::Error::Answer { server: server.to_owned() });
     let cluster = u64::from_str_radix(&answer.cluster, 16).map_err(|_| unsound())?;
@@ -127,7 +128,7 @@ fn take_in(
         return Err(unsound());
     }
     let others = answer.members.into_iter().filter(|(member, _)| *member != answer.member);
-    let folder = Folder {
+    let directory = DataDir {
         member: MemberId(answer.member),
         name: answer.name,
         cluster: Some(ClusterId(cluster)),
@@ -140,7 +141,7 @@ fn take_in(
     if let Some(key) = answer.service_account_key_pem {
         ca::write_private(&config.data_dir.join(SERVICE_ACCOUNT_KEY), key.as_bytes())?;
     }
-    folder.write(&config.data_dir)?;
-    let (service_cidr, began) = (answer.service_cidr, Began::Joined { warning: answer.warning });
-    Ok(Identity { folder, service_cidr, authority, began })
+    directory.write(&config.data_dir)?;
+    let (service_cidr, began) = (answer.service_cidr, StartOutcome::Joined { warning: answer.warning });
+    Ok(Identity { directory, service_cidr, authority, began })
 }

@@ -3,10 +3,10 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use isopod_auth::tls;
 use tokio::net::TcpListener;
 
 use super::StartError;
-use crate::security::tls;
 
 /// A bound listener, and its address as others are told.
 pub(super) struct Listening {

@@ -5,36 +5,37 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use isopod_apiserver::api::{self, Api};
+use isopod_auth::ca::{self, CertificateAuthority, Subject};
+use isopod_auth::tls::{self, RenewingCertificate};
+use isopod_auth::tokens::Tokens;
+use isopod_auth::{Access, SigningKey, kubeconfig};
+use isopod_cluster::membership::data_dir::DataDir;
+use isopod_cluster::membership::follow::Follower;
+use isopod_cluster::membership::presence::{self, Presence};
+use isopod_cluster::membership::record::{DesiredState, MemberStore, Record};
+use isopod_cluster::membership::{LeaderClient, Membership};
+use isopod_cluster::peers::{PeerMetrics, Peers};
+use isopod_kubelet_client::client::NodeClient;
+use isopod_kubelet_client::tunnels::Tunnels;
 use isopod_raft_store::{Driver, Founding, OpenError, Store, Timing};
+use isopod_reconcile::runner::metrics::WorkQueues;
+use isopod_registry::{Registry, TlsPeers};
+use isopod_storage::admission::{Policy, ServiceRange};
+use isopod_storage::objects::Objects;
 use k8s_openapi::api::core::v1::Service;
 use prometheus_client::registry::Registry as Metrics;
 use tokio_util::sync::CancellationToken;
 
-use super::begin::{self, Beginning, Identity};
+use super::begin::{self, Identity, StartMode};
 use super::listen::{self, Listening};
 use super::{Config, KUBECONFIG_FILE, Member, Options, StartError};
-use crate::admission::{Policy, ServiceRange};
-use crate::api::{self, Api};
 use crate::bootstrap;
-use crate::controllers::runner::meters::WorkQueues;
 use crate::leader::{self, Singletons};
-use crate::membership::folder::Folder;
-use crate::membership::follow::Follower;
-use crate::membership::presence::{self, Presence};
-use crate::membership::record::{Record, Roll, Standing};
-use crate::membership::{LeaderClient, Membership};
-use crate::node_client::{NodeClient, Tunnels};
-use crate::objects::{self, Objects};
-use crate::peers::{PeerMetrics, Peers};
-use crate::registry::{self, OverTls, Registry};
-use crate::security::ca::{self, CertificateAuthority, Subject};
-use crate::security::tls::Own;
-use crate::security::tokens::Tokens;
-use crate::security::{Access, SigningKey, kubeconfig, tls};
-use crate::serve::Front;
+use crate::serve::Handlers;
 
 impl Member {
-    /// Opens the data folder, after founding or joining a cluster when it is empty, binds the addresses and writes the
+    /// Opens the data directory, after founding or joining a cluster when it is empty, binds the addresses and writes the
     /// kubeconfig. Nothing is served before [`Member::run`]. The addresses are bound first, so that a taken port changes
     /// nothing on disk.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Member, StartError>> {
@@ -55,42 +56,43 @@ impl Member {
             None => None,
         };
         let advertised = listening.as_ref().map(|listening| listening.advertised.clone());
-        let Identity { mut folder, service_cidr, authority, began } =
+        let Identity { mut directory, service_cidr, authority, began } =
             Box::pin(begin::begin(&config, &api.advertised, advertised.as_deref())).await?;
         let authority = Arc::new(authority);
-        let (issuer, member) = (Arc::clone(&authority), folder.member.0);
-        let peer_tls = tls::peers(&authority, Own::new(ca::LIFE, move || issuer.issue_peer(member))?)?;
-        let peers = Peers::new(folder.member, peer_tls, advertised.clone().unwrap_or_default());
-        let (store, driver) = open_store(&config, options.timing, &mut folder, peers.clone()).await?;
-        if listening.is_none() && store.members().borrow().voters != [folder.member] {
+        let (issuer, member) = (Arc::clone(&authority), directory.member.0);
+        let peer_tls =
+            tls::peers(&authority, RenewingCertificate::new(ca::LIFE, move || issuer.issue_peer(member))?)?;
+        let peers = Peers::new(directory.member, peer_tls, advertised.clone().unwrap_or_default());
+        let (store, driver) = open_store(&config, options.timing, &mut directory, peers.clone()).await?;
+        if listening.is_none() && store.members().borrow().voters != [directory.member] {
             return Err(StartError::NotAlone { dir: config.data_dir });
         }
         let service_range = service_range(&store, asked, &service_cidr)?;
-        (folder.service_cidr, folder.had_store) = (Some(service_range.to_string()), true);
-        folder.write(&config.data_dir)?;
+        (directory.service_cidr, directory.had_store) = (Some(service_range.to_string()), true);
+        directory.write(&config.data_dir)?;
         let follower = Follower {
-            own: folder.member,
+            own: directory.member,
             wanted: Record {
-                name: folder.name.clone(),
+                name: directory.name.clone(),
                 peer_address: advertised.unwrap_or_default(),
                 api_address: api.advertised.clone(),
-                standing: Standing::Stays,
+                standing: DesiredState::Stays,
                 asked_by: None,
             },
             data_dir: config.data_dir.clone(),
-            folder: folder.clone(),
+            directory: directory.clone(),
             store: store.clone(),
             peers: peers.clone(),
         };
         let objects = Objects::new(store.clone(), Policy { service_range });
         let draining = CancellationToken::new();
-        let (presence, mourner) = presence::new(objects.clone(), draining.clone());
+        let (presence, disconnect_reporter) = presence::new(objects.clone(), draining.clone());
         let (queues, tunnels) = (WorkQueues::default(), presence.tunnels());
         let parts =
             Parts { config: &config, options, store, authority, peers, service_range, queues, tunnels };
         Ok(Member {
-            own: folder.member,
-            name: folder.name,
+            own: directory.member,
+            name: directory.name,
             began,
             api_address: api.bound,
             peer_address: listening.as_ref().map(|listening| listening.bound),
@@ -99,12 +101,12 @@ impl Member {
             driver,
             follower,
             singletons: parts.singletons(objects.clone(), &api)?,
-            front: parts.front(objects.clone(), &api, presence, draining.clone())?,
+            handlers: parts.handlers(objects.clone(), &api, presence, draining.clone())?,
             objects,
             listener: api.listener,
             peer_listener: listening.map(|listening| listening.listener),
             draining,
-            mourner,
+            disconnect_reporter,
             store: parts.store,
             authority: parts.authority,
             peers: parts.peers,
@@ -133,7 +135,7 @@ impl Parts<'_> {
             let (ips, names) = listen::certified(address, service, host.as_deref());
             issuer.issue_server("isopod-api", &ips, &names)
         };
-        Ok(tls::server(&self.authority, Own::new(ca::LIFE, issue)?)?)
+        Ok(tls::server(&self.authority, RenewingCertificate::new(ca::LIFE, issue)?)?)
     }
 
     fn singletons(&self, objects: Objects, api: &Listening) -> Result<Singletons, StartError> {
@@ -158,7 +160,7 @@ impl Parts<'_> {
 
     fn node_client(&self) -> Result<Arc<NodeClient>, StartError> {
         let issuer = Arc::clone(&self.authority);
-        let own = Own::new(ca::LIFE, move || issuer.issue_client(&Subject::towards_nodes()))?;
+        let own = RenewingCertificate::new(ca::LIFE, move || issuer.issue_client(&Subject::towards_nodes()))?;
         Ok(Arc::new(NodeClient::new(
             tls::client(self.authority.certificate_pem(), own)?,
             self.tunnels.clone(),
@@ -166,26 +168,26 @@ impl Parts<'_> {
     }
 
     fn registry(&self, tls: rustls::ClientConfig) -> Result<Registry, StartError> {
-        let (store, roll) = (self.store.clone(), Roll::of(&self.store));
+        let (store, member_store) = (self.store.clone(), MemberStore::of(&self.store));
         let others = move || {
             let voters = store.members().borrow().voters.clone();
-            let records = roll.all(&store.snapshot()).into_iter();
+            let records = member_store.all(&store.snapshot()).into_iter();
             let others = records.filter(|(member, _)| *member != store.id() && voters.contains(member));
             others.map(|(_, record)| record.api_address).collect()
         };
-        let (others, limits) = (Arc::new(OverTls::new(tls, others)), registry::Limits::default());
+        let (others, limits) = (Arc::new(TlsPeers::new(tls, others)), isopod_registry::Limits::default());
         Ok(Registry::open(&self.config.data_dir, self.store.clone(), others, limits)?)
     }
 
-    fn front(
+    fn handlers(
         &self,
         objects: Objects,
         api: &Listening,
         presence: Presence,
         draining: CancellationToken,
-    ) -> Result<Arc<Front>, StartError> {
+    ) -> Result<Arc<Handlers>, StartError> {
         let issuer = Arc::clone(&self.authority);
-        let own = Own::new(ca::LIFE, move || issuer.issue_client(&Subject::member()))?;
+        let own = RenewingCertificate::new(ca::LIFE, move || issuer.issue_client(&Subject::member()))?;
         let tls = tls::client(self.authority.certificate_pem(), own)?;
         let registry = self.registry(tls.clone())?;
         let membership = Membership {
@@ -206,7 +208,7 @@ impl Parts<'_> {
         let mut metrics = Metrics::default();
         metrics.register_collector(Box::new(PeerMetrics(self.peers.clone())));
         self.queues.register(&mut metrics);
-        Ok(Arc::new(Front {
+        Ok(Arc::new(Handlers {
             registry,
             api: Arc::new(Api::new(api::Config {
                 objects,
@@ -216,7 +218,7 @@ impl Parts<'_> {
                 build: api::Build { version: env!("CARGO_PKG_VERSION").into(), commit: String::new() },
                 metrics,
                 limits: self.config.limits,
-                times: api::Times::default(),
+                times: api::Timeouts::default(),
                 shutdown: draining,
             })),
             access,
@@ -225,7 +227,7 @@ impl Parts<'_> {
     }
 }
 
-/// The range that the store says, as that of a restored folder does; else the one that is asked for, or is `known` otherwise.
+/// The range that the store says, as that of a restored directory does; else the one that is asked for, or is `known` otherwise.
 fn service_range(
     store: &Store,
     asked: Option<ServiceRange>,
@@ -242,7 +244,7 @@ fn service_range(
     };
     // A store that does not say it yet still has a Service at the range's first address.
     let key = isopod_spec::registry::kind_of::<Service>().key("default", "kubernetes");
-    let api = state.get(&key).and_then(|entry| objects::try_decode::<Service>(entry).ok());
+    let api = state.get(&key).and_then(|entry| isopod_storage::stored::try_decode::<Service>(entry).ok());
     match api.and_then(|api| api.spec?.cluster_ip?.parse().ok()) {
         Some(first) if first != range.first() => Err(StartError::OtherFirstAddress { first, range }),
         _ => Ok(range),
@@ -254,19 +256,19 @@ fn service_range(
 async fn open_store(
     config: &Config,
     timing: Timing,
-    folder: &mut Folder,
+    directory: &mut DataDir,
     peers: Peers,
 ) -> Result<(Store, Driver), StartError> {
     let options = isopod_raft_store::Config {
-        member: folder.member,
-        cluster: folder.cluster,
-        founding: folder.founding,
-        terms: objects::stored::terms,
+        member: directory.member,
+        cluster: directory.cluster,
+        founding: directory.founding,
+        terms: isopod_storage::stored::terms,
         ..isopod_raft_store::Config::new(config.data_dir.join("store"))
     };
     let opened = match Store::open_timed(options.clone(), timing, Arc::new(peers.clone())).await {
         Err(error @ OpenError::Damaged { .. })
-            if !folder.introduced.is_empty() && config.beginning != Beginning::ForceNewCluster =>
+            if !directory.introduced.is_empty() && config.beginning != StartMode::ForceNewCluster =>
         {
             tracing::error!(
                 error = &error as &dyn std::error::Error,
@@ -277,8 +279,8 @@ async fn open_store(
         }
         opened => opened?,
     };
-    let is_alone = opened.0.members().borrow().voters == [folder.member];
-    if config.beginning != Beginning::ForceNewCluster || is_alone {
+    let is_alone = opened.0.members().borrow().voters == [directory.member];
+    if config.beginning != StartMode::ForceNewCluster || is_alone {
         return Ok(opened);
     }
     drop(opened);
@@ -286,10 +288,10 @@ async fn open_store(
     let recovered = tokio::task::spawn_blocking(move || isopod_raft_store::recover(&recovering)).await;
     let recovered = recovered.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
     tracing::warn!(revision = %recovered.revision, keys = recovered.keys, "this member goes on alone, as a new cluster");
-    folder.cluster = Some(recovered.cluster);
-    folder.founding = Founding::Alone;
-    folder.introduced.clear();
-    folder.write(&config.data_dir)?;
+    directory.cluster = Some(recovered.cluster);
+    directory.founding = Founding::Alone;
+    directory.introduced.clear();
+    directory.write(&config.data_dir)?;
     Ok(Store::open_timed(options, timing, Arc::new(peers)).await?)
 }
 

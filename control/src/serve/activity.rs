@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use isopod_kubelet_client::body::{BoxError, ResponseBody};
 use tokio::time::Instant;
 
-use super::stall::{Answers, Chunk, Progress};
-use crate::api::{BoxError, ResponseBody};
+use super::stall::{Chunk, Progress, Responses};
 
 /// What a stranger may leave untaken on one connection, and what the shortest answer counts as.
 const UNTAKEN_BYTES_MAX: usize = 256 << 10;
@@ -27,7 +27,7 @@ pub(super) struct Idle {
     /// One on which somebody is known.
     pub(super) known: Duration,
     /// One of a stranger.
-    pub(super) stranger: Duration,
+    pub(super) slot: Duration,
 }
 
 /// What a connection is doing.
@@ -40,7 +40,7 @@ pub(super) struct Activity {
     /// Bytes of answers to a stranger that were not sent to their end.
     untaken: AtomicUsize,
     /// How its answers get on.
-    pub(super) answers: Answers,
+    pub(super) answers: Responses,
 }
 
 impl Activity {
@@ -52,7 +52,7 @@ impl Activity {
             last: AtomicU64::new(0),
             is_known: AtomicBool::new(false),
             untaken: AtomicUsize::new(0),
-            answers: Answers::default(),
+            answers: Responses::default(),
         })
     }
 
@@ -70,7 +70,7 @@ impl Activity {
     /// Returns when no request was open for too long.
     pub(super) async fn idle(&self, limits: Idle) {
         loop {
-            let limit = if self.is_known.load(Ordering::Relaxed) { limits.known } else { limits.stranger };
+            let limit = if self.is_known.load(Ordering::Relaxed) { limits.known } else { limits.slot };
             let last = self.began + Duration::from_millis(self.last.load(Ordering::Relaxed));
             let is_busy = self.open.load(Ordering::Relaxed) > 0;
             let since = if is_busy { Instant::now() } else { last };
@@ -85,13 +85,13 @@ impl Activity {
 /// A request that is not answered to its end.
 pub(super) struct Open {
     activity: Arc<Activity>,
-    untaken: Option<Untaken>,
+    untaken: Option<UnsentBytes>,
 }
 
 /// So many bytes count against a stranger while this lives.
-struct Untaken(Arc<Activity>, usize);
+struct UnsentBytes(Arc<Activity>, usize);
 
-impl Drop for Untaken {
+impl Drop for UnsentBytes {
     fn drop(&mut self) {
         self.0.untaken.fetch_sub(self.1, Ordering::Relaxed);
     }
@@ -100,7 +100,7 @@ impl Drop for Untaken {
 /// Bytes that count until they have left: HTTP/2 takes all of a body as soon as the client has room for one byte.
 struct Counted {
     bytes: Bytes,
-    _untaken: Untaken,
+    _untaken: UnsentBytes,
 }
 
 impl AsRef<[u8]> for Counted {
@@ -117,7 +117,7 @@ impl Open {
         }
         let bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
         let bytes = bytes.clamp(ANSWER_BYTES_MIN, UNTAKEN_BYTES_MAX);
-        self.untaken = Some(Untaken(Arc::clone(&self.activity), bytes));
+        self.untaken = Some(UnsentBytes(Arc::clone(&self.activity), bytes));
         self.activity.untaken.fetch_add(bytes, Ordering::Relaxed) < UNTAKEN_BYTES_MAX
     }
 }
@@ -132,25 +132,25 @@ impl Drop for Open {
 }
 
 /// The body of an answer, whose request is open until it was sent.
-pub(super) struct Attended {
+pub(super) struct TrackedBody {
     body: ResponseBody,
     open: Open,
     progress: Arc<Progress>,
 }
 
-impl Attended {
+impl TrackedBody {
     /// This body of that request.
-    pub(super) fn new(body: ResponseBody, open: Open) -> Attended {
-        Attended { body, progress: open.activity.answers.begin(), open }
+    pub(super) fn new(body: ResponseBody, open: Open) -> TrackedBody {
+        TrackedBody { body, progress: open.activity.answers.begin(), open }
     }
 
     /// The same for an answer that may stand still for as long as its reader likes.
-    pub(super) fn unhurried(body: ResponseBody, open: Open) -> Attended {
-        Attended { body, progress: Arc::default(), open }
+    pub(super) fn unhurried(body: ResponseBody, open: Open) -> TrackedBody {
+        TrackedBody { body, progress: Arc::default(), open }
     }
 }
 
-impl Body for Attended {
+impl Body for TrackedBody {
     type Data = Chunk;
     type Error = BoxError;
 
@@ -183,7 +183,7 @@ impl Body for Attended {
 mod tests {
     use super::*;
 
-    const LIMITS: Idle = Idle { known: Duration::from_secs(3600), stranger: Duration::from_millis(2) };
+    const LIMITS: Idle = Idle { known: Duration::from_secs(3600), slot: Duration::from_millis(2) };
 
     async fn is_idle(activity: &Activity) -> bool {
         tokio::time::timeout(Duration::from_millis(50), activity.idle(LIMITS)).await.is_ok()
@@ -209,7 +209,7 @@ mod tests {
         let mut open = [(); 3].map(|()| activity.begin());
         assert_eq!(open.each_mut().map(|open| open.is_answered(&body)), [true, true, false]);
         let [first, second, third] = open;
-        let handed_on = Attended::new(body, first).frame().await;
+        let handed_on = TrackedBody::new(body, first).frame().await;
         drop(third);
         let none = Full::new(Bytes::new()).map_err(Into::into).boxed_unsync();
         assert!(!activity.begin().is_answered(&none), "its bytes have not left");

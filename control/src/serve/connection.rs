@@ -10,6 +10,11 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use isopod_apiserver::api::Authenticated;
+use isopod_auth::Identity;
+use isopod_auth::identity::ANONYMOUS;
+use isopod_cluster::unauthenticated::UnauthenticatedSlot;
+use isopod_kubelet_client::body::ResponseBody;
 use rustix::net::sockopt;
 use rustls_pki_types::CertificateDer;
 use tokio::net::TcpStream;
@@ -19,14 +24,10 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::activity::{Activity, Attended, Idle};
-use super::gather::{Gather, Turns};
-use super::patience::Patience;
-use super::strangers::Stranger;
-use super::{Front, answer};
-use crate::api::{Known, ResponseBody};
-use crate::security::Identity;
-use crate::security::identity::ANONYMOUS;
+use super::activity::{Activity, Idle, TrackedBody};
+use super::coalesce::{Coalesce, Turns};
+use super::write_timeout::WriteTimeout;
+use super::{Handlers, answer};
 
 /// HTTP/2 as TLS negotiates it.
 const HTTP2: &[u8] = b"h2";
@@ -35,7 +36,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for a request's header over HTTP/1, and between two requests there: upstream's.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(32);
 /// How long a connection may have no request open: upstream's for those who are known.
-const IDLE: Idle = Idle { known: Duration::from_secs(90), stranger: Duration::from_secs(10) };
+const IDLE: Idle = Idle { known: Duration::from_secs(90), slot: Duration::from_secs(10) };
 /// What is left of a connection that has nothing to do, or whose place is needed, gets so long to end in good order.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A client that takes nothing of what it is sent, or of one answer, for so long is cut off.
@@ -61,45 +62,45 @@ pub(super) async fn run(
     stream: TcpStream,
     peer: SocketAddr,
     acceptor: &TlsAcceptor,
-    front: Arc<Front>,
-    stranger: Stranger,
+    handlers: Arc<Handlers>,
+    slot: UnauthenticatedSlot,
     shutdown: CancellationToken,
 ) {
     if let Err(error) = prepare(&stream) {
         tracing::debug!(%peer, %error, "cannot set the options of a connection");
     }
     let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
-    let tls = match stranger.must_go.run_until_cancelled(shaken).await {
+    let tls = match slot.evicted.run_until_cancelled(shaken).await {
         Some(Ok(Ok(tls))) => tls,
         Some(Ok(Err(error))) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
         Some(Err(_)) => return tracing::debug!(%peer, "TLS handshake took too long"),
         None => return tracing::debug!(%peer, "closed: too many connections of callers who are not known"),
     };
-    let guest = Arc::new(Guest::new(peer_certificate(&tls), stranger));
-    let host = Arc::clone(&guest);
+    let client = Arc::new(Client::new(peer_certificate(&tls), slot));
+    let host = Arc::clone(&client);
     let service = service_fn(move |request| {
-        let (guest, mut open) = (Arc::clone(&host), host.activity.begin());
-        let answered = answer(&front, Arc::clone(&guest.identity), request);
+        let (client, mut open) = (Arc::clone(&host), host.activity.begin());
+        let answered = answer(&handlers, Arc::clone(&client.identity), request);
         async move {
             let mut response = answered.await;
-            guest.look_at(&mut response);
+            client.look_at(&mut response);
             if !open.is_answered(response.body()) {
-                guest.must_go.cancel();
+                client.evicted.cancel();
             }
-            let attend = if is_log(&response) { Attended::unhurried } else { Attended::new };
+            let attend = if is_log(&response) { TrackedBody::unhurried } else { TrackedBody::new };
             Ok::<_, Infallible>(response.map(|body| attend(body, open)))
         }
     });
     let builder = builder();
     // Over HTTP/1 there is one answer at a time, and nothing to gather.
     let turns = (tls.get_ref().1.alpn_protocol() == Some(HTTP2)).then(Turns::default);
-    let stream = Patience::new(tls, WRITE_TIMEOUT);
-    let stream = TokioIo::new(Gather::new(stream, turns.clone()));
+    let stream = WriteTimeout::new(tls, WRITE_TIMEOUT);
+    let stream = TokioIo::new(Coalesce::new(stream, turns.clone()));
     let served = builder.serve_connection_with_upgrades(stream, service);
     tokio::pin!(served);
     let ended = async {
         // In this set they are looked at only when one has come, and not whenever the connection has anything to do.
-        let mut reasons: FuturesUnordered<_> = [guest.reason_to_end(&shutdown)].into_iter().collect();
+        let mut reasons: FuturesUnordered<_> = [client.reason_to_end(&shutdown)].into_iter().collect();
         // Cancel-safe: the connection is pinned outside and polled on after whatever ends it.
         let reason = tokio::select! {
             result = served.as_mut() => return result,
@@ -124,44 +125,44 @@ fn is_log(response: &http::Response<ResponseBody>) -> bool {
 }
 
 /// Who is at the other end, and what they do.
-struct Guest {
+struct Client {
     identity: Arc<Identity>,
     /// When the certificate ends that says so, and the connection with it.
     until: Option<Instant>,
     activity: Arc<Activity>,
     /// Cancelled when a stranger's place is needed, or it takes too much.
-    must_go: CancellationToken,
+    evicted: CancellationToken,
     /// Until somebody is known. Never held while anything waits.
-    stranger: Mutex<Option<Stranger>>,
+    slot: Mutex<Option<UnauthenticatedSlot>>,
 }
 
-impl Guest {
-    fn new(certificate: Option<&CertificateDer<'_>>, stranger: Stranger) -> Guest {
+impl Client {
+    fn new(certificate: Option<&CertificateDer<'_>>, slot: UnauthenticatedSlot) -> Client {
         let identity = certificate.map_or_else(Identity::anonymous, Identity::from_certificate);
         let is_known = identity.user != ANONYMOUS;
-        let guest = Guest {
+        let client = Client {
             identity: Arc::new(identity),
             until: certificate.and_then(end_of),
             activity: Activity::new(),
-            must_go: stranger.must_go.clone(),
-            stranger: Mutex::new(Some(stranger)),
+            evicted: slot.evicted.clone(),
+            slot: Mutex::new(Some(slot)),
         };
         if is_known {
-            guest.is_known();
+            client.is_known();
         }
-        guest
+        client
     }
 
     /// Notes when an answer went to somebody who is known.
     fn look_at(&self, response: &mut http::Response<ResponseBody>) {
-        if response.extensions_mut().remove::<Known>().is_some() {
+        if response.extensions_mut().remove::<Authenticated>().is_some() {
             self.is_known();
         }
     }
 
     fn is_known(&self) {
         if self.activity.is_known_now() {
-            drop(self.stranger.lock().unwrap_or_else(PoisonError::into_inner).take());
+            drop(self.slot.lock().unwrap_or_else(PoisonError::into_inner).take());
         }
     }
 
@@ -178,7 +179,7 @@ impl Guest {
             () = shutdown.cancelled() => Reason::Shutdown,
             () = self.activity.idle(IDLE) => Reason::Unwanted,
             () = self.activity.answers.stalled(WRITE_TIMEOUT) => Reason::Unwanted,
-            () = self.must_go.cancelled() => Reason::Unwanted,
+            () = self.evicted.cancelled() => Reason::Unwanted,
             () = expired => Reason::Unwanted,
         }
     }

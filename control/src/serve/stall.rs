@@ -15,7 +15,7 @@ const LOOKS: u32 = 4;
 
 /// The answers of one connection.
 #[derive(Default)]
-pub(super) struct Answers {
+pub(super) struct Responses {
     /// Never held while anything waits.
     all: Mutex<Vec<Weak<Progress>>>,
 }
@@ -35,7 +35,7 @@ pub(super) struct Chunk {
     of: Arc<Progress>,
 }
 
-impl Answers {
+impl Responses {
     /// One more answer.
     pub(super) fn begin(&self) -> Arc<Progress> {
         let progress = Arc::default();

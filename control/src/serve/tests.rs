@@ -13,6 +13,8 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Empty};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use isopod_auth::ca::{self, AuthorityHash, Subject};
+use isopod_auth::{CertificateAuthority, tls};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tempfile::TempDir;
@@ -24,13 +26,9 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use self::raw::{ENHANCE_YOUR_CALM, End, Frame, PREFACE, REFUSED_STREAM};
-use super::STRANGERS_MAX;
+use super::UNAUTHENTICATED_MAX;
 use super::connection::STREAMS_MAX;
-use crate::membership::token::AuthorityHash;
-use crate::run::{Beginning, Config, Limits, Member};
-use crate::security::CertificateAuthority;
-use crate::security::ca::{self, Subject};
-use crate::security::tls;
+use crate::run::{Config, Limits, Member, StartMode};
 
 /// Longest wait for something that must happen.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -41,16 +39,16 @@ struct Host {
     authority: CertificateAuthority,
     shutdown: CancellationToken,
     running: Option<JoinHandle<()>>,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Host {
     async fn start() -> Arc<Host> {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary folder");
         let any: SocketAddr = "127.0.0.1:0".parse().expect("an address");
         let member = Box::pin(Member::start(Config {
-            data_dir: folder.path().to_owned(),
-            beginning: Beginning::Found,
+            data_dir: directory.path().to_owned(),
+            beginning: StartMode::Found,
             listen: any,
             listen_peers: None,
             advertise: None,
@@ -61,12 +59,12 @@ impl Host {
         }))
         .await
         .expect("a member in an empty folder");
-        let authority = CertificateAuthority::load_or_create(folder.path()).expect("the member's own");
+        let authority = CertificateAuthority::load_or_create(directory.path()).expect("the member's own");
         let (address, shutdown) = (member.api_address(), CancellationToken::new());
         let stop = shutdown.clone();
         let running =
             tokio::spawn(async move { member.run(stop).await.expect("it works until it is stopped") });
-        let host = Host { address, authority, shutdown, running: Some(running), _folder: folder };
+        let host = Host { address, authority, shutdown, running: Some(running), _directory: directory };
         while host.ask("/readyz").await != Some(StatusCode::OK) {
             tokio::task::yield_now().await;
         }
@@ -84,7 +82,7 @@ impl Host {
         let mut config = match user {
             Some(user) => {
                 let issued = self.authority.issue_client(user).expect("issued");
-                let own = tls::Own::new(ca::LIFE, move || Ok(issued.clone())).expect("sound");
+                let own = tls::RenewingCertificate::new(ca::LIFE, move || Ok(issued.clone())).expect("sound");
                 tls::client(self.authority.certificate_pem(), own).expect("a client")
             }
             None => {
@@ -101,7 +99,7 @@ impl Host {
         TlsConnector::from(tls).connect(name, stream).await.expect("TLS works")
     }
 
-    async fn stranger(&self, protocol: &[u8]) -> TlsStream<TcpStream> {
+    async fn slot(&self, protocol: &[u8]) -> TlsStream<TcpStream> {
         self.connect(self.tls(None, protocol)).await
     }
 
@@ -164,15 +162,15 @@ async fn clients_that_say_nothing_or_half_of_it_are_closed() {
     };
     let after_tls = join_all([b"http/1.1".as_slice(), b"h2"].map(|protocol| {
         let host = &host;
-        async move { closed(&mut host.stranger(protocol).await).await }
+        async move { closed(&mut host.slot(protocol).await).await }
     }));
     let half_a_header = async {
-        let mut stream = host.stranger(b"http/1.1").await;
+        let mut stream = host.slot(b"http/1.1").await;
         stream.write_all(b"GET /version HTTP/1.1\r\nhost: a\r\nx-").await.expect("taken");
         closed(&mut stream).await;
     };
     let only_settings = async {
-        let mut stream = host.stranger(b"h2").await;
+        let mut stream = host.slot(b"h2").await;
         stream.write_all(&[PREFACE, &Frame::settings().bytes()].concat()).await.expect("taken");
         closed(&mut stream).await;
     };
@@ -211,7 +209,7 @@ async fn floods_of_headers_are_refused() {
     let many: String = (0..200).map(|number| format!("x-{number}: a\r\n")).collect();
     let long = format!("x-long: {}\r\n", "a".repeat(128 << 10));
     for header in [many, long] {
-        let mut stream = host.stranger(b"http/1.1").await;
+        let mut stream = host.slot(b"http/1.1").await;
         let request = format!("GET /version HTTP/1.1\r\nhost: a\r\n{header}\r\n");
         // The member may close before it has taken everything.
         drop(stream.write_all(request.as_bytes()).await);
@@ -255,7 +253,7 @@ async fn floods_of_frames_keep_nobody_from_being_served() {
     let floods = join_all(floods.map(|frame| {
         let host = &host;
         async move {
-            let mut stream = host.stranger(b"h2").await;
+            let mut stream = host.slot(b"h2").await;
             // It never pauses and reads nothing: the member must stop taking what it cannot answer, and cut it off.
             let flood = async {
                 let (mut next, mut numbers, mut taken) =
@@ -281,13 +279,13 @@ async fn floods_of_frames_keep_nobody_from_being_served() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_oldest_of_too_many_strangers_are_pushed_out_and_others_come_in() {
     let host = Host::start().await;
-    let stream = TokioIo::new(host.stranger(b"http/1.1").await);
+    let stream = TokioIo::new(host.slot(b"http/1.1").await);
     let (mut oldest, connection) = http1::handshake(stream).await.expect("HTTP/1 works");
     tokio::spawn(connection);
     // The oldest keeps asking, so that it is never closed for having nothing to do.
     let mut silent = Vec::new();
-    for number in 0..STRANGERS_MAX + 50 {
-        if number < STRANGERS_MAX && number % 64 == 63 {
+    for number in 0..UNAUTHENTICATED_MAX + 50 {
+        if number < UNAUTHENTICATED_MAX && number % 64 == 63 {
             assert_eq!(get(&mut oldest, "/version").await.expect("there is room"), StatusCode::OK);
         }
         silent.push(TcpStream::connect(host.address).await.expect("it listens"));

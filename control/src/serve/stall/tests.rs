@@ -10,10 +10,10 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{client, server};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use isopod_kubelet_client::body::ResponseBody;
 
 use super::*;
-use crate::api::ResponseBody;
-use crate::serve::activity::{Activity, Attended};
+use crate::serve::activity::{Activity, TrackedBody};
 
 static MUCH: [u8; 64 << 10] = [0; 64 << 10];
 
@@ -33,7 +33,7 @@ async fn asked(body: fn() -> ResponseBody, window: u32) -> (Arc<Activity>, Incom
     let activity = Activity::new();
     let own = Arc::clone(&activity);
     let service = service_fn(move |_| {
-        std::future::ready(Ok::<_, Infallible>(Response::new(Attended::new(body(), own.begin()))))
+        std::future::ready(Ok::<_, Infallible>(Response::new(TrackedBody::new(body(), own.begin()))))
     });
     let server = server::conn::http2::Builder::new(TokioExecutor::new());
     tokio::spawn(server.serve_connection(TokioIo::new(far), service));
@@ -68,7 +68,7 @@ async fn neither_a_slow_reader_nor_a_watch_with_nothing_to_say_counts() {
 
 #[test]
 fn an_answer_that_moves_does_not_hide_one_that_stands_still() {
-    let answers = Answers::default();
+    let answers = Responses::default();
     let [mut moving, still] = [(); 2].map(|()| Chunk::new(Bytes::from_static(&MUCH), &answers.begin()));
     for look in 0..=LOOKS {
         moving.advance(1);

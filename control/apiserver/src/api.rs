@@ -1,0 +1,283 @@
+//! The Kubernetes API over HTTP.
+//!
+//! Data goes one way: route → authorize → decode → admit → store → encode. A verb is a function from a [`Call`] to a
+//! [`Reply`] or a [`Status`], generic over every kind; what is special about a kind is in its declaration,
+//! and what of that needs other objects in the one table of `admission/hooks.rs`.
+
+mod apply;
+mod body;
+mod call;
+mod components;
+mod connect;
+mod create;
+mod cursor;
+mod delete;
+mod discovery;
+mod dispatch;
+mod event_cache;
+mod health;
+mod list;
+mod log;
+mod metrics;
+mod negotiate;
+mod openapi;
+mod openid;
+mod options;
+mod page;
+mod patch;
+mod proxy;
+mod query;
+mod read;
+mod reply;
+mod resource_metrics;
+mod restrict;
+mod review;
+mod route;
+mod scale;
+mod selection;
+mod socket;
+mod subresource;
+mod timeout;
+mod token;
+mod update;
+mod verb;
+mod view;
+mod watch;
+mod yaml;
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use http::{Method, Request, Response, header};
+use http_body_util::BodyExt as _;
+use isopod_auth::identity::ANONYMOUS;
+use isopod_auth::{Access, Identity};
+pub use isopod_kubelet_client::body::{BoxError, RequestBody, ResponseBody};
+pub use isopod_kubelet_client::node_api::{NodeApi, NodeUnreachable};
+use isopod_kubelet_client::usage::Usage;
+use isopod_spec::resource::Kind;
+use isopod_spec::status::Status;
+use isopod_storage::objects::{Commit, Objects};
+use prometheus_client::registry::Registry;
+use tokio_util::sync::CancellationToken;
+
+use self::call::Call;
+use self::connect::Tunnels;
+pub use self::discovery::Build;
+use self::event_cache::EventCache;
+use self::health::LagCheck;
+use self::metrics::{Metrics, Subject};
+use self::reply::Reply;
+use self::restrict::Caller;
+use self::route::Route;
+use self::socket::Sockets;
+use self::verb::Verb;
+use crate::fairness::{Fairness, FlowControl, Limits};
+
+/// What the API of a member is made of.
+pub struct Config {
+    /// The objects that are served.
+    pub objects: Objects,
+    /// Who may do what.
+    pub access: Access,
+    /// How to ask nodes for logs and for connections into their pods.
+    pub nodes: Arc<dyn NodeApi>,
+    /// Where clients reach the API, as `host:port`.
+    pub address: String,
+    /// What this build is.
+    pub build: Build,
+    /// Metrics of the process's other parts, which `/metrics` shows too.
+    pub metrics: Registry,
+    /// How many requests are worked on at once.
+    pub limits: Limits,
+    /// How long it waits.
+    pub times: Timeouts,
+    /// When it is cancelled, watches end and `/readyz` fails.
+    pub shutdown: CancellationToken,
+}
+
+/// How long the API of a member waits before it goes on.
+#[derive(Debug, Clone, Copy)]
+pub struct Timeouts {
+    /// From one bookmark of a watch to the next.
+    pub bookmark: Duration,
+    /// For the whole body of a request.
+    pub body: Duration,
+}
+
+impl Default for Timeouts {
+    /// Bookmarks as often as upstream sends them; a body of 3 MiB takes 30 seconds over the slowest of links.
+    fn default() -> Timeouts {
+        Timeouts { bookmark: Duration::from_secs(60), body: Duration::from_secs(30) }
+    }
+}
+
+/// Marks an answer to somebody who has shown who they are, on a connection that does not say it.
+#[derive(Debug, Clone, Copy)]
+pub struct Authenticated;
+
+/// The API of one member.
+pub struct Api {
+    objects: Objects,
+    access: Access,
+    nodes: Arc<dyn NodeApi>,
+    usage: Usage,
+    address: String,
+    build: Build,
+    metrics: Metrics,
+    fairness: Arc<Fairness>,
+    tunnels: Tunnels,
+    sockets: Sockets,
+    recent: Arc<EventCache>,
+    openapi: openapi::Served,
+    lag_check: LagCheck,
+    times: Timeouts,
+    shutdown: CancellationToken,
+}
+
+/// The object that a request names.
+#[derive(Clone, Copy)]
+pub(crate) struct ObjectRef<'a> {
+    /// Its kind.
+    pub(crate) kind: &'a Arc<Kind>,
+    /// Its namespace; empty for cluster-scoped kinds.
+    pub(crate) namespace: &'a str,
+    /// Its name.
+    pub(crate) name: &'a str,
+}
+
+impl Api {
+    /// The API over a member's objects.
+    pub fn new(config: Config) -> Api {
+        let Config { objects, access, nodes, address, build, mut metrics, limits, times, shutdown } = config;
+        let fairness = Arc::new(Fairness::new(limits));
+        metrics.register_collector(Box::new(FlowControl(Arc::clone(&fairness))));
+        let facts = discovery::build_facts(&build);
+        let served = objects.clone();
+        let kinds = Box::new(move || served.kinds());
+        let metrics = Metrics::new(metrics, facts, objects.store().clone(), kinds);
+        Api {
+            objects,
+            access,
+            usage: Usage::new(Arc::clone(&nodes)),
+            nodes,
+            address,
+            build,
+            metrics,
+            fairness,
+            tunnels: Tunnels::new(shutdown.clone()),
+            sockets: Sockets::new(shutdown.clone()),
+            recent: Arc::default(),
+            openapi: openapi::Served::default(),
+            lag_check: LagCheck::new(),
+            times,
+            shutdown,
+        }
+    }
+
+    /// Who makes a request, to ask what it may write.
+    pub(crate) fn caller<'a>(&'a self, call: &'a Call) -> Caller<'a> {
+        Caller { access: &self.access, identity: &call.identity }
+    }
+}
+
+/// Answers one request of a caller who is known, or known to be anonymous. Never fails: errors are answers.
+pub async fn handle<B>(api: Arc<Api>, identity: Arc<Identity>, request: Request<B>) -> Response<ResponseBody>
+where
+    B: http_body::Body<Data = Bytes> + Send + Sync + 'static,
+    B::Error: Into<BoxError>,
+{
+    let (parts, body) = request.into_parts();
+    let call = Call::new(identity, parts, body.map_err(Into::into).boxed(), api.times.body);
+    answer(&api, call).await
+}
+
+async fn answer(api: &Api, mut call: Call) -> Response<ResponseBody> {
+    let (response_options, audit_id, began) = (call.response_options(), call.audit_id(), Instant::now());
+    let (route, was_known) = (route::parse(&call.path), call.identity.user != ANONYMOUS);
+    let open = api.metrics.begin(!matches!(call.method, Method::GET | Method::HEAD));
+    // A bug in one verb must not take down the connection's other requests.
+    let outcome = AssertUnwindSafe(dispatch::dispatch(api, &route, &mut call).boxed()).catch_unwind().await;
+    let outcome = outcome.unwrap_or_else(|_| {
+        tracing::error!(path = call.path, method = %call.method, "a request panicked");
+        Err(Status::internal("the request could not be handled"))
+    });
+    if outcome.is_err() {
+        call.discard_body().await;
+    }
+    let reply = outcome.unwrap_or_else(|status| {
+        if status.code >= 500 {
+            tracing::warn!(path = call.path, method = %call.method, code = status.code, error = %status, "request failed");
+        }
+        api.metrics.failed(|| subject(api, &route, &call), &status);
+        Reply::status(&status)
+    });
+    let reply = match negotiate::prefers_yaml(call.header(&header::ACCEPT)) {
+        true => yaml::written(reply).await.unwrap_or_else(|status| Reply::status(&status)),
+        false => reply,
+    };
+    drop(open);
+    let took = began.elapsed();
+    tracing::debug!(
+        user = call.identity.user,
+        method = %call.method,
+        path = call.path,
+        code = reply.code.as_u16(),
+        ?took,
+        "request answered"
+    );
+    api.metrics.answered(subject(api, &route, &call), call.commit() == Ok(Commit::DryRun), reply.code, took);
+    let mut response = reply::respond(reply, response_options, &audit_id, call.quota.as_ref());
+    if !was_known && call.identity.user != ANONYMOUS {
+        response.extensions_mut().insert(Authenticated);
+    }
+    response
+}
+
+/// What a request is about, in words of which there are few.
+fn subject(api: &Api, route: &Route, call: &Call) -> Subject {
+    let other = Subject { verb: method_word(&call.method), component: "apiserver", ..Subject::default() };
+    let Route::Resource(path) = route else { return other };
+    let kinds = api.objects.kinds();
+    let Some(kind) = kinds.by_plural(&path.group, &path.version, &path.resource) else {
+        return other;
+    };
+    let subresource = path.subresource.as_deref().filter(|name| kind.subresource(name).is_some());
+    Subject {
+        verb: Verb::of(path, call).map_or(other.verb, Verb::metric_word),
+        group: kind.group.clone(),
+        version: kind.version.clone(),
+        resource: kind.plural.clone(),
+        subresource: subresource.unwrap_or_default().to_owned(),
+        scope: match (&path.name, &path.namespace) {
+            (Some(_), _) => "resource",
+            (None, Some(_)) => "namespace",
+            (None, None) => "cluster",
+        },
+        ..other
+    }
+}
+
+/// The method, if it is one that means something here.
+fn method_word(method: &Method) -> &'static str {
+    match *method {
+        Method::GET | Method::HEAD => "GET",
+        Method::POST => "POST",
+        Method::PUT => "PUT",
+        Method::PATCH => "PATCH",
+        Method::DELETE => "DELETE",
+        _ => "other",
+    }
+}
+
+// Former names.
+#[doc(hidden)]
+pub use self::Timeouts as Times;
+
+#[cfg(test)]
+mod fuzz;
+#[cfg(test)]
+mod tests;

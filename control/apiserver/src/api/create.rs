@@ -1,0 +1,42 @@
+//! POST of a new object.
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use isopod_spec::resource::Kind;
+use isopod_spec::status::Status;
+use isopod_storage::admission::no_effect;
+use isopod_storage::objects::Written;
+
+use super::call::Call;
+use super::reply::Reply;
+use super::view::View;
+use super::{Api, body};
+
+/// Stores the object in the body.
+pub(crate) async fn create(
+    api: &Api,
+    kind: &Arc<Kind>,
+    namespace: &str,
+    call: &mut Call,
+) -> Result<Reply, Status> {
+    let (commit, view) = (call.commit()?, view(kind, call)?);
+    let mut decoded = body::object(call, kind).await?;
+    api.caller(call).may_create(kind, namespace, decoded.object.as_mut())?;
+    let objects = api.objects.managed_by(&call.field_manager()?);
+    let written = objects.create_object(kind, namespace, decoded.object, commit).await?;
+    Ok(written_reply(api, &view, &written)?.warn(decoded.warnings))
+}
+
+/// The form in which this caller gets objects of `kind`.
+pub(crate) fn view(kind: &Arc<Kind>, call: &Call) -> Result<View, Status> {
+    let (form, include) = call.form()?;
+    Ok(View::new(Arc::clone(kind), form, include))
+}
+
+/// The answer to a write: the object as it is now.
+pub(crate) fn written_reply(api: &Api, view: &View, written: &Written) -> Result<Reply, Status> {
+    let code = if written.created { StatusCode::CREATED } else { StatusCode::OK };
+    let warnings = no_effect::warnings(api.objects.store(), written.object.as_ref());
+    Ok(Reply::json(code, view.single(&written.value, written.revision)?).warn(warnings))
+}

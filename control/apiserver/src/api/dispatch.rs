@@ -1,0 +1,244 @@
+//! From a route to the verb that answers it: may the caller do this, is there such a kind, does it know the verb?
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use http::Method;
+use isopod_auth::{Attributes, Decision, ResourceAttributes};
+use isopod_spec::registry::Kinds;
+use isopod_spec::resource::{Kind, Origin, Target};
+use isopod_spec::status::{GroupResource, Status};
+
+use super::call::Call;
+use super::discovery::{self, Groups};
+use super::negotiate::Form;
+use super::reply::{Content, Reply};
+use super::route::{ResourcePath, Route};
+use super::verb::Verb;
+use super::{
+    Api, ObjectRef, components, create, delete, health, list, openapi, openid, patch, read, resource_metrics,
+    review, socket, subresource, timeout, update, watch,
+};
+use crate::fairness::{LongRunning, Quota, RequestClass, too_many_requests};
+
+/// Answers a request.
+pub(crate) async fn dispatch(api: &Api, route: &Route, call: &mut Call) -> Result<Reply, Status> {
+    socket::take_token(&mut call.headers)?;
+    call.identity = api.access.identify(&call.identity, &call.headers).await?;
+    if let Route::Resource(path) = route {
+        let verb = Verb::of(path, call).ok_or_else(|| not_allowed(path, &call.method))?;
+        allow_resource(api, call, path, verb).await?;
+        let reply = in_turn(api, path, verb, call).await?;
+        return api.sockets.carry(call, reply);
+    }
+    allow_path(api, call).await?;
+    if !matches!(call.method, Method::GET | Method::HEAD) {
+        return Err(Status::method_not_allowed(GroupResource { group: "", resource: "" }, "this method"));
+    }
+    match route {
+        Route::Version => Ok(discovery::version(&api.build)),
+        Route::Health(probe, check) => Ok(health::answer(api, *probe, check.as_deref(), call).await),
+        _ => {
+            let quota = api.fairness.quota(&call.identity);
+            let allowed = timeout::time_allowed(&call.query);
+            api.fairness.run(&quota, RequestClass::Read, allowed, about(api, route, call)).await
+        }
+    }
+}
+
+/// What there is to know about the cluster, besides its objects.
+async fn about(api: &Api, route: &Route, call: &Call) -> Result<Reply, Status> {
+    match route {
+        Route::Metrics => Ok(api.metrics.answer(call.header(&http::header::ACCEPT).unwrap_or_default())),
+        Route::OpenIdConfiguration => Ok(openid::configuration()),
+        Route::OpenIdKeys => Ok(openid::keys(api.access.tokens().key())),
+        Route::Unknown | Route::Resource(_) => Err(Status::no_such_resource()),
+        _ => described(api, route, call).await,
+    }
+}
+
+/// A request for objects, when its caller's turn comes.
+async fn in_turn(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) -> Result<Reply, Status> {
+    let quota = api.fairness.quota(&call.identity);
+    call.quota = Some(Arc::clone(&quota));
+    if path.subresource.as_deref() == Some("proxy") {
+        // How long it takes is up to a pod, and so it takes nobody's seat; the body is for the pod alone.
+        let long_running = begin_lasting(&quota)?;
+        return Ok(resource(api, path, verb, call).await?.during(long_running));
+    }
+    let share = verb.share();
+    if share == RequestClass::Write {
+        // Before its turn: a client that sends slowly keeps nobody else waiting.
+        call.fetch_body().await?;
+    }
+    let long_running = match verb {
+        Verb::Watch => Some(begin_lasting(&quota)?),
+        _ => None,
+    };
+    let allowed = timeout::time_allowed(&call.query);
+    let reply = api.fairness.run(&quota, share, allowed, pin!(resource(api, path, verb, call))).await?;
+    match (long_running, &reply.content) {
+        (None, Content::Live(_)) => Ok(reply.during(begin_lasting(&quota)?)),
+        (Some(long_running), _) => Ok(reply.during(long_running)),
+        (None, _) => Ok(reply),
+    }
+}
+
+fn begin_lasting(quota: &Arc<Quota>) -> Result<LongRunning, Status> {
+    quota.long_running().ok_or_else(|| too_many_requests("as many watches and logs are open as may be"))
+}
+
+/// What is served: never less than whoever asks has seen elsewhere.
+async fn described(api: &Api, route: &Route, call: &Call) -> Result<Reply, Status> {
+    let kinds = api.objects.kinds_now().await;
+    match route {
+        Route::Root => Ok(discovery::root(&kinds)),
+        Route::CoreVersions => discovery::groups(&kinds, Groups::Core { address: &api.address }, call),
+        Route::Groups => discovery::groups(&kinds, Groups::Named, call),
+        Route::Group(group) => discovery::group(&kinds, group),
+        Route::GroupVersion(group, version) => discovery::resources(&kinds, group, version),
+        Route::OpenApiV2 => openapi::version_2(&api.openapi.of(&kinds), call).await,
+        Route::OpenApiIndex => openapi::index(&api.openapi.of(&kinds), call).await,
+        Route::OpenApiDocument(path) => openapi::document(&api.openapi.of(&kinds), path, call).await,
+        _ => Err(Status::no_such_resource()),
+    }
+}
+
+/// The kind that a path names. One that is not known may have been declared a moment ago, at another member; and a write by
+/// yesterday's schema would prune the fields that are new.
+async fn kind(api: &Api, path: &ResourcePath, verb: Verb) -> Result<Arc<Kind>, Status> {
+    let find = |kinds: &Kinds| kinds.by_plural(&path.group, &path.version, &path.resource).cloned();
+    let kinds = match find(&api.objects.kinds()) {
+        Some(kind) => match &kind.defined_by {
+            Some(name) if verb.share() == RequestClass::Write => api.objects.kinds_defined_now(name).await?,
+            _ => return Ok(kind),
+        },
+        None => api.objects.kinds_now().await,
+    };
+    find(&kinds).ok_or_else(Status::no_such_resource)
+}
+
+/// By the schema of another version, what only the stored one has would be pruned.
+fn not_converted(kind: &Kind, stored: &str) -> Status {
+    let (plural, group, version) = (&kind.plural, &kind.group, &kind.version);
+    Status::bad_request(format!(
+        "{plural}.{group} are stored as {stored}, and {version} needs a conversion webhook, which Isopod does not call: \
+         use {group}/{stored} (with kubectl: {plural}.{stored}.{group}), or, if the versions have the same fields, set \
+         spec.conversion of the definition to {{strategy: None}}"
+    ))
+}
+
+fn not_allowed(path: &ResourcePath, method: &Method) -> Status {
+    Status::method_not_allowed(group_resource(path), &method.as_str().to_ascii_lowercase())
+}
+
+fn group_resource(path: &ResourcePath) -> GroupResource<'_> {
+    GroupResource { group: &path.group, resource: &path.resource }
+}
+
+async fn allow_resource(api: &Api, call: &Call, path: &ResourcePath, verb: Verb) -> Result<(), Status> {
+    let lists = matches!(verb, Verb::List | Verb::Watch);
+    let selected = |field| call.query.selected(field).filter(|_| lists).unwrap_or_default();
+    let name = path.name.as_deref().unwrap_or_else(|| selected("metadata.name"));
+    // A namespace is in itself, so that rights in a namespace may cover it. Told by the path: no kind is looked up for
+    // a caller who is not yet allowed.
+    let own = if path.resource == "namespaces" && path.group.is_empty() { name } else { "" };
+    let attributes = Attributes::Resource(ResourceAttributes {
+        verb: verb.as_str(),
+        group: &path.group,
+        resource: &path.resource,
+        subresource: path.subresource.as_deref().unwrap_or_default(),
+        namespace: path.namespace.as_deref().unwrap_or(own),
+        name,
+        of_node: selected("spec.nodeName"),
+        metadata_only: matches!(call.form(), Ok((Form::Names(_), _))),
+    });
+    match api.access.authorize(&call.identity, &attributes).await {
+        Decision::Allow => Ok(()),
+        Decision::Deny(why) => Err(Status::forbidden(group_resource(path), name, &why)),
+    }
+}
+
+async fn allow_path(api: &Api, call: &Call) -> Result<(), Status> {
+    let verb = call.method.as_str().to_ascii_lowercase();
+    let attributes = Attributes::Path { verb: &verb, path: &call.path };
+    match api.access.authorize(&call.identity, &attributes).await {
+        Decision::Allow => Ok(()),
+        Decision::Deny(why) => Err(Status::forbidden(GroupResource { group: "", resource: "" }, "", &why)),
+    }
+}
+
+/// Requests for objects, collections and subresources.
+async fn resource(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) -> Result<Reply, Status> {
+    let kind = &kind(api, path, verb).await?;
+    let namespace = path.namespace.as_deref();
+    let is_placed = kind.namespaced() == namespace.is_some();
+    if path.name.is_some() && !is_placed || namespace.is_some() && !kind.namespaced() {
+        return Err(Status::no_such_resource());
+    }
+    if let Some(stored) = &kind.converted_from {
+        return Err(not_converted(kind, stored));
+    }
+    api.metrics.requested(kind, path.subresource.as_deref());
+    let reply = match &path.name {
+        None => collection(api, kind, namespace, verb, call).await?,
+        Some(name) => {
+            let on = ObjectRef { kind, namespace: namespace.unwrap_or_default(), name };
+            match &path.subresource {
+                None => object(api, &on, verb, call).await?,
+                // Only what is handed on has paths below it.
+                Some(subresource) if path.rest.is_empty() || subresource == "proxy" => {
+                    subresource::answer(api, &on, subresource, verb, call).await?
+                }
+                Some(_) => return Err(Status::no_such_resource()),
+            }
+        }
+    };
+    Ok(reply.warn(std::mem::take(&mut call.warnings)).warn(kind.deprecation.iter().cloned().collect()))
+}
+
+async fn collection(
+    api: &Api,
+    kind: &Arc<Kind>,
+    namespace: Option<&str>,
+    verb: Verb,
+    call: &mut Call,
+) -> Result<Reply, Status> {
+    if !kind.verbs.contains(&verb.as_str()) {
+        return Err(Status::method_not_allowed(&**kind, verb.as_str()));
+    }
+    // Only reads reach across namespaces: a script whose namespace is empty must not clear the cluster.
+    let is_placed = kind.namespaced() == namespace.is_some();
+    match verb {
+        Verb::List if kind.origin == Origin::Measured => {
+            resource_metrics::list(api, kind, namespace, call).await
+        }
+        Verb::List if kind.origin == Origin::Checked => components::list(api, kind, call).await,
+        Verb::List => list::list(api, kind, namespace, call).await,
+        Verb::Watch => watch::watch(api, kind, namespace, call).await,
+        Verb::DeleteCollection if is_placed => delete::delete_collection(api, kind, namespace, call).await,
+        Verb::Create if is_placed => {
+            let namespace = namespace.unwrap_or_default();
+            match kind.origin {
+                Origin::Asked(question) => review::answer(api, kind, question, namespace, call).await,
+                _ => create::create(api, kind, namespace, call).await,
+            }
+        }
+        _ => Err(Status::method_not_allowed(&**kind, verb.as_str())),
+    }
+}
+
+async fn object(api: &Api, on: &ObjectRef<'_>, verb: Verb, call: &mut Call) -> Result<Reply, Status> {
+    if !on.kind.verbs.contains(&verb.as_str()) {
+        return Err(Status::method_not_allowed(&**on.kind, verb.as_str()));
+    }
+    match verb {
+        Verb::Get if on.kind.origin == Origin::Measured => resource_metrics::get(api, on, call).await,
+        Verb::Get if on.kind.origin == Origin::Checked => components::get(api, on, call).await,
+        Verb::Get => read::get(api, on, call).await,
+        Verb::Update => update::update(api, on, Target::Main, call).await,
+        Verb::Patch => patch::patch(api, on, Target::Main, call).await,
+        Verb::Delete => delete::delete(api, on, call).await,
+        _ => Err(Status::method_not_allowed(&**on.kind, verb.as_str())),
+    }
+}

@@ -1,0 +1,175 @@
+//! `/healthz`, `/livez`, `/readyz`: is the process sound, and should it get traffic?
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use http::StatusCode;
+use isopod_raft_store::Store;
+use isopod_spec::registry;
+use k8s_openapi::api::core::v1::Namespace;
+use tokio::sync::Semaphore;
+
+use super::Api;
+use super::call::Call;
+use super::reply::Reply;
+use super::route::Probe;
+
+/// A member that takes longer to have all that is committed is behind.
+const CATCH_UP: Duration = Duration::from_secs(1);
+
+/// One thing that may be wrong.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Check {
+    Ping,
+    /// The member knows a leader.
+    Quorum,
+    /// It has applied what the cluster has committed.
+    Applied,
+    /// Its disk takes writes.
+    Storage,
+    /// What it decides about access by has reached its state.
+    Informers,
+    Bootstrap,
+    Shutdown,
+}
+
+/// Whether the member keeps up with the leader. Strangers may ask, and so one question at a time goes to the store:
+/// who comes meanwhile hears the last answer.
+pub(crate) struct LagCheck {
+    asking: Semaphore,
+    last: AtomicBool,
+}
+
+impl Check {
+    /// Those of `/readyz` fail while requests should go elsewhere, the others when only a restart can help.
+    pub(crate) fn of(probe: Probe) -> &'static [Check] {
+        use Check::{Applied, Bootstrap, Informers, Ping, Quorum, Shutdown, Storage};
+        match probe {
+            Probe::Readyz => &[Ping, Quorum, Applied, Storage, Informers, Bootstrap, Shutdown],
+            Probe::Healthz | Probe::Livez => &[Ping],
+        }
+    }
+
+    /// What it is called.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Check::Ping => "ping",
+            Check::Quorum => "raft-quorum",
+            Check::Applied => "raft-applied",
+            Check::Storage => "storage",
+            Check::Informers => "informer-sync",
+            Check::Bootstrap => "bootstrap",
+            Check::Shutdown => "shutdown",
+        }
+    }
+
+    /// Whether there is nothing wrong. Waits a second at most.
+    pub(crate) async fn is_sound(self, api: &Api) -> bool {
+        let store = api.objects.store();
+        let has_leader = || store.leadership().borrow().leader.is_some();
+        match self {
+            Check::Ping => true,
+            Check::Quorum => has_leader(),
+            Check::Applied => has_leader() && api.lag_check.ask(store).await,
+            Check::Storage => !store.status().disk_full,
+            Check::Informers => api.access.caught_up().await,
+            Check::Bootstrap => has_default_namespace(api),
+            Check::Shutdown => !api.shutdown.is_cancelled(),
+        }
+    }
+}
+
+impl LagCheck {
+    pub(crate) fn new() -> LagCheck {
+        LagCheck { asking: Semaphore::new(1), last: AtomicBool::new(false) }
+    }
+
+    async fn ask(&self, store: &Store) -> bool {
+        if let Ok(_turn) = self.asking.try_acquire() {
+            let read = tokio::time::timeout(CATCH_UP, store.linearizable()).await;
+            self.last.store(matches!(read, Ok(Ok(_))), Ordering::Relaxed);
+        }
+        self.last.load(Ordering::Relaxed)
+    }
+}
+
+/// The paths of all probes and their checks.
+pub(crate) fn paths() -> impl Iterator<Item = String> {
+    [Probe::Healthz, Probe::Livez, Probe::Readyz].into_iter().flat_map(|probe| {
+        let checks = Check::of(probe).iter().map(move |check| format!("/{}/{}", probe.name(), check.name()));
+        checks.chain([format!("/{}", probe.name())])
+    })
+}
+
+/// A new cluster takes no work before it has a namespace to put it in.
+fn has_default_namespace(api: &Api) -> bool {
+    let key = registry::kind_of::<Namespace>().key("", "default");
+    api.objects.store().snapshot().get(&key).is_some()
+}
+
+/// How a check came out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Result {
+    Sound,
+    Excluded,
+    Failed,
+}
+
+/// The checks of one probe, as the answer lists them.
+struct Report<'a> {
+    probe: Probe,
+    results: Vec<(&'a str, Result)>,
+    /// What was to be left out, and is no check of the probe.
+    unknown: Vec<&'a str>,
+}
+
+impl Report<'_> {
+    fn has_failed(&self) -> bool {
+        self.results.iter().any(|(_, result)| *result == Result::Failed)
+    }
+}
+
+impl fmt::Display for Report<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (name, result) in &self.results {
+            match result {
+                Result::Sound => writeln!(f, "[+]{name} ok")?,
+                Result::Excluded => writeln!(f, "[+]{name} excluded: ok")?,
+                // Strangers may ask, so they learn no reason.
+                Result::Failed => writeln!(f, "[-]{name} failed: reason withheld")?,
+            }
+        }
+        if !self.unknown.is_empty() {
+            let names: Vec<String> = self.unknown.iter().map(|name| format!("{name:?}")).collect();
+            let names = names.join(",");
+            writeln!(f, "warn: some health checks cannot be excluded: no matches for {names}")?;
+        }
+        let outcome = if self.has_failed() { "failed" } else { "passed" };
+        writeln!(f, "{} check {outcome}", self.probe.name())
+    }
+}
+
+/// Answers a probe, or one check of it.
+pub(crate) async fn answer(api: &Api, probe: Probe, only: Option<&str>, call: &Call) -> Reply {
+    let checks = Check::of(probe);
+    let excluded: Vec<&str> = call.query.all("exclude").collect();
+    let mut results = Vec::new();
+    for check in checks.iter().filter(|check| only.is_none_or(|only| only == check.name())) {
+        let result = match () {
+            () if excluded.contains(&check.name()) => Result::Excluded,
+            () if check.is_sound(api).await => Result::Sound,
+            () => Result::Failed,
+        };
+        results.push((check.name(), result));
+    }
+    let is_unknown = |name: &&str| checks.iter().all(|check| check.name() != *name);
+    let unknown = excluded.iter().copied().filter(is_unknown).collect();
+    let report = Report { probe, results, unknown };
+    match () {
+        () if report.results.is_empty() => Reply::text(StatusCode::NOT_FOUND, "404 page not found\n"),
+        () if report.has_failed() => Reply::text(StatusCode::INTERNAL_SERVER_ERROR, report.to_string()),
+        () if call.query.get("verbose").is_some() => Reply::text(StatusCode::OK, report.to_string()),
+        () => Reply::text(StatusCode::OK, "ok"),
+    }
+}

@@ -1,0 +1,86 @@
+//! Which objects a list or watch is about: label and field selectors.
+//!
+//! Labels are read from the metadata alone; a name and a namespace narrow the keys that are looked at. Fields that are strings
+//! are looked up in the stored text; only the others need the object decoded.
+
+use std::sync::Arc;
+
+use isopod_raft_store::{Entry, KeyRange};
+use isopod_spec::resource::{self, Kind, Object};
+use isopod_spec::selector::{FieldSelector, Selector};
+use isopod_spec::status::Status;
+use isopod_storage::stored::label_term;
+
+use super::query::Query;
+
+/// Longer selectors are refused unread.
+const SELECTOR_BYTES_MAX: usize = 64 << 10;
+
+/// The selectors of a request.
+#[derive(Debug, Clone)]
+pub(crate) struct Selection {
+    labels: Selector,
+    fields: FieldSelector,
+}
+
+impl Selection {
+    /// Reads the selectors; 400 when they are malformed or name a field the kind does not know.
+    pub(crate) fn parse(kind: &Kind, query: &Query) -> Result<Selection, Status> {
+        let text = |name: &str| match query.get(name).unwrap_or_default() {
+            text if text.len() > SELECTOR_BYTES_MAX => {
+                Err(Status::bad_request(format!("the {name} is too long")))
+            }
+            text => Ok(text),
+        };
+        let labels = Selector::parse(text("labelSelector")?)?;
+        let fields = FieldSelector::parse(text("fieldSelector")?, kind)?;
+        Ok(Selection { labels, fields })
+    }
+
+    /// Whether nothing is left out.
+    pub(crate) fn is_everything(&self) -> bool {
+        self.labels.is_everything() && self.fields.is_everything()
+    }
+
+    /// The keys among which all selected objects are.
+    pub(crate) fn range(&self, kind: &Arc<Kind>, namespace: Option<&str>) -> KeyRange {
+        let namespace = namespace.or_else(|| self.fields.exact("metadata.namespace"));
+        match (self.fields.exact("metadata.name"), namespace) {
+            (Some(name), Some(namespace)) => KeyRange::key(kind.key(namespace, name)),
+            (Some(name), None) if !kind.namespaced() => KeyRange::key(kind.key("", name)),
+            _ => KeyRange::prefix(kind.prefix(namespace)),
+        }
+    }
+
+    /// What the store's index says of all selected objects, if anything.
+    pub(crate) fn term(&self) -> Option<u64> {
+        self.labels.sole_values().next().map(|(name, value)| label_term(name, value))
+    }
+
+    /// Whether this object is selected.
+    pub(crate) fn selects(&self, object: &dyn Object) -> bool {
+        self.labels.matches(object.meta().labels.as_ref()) && self.fields.matches(object)
+    }
+
+    /// Whether this object is selected; `decode` is asked only if the stored text does not tell.
+    pub(crate) fn matches<O: AsRef<dyn Object>>(
+        &self,
+        entry: &Entry,
+        decode: impl FnOnce() -> Result<O, Status>,
+    ) -> Result<bool, Status> {
+        if !self.labels.is_everything() {
+            let mut labels = Vec::new();
+            resource::visit_labels(&entry.value, |name, value| labels.push((name, value)));
+            // They are stored in this order.
+            let value_of =
+                |key: &str| Some(labels[labels.binary_search_by_key(&key, |(name, _)| name).ok()?].1);
+            if !self.labels.matches_by(value_of) {
+                return Ok(false);
+            }
+        }
+        match self.fields.matches_stored(&entry.value) {
+            Some(is_selected) => Ok(is_selected),
+            None => Ok(self.fields.matches(decode()?.as_ref())),
+        }
+    }
+}

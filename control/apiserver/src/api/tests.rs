@@ -1,0 +1,24 @@
+//! The API driven in process, without TLS, over a real store.
+
+mod access;
+mod apply;
+mod certificates;
+mod classes;
+mod create;
+mod custom;
+mod delete;
+mod deprecated;
+mod discovery;
+mod harness;
+mod list;
+mod options;
+mod patch;
+mod pods;
+mod resource_metrics;
+mod rewrites;
+mod services;
+mod spelling;
+mod tokens;
+mod traces;
+mod update;
+mod watch;

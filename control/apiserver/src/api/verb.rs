@@ -1,0 +1,75 @@
+//! What a request does: its verb, in the words of RBAC and in those of metrics.
+
+use http::Method;
+
+use super::call::Call;
+use super::route::ResourcePath;
+use crate::fairness::RequestClass;
+
+/// What a request does, in the words of RBAC.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verb {
+    Get,
+    List,
+    Watch,
+    Create,
+    Update,
+    Patch,
+    Delete,
+    DeleteCollection,
+}
+
+impl Verb {
+    /// The verb of a request; `None` when its method means nothing here.
+    pub(crate) fn of(path: &ResourcePath, call: &Call) -> Option<Verb> {
+        Some(match (&call.method, &path.name) {
+            (&Method::GET | &Method::HEAD, Some(_)) => Verb::Get,
+            (&Method::GET | &Method::HEAD, None) if call.query.is_set("watch") => Verb::Watch,
+            (&Method::GET | &Method::HEAD, None) => Verb::List,
+            (&Method::POST, _) => Verb::Create,
+            (&Method::PUT, Some(_)) => Verb::Update,
+            (&Method::PATCH, Some(_)) => Verb::Patch,
+            (&Method::DELETE, Some(_)) => Verb::Delete,
+            (&Method::DELETE, None) => Verb::DeleteCollection,
+            _ => return None,
+        })
+    }
+
+    /// Which share of the load a request takes.
+    pub(crate) fn share(self) -> RequestClass {
+        match self {
+            Verb::Get | Verb::List | Verb::Watch => RequestClass::Read,
+            Verb::Create | Verb::Update | Verb::Patch | Verb::Delete | Verb::DeleteCollection => {
+                RequestClass::Write
+            }
+        }
+    }
+
+    /// The word that metrics have for it.
+    pub(crate) fn metric_word(self) -> &'static str {
+        match self {
+            Verb::Get => "GET",
+            Verb::List => "LIST",
+            Verb::Watch => "WATCH",
+            Verb::Create => "POST",
+            Verb::Update => "PUT",
+            Verb::Patch => "PATCH",
+            Verb::Delete => "DELETE",
+            Verb::DeleteCollection => "DELETECOLLECTION",
+        }
+    }
+
+    /// The word of RBAC and discovery.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Verb::Get => "get",
+            Verb::List => "list",
+            Verb::Watch => "watch",
+            Verb::Create => "create",
+            Verb::Update => "update",
+            Verb::Patch => "patch",
+            Verb::Delete => "delete",
+            Verb::DeleteCollection => "deletecollection",
+        }
+    }
+}

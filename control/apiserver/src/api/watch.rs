@@ -1,0 +1,398 @@
+//! WATCH: the state, if asked for, then every change of it, in order and without gaps.
+//!
+//! A watch is a cursor into the store's history and holds no queue: the client's own pace pulls events through,
+//! and one that falls behind the history is cut off, to begin again from the last revision that it saw.
+
+mod termination;
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use futures::stream::{self, FuturesUnordered, StreamExt as _};
+use http::StatusCode;
+use isopod_kubelet_client::body::BoxError;
+use isopod_raft_store::{Entry, Event, Revision, Watch, WatchEnd};
+use isopod_spec::resource::Kind;
+use isopod_spec::status::Status;
+use k8s_openapi::jiff::Timestamp;
+use prometheus_client::metrics::counter::Counter;
+use tokio::time::sleep;
+
+use self::termination::Definition;
+use super::Api;
+use super::call::Call;
+use super::cursor::{Cursor, WalkEnd};
+use super::event_cache::{self, EventCache};
+use super::metrics::{Open, Subject};
+use super::options::{self, ReadAt, WatchFrom};
+use super::reply::{Content, JSON, Reply};
+use super::selection::Selection;
+use super::view::{Bookmark, Columns, Item, View};
+use crate::fairness::Quota;
+
+/// The initial state is sent in chunks of about this size.
+const CHUNK_BYTES: usize = 64 << 10;
+/// How often a watch looks whether its caller has taken some of the too much that waits for it.
+const OVERDRAWN_REST: Duration = Duration::from_millis(50);
+/// How long a watch lives when the client does not say: upstream's half to a full hour, spread so that clients
+/// do not all come back at once.
+const LIFETIME_SECONDS: std::ops::Range<u64> = 1800..3600;
+
+/// Watches the objects of a namespace, or of all of them.
+pub(crate) async fn watch(
+    api: &Api,
+    kind: &Arc<Kind>,
+    namespace: Option<&str>,
+    call: &Call,
+) -> Result<Reply, Status> {
+    let (form, include) = call.event_form()?;
+    let options = options::watch(&call.query)?;
+    let (kind, definition) = Definition::of(&api.objects, kind)?;
+    let kind = &kind;
+    let selection = Selection::parse(kind, &call.query)?;
+    let range = selection.range(kind, namespace);
+    let (initial, from) = match options.from {
+        WatchFrom::State(at) => {
+            let snapshot = api.state(at).await?;
+            let from = snapshot.revision();
+            (Some(Cursor::new(Arc::clone(kind), snapshot, range.clone(), selection.clone())), from)
+        }
+        WatchFrom::Now => (None, api.state(ReadAt::Latest).await?.revision()),
+        WatchFrom::Revision(revision) => {
+            api.state(ReadAt::NotOlderThan(revision)).await?;
+            (None, revision)
+        }
+    };
+    let events = match api.objects.store().watch(range, from) {
+        Ok(events) => events,
+        Err(end) => return ended_already(end),
+    };
+    let subject = Subject {
+        verb: "WATCH",
+        group: kind.group.clone(),
+        version: kind.version.clone(),
+        resource: kind.plural.clone(),
+        scope: if namespace.is_some() { "namespace" } else { "cluster" },
+        component: "apiserver",
+        ..Subject::default()
+    };
+    let bookmark_every = options.bookmarks.then_some(api.times.bookmark);
+    let lives = sleep(lifetime(options.timeout, rand::random()));
+    let end = api.shutdown.clone().run_until_cancelled_owned(lives).map(|_| Wakeup::End).boxed();
+    let cut_off = termination::cut_off(api.objects.store().leadership()).map(|()| Wakeup::End).boxed();
+    let outdated = definition.clone().map(|definition| definition.ended().map(|()| Wakeup::Outdated).boxed());
+    let watching = ActiveWatch {
+        definition,
+        quota: call.quota.clone(),
+        view: View::new(Arc::clone(kind), form, include),
+        selection,
+        initial,
+        initial_events_end: options.initial_events_end.then_some(from),
+        events,
+        bookmark_every,
+        alarms: bookmark_every
+            .map(bookmark_after)
+            .into_iter()
+            .chain([end, cut_off])
+            .chain(outdated)
+            .collect(),
+        columns: Columns::Shown,
+        recent: Arc::clone(&api.recent),
+        has_ended: false,
+        sent: api.metrics.events_of(&kind.group, &kind.version, &kind.plural),
+        _open: api.metrics.begin_longrunning(&subject),
+    };
+    let events = stream::unfold(Box::new(watching), |mut watching| async {
+        let chunk = watching.next_chunk().await?;
+        Some((chunk, watching))
+    });
+    Ok(Reply::of(StatusCode::OK, JSON, Content::Live(events.boxed())))
+}
+
+/// How long a watch lives: as long as the client asked, or else as long as `seed` chooses.
+fn lifetime(asked: Option<Duration>, seed: u64) -> Duration {
+    let spread = LIFETIME_SECONDS.end - LIFETIME_SECONDS.start;
+    asked.unwrap_or(Duration::from_secs(LIFETIME_SECONDS.start + seed % spread))
+}
+
+/// A watch that cannot begin: one ERROR event, which every client understands, as after the beginning.
+fn ended_already(end: WatchEnd) -> Result<Reply, Status> {
+    match error_frame(end) {
+        Some(frame) => {
+            let only = stream::once(async { Ok(Bytes::from(frame)) });
+            Ok(Reply::of(StatusCode::OK, JSON, Content::Live(only.boxed())))
+        }
+        None => Err(Status::unavailable("the store is closed")),
+    }
+}
+
+/// The last frame of a watch that lost its place; `None` when the client should simply come again.
+fn error_frame(end: WatchEnd) -> Option<Vec<u8>> {
+    let WatchEnd::Compacted { from, oldest } = end else { return None };
+    let status = Status::too_old_resource_version(from.0, oldest.0);
+    let mut frame = b"{\"type\":\"ERROR\",\"object\":".to_vec();
+    frame.extend(status.to_json());
+    frame.extend_from_slice(b"}\n");
+    Some(frame)
+}
+
+/// A watch in progress.
+struct ActiveWatch {
+    definition: Option<Definition>,
+    quota: Option<Arc<Quota>>,
+    view: View,
+    selection: Selection,
+    initial: Option<Cursor>,
+    /// Revision of the bookmark that closes the initial state.
+    initial_events_end: Option<Revision>,
+    events: Watch,
+    /// How often a client that takes bookmarks learns how far the watch has come.
+    bookmark_every: Option<Duration>,
+    /// The end, and the next bookmark. In this set they are looked at only when they have rung, and not for each event.
+    alarms: FuturesUnordered<BoxFuture<'static, Wakeup>>,
+    columns: Columns,
+    recent: Arc<EventCache>,
+    has_ended: bool,
+    sent: Counter,
+    _open: Open,
+}
+
+/// What is sent at a time. A frame that comes alone is handed on as it is, the same to all watchers.
+#[derive(Default)]
+struct Chunk {
+    frame: Bytes,
+    rest: Vec<u8>,
+}
+
+impl Chunk {
+    fn is_empty(&self) -> bool {
+        self.frame.is_empty() && self.rest.is_empty()
+    }
+
+    fn push(&mut self, frame: Bytes) {
+        if self.is_empty() {
+            self.frame = frame;
+        } else {
+            self.buffer().extend_from_slice(&frame);
+        }
+    }
+
+    /// Everything so far, to be written on.
+    fn buffer(&mut self) -> &mut Vec<u8> {
+        self.rest.extend_from_slice(&std::mem::take(&mut self.frame));
+        &mut self.rest
+    }
+}
+
+impl From<Chunk> for Bytes {
+    fn from(chunk: Chunk) -> Bytes {
+        if chunk.rest.is_empty() { chunk.frame } else { chunk.rest.into() }
+    }
+}
+
+/// What a watcher waits for.
+enum Wakeup {
+    Events(Result<Vec<Arc<Event>>, WatchEnd>),
+    Bookmark,
+    /// The definition of its kind was replaced, or is gone.
+    Outdated,
+    End,
+}
+
+fn bookmark_after(time: Duration) -> BoxFuture<'static, Wakeup> {
+    sleep(time).map(|()| Wakeup::Bookmark).boxed()
+}
+
+impl ActiveWatch {
+    async fn next_chunk(&mut self) -> Option<Result<Bytes, BoxError>> {
+        if self.has_ended {
+            return None;
+        }
+        let mut chunk = Chunk::default();
+        let filled = self.fill(&mut chunk).await;
+        match filled {
+            Ok(()) if chunk.is_empty() => None,
+            Ok(()) => Some(Ok(chunk.into())),
+            Err(status) => {
+                self.has_ended = true;
+                Some(Err(status.into()))
+            }
+        }
+    }
+
+    /// Writes the next frames; leaves the chunk empty only at the end.
+    async fn fill(&mut self, chunk: &mut Chunk) -> Result<(), Status> {
+        while self.initial.is_some() && chunk.is_empty() {
+            self.await_room().await;
+            self.fill_initial(chunk.buffer())?;
+            tokio::task::yield_now().await;
+        }
+        if self.initial.is_none()
+            && let Some(revision) = self.initial_events_end.take()
+        {
+            self.write_bookmark(chunk.buffer(), revision, Bookmark::InitialEventsEnd);
+        }
+        while chunk.is_empty() && !self.has_ended {
+            match self.wake().await {
+                Wakeup::Events(Ok(_)) if self.is_outdated() => self.has_ended = true,
+                Wakeup::Outdated => self.take_last(chunk)?,
+                Wakeup::Events(Ok(events)) => {
+                    self.await_room().await;
+                    for event in &events {
+                        self.push_event(chunk, event)?;
+                    }
+                }
+                Wakeup::Events(Err(end)) => {
+                    tracing::debug!(kind = %self.view.kind().kind, %end, "watch ended");
+                    chunk.buffer().extend(error_frame(end).unwrap_or_default());
+                    self.has_ended = true;
+                }
+                Wakeup::Bookmark => {
+                    self.alarms.extend(self.bookmark_every.map(bookmark_after));
+                    self.write_bookmark(chunk.buffer(), self.events.progress(), Bookmark::Progress);
+                }
+                Wakeup::End => {
+                    if self.bookmark_every.is_some() {
+                        self.write_bookmark(chunk.buffer(), self.events.progress(), Bookmark::Progress);
+                    }
+                    self.has_ended = true;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_outdated(&mut self) -> bool {
+        self.definition.as_mut().is_some_and(Definition::is_replaced)
+    }
+
+    /// Ends once the events are sent that are there already: a kind that is gone was emptied before.
+    fn take_last(&mut self, chunk: &mut Chunk) -> Result<(), Status> {
+        match tokio::task::unconstrained(self.events.next()).now_or_never() {
+            Some(Ok(events)) if !self.is_outdated() => {
+                self.alarms.push(std::future::ready(Wakeup::Outdated).boxed());
+                events.iter().try_for_each(|event| self.push_event(chunk, event))
+            }
+            _ => {
+                self.has_ended = true;
+                Ok(())
+            }
+        }
+    }
+
+    /// Waits while far more is held for the caller than may be.
+    async fn await_room(&mut self) {
+        while self.quota.as_ref().is_some_and(|quota| quota.is_overdrawn()) {
+            sleep(OVERDRAWN_REST).await;
+        }
+    }
+
+    /// Waits for the next thing to do.
+    async fn wake(&mut self) -> Wakeup {
+        // Cancel-safe: a store's watch hands out nothing before it returns, and the set keeps what has not rung.
+        tokio::select! {
+            events = self.events.next() => Wakeup::Events(events),
+            Some(alarm) = self.alarms.next() => alarm,
+        }
+    }
+
+    /// Writes a chunk of the initial state as ADDED events.
+    fn fill_initial(&mut self, chunk: &mut Vec<u8>) -> Result<(), Status> {
+        let Some(mut cursor) = self.initial.take() else { return Ok(()) };
+        let now = Timestamp::now();
+        let walked = cursor.walk(|entry| {
+            if chunk.len() >= CHUNK_BYTES {
+                return Ok(ControlFlow::Break(()));
+            }
+            let item = Item { value: &entry.value, revision: Some(entry.modified), object: None };
+            write_frame(&self.view, &mut self.columns, chunk, "ADDED", item, now)?;
+            self.sent.inc();
+            Ok(ControlFlow::Continue(()))
+        })?;
+        self.initial = (walked != WalkEnd::ToTheEnd).then_some(cursor);
+        Ok(())
+    }
+
+    /// Adds one change as this watcher sees it: what enters its selection is ADDED, what leaves it DELETED.
+    fn push_event(&mut self, chunk: &mut Chunk, event: &Event) -> Result<(), Status> {
+        let Self { view, selection, recent, columns, .. } = self;
+        let decode = |entry: &Entry| recent.object(view.kind(), &event.key, entry);
+        let selected = |entry: &Option<Arc<Entry>>| match entry {
+            Some(entry) => selection.matches(entry, || decode(entry)),
+            None => Ok(false),
+        };
+        let (was, is) = (selected(&event.previous)?, selected(&event.entry)?);
+        let (name, entry) = match (was, is) {
+            (false, true) => ("ADDED", &event.entry),
+            (true, true) => ("MODIFIED", &event.entry),
+            (true, false) => ("DELETED", &event.previous),
+            (false, false) => return Ok(()),
+        };
+        let Some(entry) = entry else { return Ok(()) };
+        let item = Item { value: &entry.value, revision: Some(event.revision), object: None };
+        self.sent.inc();
+        if view.needs_object() {
+            // Its columns are sent once, and ages pass.
+            let object = decode(entry)?;
+            let item = Item { object: Some(&*object), ..item };
+            return write_frame(view, columns, chunk.buffer(), name, item, Timestamp::now());
+        }
+        let id = (event_cache::id(view.kind(), &event.key, entry), view.form(), name, event.revision);
+        chunk.push(recent.frame(id, || {
+            let mut frame = Vec::with_capacity(entry.value.len() + 256);
+            write_frame(view, columns, &mut frame, name, item, Timestamp::now()).map(|()| frame)
+        })?);
+        Ok(())
+    }
+
+    fn write_bookmark(&self, chunk: &mut Vec<u8>, revision: Revision, mark: Bookmark) {
+        begin(chunk, "BOOKMARK");
+        self.view.write_bookmark(chunk, revision, mark);
+        chunk.extend_from_slice(b"}\n");
+    }
+}
+
+/// Writes one event. A table's columns go with the first.
+fn write_frame(
+    view: &View,
+    columns: &mut Columns,
+    chunk: &mut Vec<u8>,
+    name: &str,
+    item: Item<'_>,
+    now: Timestamp,
+) -> Result<(), Status> {
+    begin(chunk, name);
+    view.write_single(chunk, item, now, std::mem::replace(columns, Columns::Known))?;
+    chunk.extend_from_slice(b"}\n");
+    Ok(())
+}
+
+fn begin(chunk: &mut Vec<u8>, name: &str) {
+    chunk.extend_from_slice(b"{\"type\":\"");
+    chunk.extend_from_slice(name.as_bytes());
+    chunk.extend_from_slice(b"\",\"object\":");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_watch_lives_from_half_an_hour_to_an_hour_unless_the_client_says() {
+        for (asked, seed, seconds) in [
+            (None, 0, 1800),
+            (None, 900, 2700),
+            (None, 1799, 3599),
+            (None, 1800, 1800),
+            (Some(5), 900, 5),
+            (Some(86_400), 900, 86_400),
+        ] {
+            let lives = lifetime(asked.map(Duration::from_secs), seed);
+            assert_eq!(lives, Duration::from_secs(seconds), "{asked:?} {seed}");
+        }
+    }
+}

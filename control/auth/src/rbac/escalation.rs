@@ -1,0 +1,126 @@
+//! Nobody hands on rights that he lacks.
+//!
+//! As upstream's `pkg/registry/rbac/validation`: the rules handed on are broken down into the smallest ones, and each
+//! must be covered by a rule that the caller has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use k8s_openapi::api::rbac::v1::PolicyRule;
+
+use super::Policy;
+use super::rules::{self, On};
+use crate::identity::Identity;
+
+/// Smallest rules that one write may be broken down into.
+const SMALLEST_MAX: usize = 50_000;
+/// A denial lists no more of what is missing once it has so many bytes.
+const DENIAL_BYTES: usize = 16 << 10;
+
+/// One verb on one thing. Its words are those of the rule that it is a part of: a rule has many parts, and words may be long.
+type Permission<'a> = (&'a str, On<'a>);
+
+/// Everything. Who may make a ClusterRole whose rules others can add to must have it.
+pub fn full_authority() -> Vec<PolicyRule> {
+    let all = || vec!["*".to_owned()];
+    vec![
+        PolicyRule { verbs: all(), api_groups: Some(all()), resources: Some(all()), ..PolicyRule::default() },
+        PolicyRule { verbs: all(), non_resource_urls: Some(all()), ..PolicyRule::default() },
+    ]
+}
+
+/// `Err` is the clause of a Forbidden answer.
+pub(crate) fn may_hand_on(
+    policy: &Policy,
+    identity: &Identity,
+    namespace: &str,
+    wanted: &[PolicyRule],
+) -> Result<(), String> {
+    let mut missing = smallest(wanted).ok_or_else(|| {
+        format!("its rules make more than {SMALLEST_MAX} single permissions, which cannot be checked; use fewer words or a *")
+    })?;
+    policy.visit_rules(identity, namespace, |own| {
+        missing.retain(|(verb, on)| !rules::covers(own, verb, *on));
+        if missing.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(denial(identity, &missing)),
+    }
+}
+
+/// Which of the wanted rules are in none of these: what must be added to a role so that it allows them all.
+pub fn uncovered(own: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<PolicyRule> {
+    let lacks = |rule: &&PolicyRule| {
+        let mut single = smallest(std::slice::from_ref(rule)).unwrap_or_default();
+        single.retain(|(verb, on)| !own.iter().any(|own| rules::covers(own, verb, *on)));
+        !single.is_empty()
+    };
+    wanted.iter().filter(lacks).cloned().collect()
+}
+
+/// The single permissions that the rules give; `None` when there are too many of them.
+fn smallest(rules: &[PolicyRule]) -> Option<Vec<Permission<'_>>> {
+    fn words(list: Option<&Vec<String>>) -> BTreeSet<&str> {
+        list.into_iter().flatten().map(String::as_str).collect()
+    }
+    let mut small = Vec::new();
+    for rule in rules {
+        let (verbs, urls) = (words(Some(&rule.verbs)), words(rule.non_resource_urls.as_ref()));
+        let (groups, resources) = (words(rule.api_groups.as_ref()), words(rule.resources.as_ref()));
+        let mut names: Vec<_> = words(rule.resource_names.as_ref()).into_iter().map(Some).collect();
+        if names.is_empty() {
+            names.push(None);
+        }
+        let things = groups.len().checked_mul(resources.len())?.checked_mul(names.len())?;
+        let count = things.checked_add(urls.len())?.checked_mul(verbs.len())?;
+        if small.len().checked_add(count)? > SMALLEST_MAX {
+            return None;
+        }
+        // Groups without resources give nothing, however many they are.
+        let groups = if things == 0 { BTreeSet::new() } else { groups };
+        for verb in verbs {
+            small.extend(urls.iter().map(|url| (verb, On::Url(url))));
+            for (group, resource) in
+                groups.iter().flat_map(|group| resources.iter().map(|own| (*group, *own)))
+            {
+                small.extend(names.iter().map(|&name| (verb, On::Resource { group, resource, name })));
+            }
+        }
+    }
+    Some(small)
+}
+
+/// The sentence that upstream answers with; what is missing is put together again by everything but the verb.
+fn denial(identity: &Identity, missing: &[Permission<'_>]) -> String {
+    let mut together: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
+    let mut bytes = 0;
+    for (verb, on) in missing {
+        let parts = match on {
+            On::Url(url) => format!("NonResourceURLs:[{url:?}]"),
+            On::Resource { group, resource, name } => {
+                let name = name.map(|name| format!(", ResourceNames:[{name:?}]")).unwrap_or_default();
+                format!("APIGroups:[{group:?}], Resources:[{resource:?}]{name}")
+            }
+        };
+        bytes += parts.len() + verb.len();
+        together.entry(parts).or_default().insert(verb);
+        if bytes > DENIAL_BYTES {
+            break;
+        }
+    }
+    let lines = together.iter().map(|(parts, verbs)| {
+        let verbs: Vec<String> = verbs.iter().map(|verb| format!("{verb:?}")).collect();
+        format!("{{{parts}, Verbs:[{}]}}", verbs.join(" "))
+    });
+    let groups: Vec<String> = identity.groups.iter().map(|group| format!("{group:?}")).collect();
+    format!(
+        "user {:?} (groups=[{}]) is attempting to grant RBAC permissions not currently held:\n{}",
+        identity.user,
+        groups.join(" "),
+        lines.collect::<Vec<_>>().join("\n")
+    )
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,158 @@
+//! The certificate that this process shows, replaced by a new one long before it ends.
+//!
+//! A member may run for longer than a certificate is valid, or have started before its machine's clock was set. The authority
+//! is at hand, so a handshake that finds the certificate old, or of a time to come, has a new one made: no timer, and nothing
+//! to restart.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use arc_swap::ArcSwap;
+use rustls::SignatureScheme;
+use rustls::client::ResolvesClientCert;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls_pki_types::CertificateDer;
+
+use super::{Error, provider};
+use crate::ca::{self, IssuedCertificate};
+
+/// Makes another certificate for the same names.
+type Issue = dyn Fn() -> Result<IssuedCertificate, ca::Error> + Send + Sync;
+
+/// A clock may go back by so much before the certificate is of a time to come for others: it begins further back.
+const SET_BACK: Duration = Duration::from_secs(300);
+
+/// A certificate that does not grow old.
+pub struct RenewingCertificate {
+    held: ArcSwap<Held>,
+    issue: Box<Issue>,
+    /// What is shown after it.
+    chain: Vec<CertificateDer<'static>>,
+    renew_after: Duration,
+}
+
+struct Held {
+    key: Arc<CertifiedKey>,
+    made_at: SystemTime,
+}
+
+impl RenewingCertificate {
+    /// The certificate that `issue` makes; it is valid for `life`, and after two thirds of that another one is made.
+    ///
+    /// # Errors
+    /// The first one cannot be made or used.
+    pub fn new(
+        life: Duration,
+        issue: impl Fn() -> Result<IssuedCertificate, ca::Error> + Send + Sync + 'static,
+    ) -> Result<RenewingCertificate, Error> {
+        let renew_after = life / 3 * 2;
+        let held = ArcSwap::from_pointee(Held::new(&issue()?, &[])?);
+        Ok(RenewingCertificate { held, issue: Box::new(issue), chain: Vec::new(), renew_after })
+    }
+
+    /// The same, and `certificate` is shown after it.
+    ///
+    /// # Errors
+    /// They cannot be used.
+    pub(super) fn followed_by(
+        mut self,
+        certificate: CertificateDer<'static>,
+    ) -> Result<RenewingCertificate, Error> {
+        self.chain.push(certificate);
+        self.renew()?;
+        Ok(self)
+    }
+
+    fn renew(&self) -> Result<(), Error> {
+        let held = Held::new(&(self.issue)()?, &self.chain)?;
+        self.held.store(Arc::new(held));
+        Ok(())
+    }
+
+    fn current(&self) -> Arc<CertifiedKey> {
+        // Two handshakes at once may each make one; both are good.
+        let (now, made_at) = (SystemTime::now(), self.held.load().made_at);
+        if now >= made_at + self.renew_after || now + SET_BACK < made_at {
+            match self.renew() {
+                Ok(()) => tracing::info!("this process has renewed its certificate"),
+                Err(error) => tracing::error!(%error, "this process cannot renew its certificate"),
+            }
+        }
+        self.held.load().key.clone()
+    }
+}
+
+impl Held {
+    fn new(issued: &IssuedCertificate, chain: &[CertificateDer<'static>]) -> Result<Held, Error> {
+        let mut shown = vec![issued.certificate_der()];
+        shown.extend_from_slice(chain);
+        let key = CertifiedKey::from_der(shown, issued.key_der(), &provider()).map_err(Error::Certificate)?;
+        Ok(Held { key: Arc::new(key), made_at: SystemTime::now() })
+    }
+}
+
+impl std::fmt::Debug for RenewingCertificate {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Own").field("made_at", &self.held.load().made_at).finish_non_exhaustive()
+    }
+}
+
+impl ResolvesServerCert for RenewingCertificate {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.current())
+    }
+}
+
+impl ResolvesClientCert for RenewingCertificate {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.current())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ca::{CertificateAuthority, LIFE, Subject};
+
+    fn own(life: Duration) -> RenewingCertificate {
+        let authority = CertificateAuthority::generate().expect("an authority");
+        RenewingCertificate::new(life, move || authority.issue_client(&Subject::member()))
+            .expect("a certificate")
+    }
+
+    #[test]
+    fn a_certificate_that_has_grown_old_is_followed_by_a_new_one() {
+        let certificate = |own: &RenewingCertificate| own.current().cert[0].clone();
+        let young = own(LIFE);
+        assert_eq!(certificate(&young), certificate(&young));
+        let old = own(Duration::ZERO);
+        assert_ne!(certificate(&old), certificate(&old));
+    }
+
+    #[test]
+    fn a_certificate_of_a_time_to_come_is_replaced_when_the_clock_is_right() {
+        let own = own(LIFE);
+        let made = own.current();
+        let soon = SystemTime::now() + SET_BACK / 2;
+        own.held.store(Arc::new(Held { key: made.clone(), made_at: soon }));
+        assert!(Arc::ptr_eq(&own.current(), &made), "others take it already");
+        own.held.store(Arc::new(Held { key: made.clone(), made_at: soon + SET_BACK }));
+        assert!(!Arc::ptr_eq(&own.current(), &made));
+    }
+
+    #[test]
+    fn what_follows_the_certificate_follows_the_new_one_too() {
+        let authority = CertificateAuthority::generate().expect("an authority");
+        let own = own(Duration::ZERO).followed_by(authority.certificate_der()).expect("sound");
+        for _ in 0..2 {
+            let shown = own.current();
+            assert_eq!(shown.cert.len(), 2);
+            assert_eq!(shown.cert[1], authority.certificate_der());
+        }
+    }
+}

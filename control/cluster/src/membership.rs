@@ -1,0 +1,80 @@
+//! Who the members of the control plane are, how one joins, and how one leaves.
+//!
+//! The store knows members by number. What else is to be known of one (its name, where it is reached, whether it shall
+//! leave) is a [`record`] in the store, written in the transaction that uses up its join token. Raft's configuration
+//! follows the records: the leader's [`reconciler`] adds who has a record as a learner, promotes it when it has caught up,
+//! and takes out who shall leave. So a join or a removal that was interrupted goes on, whoever leads then.
+
+pub(crate) mod admit;
+pub mod allocations;
+pub mod data_dir;
+pub mod follow;
+pub mod join;
+mod join_checks;
+pub mod local;
+mod nodes;
+pub mod presence;
+pub mod protocol;
+pub mod ranges;
+pub mod reconciler;
+pub mod record;
+mod report;
+pub mod serve;
+mod snapshot;
+pub mod token;
+pub mod token_cleaner;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use isopod_auth::CertificateAuthority;
+use isopod_raft_store::{MemberId, ProposeError, ReadError, Snapshot, Store, Txn, TxnResponse};
+use isopod_spec::status::Status;
+use isopod_storage::objects::{propose_failed, read_failed};
+
+use self::presence::Presence;
+pub use self::report::LeaderClient;
+use crate::peers::Peers;
+
+/// What the members' part of the API works with.
+pub struct Membership {
+    /// This member's ID.
+    pub own: MemberId,
+    /// This member's data directory.
+    pub data_dir: PathBuf,
+    /// The replicated store.
+    pub store: Store,
+    /// The transport to the other members.
+    pub peers: Peers,
+    /// The cluster's CA.
+    pub authority: Arc<CertificateAuthority>,
+    /// The range of Service addresses.
+    pub service_cidr: String,
+    /// The pod range that this member was started with.
+    pub pod_range: Option<ranges::PodRange>,
+    /// Set once the pod range is in the store.
+    pub pod_range_stored: tokio::sync::OnceCell<()>,
+    /// How long the certificates of nodes last.
+    pub node_certificate_life: Duration,
+    /// Where nodes are connected.
+    pub presence: Presence,
+    /// Asks the leader what only it knows.
+    pub leader: LeaderClient,
+    /// Has content beside the store, which must not leave with a member.
+    pub registry: isopod_registry::Registry,
+}
+
+impl Membership {
+    async fn propose(&self, txn: Txn) -> Result<TxnResponse, Status> {
+        self.store.propose(txn).await.map_err(|error: ProposeError| propose_failed(&error))
+    }
+
+    async fn newest(&self) -> Result<Snapshot, Status> {
+        self.store.linearizable().await.map_err(|error: ReadError| read_failed(&error))
+    }
+}
+
+// Former names.
+#[doc(hidden)]
+pub use self::data_dir as folder;

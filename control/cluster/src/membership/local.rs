@@ -1,0 +1,81 @@
+//! Enrolment of the nodes that run in a member's own process. They need no token: the process holds the authority's key.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use ipnet::Ipv4Net;
+use isopod_spec::registry;
+use isopod_spec::status::Status;
+use k8s_openapi::api::core::v1::Node;
+
+use super::protocol::NodeResponse;
+use super::ranges::AddressPlan;
+use super::{Membership, allocations};
+
+const RETRY: Duration = Duration::from_secs(1);
+
+/// A handle of a member. Its async methods need that member to be running, and wait for a quorum.
+#[derive(Clone)]
+pub struct LocalNodes(pub(crate) Arc<Membership>);
+
+impl LocalNodes {
+    /// The cluster's range of Service addresses.
+    pub fn service_cidr(&self) -> &str {
+        &self.0.service_cidr
+    }
+
+    /// The ranges and addresses in use, as far as this member's own state shows.
+    pub fn address_plan(&self) -> AddressPlan {
+        self.0.address_plan(&self.0.store.snapshot(), "")
+    }
+
+    /// Makes the pod range in the member's options, if any, the cluster's. The first enrolment does so too.
+    pub fn store_pod_range(&self) -> BoxFuture<'_, Result<(), Status>> {
+        Box::pin(with_quorum("store the pod range", || self.0.store_pod_range()))
+    }
+
+    /// Assigns a pod range to a new node: `wanted`, or a free one. Fails if the name or the range is taken.
+    pub fn enroll<'a>(
+        &'a self,
+        name: &'a str,
+        address: IpAddr,
+        wanted: Option<Ipv4Net>,
+    ) -> BoxFuture<'a, Result<Ipv4Net, Status>> {
+        Box::pin(with_quorum("enrol the node", move || self.0.assign(name, address, wanted, None)))
+    }
+
+    /// The range of the Node with this name, for a node that keeps no identity on disk. `None` if there is no such Node.
+    pub async fn adopt(&self, name: &str) -> Result<Option<Ipv4Net>, Status> {
+        let state = self.0.newest().await?;
+        let node = state.get(&registry::kind_of::<Node>().key("", name));
+        let range =
+            node.and_then(|entry| allocations::pod_cidr(&isopod_storage::stored::try_decode(entry).ok()?));
+        // Earlier releases kept no record of such nodes.
+        if let Some(range) = range.filter(|_| allocations::assigned(&state, name).is_none()) {
+            self.0.propose(allocations::assign(&state, &AddressPlan::default(), name, range)).await?;
+        }
+        Ok(range)
+    }
+
+    /// New certificates for an enrolled node, and what it needs to know of the cluster. Needs no quorum.
+    pub fn identity(&self, name: &str, range: Ipv4Net) -> Result<NodeResponse, Status> {
+        self.0.identity(name, range)
+    }
+}
+
+async fn with_quorum<T, F>(action: &str, attempt: impl Fn() -> F) -> Result<T, Status>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    loop {
+        match attempt().await {
+            Err(status) if matches!(status.code, 429 | 503 | 504) => {
+                tracing::warn!(%status, "waiting for a quorum to {action}");
+            }
+            result => return result,
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}

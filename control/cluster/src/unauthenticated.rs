@@ -1,0 +1,91 @@
+//! Connections on which nobody has shown who they are. There is room for so many; beyond it the oldest one goes.
+//!
+//! A client that means well shows its certificate or its token within milliseconds, so that the oldest stranger is the
+//! least likely to. A flood of connections that say nothing thus pushes out itself.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio_util::sync::CancellationToken;
+
+/// The strangers of one listener. Cloning costs a pointer.
+#[derive(Clone)]
+pub struct UnauthenticatedLimit {
+    max: usize,
+    /// By the order in which they came. Never held while anything waits or can panic.
+    all: Arc<Mutex<Slots>>,
+}
+
+#[derive(Default)]
+struct Slots {
+    next: u64,
+    by_age: BTreeMap<u64, CancellationToken>,
+}
+
+/// A connection that is counted as a stranger's until this is dropped.
+pub struct UnauthenticatedSlot {
+    unauthenticated: UnauthenticatedLimit,
+    age: u64,
+    /// Cancelled when its place is needed.
+    pub evicted: CancellationToken,
+}
+
+impl UnauthenticatedLimit {
+    /// Room for so many.
+    pub fn new(max: usize) -> UnauthenticatedLimit {
+        UnauthenticatedLimit { max, all: Arc::default() }
+    }
+
+    /// Lets one more in, for which the oldest may have to go.
+    pub fn enter(&self) -> UnauthenticatedSlot {
+        let evicted = CancellationToken::new();
+        let mut all = self.lock();
+        let age = all.next;
+        all.next += 1;
+        let oldest = (all.by_age.len() >= self.max).then(|| all.by_age.pop_first()).flatten();
+        all.by_age.insert(age, evicted.clone());
+        drop(all);
+        if let Some((_, oldest)) = oldest {
+            oldest.cancel();
+        }
+        UnauthenticatedSlot { unauthenticated: self.clone(), age, evicted }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Slots> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for UnauthenticatedSlot {
+    fn drop(&mut self) {
+        self.unauthenticated.lock().by_age.remove(&self.age);
+    }
+}
+
+/// Out of descriptors, or the client has gone already: the listener itself is sound.
+pub fn is_transient(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(code) if code == rustix::io::Errno::MFILE.raw_os_error() || code == rustix::io::Errno::NFILE.raw_os_error())
+        || matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_stranger_goes_and_who_became_known_stays() {
+        let unauthenticated = UnauthenticatedLimit::new(2);
+        let (known, first, second) =
+            (unauthenticated.enter(), unauthenticated.enter(), unauthenticated.enter());
+        assert!(known.evicted.is_cancelled(), "it was the oldest of three");
+        let known = (known, first.evicted.clone());
+        drop(first);
+        let third = unauthenticated.enter();
+        assert!(!second.evicted.is_cancelled() && !known.1.is_cancelled());
+        let fourth = unauthenticated.enter();
+        assert!(second.evicted.is_cancelled() && !third.evicted.is_cancelled());
+        drop((known.0, second, third, fourth));
+        assert!(unauthenticated.lock().by_age.is_empty());
+    }
+}

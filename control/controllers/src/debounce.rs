@@ -1,0 +1,72 @@
+//! When to empty what is being deleted: a namespace, or a definition with its objects.
+//!
+//! Whoever deletes what a manifest lists deletes the namespace first and then each object in it, and would be told that there
+//! is no such object. So it is emptied once nobody seems to delete anything in it any more.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+/// It is emptied when nothing in it has changed for this long ...
+const QUIET: Duration = Duration::from_millis(500);
+/// ... or so long after it was to be deleted, which is what Kubernetes waits with namespaces.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Whether it is time to empty one of them.
+#[derive(Debug, Default)]
+pub(crate) struct Debounce {
+    /// When its deletion was first seen, and when a change in it was last.
+    seen: Option<(Timestamp, Timestamp)>,
+    /// Something in it has changed since somebody asked.
+    is_disturbed: bool,
+    has_begun: bool,
+}
+
+impl Debounce {
+    /// Something in it has changed.
+    pub(crate) fn disturb(&mut self) {
+        self.is_disturbed = true;
+    }
+
+    /// How long to wait before it is emptied; zero from the first time that it is.
+    pub(crate) fn wait(&mut self, now: Timestamp) -> Duration {
+        let (first, last) = self.seen.get_or_insert((now, now));
+        if std::mem::take(&mut self.is_disturbed) {
+            *last = now;
+        }
+        // A clock that was set back is no reason to wait for longer.
+        let left =
+            |since: Timestamp, time: Duration| time.saturating_sub(now.duration_since(since).unsigned_abs());
+        let wait = left(*last, QUIET).min(left(*first, TIMEOUT));
+        self.has_begun |= wait.is_zero();
+        if self.has_begun { Duration::ZERO } else { wait }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_is_time_once_nothing_changes() {
+        let waits = |changes: &[i64], asked: &[i64]| {
+            let mut debounce = Debounce::default();
+            let mut moments: Vec<(i64, bool)> = changes.iter().map(|change| (*change, true)).collect();
+            moments.extend(asked.iter().map(|asked| (*asked, false)));
+            moments.sort_unstable();
+            let wait = |(moment, is_change)| {
+                if is_change {
+                    debounce.disturb();
+                }
+                debounce.wait(Timestamp::from_millisecond(moment).expect("a time")).as_millis()
+            };
+            moments.into_iter().map(wait).collect::<Vec<_>>()
+        };
+        assert_eq!(waits(&[], &[0, 200, 500]), [500, 300, 0]);
+        assert_eq!(waits(&[300, 600], &[0, 1100]), [500, 500, 500, 0]);
+        // Its own deletions are changes, too.
+        assert_eq!(waits(&[510], &[0, 500]), [500, 0, 0]);
+        let busy: Vec<i64> = (0..=50).map(|change| change * 100).collect();
+        assert_eq!(waits(&busy, &[]).last(), Some(&0), "nobody holds it up for ever");
+    }
+}

@@ -1,0 +1,274 @@
+//! Autoscaling: as many pods as keep what each uses near a target.
+//!
+//! [`plan`] is pure: it is given what the pods use, what it recommended before and the time. What one metric asks for is
+//! decided in `replicas`, how fast that may be followed in `behavior`. Rules, reasons and words as upstream's
+//! `pkg/controller/podautoscaler`.
+
+mod behavior;
+pub(crate) mod controller;
+mod replicas;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use isopod_reconcile::events::Level;
+use isopod_spec::helpers;
+use jiff::Timestamp;
+use k8s_openapi::api::autoscaling::v2::{
+    HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus, MetricStatus,
+};
+use k8s_openapi::api::core::v1::Pod;
+
+use self::behavior::{History, Stabilized};
+use self::replicas::{Failure, Recommendation};
+
+const ABLE: &str = "AbleToScale";
+const ACTIVE: &str = "ScalingActive";
+const LIMITED: &str = "ScalingLimited";
+
+/// What a plan is made from, besides the autoscaler.
+#[derive(Debug)]
+pub(crate) struct Observed {
+    /// How many pods the target should have now.
+    pub(crate) replicas: i32,
+    /// The pods that it has.
+    pub(crate) pods: Vec<Arc<Pod>>,
+    /// What they use, by name. A pod that was not measured is missing.
+    pub(crate) usage: BTreeMap<String, Sample>,
+}
+
+/// What a pod uses.
+#[derive(Clone, Debug)]
+pub(crate) struct Sample {
+    /// The end of the window.
+    pub(crate) at: Timestamp,
+    /// The time over which was measured.
+    pub(crate) window: Duration,
+    /// By container: thousandths of a core, and thousandths of a byte.
+    pub(crate) containers: BTreeMap<String, Amounts>,
+}
+
+/// Amounts in thousandths of their unit, which is how quantities of both are compared.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Amounts {
+    pub(crate) cpu_milli: i64,
+    pub(crate) memory_milli: i64,
+}
+
+/// What to do, and what to say about it.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) rescale: Option<Rescale>,
+    /// As it is once the target was scaled.
+    pub(crate) status: HorizontalPodAutoscalerStatus,
+    pub(crate) events: Vec<ScaleEvent>,
+    /// What the next plan has to know.
+    pub(crate) history: History,
+}
+
+/// Another number of pods, and why.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Rescale {
+    pub(crate) to: i32,
+    pub(crate) reason: String,
+}
+
+/// An event: how it is to be read, its reason, its message.
+pub(crate) type ScaleEvent = (Level, &'static str, String);
+
+/// Decides how many pods there should be.
+pub(crate) fn plan(
+    autoscaler: &HorizontalPodAutoscaler,
+    observed: &Observed,
+    history: &History,
+    now: Timestamp,
+) -> Plan {
+    let mut judged = Evaluation::new(autoscaler, observed.replicas, now);
+    judged.able("True", "SucceededGetScale", "the HPA controller was able to get the target's current scale");
+    let mut history = history.clone();
+    let (current, spec) = (observed.replicas, &autoscaler.spec);
+    let least = spec.min_replicas.unwrap_or(1);
+    let decided = if current == 0 && least != 0 {
+        let why = "scaling is disabled since the replica count of the target is zero";
+        judged.set(ACTIVE, "False", "ScalingDisabled", why);
+        None
+    } else if current > spec.max_replicas {
+        Some((spec.max_replicas, "Current number of replicas above Spec.MaxReplicas".to_owned()))
+    } else if current < least {
+        Some((least, "Current number of replicas below Spec.MinReplicas".to_owned()))
+    } else {
+        judged.by_load(observed).map(|wanted| {
+            let to = judged.paced(&mut history, wanted.replicas);
+            let above = wanted.replicas > current;
+            (
+                to,
+                if above {
+                    format!("{} above target", wanted.metric)
+                } else {
+                    "All metrics below target".to_owned()
+                },
+            )
+        })
+    };
+    judged.finish(decided, history)
+}
+
+/// A status on its way, and the events that go with it.
+struct Evaluation<'a> {
+    autoscaler: &'a HorizontalPodAutoscaler,
+    current: i32,
+    now: Timestamp,
+    conditions: Vec<HorizontalPodAutoscalerCondition>,
+    metrics: Option<Vec<MetricStatus>>,
+    events: Vec<ScaleEvent>,
+}
+
+impl<'a> Evaluation<'a> {
+    fn new(autoscaler: &'a HorizontalPodAutoscaler, current: i32, now: Timestamp) -> Evaluation<'a> {
+        let stored = autoscaler.status.as_ref();
+        Evaluation {
+            autoscaler,
+            current,
+            now,
+            conditions: stored.and_then(|status| status.conditions.clone()).unwrap_or_default(),
+            metrics: None,
+            events: Vec::new(),
+        }
+    }
+
+    /// Sets a condition; its time moves with its status only.
+    fn set(&mut self, kind: &str, status: &str, reason: &str, message: &str) {
+        let at = self.conditions.iter().position(|own| own.type_ == kind).unwrap_or_else(|| {
+            let new = HorizontalPodAutoscalerCondition { type_: kind.to_owned(), ..Default::default() };
+            self.conditions.push(new);
+            self.conditions.len() - 1
+        });
+        let condition = &mut self.conditions[at];
+        if condition.status != status {
+            condition.last_transition_time = Some(helpers::stamp(self.now));
+        }
+        status.clone_into(&mut condition.status);
+        condition.reason = Some(reason.to_owned());
+        condition.message = Some(message.to_owned());
+    }
+
+    fn able(&mut self, status: &str, reason: &str, message: &str) {
+        self.set(ABLE, status, reason, message);
+    }
+
+    /// The most that any metric asks for. `None` if that cannot be said, or if less pods would do for what is known and
+    /// something is not known.
+    fn by_load(&mut self, observed: &Observed) -> Option<Recommendation> {
+        let (mut most, mut failures, mut statuses) = (None::<Recommendation>, Vec::new(), Vec::new());
+        let metrics = self.autoscaler.spec.metrics.as_deref().unwrap_or_default();
+        for metric in metrics {
+            match replicas::wanted(metric, self.autoscaler.spec.behavior.as_ref(), observed, self.now) {
+                Ok((wanted, status)) => {
+                    statuses.push(status);
+                    if most.as_ref().is_none_or(|most| wanted.replicas > most.replicas) {
+                        most = Some(wanted);
+                    }
+                }
+                Err(failure) => {
+                    // Clients pair the metrics of spec and status by their places.
+                    statuses.push(MetricStatus::default());
+                    failures.push(failure);
+                }
+            }
+        }
+        self.metrics = Some(statuses).filter(|statuses| !statuses.is_empty());
+        for Failure { reason, message, .. } in &failures {
+            self.events.push((Level::Warning, reason, message.clone()));
+        }
+        let known = most.filter(|most| failures.is_empty() || most.replicas >= self.current);
+        match (&known, failures.first()) {
+            (Some(wanted), _) => {
+                let found = format!(
+                    "the HPA was able to successfully calculate a replica count from {}",
+                    wanted.metric
+                );
+                self.set(ACTIVE, "True", "ValidMetricFound", &found);
+            }
+            (None, first) => {
+                let (reason, message, metric) = first.map_or(("InvalidMetricSourceType", "", ""), |first| {
+                    (first.reason, first.message.as_str(), first.metric.as_str())
+                });
+                let unable = format!("the HPA was unable to compute the replica count: {message}");
+                self.set(ACTIVE, "False", reason, &unable);
+                let (bad, all) = (failures.len(), metrics.len());
+                let told = format!(
+                    "invalid metrics ({bad} invalid out of {all}), first error is: failed to get {metric} metric value: {message}"
+                );
+                self.events.push((Level::Warning, "FailedComputeMetricsReplicas", told));
+            }
+        }
+        known
+    }
+
+    /// What of a wish is followed now.
+    fn paced(&mut self, history: &mut History, wanted: i32) -> i32 {
+        let Stabilized { replicas, stabilized, limited } =
+            behavior::pace(&self.autoscaler.spec, history, self.current, wanted, self.now);
+        match stabilized {
+            Some((reason, message)) => self.able("True", reason, message),
+            None => self.able("True", "ReadyForNewScale", "recommended size matches current size"),
+        }
+        match limited {
+            Some((reason, message)) => self.set(LIMITED, "True", reason, message),
+            None => {
+                let within = "the desired count is within the acceptable range";
+                self.set(LIMITED, "False", "DesiredWithinRange", within);
+            }
+        }
+        replicas
+    }
+
+    fn finish(mut self, decided: Option<(i32, String)>, mut history: History) -> Plan {
+        let rescale =
+            decided.filter(|(to, _)| *to != self.current).map(|(to, reason)| Rescale { to, reason });
+        if let Some(Rescale { to, reason }) = &rescale {
+            history.scaled(self.now, to - self.current);
+            let message = format!("the HPA controller was able to update the target scale to {to}");
+            self.able("True", "SucceededRescale", &message);
+            let told = format!("New size: {to}; reason: {reason}");
+            self.events.push((Level::Normal, "SuccessfulRescale", told));
+        }
+        let stored = self.autoscaler.status.as_ref();
+        let last_scale_time = match rescale {
+            Some(_) => Some(helpers::stamp(self.now)),
+            None => stored.and_then(|status| status.last_scale_time.clone()),
+        };
+        let status = HorizontalPodAutoscalerStatus {
+            conditions: Some(self.conditions),
+            current_metrics: self.metrics,
+            current_replicas: Some(self.current),
+            desired_replicas: rescale.as_ref().map_or(self.current, |rescale| rescale.to),
+            last_scale_time,
+            observed_generation: self.autoscaler.metadata.generation,
+        };
+        Plan { rescale, status, events: self.events, history }
+    }
+}
+
+/// The status when the target has no scale that could be read or written, and the event about it.
+pub(crate) fn unable(
+    autoscaler: &HorizontalPodAutoscaler,
+    reason: &'static str,
+    message: String,
+    now: Timestamp,
+) -> (HorizontalPodAutoscalerStatus, ScaleEvent) {
+    let stored = autoscaler.status.clone().unwrap_or_default();
+    let mut judged = Evaluation::new(autoscaler, stored.current_replicas.unwrap_or(0), now);
+    let (kind, what) = match reason {
+        "FailedUpdateScale" => (ABLE, "the HPA controller was unable to update the target scale"),
+        "InvalidSelector" => (ACTIVE, "the HPA target's scale cannot be used"),
+        _ => (ABLE, "the HPA controller was unable to get the target's current scale"),
+    };
+    judged.set(kind, "False", reason, &format!("{what}: {message}"));
+    let status = HorizontalPodAutoscalerStatus { conditions: Some(judged.conditions), ..stored };
+    (status, (Level::Warning, reason, message))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,65 @@
+//! How long a Job waits after failures before it tries again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use isopod_spec::helpers;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+/// The wait after the first failure; it doubles with each one more.
+const FIRST: Duration = Duration::from_secs(10);
+const LONGEST: Duration = Duration::from_secs(600);
+/// After so many failures the wait is the longest.
+const FAILURES_MAX: usize = 7;
+
+/// A Job's failures since its last success, ignored ones too. Remembered from plan to plan, for pods may be deleted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Streak {
+    last_success: Option<Timestamp>,
+    /// When the last pods failed, by uid.
+    failures: BTreeMap<String, Timestamp>,
+}
+
+impl Streak {
+    /// The streak with these pods' ends in it. A pod that is known already changes nothing.
+    pub(super) fn with(&self, ended: &[Arc<Pod>], now: Timestamp) -> Streak {
+        let Streak { mut last_success, mut failures } = self.clone();
+        for pod in ended {
+            let time = ended_at(pod, now);
+            if helpers::phase(pod) == "Succeeded" {
+                last_success = last_success.max(Some(time));
+            } else {
+                failures.entry(helpers::uid(&pod.metadata).to_owned()).or_insert(time);
+            }
+        }
+        let mut since: Vec<_> = failures.into_iter().filter(|(_, time)| Some(*time) > last_success).collect();
+        since.sort_by_key(|(_, time)| *time);
+        Streak { last_success, failures: since.into_iter().rev().take(FAILURES_MAX).collect() }
+    }
+
+    /// How much longer to wait.
+    pub(super) fn wait(&self, now: Timestamp) -> Option<Duration> {
+        wait_after(*self.failures.values().max()?, self.failures.len(), now)
+    }
+}
+
+/// How much longer to wait after the last of so many failures.
+pub(super) fn wait_after(last: Timestamp, failures: usize, now: Timestamp) -> Option<Duration> {
+    let doublings = u32::try_from(failures.saturating_sub(1)).unwrap_or(u32::MAX).min(10);
+    helpers::remaining(&Time(last), (FIRST * 2_u32.pow(doublings)).min(LONGEST), now)
+}
+
+/// When a pod ended: when its last container did, or when it was told to go.
+pub(super) fn ended_at(pod: &Pod, now: Timestamp) -> Timestamp {
+    let containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    let finished = containers.filter_map(|own| own.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
+    let told = pod.metadata.deletion_timestamp.as_ref().map(|deadline| {
+        let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
+        deadline.0 - SignedDuration::from_secs(grace)
+    });
+    let created = pod.metadata.creation_timestamp.as_ref().map(|created| created.0);
+    finished.map(|time| time.0).max().or(told).or(created).unwrap_or(now)
+}

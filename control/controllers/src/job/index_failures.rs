@@ -1,0 +1,101 @@
+//! An Indexed Job whose spec limits failures number by number (`backoffLimitPerIndex`): how often each was tried.
+//!
+//! Each pod carries in annotations how many pods of its number have failed before it. So that the count is not lost, the
+//! newest failed pod of a number is held until another has taken its place, or none will.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use isopod_spec::helpers;
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::JobSpec;
+use k8s_openapi::api::core::v1::Pod;
+
+use super::policy::{self, Verdict};
+use super::{backoff, indexes, is_tracked};
+
+const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
+const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
+
+/// How many pods of a number have failed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Failures {
+    /// Those that count against the limit.
+    counted: i32,
+    /// Those that the failure policy ignores.
+    ignored: i32,
+}
+
+impl Failures {
+    fn before(pod: &Pod) -> Failures {
+        let number =
+            |name| helpers::annotation(&pod.metadata, name).and_then(|text| text.parse().ok()).unwrap_or(0);
+        Failures { counted: number(FAILURES), ignored: number(IGNORED) }
+    }
+
+    fn all(self) -> i32 {
+        self.counted.saturating_add(self.ignored)
+    }
+}
+
+/// The newest pod of each number; empty where failures are not limited by number.
+#[derive(Debug, Default)]
+pub(super) struct IndexFailures {
+    newest: BTreeMap<i32, Arc<Pod>>,
+}
+
+impl IndexFailures {
+    /// Finds the newest pods that are held: one that the Job has dismissed was no try.
+    pub(super) fn of(spec: &JobSpec, pods: &[Arc<Pod>]) -> IndexFailures {
+        let mut newest: BTreeMap<i32, Arc<Pod>> = BTreeMap::new();
+        if spec.backoff_limit_per_index.is_some() {
+            for pod in pods.iter().filter(|pod| is_tracked(pod)) {
+                let Some(index) = indexes::of(pod) else { continue };
+                let is_newer = |known: &Arc<Pod>| Failures::before(known).all() < Failures::before(pod).all();
+                if newest.get(&index).is_none_or(is_newer) {
+                    newest.insert(index, Arc::clone(pod));
+                }
+            }
+        }
+        IndexFailures { newest }
+    }
+
+    /// Whether the count of a number is known from this pod only.
+    pub(super) fn is_newest(&self, pod: &Pod) -> bool {
+        let newest = indexes::of(pod).and_then(|index| self.newest.get(&index));
+        newest.is_some_and(|newest| newest.metadata.uid == pod.metadata.uid)
+    }
+
+    /// How much longer a number rests after its last failure.
+    pub(super) fn wait(&self, index: i32, now: Timestamp) -> Option<Duration> {
+        let last = self.newest.get(&index)?;
+        let failures = usize::try_from(Failures::before(last).all()).unwrap_or(0) + 1;
+        backoff::wait_after(backoff::ended_at(last, now), failures, now)
+    }
+
+    /// Tells the next pod of a number how many have failed before it.
+    pub(super) fn tell(&self, spec: &JobSpec, index: i32, pod: &mut Pod) {
+        if spec.backoff_limit_per_index.is_none() {
+            return;
+        }
+        let mut failures = Failures::default();
+        if let Some(last) = self.newest.get(&index) {
+            failures = Failures::before(last);
+            match policy::judge(spec.pod_failure_policy.as_ref(), last) {
+                Verdict::Ignored => failures.ignored += 1,
+                _ => failures.counted += 1,
+            }
+        }
+        let annotations = pod.metadata.annotations.get_or_insert_default();
+        annotations.insert(FAILURES.to_owned(), failures.counted.to_string());
+        if failures.ignored > 0 {
+            annotations.insert(IGNORED.to_owned(), failures.ignored.to_string());
+        }
+    }
+}
+
+/// Whether this failure is the last that the pod's number may have.
+pub(super) fn is_last(spec: &JobSpec, pod: &Pod) -> bool {
+    spec.backoff_limit_per_index.is_some_and(|limit| Failures::before(pod).counted >= limit)
+}

@@ -1,0 +1,68 @@
+//! What a Job's failure policy says of a failed pod: the first rule that fits decides.
+
+use isopod_spec::helpers;
+use k8s_openapi::api::batch::v1::{
+    PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule,
+};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+
+/// What a failure counts as.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// One of those that the Job may have.
+    Counts,
+    /// None at all: the pod is replaced.
+    Ignored,
+    /// The end of the pod's number: it is not tried again.
+    FailsIndex,
+    /// The end of the Job, with this message.
+    FailsJob(String),
+}
+
+/// Judges a failed pod.
+pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
+    let rules = policy.map(|policy| policy.rules.as_slice()).unwrap_or_default();
+    for (index, rule) in rules.iter().enumerate() {
+        let Some(what) = fits(rule, pod) else { continue };
+        return match rule.action.as_str() {
+            "Ignore" => Verdict::Ignored,
+            "FailIndex" => Verdict::FailsIndex,
+            "FailJob" => Verdict::FailsJob(format!("{what} matching FailJob rule at index {index}")),
+            _ => Verdict::Counts,
+        };
+    }
+    Verdict::Counts
+}
+
+/// What of the pod the rule fits.
+fn fits(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
+    let (namespace, name) = (helpers::namespace(&pod.metadata), helpers::name(&pod.metadata));
+    if let Some(codes) = &rule.on_exit_codes {
+        let (container, code) = exit_code(codes, pod)?;
+        return Some(format!(
+            "Container {container} for pod {namespace}/{name} failed with exit code {code}"
+        ));
+    }
+    let pattern = rule.on_pod_conditions.iter().flatten().find(|pattern| {
+        let status = pattern.status.as_deref().unwrap_or("True");
+        helpers::pod_condition(pod, &pattern.type_).is_some_and(|condition| condition.status == status)
+    });
+    pattern.map(|pattern| format!("Pod {namespace}/{name} has condition {}", pattern.type_))
+}
+
+/// The first container that failed as the rule says, and its exit code.
+fn exit_code<'a>(codes: &PodFailurePolicyOnExitCodesRequirement, pod: &'a Pod) -> Option<(&'a str, i32)> {
+    let status = pod.status.as_ref()?;
+    let all =
+        status.container_statuses.iter().flatten().chain(status.init_container_statuses.iter().flatten());
+    let named = all.filter(|own| codes.container_name.as_ref().is_none_or(|name| own.name == *name));
+    let mut failed = named.filter_map(|own| failure(own).map(|code| (own, code)));
+    let (container, code) =
+        failed.find(|(_, code)| codes.values.contains(code) == (codes.operator == "In"))?;
+    Some((container.name.as_str(), code))
+}
+
+fn failure(container: &ContainerStatus) -> Option<i32> {
+    let ended = container.state.as_ref()?.terminated.as_ref()?;
+    Some(ended.exit_code).filter(|code| *code != 0)
+}

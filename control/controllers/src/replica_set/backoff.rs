@@ -1,0 +1,115 @@
+//! How long the place of a pod that was lost young stays empty: its successor is likely to fare no better.
+//!
+//! Pure. Only those places wait. Pods that are missing for any other reason are made at once, also during a wait.
+
+use std::time::Duration;
+
+use isopod_spec::helpers;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::apps::v1::ReplicaSet;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+/// Pods that last longer come and go slowly enough by themselves.
+const YOUNG: Duration = Duration::from_secs(10);
+/// The first wait, which a single mishap hardly feels; each further one is twice as long ...
+const WAIT_FIRST: Duration = Duration::from_millis(100);
+/// ... up to this, so that pods come soon after the cause is gone.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// A loss so long after the last wait began is a first one again.
+const FORGOTTEN: SignedDuration = SignedDuration::from_secs(60);
+
+/// True when a change of a pod is such a loss; `new` is `None` if it is gone.
+pub(super) fn is_early_loss(set: &ReplicaSet, old: &Pod, new: Option<&Pod>, now: Timestamp) -> bool {
+    let created = old.metadata.creation_timestamp.as_ref();
+    let is_young = created.is_some_and(|created| helpers::remaining(created, YOUNG, now).is_some());
+    if !is_young || !helpers::is_active(old) || new.is_some_and(helpers::is_active) {
+        return false;
+    }
+    if new.is_some_and(|new| !helpers::is_terminating(&new.metadata)) {
+        return true;
+    }
+    // A taint is also how a dead node loses its pods. The scheduler puts the next one elsewhere, if it is asked.
+    let template = set.spec.as_ref().and_then(|spec| spec.template.as_ref()?.spec.as_ref());
+    let names_node = template.and_then(|spec| spec.node_name.as_ref()).is_some_and(|node| !node.is_empty());
+    let disruption = helpers::pod_condition(new.unwrap_or(old), "DisruptionTarget");
+    names_node && disruption.is_some_and(|own| own.reason.as_deref() == Some("DeletionByTaintManager"))
+}
+
+/// The last wait of one set.
+#[derive(Debug, Default)]
+pub(super) struct Backoff {
+    since: Timestamp,
+    wait: Duration,
+    places: usize,
+}
+
+impl Backoff {
+    /// Notes a loss. Those during a wait share it.
+    pub(super) fn lose(&mut self, now: Timestamp) {
+        if self.holds(now).is_some() {
+            self.places += 1;
+            return;
+        }
+        let is_first = now.duration_since(self.since) > FORGOTTEN;
+        let wait = if is_first { WAIT_FIRST } else { (self.wait * 2).clamp(WAIT_FIRST, WAIT_MAX) };
+        *self = Backoff { since: now, wait, places: 1 };
+    }
+
+    /// How many places stay empty, and for how long. A clock that is set back does not make that longer than the wait.
+    pub(super) fn holds(&self, now: Timestamp) -> Option<(usize, Duration)> {
+        let left = helpers::remaining(&Time(self.since), self.wait, now)?;
+        (left <= self.wait).then_some((self.places, left))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn waits_double_up_to_a_bound_and_are_forgotten() {
+        let (mut backoff, mut now) = (Backoff::default(), Timestamp::from_second(1000).unwrap());
+        for millis in [100, 200, 400, 800, 1600, 3200, 6400, 12_800, 25_600, 30_000, 30_000] {
+            let wait = Duration::from_millis(millis);
+            backoff.lose(now);
+            backoff.lose(now);
+            assert_eq!(backoff.holds(now), Some((2, wait)));
+            now += wait;
+            assert_eq!(backoff.holds(now), None);
+        }
+        now += FORGOTTEN;
+        backoff.lose(now);
+        assert_eq!(backoff.holds(now), Some((1, WAIT_FIRST)));
+        assert_eq!(backoff.holds(now - FORGOTTEN), None);
+    }
+
+    #[test]
+    fn pods_that_are_deleted_drained_or_on_a_dead_node_are_no_early_loss() {
+        let pod = |phase: &str, deleted: Option<&str>| -> Pod {
+            let began = Timestamp::UNIX_EPOCH.to_string();
+            let metadata = json!({"creationTimestamp": began, "deletionTimestamp": deleted.map(|_| &began)});
+            let conditions = json!([{"type": "DisruptionTarget", "status": "True", "reason": deleted}]);
+            let status = json!({"phase": phase, "conditions": conditions});
+            serde_json::from_value(json!({"metadata": metadata, "status": status})).unwrap()
+        };
+        let taint = Some("DeletionByTaintManager");
+        for (node, age, phase, deleted, expected) in [
+            (Value::Null, 1, "Failed", None, true),
+            (Value::Null, 10, "Failed", None, false),
+            (Value::Null, 1, "Running", None, false),
+            (Value::Null, 1, "Running", taint, false),
+            (json!("n"), 1, "Running", taint, true),
+            (json!("n"), 1, "Failed", Some(""), false),
+            (json!("n"), 1, "Running", Some("EvictionByEvictionAPI"), false),
+        ] {
+            let template = json!({"spec": {"nodeName": node, "containers": []}});
+            let set = json!({"metadata": {}, "spec": {"selector": {}, "template": template}});
+            let (set, now) = (serde_json::from_value(set).unwrap(), Timestamp::from_second(age).unwrap());
+            let found = is_early_loss(&set, &pod("Running", None), Some(&pod(phase, deleted)), now);
+            assert_eq!(found, expected, "{node} {age} {phase} {deleted:?}");
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! A store in which nobody else works, for controllers that are asked one plan at a time.
+
+use isopod_raft_store::{Config, Store};
+use isopod_reconcile::cache::View;
+use isopod_reconcile::cache::feed::Feed;
+use isopod_storage::objects::{Objects, Policy};
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use tempfile::TempDir;
+use tokio_util::sync::CancellationToken;
+
+/// Objects that a test puts there itself, but for the namespace `default`.
+pub(crate) struct Fixture {
+    pub(crate) objects: Objects,
+    _dir: TempDir,
+}
+
+impl Fixture {
+    pub(crate) async fn new() -> Fixture {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, driver) = Store::open(Config::new(dir.path())).await.unwrap();
+        tokio::spawn(driver.run(CancellationToken::new()));
+        let objects = Objects::new(store, Policy { service_range: "127.43.0.0/16".parse().unwrap() });
+        let metadata = ObjectMeta { name: Some("default".into()), ..ObjectMeta::default() };
+        objects.create(Namespace { metadata, ..Namespace::default() }).await.unwrap();
+        Fixture { objects, _dir: dir }
+    }
+
+    /// What controllers see now.
+    pub(crate) async fn view(&self) -> View {
+        let mut feed = Feed::new(self.objects.clone());
+        let mut batches = feed.subscribe();
+        tokio::spawn(feed.run(CancellationToken::new()));
+        let whole = batches.recv().await.expect("a feed begins with the whole state");
+        (*whole.view).clone()
+    }
+}

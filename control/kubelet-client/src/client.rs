@@ -1,0 +1,133 @@
+//! How a member reaches a node's own server for logs, metrics and connections into its pods: through the node's tunnel,
+//! or else at the address that the node reported.
+//!
+//! Either way the connection is mutual TLS, and the node is verified by name. Nodes that predate named certificates are
+//! verified by their InternalIP. No redirect is followed.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::{HeaderValue, Request, Response, header};
+use http_body_util::BodyExt as _;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::rt::Executor as _;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use isopod_spec::node::{LINK_PORT_ANNOTATION, server_name};
+use k8s_openapi::api::core::v1::Node;
+use rustls_pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use crate::body::{BoxError, RequestBody, ResponseBody};
+use crate::node_api::{NodeApi, NodeUnreachable};
+use crate::tunnels::Tunnels;
+
+/// Time to connect, including TLS.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Nodes redial every second, so a member that has just started has their tunnels within this time.
+const TUNNEL_WAIT: Duration = Duration::from_secs(2);
+
+type Connected = Result<SendRequest<RequestBody>, BoxError>;
+
+/// A client of all nodes' servers. Each request has its own connection or tunnel stream.
+pub struct NodeClient {
+    tls: TlsConnector,
+    tunnels: Tunnels,
+}
+
+impl NodeClient {
+    /// A client that shows the member's certificate and trusts the cluster's authority only.
+    pub fn new(tls: rustls::ClientConfig, tunnels: Tunnels) -> NodeClient {
+        NodeClient { tls: Arc::new(tls).into(), tunnels }
+    }
+
+    async fn send(
+        &self,
+        node: &Node,
+        mut request: Request<RequestBody>,
+    ) -> Result<Response<ResponseBody>, BoxError> {
+        let address = SocketAddr::from(address(node).ok_or("it has not reported an address and port")?);
+        request.headers_mut().entry(header::HOST).or_insert(HeaderValue::try_from(address.to_string())?);
+        let mut sender = self.connect(node, address).await?;
+        let response = sender.send_request(request).await?;
+        Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()))
+    }
+
+    async fn connect(&self, node: &Node, address: SocketAddr) -> Connected {
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        let identity = ServerName::try_from(server_name(name))?;
+        if !self.tunnels.has(name) {
+            if !node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(LINK_PORT_ANNOTATION)) {
+                // A node of an earlier release has no tunnel, and no name in its certificate until it renews.
+                let attempts =
+                    [identity, address.ip().into()].map(|identity| self.dial(address, identity).boxed());
+                return futures::future::select_ok(attempts).await.map(|(sender, _)| sender);
+            }
+            let error = match self.dial(address, identity.clone()).await {
+                Ok(sender) => return Ok(sender),
+                Err(error) => error,
+            };
+            if timeout(TUNNEL_WAIT, self.tunnels.opened(name)).await.is_err() {
+                return Err(format!(
+                    "it has no tunnel to this member, and {error}; check that the node runs and can reach this member's API port"
+                )
+                .into());
+            }
+        }
+        let connecting = async {
+            let stream = self.tunnels.connect(name).await?;
+            self.handshake(TokioIo::new(stream), identity).await
+        };
+        timeout(CONNECT_TIMEOUT, Box::pin(connecting))
+            .await
+            .map_err(|_| "connecting through its tunnel timed out")?
+    }
+
+    async fn dial(&self, address: SocketAddr, identity: ServerName<'static>) -> Connected {
+        let connecting = async {
+            let stream = TcpStream::connect(address).await?;
+            stream.set_nodelay(true)?;
+            self.handshake(stream, identity).await
+        };
+        match timeout(CONNECT_TIMEOUT, Box::pin(connecting)).await {
+            Ok(connected) => {
+                connected.map_err(|error| format!("connecting to {address} failed: {error}").into())
+            }
+            Err(_) => Err(format!("connecting to {address} timed out").into()),
+        }
+    }
+
+    async fn handshake<S>(&self, stream: S, identity: ServerName<'static>) -> Connected
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let stream = self.tls.connect(identity, stream).await?;
+        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        // Ends when the response is finished, dropped or upgraded.
+        TokioExecutor::new().execute(connection.with_upgrades());
+        Ok(sender)
+    }
+}
+
+impl NodeApi for NodeClient {
+    fn ask<'a>(
+        &'a self,
+        node: &'a Node,
+        request: Request<RequestBody>,
+    ) -> BoxFuture<'a, Result<Response<ResponseBody>, NodeUnreachable>> {
+        self.send(node, request).map(|sent| sent.map_err(|error| NodeUnreachable::new(node, error))).boxed()
+    }
+}
+
+/// The node's InternalIP and the port of its server.
+fn address(node: &Node) -> Option<(IpAddr, u16)> {
+    let status = node.status.as_ref()?;
+    let port = status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port;
+    let internal = status.addresses.as_ref()?.iter().find(|address| address.type_ == "InternalIP")?;
+    Some((internal.address.parse().ok()?, u16::try_from(port).ok()?))
+}

@@ -1,0 +1,106 @@
+//! What pods and nodes use now.
+//!
+//! Each node measures by itself; a member asks those that matter when somebody wants to know, and remembers the answers
+//! for a moment. So nothing of it is written to the store, and nothing is asked while nobody looks.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use http::{HeaderMap, StatusCode};
+use isopod_spec::stats::Summary;
+use k8s_openapi::api::core::v1::Node;
+use tokio::time::Instant;
+
+use crate::body::{BoxError, read_response};
+use crate::node_api::{NodeApi, NodeUnreachable};
+
+/// A kubelet leaves out disks and networks when it is asked like this.
+const PATH: &str = "/stats/summary?only_cpu_and_memory=true";
+/// How long an answer is remembered: nodes do not measure more often.
+const KEPT: Duration = Duration::from_secs(3);
+/// Time in which a node must have answered.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Nodes that are asked at once.
+const AT_ONCE: usize = 32;
+/// Largest answer: ten thousand pods have some six million bytes.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+
+/// Asks nodes what they use.
+pub struct Usage {
+    nodes: Arc<dyn NodeApi>,
+    /// By the node's name; what is too old goes with the next answer.
+    known: Mutex<HashMap<String, (Instant, Arc<Summary>)>>,
+}
+
+/// What several nodes said.
+#[derive(Debug, Default)]
+pub struct Summaries {
+    /// The summaries of the nodes that responded.
+    pub summaries: Vec<Arc<Summary>>,
+    /// Nodes that said nothing.
+    pub missing: Vec<NodeUnreachable>,
+}
+
+impl Usage {
+    /// An empty cache that queries `nodes`.
+    pub fn new(nodes: Arc<dyn NodeApi>) -> Usage {
+        Usage { nodes, known: Mutex::default() }
+    }
+
+    /// What a node and its pods use.
+    pub async fn of(&self, node: &Node) -> Result<Arc<Summary>, NodeUnreachable> {
+        let name = node.metadata.name.clone().unwrap_or_default();
+        if let Some(known) = self.remembered(&name) {
+            return Ok(known);
+        }
+        let unreachable = |source| NodeUnreachable { node: name.clone(), source };
+        let asked = tokio::time::timeout(TIMEOUT, self.ask(node)).await;
+        let summary = asked.map_err(|_| unreachable("it does not answer in time".into()))??;
+        self.remember(name, &summary);
+        Ok(summary)
+    }
+
+    /// What all these nodes and their pods use.
+    pub async fn of_all(&self, nodes: impl IntoIterator<Item = Arc<Node>>) -> Summaries {
+        let asked = nodes.into_iter().map(|node| async move { self.of(&node).await });
+        let mut asked = futures::stream::iter(asked).buffer_unordered(AT_ONCE);
+        let mut answers = Summaries::default();
+        while let Some(answer) = asked.next().await {
+            match answer {
+                Ok(summary) => answers.summaries.push(summary),
+                Err(error) => answers.missing.push(error),
+            }
+        }
+        answers
+    }
+
+    async fn ask(&self, node: &Node) -> Result<Arc<Summary>, NodeUnreachable> {
+        let answer = self.nodes.get(node, PATH, HeaderMap::new()).await?;
+        let unreachable = |source: BoxError| {
+            let node = node.metadata.name.clone().unwrap_or_default();
+            NodeUnreachable { node, source }
+        };
+        let (parts, body) = answer.into_parts();
+        if parts.status != StatusCode::OK {
+            return Err(unreachable(format!("it answers {}", parts.status).into()));
+        }
+        let json = read_response(body, RESPONSE_BYTES_MAX).await.map_err(unreachable)?;
+        // That of a full node takes a while.
+        let read = tokio::task::spawn_blocking(move || serde_json::from_slice(&json)).await;
+        let summary = read.map_err(|error| unreachable(error.into()))?;
+        summary.map(Arc::new).map_err(|error| unreachable(error.into()))
+    }
+
+    fn remembered(&self, name: &str) -> Option<Arc<Summary>> {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.get(name).filter(|(at, _)| at.elapsed() < KEPT).map(|(_, summary)| Arc::clone(summary))
+    }
+
+    fn remember(&self, name: String, summary: &Arc<Summary>) {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.retain(|_, (at, _)| at.elapsed() < KEPT);
+        known.insert(name, (Instant::now(), Arc::clone(summary)));
+    }
+}

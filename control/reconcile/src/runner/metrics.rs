@@ -1,0 +1,86 @@
+//! What the queues of controllers count, under the names that dashboards for Kubernetes know.
+//!
+//! A queue looks up its own numbers once, when it is made; counts go on from one term of leadership to the next.
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::Registry;
+
+type Name = [(&'static str, &'static str); 1];
+type Durations = Family<Name, Histogram, fn() -> Histogram>;
+
+/// The numbers of all queues of a member. Clones share them.
+#[derive(Clone)]
+pub struct WorkQueues {
+    adds: Family<Name, Counter>,
+    depth: Family<Name, Gauge>,
+    retries: Family<Name, Counter>,
+    waited: Durations,
+    worked: Durations,
+}
+
+/// The numbers of one queue; [`WorkQueues::register`] says what each means.
+#[derive(Debug)]
+pub struct QueueMetrics {
+    pub(super) adds: Counter,
+    pub(super) depth: Gauge,
+    pub(super) retries: Counter,
+    pub(super) waited: Histogram,
+    pub(super) worked: Histogram,
+}
+
+impl Default for WorkQueues {
+    fn default() -> WorkQueues {
+        // Powers of ten from a microsecond to 100 seconds.
+        let durations =
+            || Durations::new_with_constructor(|| Histogram::new(exponential_buckets(1e-6, 10.0, 9)));
+        WorkQueues {
+            adds: Family::default(),
+            depth: Family::default(),
+            retries: Family::default(),
+            waited: durations(),
+            worked: durations(),
+        }
+    }
+}
+
+impl WorkQueues {
+    /// Has `registry` show the numbers.
+    pub fn register(&self, registry: &mut Registry) {
+        let WorkQueues { adds, depth, retries, waited, worked } = self.clone();
+        let registry = registry.sub_registry_with_prefix("workqueue");
+        registry.register("adds", "Keys that joined the queue", adds);
+        registry.register("depth", "Keys that wait in the queue", depth);
+        registry.register("retries", "Work that failed and is tried again", retries);
+        registry.register("queue_duration_seconds", "Time that a key waited in the queue", waited);
+        registry.register("work_duration_seconds", "Time to plan for a key and apply the plan", worked);
+    }
+
+    /// The numbers of the controller with this name.
+    pub fn of(&self, name: &'static str) -> QueueMetrics {
+        let name = [("name", name)];
+        QueueMetrics {
+            adds: self.adds.get_or_create_owned(&name),
+            depth: self.depth.get_or_create_owned(&name),
+            retries: self.retries.get_or_create_owned(&name),
+            waited: self.waited.get_or_create_owned(&name),
+            worked: self.worked.get_or_create_owned(&name),
+        }
+    }
+}
+
+impl Default for QueueMetrics {
+    /// Numbers that nobody reads.
+    fn default() -> QueueMetrics {
+        WorkQueues::default().of("")
+    }
+}
+
+impl Drop for QueueMetrics {
+    /// Nothing waits at a member that leads no more.
+    fn drop(&mut self) {
+        self.depth.set(0);
+    }
+}

@@ -1,0 +1,366 @@
+//! The distribution API as clients use it: push in one request and in chunks, pull, list, delete, refusals.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Full};
+use isopod_raft_store::{Config, Store};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use crate::{Body, Digest, Limits, NoPeers, PeerRegistries, PeerResponse, Registry, Runtimes};
+
+struct Fixture {
+    registry: Registry,
+    store: Store,
+    directory: tempfile::TempDir,
+    _stop: tokio_util::sync::DropGuard,
+}
+
+async fn fixture(limits: Limits) -> Fixture {
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let (store, driver) = Store::open(Config::new(directory.path().join("store"))).await.expect("opens");
+    let stop = CancellationToken::new();
+    tokio::spawn(driver.run(stop.clone()));
+    let registry = Registry::open(directory.path(), store.clone(), Arc::new(NoPeers), limits).expect("opens");
+    Fixture { registry, store, directory, _stop: stop.drop_guard() }
+}
+
+/// Registries of other members in this process; one that is `None` cannot be reached.
+struct Near(Vec<Option<Registry>>);
+
+impl PeerRegistries for Near {
+    fn addresses(&self) -> Vec<String> {
+        (0..self.0.len()).map(|place| place.to_string()).collect()
+    }
+
+    fn ask(&self, address: String, request: Request<Body>) -> PeerResponse {
+        let place: usize = address.parse().expect("one of the addresses");
+        let registry = self.0[place].clone();
+        async move {
+            match registry {
+                Some(registry) => {
+                    let (head, body) = request.into_parts();
+                    let body = Full::new(body.collect().await?.to_bytes());
+                    Ok(registry.handle(Request::from_parts(head, body)).await)
+                }
+                None => Err("it is gone".into()),
+            }
+        }
+        .boxed()
+    }
+}
+
+impl Fixture {
+    /// The member that stores and pulls here, when there are these others.
+    fn beside(&self, others: Vec<Option<Registry>>) -> Registry {
+        Registry { others: Arc::new(Near(others)), ..self.registry.clone() }
+    }
+
+    async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Response<Body> {
+        let mut request = Request::builder().method(method).uri(path);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let body = Full::new(Bytes::copy_from_slice(body));
+        self.registry.handle(request.body(body).expect("a valid request")).await
+    }
+
+    async fn push_blob(&self, content: &[u8]) -> Digest {
+        let digest = Digest::of(content);
+        let path = format!("/v2/app/blobs/uploads/?digest={digest}");
+        assert_eq!(self.send("POST", &path, &[], content).await.status(), StatusCode::CREATED);
+        digest
+    }
+
+    async fn push_app(&self, tag: &str) -> Digest {
+        let (config, layer) = (self.push_blob(b"{}").await, self.push_blob(b"\0asm").await);
+        let manifest = json!({
+            "schemaVersion": 2,
+            "config": { "digest": config.to_string() },
+            "layers": [{ "digest": layer.to_string() }],
+        })
+        .to_string();
+        let kind = [("content-type", "application/vnd.oci.image.manifest.v1+json")];
+        let answer = self.send("PUT", &format!("/v2/app/manifests/{tag}"), &kind, manifest.as_bytes()).await;
+        assert_eq!(answer.status(), StatusCode::CREATED);
+        Digest::of(manifest.as_bytes())
+    }
+}
+
+async fn text(response: Response<Body>) -> String {
+    let bytes = response.into_body().collect().await.expect("a whole body").to_bytes();
+    String::from_utf8(bytes.to_vec()).expect("text")
+}
+
+async fn code(response: Response<Body>) -> String {
+    let answer: serde_json::Value = serde_json::from_str(&text(response).await).expect("JSON");
+    answer["errors"][0]["code"].as_str().expect("a code").to_owned()
+}
+
+#[tokio::test]
+async fn what_is_pushed_is_pulled_by_tag_and_by_digest() {
+    let fixture = fixture(Limits::default()).await;
+    let digest = fixture.push_app("v1").await;
+    for reference in ["v1", &digest.to_string()] {
+        let answer = fixture.send("GET", &format!("/v2/app/manifests/{reference}"), &[], b"").await;
+        assert_eq!(answer.headers()["docker-content-digest"], digest.to_string().as_str());
+        assert_eq!(answer.headers()["content-type"], "application/vnd.oci.image.manifest.v1+json");
+        assert_eq!(Digest::of(text(answer).await.as_bytes()), digest);
+    }
+    let layer = Digest::of(b"\0asm");
+    let head = fixture.send("HEAD", &format!("/v2/app/blobs/{layer}"), &[], b"").await;
+    assert_eq!(head.headers()["content-length"], "4");
+    assert_eq!(text(head).await, "");
+    assert_eq!(text(fixture.send("GET", &format!("/v2/app/blobs/{layer}"), &[], b"").await).await, "\0asm");
+}
+
+#[tokio::test]
+async fn a_blob_arrives_in_chunks_and_resumes_where_it_stands() {
+    let fixture = fixture(Limits::default()).await;
+    let started = fixture.send("POST", "/v2/app/blobs/uploads/", &[], b"").await;
+    let location = started.headers()["location"].to_str().expect("text").to_owned();
+    fixture.send("PATCH", &location, &[("content-range", "0-2")], b"abc").await;
+    let gap = fixture.send("PATCH", &location, &[("content-range", "5-7")], b"fgh").await;
+    assert_eq!(gap.status(), StatusCode::RANGE_NOT_SATISFIABLE);
+    let status = fixture.send("GET", &location, &[], b"").await;
+    assert_eq!(status.headers()["range"], "0-2");
+    let digest = Digest::of(b"abcdef");
+    let finished = fixture.send("PUT", &format!("{location}?digest={digest}"), &[], b"def").await;
+    assert_eq!(finished.status(), StatusCode::CREATED);
+    assert_eq!(text(fixture.send("GET", &format!("/v2/app/blobs/{digest}"), &[], b"").await).await, "abcdef");
+}
+
+#[tokio::test]
+async fn content_that_does_not_match_its_digest_is_not_kept() {
+    let fixture = fixture(Limits::default()).await;
+    let digest = Digest::of(b"right");
+    let answer =
+        fixture.send("POST", &format!("/v2/app/blobs/uploads/?digest={digest}"), &[], b"wrong").await;
+    assert_eq!((answer.status(), code(answer).await.as_str()), (StatusCode::BAD_REQUEST, "DIGEST_INVALID"));
+    assert_eq!(
+        fixture.send("GET", &format!("/v2/app/blobs/{digest}"), &[], b"").await.status(),
+        StatusCode::NOT_FOUND
+    );
+    let by_digest = fixture.send("PUT", &format!("/v2/app/manifests/{digest}"), &[], b"{}").await;
+    assert_eq!(code(by_digest).await, "DIGEST_INVALID");
+}
+
+#[tokio::test]
+async fn a_manifest_may_only_name_blobs_that_are_here() {
+    let fixture = fixture(Limits::default()).await;
+    let manifest = json!({ "layers": [{ "digest": Digest::of(b"absent").to_string() }] }).to_string();
+    let kind = [("content-type", "application/vnd.oci.image.manifest.v1+json")];
+    let answer = fixture.send("PUT", "/v2/app/manifests/v1", &kind, manifest.as_bytes()).await;
+    assert_eq!(code(answer).await, "MANIFEST_BLOB_UNKNOWN");
+    let answer = fixture.send("PUT", "/v2/app/manifests/v1", &kind, b"not json").await;
+    assert_eq!(code(answer).await, "MANIFEST_INVALID");
+}
+
+#[tokio::test]
+async fn what_a_manifest_names_is_on_a_majority_of_the_members() {
+    let (mut own, near) = (fixture(Limits::default()).await, fixture(Limits::default()).await);
+    own.registry = own.beside(vec![None, Some(near.registry.clone())]);
+    own.push_app("v1").await;
+    let path = format!("/v2/app/blobs/{}", Digest::of(b"\0asm"));
+    assert_eq!(text(near.send("GET", &path, &[], b"").await).await, "\0asm");
+
+    // Alone among three it stores nothing that it might lose.
+    own.registry = own.beside(vec![None, None]);
+    let layer = own.push_blob(b"other").await;
+    let manifest = json!({ "layers": [{ "digest": layer.to_string() }] }).to_string();
+    let kind = [("content-type", "application/vnd.oci.image.manifest.v1+json")];
+    let answer = own.send("PUT", "/v2/app/manifests/v2", &kind, manifest.as_bytes()).await;
+    assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert!(text(answer).await.contains("only 1 of 3 members"));
+    assert_eq!(own.send("GET", "/v2/app/manifests/v2", &[], b"").await.status(), StatusCode::NOT_FOUND);
+}
+
+#[tokio::test]
+async fn a_member_fetches_a_blob_that_it_lacks_and_keeps_it() {
+    let (mut own, near) = (fixture(Limits::default()).await, fixture(Limits::default()).await);
+    let digest = near.push_blob(b"content").await;
+    let path = format!("/v2/app/blobs/{digest}");
+    own.registry = own.beside(vec![None, Some(near.registry.clone())]);
+    let from_member = own.send("GET", &format!("{path}?from=member"), &[], b"").await;
+    assert_eq!(from_member.status(), StatusCode::NOT_FOUND, "members do not ask in circles");
+    assert_eq!(text(own.send("GET", &path, &[], b"").await).await, "content");
+    own.registry = own.beside(vec![None, None]);
+    assert_eq!(text(own.send("GET", &path, &[], b"").await).await, "content");
+    let absent = format!("/v2/app/blobs/{}", Digest::of(b"absent"));
+    assert_eq!(own.send("GET", &absent, &[], b"").await.status(), StatusCode::NOT_FOUND);
+}
+
+#[tokio::test]
+async fn bounds_are_kept() {
+    let fixture = fixture(Limits { blob_bytes_max: 4, uploads_max: 1 }).await;
+    let path = format!("/v2/app/blobs/uploads/?digest={}", Digest::of(b"12345"));
+    assert_eq!(code(fixture.send("POST", &path, &[], b"12345").await).await, "SIZE_INVALID");
+    fixture.send("POST", "/v2/app/blobs/uploads/", &[], b"").await;
+    let second = fixture.send("POST", "/v2/app/blobs/uploads/", &[], b"").await;
+    assert_eq!(second.status(), StatusCode::TOO_MANY_REQUESTS);
+    // Until the first is found to be given up.
+    let drafts =
+        || std::fs::read_dir(fixture.directory.path().join("registry/uploads")).expect("it is there");
+    for draft in drafts() {
+        let draft = std::fs::File::open(draft.expect("listed").path()).expect("opens");
+        draft.set_modified(std::time::SystemTime::UNIX_EPOCH).expect("it is ours");
+    }
+    let malformed = fixture.send("POST", "/v2/app/blobs/uploads/?digest=none", &[], b"").await;
+    assert_eq!(code(malformed).await, "DIGEST_INVALID");
+    assert_eq!(fixture.send("POST", "/v2/app/blobs/uploads/", &[], b"").await.status(), StatusCode::ACCEPTED);
+    assert_eq!(drafts().count(), 1);
+}
+
+#[tokio::test]
+async fn repositories_and_tags_are_listed_in_pages_and_deleted() {
+    let fixture = fixture(Limits::default()).await;
+    let digest = fixture.push_app("v2").await;
+    fixture.push_app("v1").await;
+    let referrers = fixture.send("GET", &format!("/v2/app/referrers/{digest}"), &[], b"").await;
+    assert_eq!(referrers.status(), StatusCode::NOT_FOUND);
+    let first = fixture.send("GET", "/v2/app/tags/list?n=1", &[], b"").await;
+    assert_eq!(first.headers()["link"], r#"</v2/app/tags/list?n=1&last=v1>; rel="next""#);
+    let tags = text(first).await;
+    assert_eq!(tags, r#"{"name":"app","tags":["v1"]}"#);
+    let rest = text(fixture.send("GET", "/v2/app/tags/list?last=v1", &[], b"").await).await;
+    assert_eq!(rest, r#"{"name":"app","tags":["v2"]}"#);
+    assert_eq!(
+        text(fixture.send("GET", "/v2/_catalog", &[], b"").await).await,
+        r#"{"repositories":["app"]}"#
+    );
+
+    let deleted = fixture.send("DELETE", &format!("/v2/app/manifests/{digest}"), &[], b"").await;
+    assert_eq!(deleted.status(), StatusCode::ACCEPTED);
+    assert_eq!(code(fixture.send("GET", "/v2/app/manifests/v1", &[], b"").await).await, "MANIFEST_UNKNOWN");
+    assert_eq!(code(fixture.send("GET", "/v2/app/tags/list", &[], b"").await).await, "NAME_UNKNOWN");
+}
+
+#[tokio::test]
+async fn blobs_that_no_manifest_names_are_removed_once_they_are_old() {
+    let fixture = fixture(Limits::default()).await;
+    let manifest = fixture.push_app("v1").await;
+    let unnamed = fixture.push_blob(b"unnamed").await;
+    let sweep = async |young| fixture.registry.sweep(young).await.expect("it sweeps");
+    assert_eq!(sweep(Duration::from_secs(60)).await, 0);
+    assert_eq!(sweep(Duration::ZERO).await, 7);
+    let head = async |digest: &Digest| {
+        fixture.send("HEAD", &format!("/v2/app/blobs/{digest}"), &[], b"").await.status()
+    };
+    assert_eq!(head(&unnamed).await, StatusCode::NOT_FOUND);
+    assert_eq!(head(&Digest::of(b"{}")).await, StatusCode::OK);
+    fixture.send("DELETE", &format!("/v2/app/manifests/{manifest}"), &[], b"").await;
+    assert_eq!(sweep(Duration::ZERO).await, 2 + 4, "the config and the layer");
+}
+
+#[tokio::test]
+async fn images_for_docker_are_told_from_webassembly() {
+    let fixture = fixture(Limits::default()).await;
+    let push = async |tag: &str, manifest: serde_json::Value| {
+        let kind = [("content-type", "application/vnd.oci.image.manifest.v1+json")];
+        let manifest = manifest.to_string();
+        let answer =
+            fixture.send("PUT", &format!("/v2/app/manifests/{tag}"), &kind, manifest.as_bytes()).await;
+        assert_eq!(answer.status(), StatusCode::CREATED);
+        Digest::of(manifest.as_bytes()).to_string()
+    };
+    let image = async |platform: serde_json::Value, layer: &str| {
+        let config = fixture.push_blob(platform.to_string().as_bytes()).await;
+        let content = fixture.push_blob(b"x").await;
+        json!({ "config": { "digest": config.to_string() },
+                "layers": [{ "mediaType": layer, "digest": content.to_string() }] })
+    };
+    let archive = "application/vnd.oci.image.layer.v1.tar";
+    let linux = json!({ "os": "linux", "architecture": "amd64" });
+    let entry = |platform: &serde_json::Value| json!({ "digest": "sha256:0", "platform": platform });
+    let digest = push("linux", image(linux.clone(), archive).await).await;
+    push("wasi", image(json!({ "os": "wasip1", "architecture": "wasm" }), archive).await).await;
+    push("wasm", image(linux.clone(), "application/wasm").await).await;
+    push("unknown", image(json!({}), archive).await).await;
+    push("index", json!({ "manifests": [entry(&linux)] })).await;
+    push("mixed", json!({ "manifests": [entry(&linux), entry(&json!({ "os": "wasip2" }))] })).await;
+    push("bare", json!({ "manifests": [{ "digest": digest }] })).await;
+    let runtimes = Runtimes::new(fixture.store.clone());
+    for (image, needs) in [
+        ("registry.local/app:linux", true),
+        (&format!("registry.local/app@{digest}"), true),
+        ("registry.local/app:index", true),
+        ("registry.local/app:bare", true),
+        ("registry.local/app:wasi", false),
+        ("registry.local/app:wasm", false),
+        ("registry.local/app:mixed", false),
+        ("registry.local/app:unknown", false),
+        ("registry.local/app", false),
+        ("elsewhere/app:linux", false),
+        ("registry.local/app:linux:x", false),
+    ] {
+        assert_eq!(runtimes.needs_docker(image), needs, "{image}");
+    }
+    fixture.send("DELETE", &format!("/v2/app/manifests/{digest}"), &[], b"").await;
+    assert!(!runtimes.needs_docker("registry.local/app:linux"));
+}
+
+#[tokio::test]
+async fn a_damaged_blob_keeps_no_other_from_the_members_that_stay() {
+    let (mut own, near) = (fixture(Limits::default()).await, fixture(Limits::default()).await);
+    own.push_app("v1").await;
+    let mut blobs = [Digest::of(b"{}"), Digest::of(b"\0asm")];
+    blobs.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+    std::fs::write(own.registry.blobs.path(&blobs[0]), "damaged").expect("written");
+    own.registry = own.beside(vec![Some(near.registry.clone())]);
+    own.registry.do_without(None, true).await.expect("it may leave");
+    assert_eq!(blobs.map(|digest| near.registry.blobs.path(&digest).exists()), [false, true]);
+}
+
+#[tokio::test]
+async fn a_damaged_blob_is_replaced_by_that_of_the_member_that_leaves() {
+    let limits = Limits::default;
+    let (mut own, leaving, new) = (fixture(limits()).await, fixture(limits()).await, fixture(limits()).await);
+    own.push_app("v1").await;
+    let digest = leaving.push_blob(b"\0asm").await;
+    std::fs::write(own.registry.blobs.path(&digest), "damaged").expect("written");
+    own.registry = own.beside(vec![Some(leaving.registry.clone()), Some(new.registry.clone())]);
+    own.registry.do_without(Some("0"), true).await.expect("it may leave");
+    for member in [&own, &new] {
+        assert_eq!(std::fs::read(member.registry.blobs.path(&digest)).expect("it is there"), b"\0asm");
+    }
+}
+
+/// As [`Near`], but requests to the first member are never answered. Counts those that run into their timeout.
+struct BlackHole(Near, Arc<std::sync::atomic::AtomicUsize>);
+
+impl PeerRegistries for BlackHole {
+    fn addresses(&self) -> Vec<String> {
+        self.0.addresses()
+    }
+
+    fn ask(&self, address: String, request: Request<Body>) -> PeerResponse {
+        if address != "0" {
+            return self.0.ask(address, request);
+        }
+        let waited = self.1.clone();
+        async move {
+            tokio::time::sleep(Duration::from_millis(4_900)).await;
+            waited.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            std::future::pending().await
+        }
+        .boxed()
+    }
+}
+
+#[tokio::test]
+async fn a_push_does_not_wait_for_a_black_holed_member() {
+    let (mut own, near) = (fixture(Limits::default()).await, fixture(Limits::default()).await);
+    let timeouts = Arc::default();
+    own.registry.others =
+        Arc::new(BlackHole(Near(vec![None, Some(near.registry.clone())]), Arc::clone(&timeouts)));
+    let layer = Digest::of(b"\0asm");
+    let missing = own.send("HEAD", &format!("/v2/app/blobs/{layer}"), &[], b"").await;
+    assert_eq!(missing.status(), StatusCode::NOT_FOUND);
+    own.push_app("v1").await;
+    assert!(near.registry.blobs.path(&layer).exists());
+    assert_eq!(timeouts.load(std::sync::atomic::Ordering::Relaxed), 0);
+}

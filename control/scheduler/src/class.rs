@@ -1,0 +1,251 @@
+//! Pods that want the same: what was found out for one of them in a pass holds for the others.
+//!
+//! What does not depend on load is worked out once per pass, the rest again for the nodes that changed only.
+
+use std::sync::Arc;
+
+use crate::cache::SchedulerCache;
+use crate::fit_error::{FitError, Rejection, RejectionCounts};
+use crate::inter_pod_affinity::InterPodAffinity;
+use crate::node::NodeState;
+use crate::pod_counts::Presence;
+use crate::requirements::PodRequirements;
+use crate::score::{self, Raw, Scale};
+use crate::topology_spread::TopologySpread;
+use crate::volumes::Needs;
+
+/// A pod that a pass has placed, which changes what other pods find.
+#[derive(Debug, Clone)]
+pub(super) struct Move {
+    pub(super) slot: usize,
+    pub(super) pod: Arc<PodRequirements>,
+}
+
+/// A class of pods, in one pass.
+#[derive(Debug)]
+pub(super) struct Class {
+    pub(super) requirements: Arc<PodRequirements>,
+    /// Nodes that suit such pods, by slot.
+    entries: Vec<Entry>,
+    /// The nodes that do not.
+    unsuitable: RejectionCounts,
+    unsuitable_count: usize,
+    inter_pod_affinity: InterPodAffinity,
+    spreading: TopologySpread,
+    needs: Needs,
+    /// How many of the pass's moves are taken into account.
+    seen: usize,
+    /// What was told to the last pod that found no node, and after how many moves.
+    refused: Option<(usize, FitError)>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    slot: usize,
+    affinity: i64,
+    taints: i64,
+    images: f64,
+    /// The score of its load; `None` while there is no room.
+    load: Option<f64>,
+    /// `None` while it cannot take such a pod.
+    raw: Option<Raw>,
+}
+
+impl Class {
+    /// The class of pods that want this.
+    pub(super) fn new(cache: &mut SchedulerCache, requirements: Arc<PodRequirements>, seen: usize) -> Class {
+        let (mut entries, mut unsuitable_count) = (Vec::new(), 0);
+        let mut unsuitable = RejectionCounts::among(cache.existing());
+        let (needs, hopeless) = match cache.needs(&requirements) {
+            Ok(needs) => (needs, None),
+            Err(reason) => (Needs::default(), Some(reason)),
+        };
+        for (slot, node) in cache.nodes().iter().enumerate().filter(|(_, node)| node.exists()) {
+            let suits = hopeless.clone().map_or_else(|| node.suits(&requirements), Err);
+            match suits.and_then(|()| needs.met_by(node)) {
+                Ok(()) => entries.push(Entry::of(cache, slot, node, &requirements)),
+                Err(reason) => {
+                    unsuitable.add(&[reason]);
+                    unsuitable_count += 1;
+                }
+            }
+        }
+        let suitable: Vec<usize> = entries.iter().map(|entry| entry.slot).collect();
+        let inter_pod_affinity = InterPodAffinity::new(cache, &requirements);
+        let spreading = TopologySpread::new(cache, &requirements, &suitable);
+        let mut class = Class {
+            requirements,
+            entries,
+            unsuitable,
+            unsuitable_count,
+            inter_pod_affinity,
+            spreading,
+            needs,
+            seen,
+            refused: None,
+        };
+        class.weigh_all();
+        class
+    }
+
+    /// Takes the moves of the pass into account that came since the last time.
+    pub(super) fn follow(&mut self, cache: &SchedulerCache, moves: &[Move]) {
+        let new = moves.get(self.seen..).unwrap_or_default();
+        self.seen = moves.len();
+        for Move { slot, pod } in new {
+            self.shift(cache, *slot, pod, Presence::Stays, 1);
+            if let Ok(position) = self.entries.binary_search_by_key(slot, |entry| entry.slot) {
+                self.entries[position].load = load(&cache.nodes()[*slot], &self.requirements);
+                self.entries[position].raw = self.raw(&self.entries[position]);
+            }
+        }
+        // One pod changes whole domains.
+        let has_rules =
+            self.inter_pod_affinity.has_rules() || self.spreading.has_rules() || self.needs.is_contended();
+        if !new.is_empty() && has_rules {
+            self.weigh_all();
+        }
+    }
+
+    fn weigh_all(&mut self) {
+        let raws: Vec<Option<Raw>> = self.entries.iter().map(|entry| self.raw(entry)).collect();
+        for (entry, raw) in self.entries.iter_mut().zip(raws) {
+            entry.raw = raw;
+        }
+    }
+
+    /// The slot of the best node that can take such a pod; of equally good ones the first from `start` on.
+    pub(super) fn best(&self, start: usize) -> Option<usize> {
+        if self.entries.is_empty() {
+            return None;
+        }
+        let scale = Scale::of(self.entries.iter().filter_map(|entry| entry.raw.as_ref()));
+        let (before, after) = self.entries.split_at(start % self.entries.len());
+        let mut best: Option<(f64, usize)> = None;
+        for entry in after.iter().chain(before) {
+            let Some(raw) = &entry.raw else { continue };
+            let score = scale.score(raw);
+            if best.is_none_or(|(best, _)| score > best) {
+                best = Some((score, entry.slot));
+            }
+        }
+        best.map(|(_, slot)| slot)
+    }
+
+    /// True when this node can take such a pod.
+    pub(super) fn allows(&self, slot: usize) -> bool {
+        let position = self.entries.binary_search_by_key(&slot, |entry| entry.slot);
+        position.is_ok_and(|position| self.entries[position].raw.is_some())
+    }
+
+    /// `None` for a node that cannot take the pod.
+    fn raw(&self, entry: &Entry) -> Option<Raw> {
+        let (slot, load) = (entry.slot, entry.load?);
+        let is_kept_out =
+            self.spreading.obstacle(slot).is_some() || self.inter_pod_affinity.obstacle(slot).is_some();
+        if is_kept_out || self.needs.obstacle(slot).is_some() {
+            return None;
+        }
+        Some(Raw {
+            alone: load + entry.images,
+            affinity: entry.affinity,
+            taints: entry.taints,
+            pull: if self.inter_pod_affinity.has_wishes() { self.inter_pod_affinity.pull(slot) } else { 0 },
+            crowding: if self.spreading.has_wishes() { self.spreading.crowding(slot) } else { Some(0.0) },
+        })
+    }
+
+    /// The slots of the nodes that suit such pods.
+    pub(super) fn slots(&self) -> Vec<usize> {
+        self.entries.iter().map(|entry| entry.slot).collect()
+    }
+
+    /// How many nodes do not suit them.
+    pub(super) fn unsuitable_count(&self) -> usize {
+        self.unsuitable_count
+    }
+
+    /// What stands in the way on a node that suits: all that is missing, or the first other thing.
+    pub(super) fn obstacles(&self, cache: &SchedulerCache, slot: usize) -> Vec<Rejection> {
+        let missing = cache.nodes()[slot].shortages(&self.requirements);
+        if !missing.is_empty() {
+            return missing;
+        }
+        let rule = self.spreading.obstacle(slot).or_else(|| self.inter_pod_affinity.obstacle(slot));
+        let rule = rule.or_else(|| self.needs.obstacle(slot));
+        rule.into_iter().collect()
+    }
+
+    /// What stands in the way on all nodes.
+    pub(super) fn all_obstacles(&self, cache: &SchedulerCache) -> RejectionCounts {
+        let mut all = self.unsuitable.clone();
+        for entry in &self.entries {
+            all.add(&self.obstacles(cache, entry.slot));
+        }
+        all
+    }
+
+    /// What the last pod was told, if nothing has moved since.
+    pub(super) fn known_refusal(&self, moves: usize) -> Option<FitError> {
+        self.refused.as_ref().filter(|(then, _)| *then == moves).map(|(_, fit_error)| fit_error.clone())
+    }
+
+    /// Keeps what a pod was told.
+    pub(super) fn keep_refusal(&mut self, moves: usize, fit_error: &FitError) {
+        self.refused = Some((moves, fit_error.clone()));
+    }
+
+    /// As if a pod had left the node. [`Class::put_back`] undoes it.
+    pub(super) fn take_away(
+        &mut self,
+        cache: &mut SchedulerCache,
+        slot: usize,
+        pod: &PodRequirements,
+        presence: Presence,
+    ) {
+        cache.node_mut(slot).remove(pod);
+        self.shift(cache, slot, pod, presence, -1);
+    }
+
+    /// As if a pod had come back to the node.
+    pub(super) fn put_back(
+        &mut self,
+        cache: &mut SchedulerCache,
+        slot: usize,
+        pod: &PodRequirements,
+        presence: Presence,
+    ) {
+        cache.node_mut(slot).add(pod);
+        self.shift(cache, slot, pod, presence, 1);
+    }
+
+    fn shift(
+        &mut self,
+        cache: &SchedulerCache,
+        slot: usize,
+        pod: &PodRequirements,
+        presence: Presence,
+        number: i64,
+    ) {
+        self.needs.shift(&self.requirements, slot, pod, number);
+        self.inter_pod_affinity.shift(cache, &self.requirements, slot, pod, number);
+        self.spreading.shift(cache, slot, pod, presence, number);
+    }
+}
+
+impl Entry {
+    fn of(cache: &SchedulerCache, slot: usize, node: &NodeState, requirements: &PodRequirements) -> Entry {
+        let (affinity, taints) = node.preference(requirements);
+        #[expect(clippy::cast_precision_loss, reason = "sizes and counts are far below 2^52")]
+        let found = requirements.images.iter().filter_map(|image| {
+            let share = cache.nodes_with(image) as f64 / cache.existing().max(1) as f64;
+            Some((node.image_bytes(image)? as f64, share))
+        });
+        let images = score::images(found, requirements.images.len());
+        Entry { slot, affinity, taints, images, load: load(node, requirements), raw: None }
+    }
+}
+
+fn load(node: &NodeState, requirements: &PodRequirements) -> Option<f64> {
+    node.has_room(requirements).then(|| score::load(node, requirements))
+}

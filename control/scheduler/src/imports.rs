@@ -1,0 +1,41 @@
+//! What components import, against what nodes offer.
+//!
+//! Nodes of one version offer the same, so a pass compares each image with each offer, not each pod with each node. A pod
+//! carries only the offers that fall short: mostly none, and then nothing is left to ask of a node.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use isopod_spec::component::{is_among, listed};
+
+use crate::requirements::{Candidate, PodRequirements, Shortfall};
+
+/// How many nodes make each offer, spelt as they publish it.
+pub(super) type Offers = BTreeMap<Arc<str>, usize>;
+
+/// Lets pods know which of the offers are not enough for them.
+pub(super) fn compare(pods: &mut [Candidate], offers: &Offers, imports_of: impl Fn(&str) -> Vec<String>) {
+    let mut known: HashMap<String, Vec<Shortfall>> = HashMap::new();
+    for pod in pods {
+        let mut shortfalls = Vec::new();
+        for image in &pod.requirements.images {
+            if !known.contains_key(image) {
+                known.insert(image.clone(), shortfalls_of(image, &imports_of(image), offers));
+            }
+            shortfalls.extend_from_slice(&known[image]);
+        }
+        if shortfalls != pod.requirements.shortfalls {
+            pod.requirements =
+                Arc::new(PodRequirements { shortfalls, ..PodRequirements::clone(&pod.requirements) });
+        }
+    }
+}
+
+fn shortfalls_of(image: &str, imports: &[String], offers: &Offers) -> Vec<Shortfall> {
+    let short = offers.keys().filter_map(|offer| {
+        let missing: Vec<_> = imports.iter().filter(|import| !is_among(import, offer)).collect();
+        let words = || format!("{}, which image {image:?} imports", listed(missing.iter())).into();
+        (!missing.is_empty()).then(|| Shortfall { offer: offer.clone(), words: words() })
+    });
+    short.collect()
+}

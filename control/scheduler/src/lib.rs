@@ -1,0 +1,235 @@
+//! The scheduler: finds a node for every pod that has none.
+//!
+//! One [`pass`] decides about many pods against a [`cache`] of the nodes that is kept up to date change by change; it
+//! is pure. Decisions are written many at a time. A chosen pod counts on its node at once, so the next pass need not
+//! wait for the writes of this one.
+
+mod cache;
+mod class;
+mod cluster_state;
+mod fit_error;
+mod imports;
+mod inter_pod_affinity;
+mod node;
+mod pass;
+mod pending;
+mod pod_counts;
+mod preemption;
+mod reporting;
+mod requirements;
+mod score;
+mod terms;
+#[cfg(test)]
+mod tests;
+mod topology;
+mod topology_spread;
+mod volumes;
+mod write;
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use isopod_reconcile::cache::{Batch, Change};
+use isopod_reconcile::runner::Context;
+use isopod_registry::Runtimes;
+use isopod_storage::admission::runtime_class;
+use tokio::sync::mpsc;
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use self::cache::SchedulerCache;
+use self::fit_error::ClusterEvents;
+use self::pass::Decision;
+use self::pending::Pending;
+use self::reporting::FailureReporter;
+use self::write::{Outcome, Resolution};
+
+/// How many pods a pass may decide. The first of a scheduler has 256; as many follow as fit in [`PASS_TIME`].
+const PODS_PER_PASS: RangeInclusive<usize> = 64..=4096;
+const FIRST_PASS: usize = 256;
+/// A pass must not keep the loop from seeing changes for longer than about this.
+const PASS_TIME: Duration = Duration::from_millis(10);
+/// Decisions written by one task.
+const PODS_PER_WRITE: usize = 64;
+/// Tasks that write at the same time; with that many under way, waiting pods wait.
+const WRITES_MAX: usize = 32;
+/// Tasks that tell refused pods why at the same time.
+const TELLERS_MAX: usize = 2;
+
+/// Decides and binds.
+pub struct Scheduler {
+    context: Context,
+    cache: SchedulerCache,
+    artifacts: Runtimes,
+    pending: Pending,
+    writing: JoinSet<Vec<Outcome>>,
+    reporter: FailureReporter,
+    tellers: JoinSet<Duration>,
+    /// Passes over equally good nodes begin at another one each time.
+    decided: usize,
+    /// Pods of the next pass.
+    per_pass: usize,
+}
+
+impl Scheduler {
+    /// A scheduler that has seen nothing yet.
+    pub fn new(context: Context) -> Scheduler {
+        Scheduler {
+            artifacts: Runtimes::new(context.objects.store().clone()),
+            context,
+            cache: SchedulerCache::default(),
+            pending: Pending::default(),
+            writing: JoinSet::new(),
+            reporter: FailureReporter::new(Instant::now()),
+            tellers: JoinSet::new(),
+            decided: 0,
+            per_pass: FIRST_PASS,
+        }
+    }
+
+    /// Runs until `shutdown`, or until the batches end.
+    pub async fn run(mut self, mut batches: mpsc::Receiver<Arc<Batch>>, shutdown: CancellationToken) {
+        loop {
+            while let Ok(batch) = batches.try_recv() {
+                self.observe(&batch);
+            }
+            let has_more = self.decide();
+            self.tell();
+            let due = if self.writing.len() < WRITES_MAX { self.pending.next_due() } else { None };
+            let tell = if self.tellers.len() < TELLERS_MAX { self.reporter.due() } else { None };
+            // Every branch is cancel-safe: channels, the set and the timer keep what they hold.
+            tokio::select! {
+                () = shutdown.cancelled() => return,
+                batch = batches.recv() => match batch {
+                    Some(batch) => self.observe(&batch),
+                    None => return,
+                },
+                Some(written) = self.writing.join_next() => self.finish(written),
+                Some(told) = self.tellers.join_next() => match told {
+                    Ok(took) => self.reporter.rest(took, Instant::now()),
+                    Err(error) => tracing::error!(%error, "telling refused pods why ended in a panic"),
+                },
+                () = sleep_until(due) => {}
+                () = sleep_until(tell) => {}
+                () = tokio::task::yield_now(), if has_more => {}
+            }
+        }
+    }
+
+    fn observe(&mut self, batch: &Batch) {
+        let mut news = ClusterEvents::default();
+        for change in &batch.changes {
+            match change {
+                Change::Node(delta) => news.nodes_change |= self.cache.observe_node(delta),
+                Change::Pod(delta) => {
+                    self.pending.observe(delta);
+                    news = news.or(self.cache.observe_pod(delta));
+                }
+                other => {
+                    news.volumes_change |= self.cache.observe_volumes(other);
+                    if self.cache.observe_other(other) {
+                        news = ClusterEvents::ANY;
+                    }
+                }
+            }
+        }
+        if news != ClusterEvents::default() {
+            self.pending.wake(news, Instant::now());
+        }
+    }
+
+    /// Makes one pass; true when another can follow at once.
+    fn decide(&mut self) -> bool {
+        let now = Instant::now();
+        if self.writing.len() >= WRITES_MAX || !self.pending.has_active(now) {
+            return false;
+        }
+        let mut pods = self.pending.take(self.per_pass);
+        let state = self.context.objects.store().snapshot();
+        let handler_of = |class: &str| Some(runtime_class::find(&state, class).ok()??.handler);
+        requirements::ask_for_runtimes(&mut pods, handler_of, |image| self.artifacts.needs_docker(image));
+        imports::compare(&mut pods, self.cache.offers(), |image| isopod_registry::imports(&state, image));
+        let held: Vec<_> = pods.iter().filter_map(|pod| Some((pod, self.cache.held_by(pod)?))).collect();
+        let decisions = pass(&mut self.cache, &pods, self.decided);
+        let is_freed = held.into_iter().any(|(pod, slot)| self.cache.held_by(pod) != Some(slot));
+        self.per_pass = next_pass(self.per_pass, pods.len(), now.elapsed());
+        self.decided = self.decided.wrapping_add(pods.len());
+        let mut to_write = Vec::with_capacity(pods.len());
+        for (candidate, decision) in pods.into_iter().zip(decisions) {
+            match decision {
+                Decision::Refuse { fit_error, kept } => {
+                    self.pending.refused(&candidate.key, fit_error.retry_on, now);
+                    self.reporter.push(candidate.key, (fit_error, kept));
+                }
+                decision => to_write.push((candidate, decision)),
+            }
+        }
+        if is_freed {
+            self.pending.wake(ClusterEvents { pods_leave: true, ..ClusterEvents::default() }, now);
+        }
+        for some in to_write.chunks(PODS_PER_WRITE) {
+            self.writing.spawn(write::write(self.context.clone(), some.to_vec()));
+        }
+        self.writing.len() < WRITES_MAX && self.pending.has_active(now)
+    }
+
+    /// Lets some refused pods know why.
+    fn tell(&mut self) {
+        if self.tellers.len() >= TELLERS_MAX {
+            return;
+        }
+        let told = self.reporter.take(Instant::now(), |key| self.pending.refused_pod(key));
+        if !told.is_empty() {
+            self.tellers.spawn(write::tell_refused(self.context.clone(), told));
+        }
+    }
+
+    fn finish(&mut self, written: Result<Vec<Outcome>, JoinError>) {
+        let outcomes = match written {
+            Ok(outcomes) => outcomes,
+            Err(error) => {
+                // Its pods count as chosen until the scheduler starts anew with the next term.
+                tracing::error!(%error, "writing decisions ended in a panic");
+                return;
+            }
+        };
+        let now = Instant::now();
+        for Outcome { key, resolution, spared } in outcomes {
+            spared.iter().for_each(|key| self.cache.spare(key));
+            match resolution {
+                Resolution::Bound => {}
+                // It keeps its place, since its volumes are made there.
+                Resolution::Awaits if self.pending.awaits(&key, now) => {}
+                Resolution::Awaits => {
+                    self.cache.unassume(&key);
+                    self.pending.wake(ClusterEvents { pods_leave: true, ..ClusterEvents::default() }, now);
+                }
+                Resolution::Refused(retry_on) => self.pending.refused(&key, retry_on, now),
+                Resolution::Failed => {
+                    self.cache.unassume(&key);
+                    self.pending.failed(&key, now);
+                }
+            }
+        }
+    }
+}
+
+/// How many pods the next pass has, after one of `planned` that had `pods` and took so long.
+fn next_pass(planned: usize, pods: usize, took: Duration) -> usize {
+    let fit = pods as u128 * PASS_TIME.as_nanos() / took.as_nanos().max(1);
+    // A few pods say little about many.
+    let most = if pods < planned { planned } else { planned * 2 };
+    usize::try_from(fit).unwrap_or(most).min(most).clamp(*PODS_PER_PASS.start(), *PODS_PER_PASS.end())
+}
+
+async fn sleep_until(due: Option<Instant>) {
+    match due {
+        Some(due) => tokio::time::sleep_until(due).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// What a pass decided, with the pod it is about.
+type Decided = (crate::requirements::Candidate, Decision);

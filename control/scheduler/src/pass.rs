@@ -1,0 +1,168 @@
+//! One pass over waiting pods: a node for each, or the reason why there is none.
+//!
+//! Pods that want the same share what does not depend on load ([`Class`]), so a pass costs little more per pod than
+//! comparing the nodes once. Pure: the same picture and pods give the same decisions.
+
+use std::sync::Arc;
+
+use crate::cache::SchedulerCache;
+use crate::class::{Class, Move};
+use crate::fit_error::{self, ClusterEvents, FitError};
+use crate::preemption::{self, Plan, Victim};
+use crate::requirements::Candidate;
+
+/// What a pass says about one pod.
+#[derive(Debug, Clone)]
+pub(super) enum Decision {
+    /// It goes to this node.
+    Bind(Arc<str>),
+    /// No node can take it; `incremental` is the node on which room is kept for it.
+    Refuse { fit_error: FitError, kept: Option<Arc<str>> },
+    /// It waits for others to leave this node.
+    Preempt { node: Arc<str>, victims: Vec<Victim>, fit_error: FitError },
+}
+
+/// Decides about the pods in the given order. A decided pod counts on its node for those after it. Of equally good nodes
+/// the first from `start` on is taken.
+pub(super) fn pass(cache: &mut SchedulerCache, pods: &[Candidate], start: usize) -> Vec<Decision> {
+    cache.thin_out();
+    let mut pass = Pass { cache, classes: Vec::new(), moves: Vec::new() };
+    let decide = |(number, pod)| pass.decide(pod, start.wrapping_add(number));
+    pods.iter().enumerate().map(decide).collect()
+}
+
+struct Pass<'a> {
+    cache: &'a mut SchedulerCache,
+    /// The class of the last pod comes last.
+    classes: Vec<Class>,
+    moves: Vec<Move>,
+}
+
+impl Pass<'_> {
+    fn decide(&mut self, pod: &Candidate, start: usize) -> Decision {
+        let kept = self.cache.unreserve(&pod.key);
+        let held = self.cache.held_by(pod);
+        if held.is_some() {
+            self.cache.unassume(&pod.key);
+        }
+        let own = held.or(kept);
+        if own.is_some() {
+            self.classes.clear();
+        }
+        let find = |class: &Class| own.filter(|slot| class.allows(*slot)).or_else(|| class.best(start));
+        let mut class = self.class(pod);
+        let decision = if let Some(slot) = find(&class) {
+            self.bind(pod, &class, slot)
+        } else if let Some(fit_error) = class.known_refusal(self.moves.len()) {
+            Decision::Refuse { fit_error, kept: None }
+        } else {
+            let decision = self.insist(pod, &mut class, kept, find);
+            let Decision::Refuse { fit_error, kept: None } = &decision else {
+                // The room that is kept has changed, and the others counted on it.
+                self.classes.clear();
+                return decision;
+            };
+            class.keep_refusal(self.moves.len(), fit_error);
+            decision
+        };
+        self.classes.push(class);
+        decision
+    }
+
+    /// Decides about a pod that finds no free room. What is kept for pods that matter less is not in its way, but they
+    /// lose it only on the node that it takes.
+    fn insist(
+        &mut self,
+        pod: &Candidate,
+        class: &mut Class,
+        kept: Option<usize>,
+        find: impl Fn(&Class) -> Option<usize>,
+    ) -> Decision {
+        let lower = self.cache.unreserve_below(pod.requirements.priority);
+        if lower.is_empty() {
+            return self.refuse(pod, class, kept);
+        }
+        let mut class = Class::new(self.cache, class.requirements.clone(), self.moves.len());
+        let decision = match find(&class) {
+            Some(slot) => self.bind(pod, &class, slot),
+            None => self.refuse(pod, &mut class, kept),
+        };
+        let taken = match &decision {
+            Decision::Bind(node) | Decision::Preempt { node, .. } => Some(&**node),
+            Decision::Refuse { .. } => None,
+        };
+        self.cache.reserve_again(lower, taken);
+        decision
+    }
+
+    fn bind(&mut self, pod: &Candidate, class: &Class, slot: usize) -> Decision {
+        self.cache.assume(&pod.key, &pod.pod, slot, class.requirements.clone());
+        self.moves.push(Move { slot, pod: class.requirements.clone() });
+        Decision::Bind(self.cache.nodes()[slot].name.clone())
+    }
+
+    /// The class of a pod, taken out of the known ones, and up to date.
+    fn class(&mut self, pod: &Candidate) -> Class {
+        let is_same = |class: &Class| {
+            Arc::ptr_eq(&class.requirements, &pod.requirements) || class.requirements == pod.requirements
+        };
+        match self.classes.iter().rposition(is_same) {
+            Some(position) => {
+                let mut class = self.classes.swap_remove(position);
+                class.follow(self.cache, &self.moves);
+                class
+            }
+            None => Class::new(self.cache, pod.requirements.clone(), self.moves.len()),
+        }
+    }
+
+    fn refuse(&mut self, pod: &Candidate, class: &mut Class, kept: Option<usize>) -> Decision {
+        if let Some(slot) = kept.filter(|slot| self.is_emptying(*slot, pod.requirements.priority)) {
+            let why = "not eligible due to a terminating pod on the nominated node.";
+            let fit_error = self.told(class, why);
+            self.cache.reserve(&pod.key, slot, pod.requirements.clone());
+            return Decision::Refuse { fit_error, kept: Some(self.cache.nodes()[slot].name.clone()) };
+        }
+        let fit_error = if self.cache.existing() == 0 {
+            self.told(class, "")
+        } else if pod.requirements.is_patient {
+            self.told(class, "not eligible due to preemptionPolicy=Never.")
+        } else {
+            match preemption::find(self.cache, class) {
+                Ok(plan) => return self.preempt(pod, class, plan),
+                Err(reasons) => {
+                    let why = fit_error::listed(self.cache.existing(), &reasons);
+                    self.told(class, &why)
+                }
+            }
+        };
+        Decision::Refuse { fit_error, kept: None }
+    }
+
+    fn preempt(&mut self, pod: &Candidate, class: &Class, plan: Plan) -> Decision {
+        let fit_error = FitError { retry_on: ClusterEvents::ANY, ..self.told(class, "") };
+        for victim in &plan.victims {
+            self.cache.expect_to_leave(&victim.key);
+        }
+        self.cache.reserve(&pod.key, plan.slot, pod.requirements.clone());
+        let node = self.cache.nodes()[plan.slot].name.clone();
+        Decision::Preempt { node, victims: plan.victims, fit_error }
+    }
+
+    /// True when pods of a lower priority are leaving the node because they were preempted.
+    fn is_emptying(&self, slot: usize, priority: i32) -> bool {
+        let mut pods = self.cache.pods_on(slot);
+        pods.any(|(_, placed)| placed.requirements.priority < priority && placed.is_preempted())
+    }
+
+    /// Why there is no node, and why nobody makes room.
+    fn told(&self, class: &Class, preemption: &str) -> FitError {
+        let obstacles = class.all_obstacles(self.cache);
+        let mut message = obstacles.message();
+        if !preemption.is_empty() {
+            message.push_str(" preemption: ");
+            message.push_str(preemption);
+        }
+        FitError { message: message.into(), retry_on: obstacles.retry_on() }
+    }
+}

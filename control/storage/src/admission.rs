@@ -1,0 +1,134 @@
+//! What happens between decoding and storing: defaults that need other objects, and checks against them.
+//!
+//! What must never be wrong (the namespace and the definition live, an address is free) becomes a compare of the write's
+//! transaction. Defaults and bounds, as of LimitRanges, are those that this member has seen, like upstream's. All of it is pure;
+//! the store is only read through the snapshot given.
+
+pub(crate) mod addresses;
+mod default_class;
+mod definitions;
+mod ephemeral;
+mod hooks;
+mod imports;
+mod ingress;
+mod limits;
+pub mod no_effect;
+mod pods;
+mod priority;
+pub mod runtime_class;
+mod storage;
+mod token_mount;
+mod zones;
+
+use isopod_raft_store::{Compare, Op, Snapshot};
+use isopod_spec::registry;
+use isopod_spec::resource::{Kind, Object};
+use isopod_spec::status::Status;
+use k8s_openapi::api::core::v1::Namespace;
+
+pub use self::addresses::{InvalidRange, ServiceRange};
+use self::hooks::{Hooks, Write};
+use crate::stored::MetadataView;
+
+/// Settings of the cluster that admission needs.
+#[derive(Debug, Clone)]
+pub struct Policy {
+    /// The addresses of Services.
+    pub service_range: ServiceRange,
+}
+
+/// What admission adds to the transaction of a write.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Additions {
+    /// What must still be so when the write lands.
+    pub(crate) compares: Vec<Compare>,
+    /// What is written with it.
+    pub(crate) ops: Vec<Op>,
+}
+
+/// Whether admission fills in something that another try must choose again.
+pub(crate) fn fills_in(kind: &Kind) -> bool {
+    hooks::of(kind).fill_in.is_some()
+}
+
+/// Admits a new object, prepared and not yet validated. `seed` chooses among what is free.
+pub(crate) fn create(
+    policy: &Policy,
+    snapshot: &Snapshot,
+    kind: &Kind,
+    object: &mut dyn Object,
+    seed: u32,
+) -> Result<Additions, Status> {
+    let mut additions = Additions::default();
+    if kind.namespaced() {
+        additions.compares.push(living_namespace(snapshot, kind, object)?);
+    }
+    additions.compares.extend(definitions::unchanged(snapshot, kind, object, None)?);
+    let (hooks, write) = (hooks::of(kind), Write { policy, snapshot, kind, seed });
+    if let Some(fill_in) = hooks.fill_in {
+        additions.join(fill_in(&write, object)?);
+    }
+    check(hooks, &write, object, None)?;
+    Ok(additions)
+}
+
+/// Admits a changed object, prepared and not yet validated, that is to replace `old`.
+pub(crate) fn update(
+    policy: &Policy,
+    snapshot: &Snapshot,
+    kind: &Kind,
+    object: &mut dyn Object,
+    old: &dyn Object,
+    seed: u32,
+) -> Result<Additions, Status> {
+    let (hooks, write) = (hooks::of(kind), Write { policy, snapshot, kind, seed });
+    let definition = definitions::unchanged(snapshot, kind, object, Some(old))?;
+    definitions::keeps_storage(snapshot, kind, object, old)?;
+    check(hooks, &write, object, Some(old))?;
+    let mut additions =
+        hooks.update.map_or_else(|| Ok(Additions::default()), |update| update(&write, object, old))?;
+    additions.compares.extend(definition);
+    Ok(additions)
+}
+
+/// Whether an object of this name may be deleted at all.
+pub(crate) fn may_delete(kind: &Kind, name: &str) -> Result<(), Status> {
+    match kind.undeletable.contains(&name) {
+        true => Err(Status::forbidden(kind, name, &format!("this {} may not be deleted", kind.singular))),
+        false => Ok(()),
+    }
+}
+
+/// What goes with an object that is removed.
+pub(crate) fn delete(snapshot: &Snapshot, kind: &Kind, object: &dyn Object) -> Additions {
+    hooks::of(kind).delete.map(|delete| delete(snapshot, object)).unwrap_or_default()
+}
+
+impl Additions {
+    fn join(&mut self, other: Additions) {
+        self.compares.extend(other.compares);
+        self.ops.extend(other.ops);
+    }
+}
+
+/// What is asked of new and changed objects alike: of all that make pods, then of the kind.
+fn check(
+    hooks: &Hooks,
+    write: &Write<'_>,
+    object: &dyn Object,
+    old: Option<&dyn Object>,
+) -> Result<(), Status> {
+    imports::refuse(write.snapshot, write.kind, object, old)?;
+    hooks.check.map_or(Ok(()), |check| check(write, object, old))
+}
+
+/// Nothing comes into a namespace that is not there, or that is being emptied.
+fn living_namespace(snapshot: &Snapshot, kind: &Kind, object: &dyn Object) -> Result<Compare, Status> {
+    let (namespaces, name) = (registry::kind_of::<Namespace>(), object.namespace());
+    let key = namespaces.key("", name);
+    let Some(entry) = snapshot.get(&key) else { return Err(Status::not_found(&**namespaces, name)) };
+    if MetadataView::of(&entry.value).deletion_timestamp.is_some() {
+        return Err(Status::namespace_terminating(kind, object.name(), name));
+    }
+    Ok(Compare::Modified(key.into(), entry.modified))
+}

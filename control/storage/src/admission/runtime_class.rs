@@ -1,0 +1,62 @@
+//! What a new pod gets from the RuntimeClass that it names: overhead, the nodes that it may go to, and tolerations.
+//!
+//! Follows upstream's admission plugin `RuntimeClass`.
+
+use isopod_raft_store::Snapshot;
+use isopod_spec::node::runtime_class;
+use isopod_spec::registry;
+use isopod_spec::status::Status;
+use k8s_openapi::api::core::v1::PodSpec;
+use k8s_openapi::api::node::v1::RuntimeClass;
+
+use crate::stored::try_decode;
+
+/// The class of a name. Those of a new cluster are made shortly after it; a pod need not wait for that.
+pub fn find(snapshot: &Snapshot, name: &str) -> Result<Option<RuntimeClass>, Status> {
+    let stored =
+        snapshot.get(&registry::kind_of::<RuntimeClass>().key("", name)).map(try_decode).transpose()?;
+    let built_in = || runtime_class::built_in().find(|class| class.metadata.name.as_deref() == Some(name));
+    Ok(stored.or_else(built_in))
+}
+
+/// Completes a new pod; `Ok(Err(…))` is the clause of a Forbidden answer.
+pub(super) fn admit(snapshot: &Snapshot, spec: &mut PodSpec) -> Result<Result<(), String>, Status> {
+    let Some(name) = runtime_class::of(spec) else { return Ok(give(spec, RuntimeClass::default())) };
+    Ok(match find(snapshot, name)? {
+        Some(class) => give(spec, class),
+        None => Err(format!("pod rejected: RuntimeClass {name:?} not found")),
+    })
+}
+
+fn give(spec: &mut PodSpec, class: RuntimeClass) -> Result<(), String> {
+    let stated = spec.overhead.as_ref().filter(|stated| !stated.is_empty());
+    match (stated, class.overhead.and_then(|overhead| overhead.pod_fixed)) {
+        (Some(_), None) => {
+            return Err("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"
+                .to_owned());
+        }
+        (Some(stated), Some(fixed)) if *stated != fixed => {
+            return Err(
+                "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".to_owned()
+            );
+        }
+        (_, fixed) => spec.overhead = fixed,
+    }
+    let scheduling = class.scheduling.unwrap_or_default();
+    for (key, wanted) in scheduling.node_selector.into_iter().flatten() {
+        let own =
+            spec.node_selector.get_or_insert_default().entry(key.clone()).or_insert_with(|| wanted.clone());
+        if *own != wanted {
+            return Err(format!(
+                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {wanted}; pod.spec.nodeSelector[{key}] = {own}"
+            ));
+        }
+    }
+    for toleration in scheduling.tolerations.into_iter().flatten() {
+        let own = spec.tolerations.get_or_insert_default();
+        if !own.contains(&toleration) {
+            own.push(toleration);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,321 @@
+//! Typed objects over the store, under the same rules as the HTTP API.
+//!
+//! Controllers, the scheduler, the registry and the bootstrap hold an [`Objects`] and never touch the store's
+//! bytes; the HTTP verbs call the erased functions of the same handle after decoding. So there is one set of
+//! rules: prepare, admit, validate, then one transaction compared against what the decision was made on.
+
+mod apply;
+mod bind;
+mod create;
+mod delete;
+mod error;
+mod evict;
+mod managed_fields;
+mod update;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use isopod_raft_store::{Compare, Entry, KeyRange, Revision, Snapshot, Store, Txn, TxnResponse};
+use isopod_spec::registry::{self, Kinds};
+use isopod_spec::resource::{Kind, Object, Resource, Target, Typed};
+use isopod_spec::status::Status;
+use tokio_util::sync::CancellationToken;
+
+pub use self::apply::Configuration;
+pub use self::apply::untyped;
+pub use self::bind::Binding;
+pub use self::delete::Deleted;
+pub use self::delete::{DeleteOptions, Propagation};
+pub use self::error::propose_failed;
+pub use self::error::read_failed;
+pub(crate) use self::managed_fields::Ownership;
+pub use self::update::Change;
+pub use self::update::Current;
+pub use self::update::Reach;
+pub use crate::admission::Policy;
+use crate::admission::ServiceRange;
+use crate::custom::{Definitions, ServedKinds};
+use crate::stored::corrupt;
+pub use crate::stored::try_decode;
+
+/// Tries of one write before the client is asked to come back: each means that another write came between.
+const TRIES_MAX: usize = 64;
+/// So many of them follow each other at once.
+const TRIES_AT_ONCE: usize = 4;
+
+/// Largest stored object: etcd's limit, which clients know.
+const OBJECT_BYTES_MAX: usize = 3 << 19;
+
+/// Whether a write is carried out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Commit {
+    /// Yes.
+    Write,
+    /// No: all rules run, nothing is stored (`dryRun=All`).
+    DryRun,
+}
+
+/// The state of an object after a write.
+pub struct Written {
+    /// The object, with its resourceVersion.
+    pub object: Box<dyn Object>,
+    /// Its stored form.
+    pub value: Bytes,
+    /// When it was last written; `None` when a dry run would have created it.
+    pub revision: Option<Revision>,
+    /// Whether the write made the object.
+    pub created: bool,
+}
+
+/// Typed access to the store. Cloning costs a pointer.
+#[derive(Clone)]
+pub struct Objects {
+    store: Store,
+    kinds: Arc<ServedKinds>,
+    policy: Arc<Policy>,
+    term: Option<u64>,
+    manager: Arc<str>,
+    /// Chooses the names that are made up for new objects.
+    name_seed: fn() -> u64,
+}
+
+impl Objects {
+    /// Objects over `store`, with the cluster's settings that admission needs.
+    pub fn new(store: Store, policy: Policy) -> Objects {
+        let (kinds, manager) = (Arc::new(ServedKinds::new()), Arc::from("isopod"));
+        Objects { store, kinds, policy: Arc::new(policy), term: None, manager, name_seed: rand::random }
+    }
+
+    /// The same, but every write lands only while the Raft term is still `term`: what singletons use, so that a
+    /// deposed leader's late write does nothing.
+    #[must_use]
+    pub fn in_term(&self, term: u64) -> Objects {
+        Objects { term: Some(term), ..self.clone() }
+    }
+
+    /// The same, but what it writes belongs to the field manager `manager`.
+    #[must_use]
+    pub fn managed_by(&self, manager: &str) -> Objects {
+        Objects { manager: Arc::from(manager), ..self.clone() }
+    }
+
+    /// The store below.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// The kinds that are served, as this member last saw them.
+    pub fn kinds(&self) -> Arc<Kinds> {
+        self.kinds.current()
+    }
+
+    /// The kinds of this state, or of a newer one.
+    pub fn kinds_at(&self, snapshot: &Snapshot) -> Arc<Kinds> {
+        self.kinds.at(snapshot)
+    }
+
+    /// The kinds of the newest state of the cluster, or of this member's while nobody leads.
+    pub async fn kinds_now(&self) -> Arc<Kinds> {
+        let newest = self.store.linearizable().await;
+        self.kinds.at(&newest.unwrap_or_else(|_| self.store.snapshot()))
+    }
+
+    /// The kinds, with those of the definition `name` as the newest state of the cluster has them.
+    pub async fn kinds_defined_now(&self, name: &str) -> Result<Arc<Kinds>, Status> {
+        Ok(self.kinds.with_definition_at(name, &self.linearizable().await?))
+    }
+
+    /// The definitions of custom kinds, as this member last saw them.
+    pub fn definitions(&self) -> Definitions {
+        self.kinds.definitions()
+    }
+
+    /// Keeps the kinds at the store's state until `shutdown`, or until the store is closed.
+    pub async fn follow_kinds(self, shutdown: CancellationToken) {
+        shutdown.run_until_cancelled(self.kinds.follow(&self.store)).await;
+    }
+
+    /// The object as this member has it now; `namespace` is empty for cluster-scoped kinds.
+    pub async fn get<T: Resource>(&self, namespace: &str, name: &str) -> Result<Option<T>, Status> {
+        let kind = registry::kind_of::<T>();
+        let snapshot = self.store.snapshot();
+        snapshot.get(&kind.key(namespace, name)).map(|entry| try_decode(entry)).transpose()
+    }
+
+    /// All objects of a namespace, or of all of them, in key order. What cannot be decoded is left out and logged.
+    pub fn list<T: Resource>(&self, snapshot: &Snapshot, namespace: Option<&str>) -> Vec<T> {
+        let range = KeyRange::prefix(registry::kind_of::<T>().prefix(namespace));
+        let decoded = snapshot.range(&range).filter_map(|(key, entry)| {
+            try_decode(entry)
+                .inspect_err(
+                    |error| tracing::error!(key = %key.escape_ascii(), %error, "stored object is damaged"),
+                )
+                .ok()
+        });
+        decoded.collect()
+    }
+
+    /// Stores a new object and returns it as stored.
+    pub async fn create<T: Resource>(&self, object: T) -> Result<T, Status> {
+        let kind = registry::kind_of::<T>();
+        let namespace = object.metadata().namespace.clone().unwrap_or_default();
+        let written = self.create_object(kind, &namespace, Box::new(Typed(object)), Commit::Write).await?;
+        Ok(typed(written))
+    }
+
+    /// Replaces an object; a `metadata.resourceVersion` that is no longer current is a Conflict. Status is kept
+    /// as stored.
+    pub async fn update<T: Resource>(&self, object: &T) -> Result<T, Status> {
+        self.replace(object, Target::Main).await
+    }
+
+    /// Changes an object that is still as it was `seen`, which need not be all of it: the views of controllers leave out
+    /// what nobody decides by.
+    pub async fn amend<T: Resource>(&self, seen: &T, change: impl FnOnce(&mut T)) -> Result<(), Status> {
+        let meta = seen.metadata();
+        let (namespace, name) = (meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref());
+        let stored = self.get::<T>(namespace, name.unwrap_or_default()).await?;
+        // Without a stored one the write finds out, and says so.
+        let mut whole = stored.unwrap_or_else(|| seen.clone());
+        // One that was written since is refused by its version, and one made anew by its uid.
+        whole.metadata_mut().resource_version.clone_from(&meta.resource_version);
+        whole.metadata_mut().uid.clone_from(&meta.uid);
+        change(&mut whole);
+        self.update(&whole).await.map(drop)
+    }
+
+    /// Replaces an object's status, under the same rule.
+    pub async fn update_status<T: Resource>(&self, object: &T) -> Result<T, Status> {
+        self.replace(object, Target::Status).await
+    }
+
+    /// Replaces the part of an object that `target` names.
+    pub async fn replace<T: Resource>(&self, object: &T, target: Target) -> Result<T, Status> {
+        let meta = object.metadata();
+        let change = Change {
+            kind: registry::kind_of::<T>(),
+            namespace: meta.namespace.as_deref().unwrap_or_default(),
+            name: meta.name.as_deref().unwrap_or_default(),
+            target,
+            commit: Commit::Write,
+        };
+        let written = self.update_object(&change, |_| Ok(Box::new(Typed(object.clone())))).await?;
+        Ok(typed(written))
+    }
+
+    /// Deletes an object, or starts its deletion where finalizers or a grace period hold it.
+    pub async fn delete<T: Resource>(
+        &self,
+        namespace: &str,
+        name: &str,
+        options: &DeleteOptions,
+    ) -> Result<(), Status> {
+        self.delete_object(registry::kind_of::<T>(), namespace, name, options, Commit::Write).await.map(drop)
+    }
+
+    /// [`Objects::create`] for many at once: the writes share Raft entries. Answers are in the order given.
+    pub async fn create_many<T: Resource>(&self, objects: Vec<T>) -> Vec<Result<T, Status>> {
+        join_all(objects.into_iter().map(|object| self.create(object))).await
+    }
+
+    /// [`Objects::update`] for many at once.
+    pub async fn update_many<T: Resource>(&self, objects: &[T]) -> Vec<Result<T, Status>> {
+        join_all(objects.iter().map(|object| self.update(object))).await
+    }
+
+    /// [`Objects::update_status`] for many at once.
+    pub async fn update_status_many<T: Resource>(&self, objects: &[T]) -> Vec<Result<T, Status>> {
+        join_all(objects.iter().map(|object| self.update_status(object))).await
+    }
+
+    /// Writes down the range of Service addresses where that was not done yet, so that snapshots have it.
+    pub async fn note_service_range(&self) -> Result<(), Status> {
+        if ServiceRange::stored(&self.store.snapshot()).is_none() {
+            self.propose(self.policy.service_range.note()).await?;
+        }
+        Ok(())
+    }
+
+    /// Proposes a transaction under this handle's term.
+    async fn propose(&self, mut txn: Txn) -> Result<TxnResponse, Status> {
+        let own = txn.compares.len();
+        txn.compares.extend(self.term.map(Compare::Term));
+        let response = self.store.propose(txn).await.map_err(|error| propose_failed(&error))?;
+        match response.failed {
+            Some(failed) if failed >= own => {
+                Err(Status::unavailable("this member no longer leads the cluster"))
+            }
+            _ => Ok(response),
+        }
+    }
+
+    /// The state after a transaction that another write got ahead of.
+    async fn caught_up(&self, response: &TxnResponse) -> Result<Snapshot, Status> {
+        self.store.wait_applied(response.revision, CATCH_UP).await.map_err(|error| read_failed(&error))
+    }
+
+    /// The state for the next try of a write whose try of this number was overtaken, at `newer`. Of many who write one object
+    /// one wins each round, so after some rounds they wait, each for another time.
+    async fn give_way(&self, tried: usize, newer: Snapshot) -> Snapshot {
+        if tried < TRIES_AT_ONCE {
+            return newer;
+        }
+        let longest = 2 << (tried - TRIES_AT_ONCE).min(5);
+        tokio::time::sleep(std::time::Duration::from_millis(rand::random_range(0..longest))).await;
+        self.store.snapshot()
+    }
+
+    /// Whether the key still holds what was written at `modified`; else the newest state. A write that finds nothing to do proposes
+    /// nothing, so only this tells that its member did not lag.
+    async fn is_unchanged(&self, key: &[u8], modified: Revision) -> Result<Result<(), Snapshot>, Status> {
+        let newest = self.linearizable().await?;
+        Ok(if newest.get(key).is_some_and(|now| now.modified == modified) { Ok(()) } else { Err(newest) })
+    }
+
+    /// The state from which a write begins, and whether it is the newest. One that is stored is compared as it lands; a dry run
+    /// never is.
+    async fn first_look(&self, commit: Commit) -> Result<(Snapshot, bool), Status> {
+        match commit {
+            Commit::Write => Ok((self.store.snapshot(), false)),
+            Commit::DryRun => Ok((self.linearizable().await?, true)),
+        }
+    }
+
+    /// A state with every write that was acknowledged so far.
+    pub async fn linearizable(&self) -> Result<Snapshot, Status> {
+        self.store.linearizable().await.map_err(|error| read_failed(&error))
+    }
+}
+
+/// How long a member waits for a revision that the leader has already committed.
+const CATCH_UP: std::time::Duration = std::time::Duration::from_secs(3);
+
+/// A new UUID. Its randomness is that of the thread's own generator, which asks the kernel for a seed now and then.
+pub fn new_uid() -> String {
+    uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
+}
+
+fn typed<T: Resource>(written: Written) -> T {
+    written.object.take::<T>().expect("a write returns an object of the kind it was given")
+}
+
+/// The object as it was decoded or has become, with its resourceVersion.
+fn at_revision(mut object: Box<dyn Object>, revision: Option<Revision>) -> Box<dyn Object> {
+    object.meta_mut().resource_version = revision.map(|revision| revision.0.to_string());
+    object
+}
+
+/// A stored object of any kind, with its resourceVersion.
+pub fn decode_stored(kind: &Kind, entry: &Entry) -> Result<Box<dyn Object>, Status> {
+    kind.decode_stored(&entry.value, entry.modified.0).map_err(|error| corrupt(&error))
+}
+
+/// The same as far as rows of tables and field selectors need it.
+pub fn decode_row(kind: &Kind, entry: &Entry) -> Result<Box<dyn Object>, Status> {
+    kind.decode_row(&entry.value, entry.modified.0).map_err(|error| corrupt(&error))
+}
+
+#[cfg(test)]
+mod tests;

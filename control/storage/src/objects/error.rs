@@ -1,0 +1,34 @@
+//! What the store's errors mean to a client.
+
+use isopod_raft_store::{ProposeError, ReadError};
+use isopod_spec::status::Status;
+
+/// A write that did not commit, or of which nobody knows.
+pub fn propose_failed(error: &ProposeError) -> Status {
+    match error {
+        ProposeError::TooLarge { max, .. } => Status::too_large(*max),
+        ProposeError::DuplicateKey { .. } => Status::internal(error),
+        ProposeError::Unknown => Status::outcome_unknown(error.to_string()),
+        _ => Status::unavailable(error.to_string()),
+    }
+}
+
+/// A read that could not be served.
+pub fn read_failed(error: &ReadError) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_write_that_did_not_happen_is_to_be_repeated() {
+        let told = |error| {
+            let status = propose_failed(&error);
+            (status.code, status.retry_after_seconds())
+        };
+        assert_eq!(told(ProposeError::NoLeader), (503, Some(1)));
+        assert_eq!(told(ProposeError::Unknown), (503, None));
+    }
+}

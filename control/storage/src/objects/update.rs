@@ -1,0 +1,211 @@
+//! Updating: read, let the caller make the new object, prepare, admit, validate, and store it if nobody came
+//! between; else once more from what is stored then.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use isopod_raft_store::{Compare, Entry, Op, Snapshot, Txn};
+use isopod_spec::resource::{self, Kind, Object, Target, write};
+use isopod_spec::status::Status;
+
+use super::delete::may_vanish;
+use super::managed_fields::{Sent, Stored, account_of_changed, put_together};
+use super::{Commit, Objects, Ownership, TRIES_MAX, Written, at_revision};
+use crate::admission::{self, Additions};
+use crate::stored::corrupt;
+
+/// Which object is updated, and how.
+pub struct Change<'a> {
+    /// Its kind.
+    pub kind: &'a Arc<Kind>,
+    /// Its namespace; empty for cluster-scoped kinds.
+    pub namespace: &'a str,
+    /// Its name.
+    pub name: &'a str,
+    /// Which part of it.
+    pub target: Target,
+    /// Whether it is stored.
+    pub commit: Commit,
+}
+
+/// The object as stored when a try begins.
+pub struct Current<'a> {
+    /// The stored bytes and their revision.
+    pub entry: &'a Entry,
+    /// The stored bytes without the account of who owns what.
+    pub plain: &'a [u8],
+    /// That account: `managedFields`, as JSON.
+    pub(crate) managed: Option<&'a str>,
+    /// The object, decoded, with its resourceVersion.
+    pub object: &'a dyn Object,
+}
+
+/// What a try wants to be stored.
+pub(crate) struct Made {
+    /// The object.
+    pub(crate) object: Box<dyn Object>,
+    /// How it changes who owns what.
+    pub(crate) ownership: Ownership,
+}
+
+impl From<Box<dyn Object>> for Made {
+    fn from(object: Box<dyn Object>) -> Made {
+        Made { object, ownership: Ownership::Updated }
+    }
+}
+
+/// Makes that of what is stored. Erased, so that the steps of an update are compiled once and not for each kind and caller.
+type Make<'a> = dyn FnMut(&Current<'_>) -> Result<Made, Status> + Send + 'a;
+
+/// How much of the new object its maker writes anew.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// Anything: the stored one is brought to today's spelling to be compared with it.
+    Whole,
+    /// Its metadata; the rest is a copy of [`Current::object`].
+    Metadata,
+}
+
+/// What one try decided.
+enum Decided {
+    /// Nothing differs: the stored object stands.
+    Unchanged(Written),
+    /// This is to be stored.
+    Replace(Written, Additions),
+    /// The last thing that held a deleted object is gone.
+    Remove(Written, Additions),
+}
+
+impl Objects {
+    /// Replaces an object by what `make` makes of the stored one. `make` runs again when another write came
+    /// between, so a resourceVersion that it insists on turns into a Conflict.
+    pub async fn update_object(
+        &self,
+        change: &Change<'_>,
+        mut make: impl FnMut(&Current<'_>) -> Result<Box<dyn Object>, Status> + Send,
+    ) -> Result<Written, Status> {
+        self.update_owned(change, Reach::Whole, &mut |current| make(current).map(Made::from)).await
+    }
+
+    /// The same for a `make` that may decide about ownership itself, or that leaves most of the object alone.
+    pub async fn update_owned(
+        &self,
+        change: &Change<'_>,
+        reach: Reach,
+        make: &mut Make<'_>,
+    ) -> Result<Written, Status> {
+        let key = change.kind.key(change.namespace, change.name);
+        let (mut snapshot, mut is_current) = self.first_look(change.commit).await?;
+        for tried in 0..TRIES_MAX {
+            let Some(entry) = snapshot.get(&key) else {
+                if is_current {
+                    return Err(Status::not_found(&**change.kind, change.name));
+                }
+                (snapshot, is_current) = (self.linearizable().await?, true);
+                continue;
+            };
+            let decided = match self.decide(change, reach, entry, &snapshot, make) {
+                Ok(decided) => decided,
+                Err(status) if is_current => return Err(status),
+                Err(_) => {
+                    (snapshot, is_current) = (self.linearizable().await?, true);
+                    continue;
+                }
+            };
+            match self.commit(change, &key, entry, decided).await? {
+                Ok(written) => return Ok(written),
+                Err(newer) => (snapshot, is_current) = (self.give_way(tried, newer).await, true),
+            }
+        }
+        Err(Status::server_timeout(&**change.kind, "update", 1))
+    }
+
+    fn decide(
+        &self,
+        change: &Change<'_>,
+        reach: Reach,
+        entry: &Entry,
+        snapshot: &Snapshot,
+        make: &mut Make<'_>,
+    ) -> Result<Decided, Status> {
+        let (kind, target) = (&**change.kind, change.target);
+        let resource::Split { managed, plain } = resource::split(&entry.value);
+        let old = match target {
+            Target::Main if reach == Reach::Whole => kind.decode_to_compare(&plain, entry.modified.0),
+            _ => kind.decode_stored(&plain, entry.modified.0),
+        };
+        let mut old = old.map_err(|error| corrupt(&error))?;
+        if reach == Reach::Metadata {
+            // Its copy gets them too, and must not look changed for that.
+            old.set_defaults();
+        }
+        let Made { mut object, ownership } =
+            make(&Current { entry, plain: &plain, managed, object: old.as_ref() })?;
+        let sent = Sent::take(kind, object.as_mut(), target);
+        write::prepare_update(kind, object.as_mut(), old.as_ref(), target)?;
+        let additions =
+            admission::update(&self.policy, snapshot, kind, object.as_mut(), old.as_ref(), rand::random())?;
+        write::validate_update(kind, object.as_ref(), old.as_ref(), target)?;
+        let value =
+            self.stored_form(change, object.as_ref(), sent, &ownership, &Stored { managed, plain: &plain })?;
+        let mut written = Written { object, value, revision: Some(entry.modified), created: false };
+        if may_vanish(old.as_ref(), written.object.as_ref()) {
+            return Ok(Decided::Remove(written, admission::delete(snapshot, kind, old.as_ref())));
+        }
+        if written.value == entry.value {
+            written.object = at_revision(written.object, written.revision);
+            return Ok(Decided::Unchanged(written));
+        }
+        Ok(Decided::Replace(written, additions))
+    }
+
+    /// The object with the account of who owns what, as it is to be stored.
+    fn stored_form(
+        &self,
+        change: &Change<'_>,
+        object: &dyn Object,
+        sent: Sent,
+        ownership: &Ownership,
+        stored: &Stored<'_>,
+    ) -> Result<Bytes, Status> {
+        let plain = object.to_stored();
+        let writer = self.writer(change.kind, change.target);
+        let account = account_of_changed(&writer, change.kind, sent, ownership, stored, (object, &plain));
+        put_together(plain, account.as_deref())
+    }
+
+    /// `Err` is the state after another write came between.
+    async fn commit(
+        &self,
+        change: &Change<'_>,
+        key: &[u8],
+        entry: &Entry,
+        decided: Decided,
+    ) -> Result<Result<Written, Snapshot>, Status> {
+        let key = Bytes::copy_from_slice(key);
+        let (mut written, additions, op) = match decided {
+            Decided::Unchanged(written) => {
+                return Ok(self.is_unchanged(&key, entry.modified).await?.map(|()| written));
+            }
+            Decided::Replace(written, additions) => {
+                let put = Op::Put(key.clone(), written.value.clone());
+                (written, additions, put)
+            }
+            Decided::Remove(written, additions) => (written, additions, Op::Delete(key.clone())),
+        };
+        if change.commit == Commit::DryRun {
+            written.object = at_revision(written.object, written.revision);
+            return Ok(Ok(written));
+        }
+        let mut txn = Txn { compares: vec![Compare::Modified(key, entry.modified)], ops: vec![op] };
+        txn.compares.extend(additions.compares);
+        txn.ops.extend(additions.ops);
+        let response = self.propose(txn).await?;
+        if response.failed.is_some() {
+            return Ok(Err(self.caught_up(&response).await?));
+        }
+        written.revision = Some(response.revision);
+        written.object = at_revision(written.object, written.revision);
+        Ok(Ok(written))
+    }
+}

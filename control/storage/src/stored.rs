@@ -1,0 +1,128 @@
+//! The stored form of an object, read and completed without parsing it.
+//!
+//! A value in the store is the object's JSON without `kind`, `apiVersion` and `metadata.resourceVersion`, and
+//! begins with exactly `{"metadata":{`. What a client reads is that value with the missing fields spliced in, so
+//! answering costs a copy.
+
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::io::Write as _;
+
+use isopod_raft_store::{Entry, Revision};
+use isopod_spec::registry;
+use isopod_spec::resource::{self, Part, Resource, STORED_PREFIX};
+use isopod_spec::status::Status;
+use serde::Deserialize;
+
+/// Appends the object's metadata as a `PartialObjectMetadata` of `api_version`.
+pub fn write_partial(out: &mut Vec<u8>, api_version: &str, value: &[u8], revision: Option<Revision>) {
+    put(out, format_args!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"{api_version}","#));
+    let end = STORED_PREFIX.len() - 1 + resource::metadata(value).len();
+    write_rest(out, &value[..end], revision);
+    out.push(b'}');
+}
+
+/// The same with nothing but its name, namespace and uid.
+pub fn write_names(out: &mut Vec<u8>, api_version: &str, value: &[u8], revision: Option<Revision>) {
+    let MetadataView { name, namespace, uid, .. } = MetadataView::of(value);
+    let names = serde_json::json!({ "metadata": { "name": name, "namespace": namespace, "uid": uid } });
+    write_partial(out, api_version, names.to_string().as_bytes(), revision);
+}
+
+fn write_rest(out: &mut Vec<u8>, value: &[u8], revision: Option<Revision>) {
+    let rest = value.strip_prefix(STORED_PREFIX).expect("stored values begin with their metadata");
+    out.extend_from_slice(&STORED_PREFIX[1..]);
+    if let Some(Revision(revision)) = revision {
+        put(out, format_args!(r#""resourceVersion":"{revision}","#));
+    }
+    out.extend_from_slice(rest);
+}
+
+fn put(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
+    out.write_fmt(text).expect("a Vec takes every write");
+}
+
+/// What the store's index says of a value: each label of an object.
+pub fn terms(_key: &[u8], value: &[u8], say: &mut dyn FnMut(u64)) {
+    if value.starts_with(STORED_PREFIX) {
+        resource::visit_labels(value, |name, value| say(label_term(name, value)));
+    }
+}
+
+/// The term of the objects that have this label.
+pub fn label_term(name: &str, value: &str) -> u64 {
+    // The same in every call, as an index needs it.
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((name, value))
+}
+
+/// The part of the metadata that generic code asks for, without decoding the rest of the object.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MetadataView {
+    /// The object's name.
+    #[serde(default)]
+    pub name: String,
+    /// Its namespace; empty for cluster-scoped objects.
+    #[serde(default)]
+    pub namespace: String,
+    /// Tells it from another object of the same name.
+    #[serde(default)]
+    pub uid: String,
+    /// Counts the changes of what is wanted, in kinds that have it.
+    #[serde(default)]
+    pub generation: i64,
+    /// Set while the object is being deleted.
+    #[serde(default)]
+    pub deletion_timestamp: Option<String>,
+}
+
+impl MetadataView {
+    /// Reads a stored value's metadata.
+    pub fn of(value: &[u8]) -> MetadataView {
+        serde_json::from_slice(&resource::plain_metadata(value))
+            .expect("stored metadata is JSON that we wrote")
+    }
+}
+
+/// Stored bytes that are no object of their kind.
+pub fn corrupt(error: &serde_json::Error) -> Status {
+    Status::internal(format!("a stored object cannot be decoded: {error}"))
+}
+
+/// A stored object in its upstream type, with its resourceVersion.
+///
+/// # Errors
+/// The entry is damaged, or was written by a newer version: never a client's fault.
+pub fn try_decode<T: Resource>(entry: &Entry) -> Result<T, Status> {
+    try_decode_part(entry, Part::WHOLE)
+}
+
+/// The same as far as `part` says.
+pub fn try_decode_part<T: Resource>(entry: &Entry, part: Part) -> Result<T, Status> {
+    // By the kind, so that the program has the decoder of each type once.
+    let object = registry::kind_of::<T>().decode_part(&entry.value, entry.modified.0, part);
+    Ok(object.map_err(|error| corrupt(&error))?.take().expect("a kind reads objects of its type"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VALUE: &[u8] = br#"{"metadata":{"name":"a","annotations":{"x":"}\"{"},"labels":{"l":"1"},"uid":"u"},"spec":{"b":1}}"#;
+
+    #[test]
+    fn metadata_is_shown_alone() {
+        let mut out = Vec::new();
+        write_partial(&mut out, "meta.k8s.io/v1", VALUE, Some(Revision(7)));
+        assert_eq!(
+            String::from_utf8(out).expect("UTF-8"),
+            r#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1","metadata":{"resourceVersion":"7","name":"a","annotations":{"x":"}\"{"},"labels":{"l":"1"},"uid":"u"}}"#
+        );
+    }
+
+    #[test]
+    fn metadata_is_read_alone() {
+        let view = MetadataView::of(VALUE);
+        assert_eq!(view.name, "a");
+        assert_eq!(view.deletion_timestamp, None);
+    }
+}
