@@ -1,9 +1,7 @@
-//! The objects of an empty cluster: its namespaces, the Service by which pods find the API, and the roles that everybody
-//! knows.
+//! Creates the objects that every cluster has: system namespaces, the `kubernetes` Service, default roles and classes.
 //!
-//! They are created when they are missing, at the start of every term. The endpoints of the API's Service are the members
-//! that vote, whoever leads: pods and nodes find all of them there.
-//! What every namespace has besides is the business of `controllers::namespace_defaults`.
+//! Missing objects are created at the start of each leadership term. The Service's endpoints are the voting members.
+//! Per-namespace objects are created by the namespace defaults controller.
 
 mod extensions;
 mod places;

@@ -1,7 +1,7 @@
-//! Who runs what only one member may run: controllers, scheduler, cleanup.
+//! Runs the controllers, the scheduler and cleanup tasks while this member is the leader.
 //!
-//! They run while this member leads, and all their writes carry the Raft term: when leadership is lost they stop at
-//! once, and a write that was under way does not land in another leader's term.
+//! They stop when leadership is lost. Their writes carry the Raft term, so a late write cannot commit under another
+//! leader.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Config to wiring of a member: store, identities, API, registry, controllers. Nothing else.
+//! Configures, starts and runs a member.
 
 mod begin;
 mod listen;

@@ -1,8 +1,7 @@
-//! The member's listener: TCP, TLS, HTTP/1.1 and HTTP/2, and who is calling.
+//! The member's API listener: accepts TLS connections, identifies callers and routes requests.
 //!
-//! Data goes one way: connection → identity → route. Everything that a client can make wait or grow has a
-//! bound here: connections, those of strangers, the handshake, the header, the streams of one connection, the time that
-//! an answer may wait to be taken, and that a connection may have nothing to do.
+//! Everything that a client can prolong or grow is limited: connections, unauthenticated connections, the handshake,
+//! headers, streams per connection, unread responses and idle time.
 
 mod activity;
 mod coalesce;

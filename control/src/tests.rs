@@ -1,4 +1,4 @@
-//! Controllers and scheduler together, over a real store, with nodes that only pretend to run pods.
+//! Tests of the controllers and the scheduler together, on a real store with simulated nodes.
 
 mod budgets;
 mod cluster;

@@ -1,6 +1,4 @@
-//! Small questions that several controllers ask of objects: who owns this, is this pod ready, what is its age.
-//!
-//! Everything here is pure; the time is an argument.
+//! Pure helpers for object metadata, owner references and pod state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! The Kubernetes API over HTTP.
 //!
-//! Data goes one way: route → authorize → decode → admit → store → encode. A verb is a function from a [`Call`] to a
-//! [`Reply`] or a [`Status`], generic over every kind; what is special about a kind is in its declaration,
-//! and what of that needs other objects in the one table of `admission/hooks.rs`.
+//! A request is routed, authorized, decoded, admitted, stored and encoded, in that order. Each verb is a function from
+//! a `Call` to a `Reply` or a [`Status`], generic over kinds. Kind-specific rules are in the kind's declaration or in
+//! the admission hooks.
 
 mod apply;
 mod body;

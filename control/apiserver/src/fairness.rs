@@ -1,12 +1,11 @@
-//! How much a member works on at once, and who gets the next turn.
+//! API priority and fairness: concurrency limits and fair queuing.
 //!
-//! Every caller belongs to one [`Level`], and each level has seats of its own for reading and for writing, so that no
-//! level can take another's. Who finds no seat free waits in a queue of their own; queues take turns, so that a caller who
-//! sends a thousand requests delays others by one. What does not fit in the queues, or waited too long, is turned away
-//! with 429: clients come again by themselves. Requests that last (watches, followed logs) take a seat only while they
-//! begin; they are counted per caller and in all, as are the bytes of bodies and of answers that were not taken yet.
+//! Each caller belongs to a priority level with its own seats for reads and for writes. Without a free seat, a request
+//! waits in its caller's queue, and queues are served round-robin. Requests that overflow the queues or wait too long
+//! get 429. Long-running requests (watches, followed logs) hold a seat only while they start. They count against
+//! per-caller and total quotas, as do buffered request and response bytes.
 //!
-//! A request that finds a seat pays two short locks and a hash of its caller's name; nothing is allocated.
+//! A request that finds a seat costs two short locks and one hash, and allocates nothing.
 
 mod metrics;
 mod pool;

@@ -1,7 +1,7 @@
-//! The one choke point: who is calling, and may they do it. Every request of every listener of the API asks here.
+//! Authenticates and authorizes every API request.
 //!
-//! The index it decides by is kept from a watch of the store, on every member, so that a decision costs as much as the
-//! caller has roles, and reads nothing from the store.
+//! Each member keeps an index of RBAC objects and pods from a watch, so a decision reads nothing from the store and its
+//! cost depends only on the caller's roles.
 
 mod follow;
 mod identify;

@@ -1,8 +1,8 @@
-//! May this caller do this? One pure decision over the caller's identity, what the request asks for, and the index of
-//! roles and of nodes' pods.
+//! The authorization decision: a pure function of the identity, the request's attributes and the index of roles and
+//! pods.
 //!
-//! `system:masters` may do everything; a node may do what its agent needs for its own pods; everybody else what RBAC
-//! grants. Health and version are open to all, also before there are roles.
+//! `system:masters` may do everything, a node may do what its agent needs for its own pods, and others what RBAC
+//! grants. Health and version are public, even before roles exist.
 
 pub use crate::attributes::{Attributes, ResourceAttributes};
 use crate::identity::{Identity, MASTERS};

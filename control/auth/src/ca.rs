@@ -1,8 +1,7 @@
-//! The cluster's certificate authority: one ECDSA P-256 key in the data directory signs every identity.
+//! The cluster's certificate authority: one ECDSA P-256 key signs every identity.
 //!
-//! Files, all below `<data>/pki` and readable by the owner only: `ca.crt` and `ca.key` are made once; the
-//! certificates of servers and clients are made anew at every start, so an address that changed or a
-//! certificate near its end needs no renewal command.
+//! `ca.crt` and `ca.key` are created once in `<data>/pki`, readable by the owner only. Server and client certificates
+//! are reissued at every start, so address changes and expiry need no renewal command.
 
 use std::io::{self, Write as _};
 use std::net::IpAddr;

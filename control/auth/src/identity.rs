@@ -1,6 +1,5 @@
-//! Who a caller is: the subject of the client certificate, or nobody.
-//!
-//! As Kubernetes reads X.509 client certificates: the common name is the user, each organization is a group.
+//! A caller's identity. As in Kubernetes, a client certificate's common name is the user and each organization is a
+//! group.
 
 use std::collections::BTreeMap;
 

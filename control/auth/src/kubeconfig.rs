@@ -1,4 +1,4 @@
-//! The kubeconfig of the cluster's administrator: everything that kubectl, helm and client libraries need.
+//! Generates the administrator's kubeconfig.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,8 +1,7 @@
-//! The cluster's CA, who a caller is, what they may do, and the kubeconfig that lets people in.
+//! Authentication, authorization, TLS and the cluster's certificate authority.
 //!
-//! On by default and with nothing to configure: every connection is TLS, every certificate comes from the
-//! cluster's own CA, and a caller without a certificate of that CA sees health and version only. [`access`] is the one
-//! place where requests are let through.
+//! Security is always on and needs no configuration: every connection uses TLS, certificates come from the cluster's
+//! CA, and anonymous callers see only health and version. Every request passes through [`access`].
 
 pub mod access;
 pub mod attributes;

@@ -1,7 +1,6 @@
-//! What a node may do: what its agent needs, for the pods that are bound to it, and nothing to other nodes.
+//! The node authorizer: a node may access only what its agent needs for the pods bound to it.
 //!
-//! As upstream's node authorizer. What a request's body decides (whose name is created, whose pod is changed) is
-//! checked by the verbs, as upstream's NodeRestriction.
+//! Checks that depend on the request body (NodeRestriction) are in the API server.
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -1,6 +1,6 @@
-//! Role-based access control: what rules allow, which rules a caller has, and what nobody may hand on.
+//! Role-based access control.
 //!
-//! All of it is pure. [`Policy`] is an index of the four kinds; [`super::access::Access`] keeps it up to date.
+//! `Policy` indexes the four RBAC kinds, and [`crate::Access`] keeps it up to date.
 
 pub mod aggregation;
 pub mod defaults;

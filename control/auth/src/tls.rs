@@ -1,4 +1,4 @@
-//! TLS as every listener and client of the cluster uses it.
+//! TLS configurations for the cluster's listeners and clients.
 
 mod pinned;
 mod renewing;

@@ -1,8 +1,7 @@
-//! ServiceAccount tokens: signed statements of who the bearer is, made for a limited time and bound to objects of
-//! the cluster, so that a token ends with its pod.
+//! ServiceAccount tokens: JWTs with an expiry, optionally bound to a pod, Secret or node.
 //!
-//! JSON Web Tokens signed with ES256 by a key that all members share. A signature is checked once and remembered by the
-//! token's hash; time and objects are looked at on every use.
+//! They are signed with ES256 by a key that all members share. Verified signatures are cached by token hash; expiry and
+//! bound objects are checked on every use.
 
 mod claims;
 mod key;

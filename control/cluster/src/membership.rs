@@ -1,9 +1,8 @@
-//! Who the members of the control plane are, how one joins, and how one leaves.
+//! Control plane membership: joining, listing and removing members, and enrolling nodes.
 //!
-//! The store knows members by number. What else is to be known of one (its name, where it is reached, whether it shall
-//! leave) is a [`record`] in the store, written in the transaction that uses up its join token. Raft's configuration
-//! follows the records: the leader's [`reconciler`] adds who has a record as a learner, promotes it when it has caught up,
-//! and takes out who shall leave. So a join or a removal that was interrupted goes on, whoever leads then.
+//! Raft identifies members by number. A member's name, addresses and desired state are a [`record`] in the store,
+//! written in the transaction that consumes its join token. The leader's [`reconciler`] makes Raft's configuration
+//! follow the records, so an interrupted join or removal continues under any leader.
 
 pub(crate) mod admit;
 pub mod allocations;

@@ -1,12 +1,11 @@
-//! Messages between members: HTTP/2 over mutual TLS, one long-lived stream from each member to each other one.
+//! The Raft transport: one long-lived HTTP/2 stream over mutual TLS from each member to each other member.
 //!
-//! [`Peers`] is the store's [`Transport`]: [`Peers::send`](Transport::send) puts a message into the queue of its
-//! receiver and never waits. A queue is bounded in bytes; what does not fit is dropped and counted, for Raft sends
-//! again what matters. Every peer has its own queue, connection and task, so one that is slow or dead takes nothing
-//! from the others.
+//! [`Peers::send`](Transport::send) queues a message and never blocks. Queues are bounded in bytes; overflow is dropped
+//! and counted, since Raft retransmits. Each peer has its own queue, connection and task, so a slow peer does not delay
+//! the others.
 //!
-//! Both sides show a certificate of the cluster's authority that names the member, and a message is taken only from
-//! the member that its connection belongs to.
+//! Both sides present a certificate that names the member, and a message is accepted only from the member that owns the
+//! connection.
 
 mod frames;
 mod incoming;

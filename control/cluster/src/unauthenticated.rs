@@ -1,7 +1,6 @@
-//! Connections on which nobody has shown who they are. There is room for so many; beyond it the oldest one goes.
+//! Limits unauthenticated connections by evicting the oldest.
 //!
-//! A client that means well shows its certificate or its token within milliseconds, so that the oldest stranger is the
-//! least likely to. A flood of connections that say nothing thus pushes out itself.
+//! Legitimate clients authenticate within milliseconds, so a flood of silent connections mostly evicts itself.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,7 +1,6 @@
-//! Certificate signing requests: those of clients of the API are signed once they are approved; old ones are removed.
+//! Signs approved client CertificateSigningRequests and deletes old ones.
 //!
-//! As upstream's `kubernetes.io/kube-apiserver-client` signer, but stricter: names that begin with `system:` are the
-//! cluster's own, and are given to nobody who asks in this way.
+//! Implements the `kubernetes.io/kube-apiserver-client` signer, but refuses names that start with `system:`.
 
 use std::sync::Arc;
 use std::time::Duration;

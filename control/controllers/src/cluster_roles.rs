@@ -1,4 +1,4 @@
-//! ClusterRoles that are made of others: they have the rules of all roles that their selectors match.
+//! The ClusterRole aggregation controller.
 
 use isopod_auth::rbac::aggregation::rules;
 use isopod_reconcile::cache::{Change, ObjectKey, View};

@@ -1,7 +1,7 @@
-//! CronJobs: a Job whenever the schedule says so.
+//! Plans the Jobs of a CronJob.
 //!
-//! [`plan`] is pure; the zone is read by the [`controller`]. What was scheduled last is told by the Jobs themselves, so that a
-//! leader that ends between a create and the status makes no Job twice: the name of a Job is its minute.
+//! The last schedule time is derived from the Jobs, whose names encode their minute. A leader that stops between
+//! creating a Job and updating the status therefore causes no duplicate.
 
 pub(crate) mod controller;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The controller of CustomResourceDefinitions: accepts their names, and empties those that are being deleted.
+//! The CustomResourceDefinition controller: accepts names, and deletes the objects of terminating definitions.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,7 @@
-//! DaemonSets: one pod on every node that suits.
+//! Plans the pods of a DaemonSet: one on each eligible node.
 //!
-//! [`plan`] is pure. Each pod is made for its node and bound there by the scheduler; whether a node suits is judged before,
-//! so that a set with a narrow selector leaves no pods waiting. Nodes that must not get new pods for a while (cordoned, or
-//! with pressure) still get theirs: what runs on every node is what is needed then.
+//! Each pod is created for its node and bound by the scheduler. Eligibility is checked first, so that a narrow selector
+//! leaves no pending pods. Cordoned nodes and nodes under pressure still get their pods.
 
 pub(crate) mod controller;
 mod placement;

@@ -1,7 +1,7 @@
-//! When to empty what is being deleted: a namespace, or a definition with its objects.
+//! Delays emptying a terminating namespace or CRD until deletions in it have stopped.
 //!
-//! Whoever deletes what a manifest lists deletes the namespace first and then each object in it, and would be told that there
-//! is no such object. So it is emptied once nobody seems to delete anything in it any more.
+//! A client that deletes a manifest deletes the namespace first and then each object in it, and would otherwise get
+//! NotFound errors.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Deployments: one ReplicaSet per version of the pod template, and the way from the old version to the new.
+//! Plans the ReplicaSets of a Deployment, one per pod template.
 //!
-//! [`plan`] is pure and makes one step of a rollout at a time: the next step is planned from what that one did.
-//! Words of conditions, reasons and annotations are Kubernetes', since clients wait for them.
+//! [`plan`] makes one rollout step at a time. Conditions, reasons and annotations match Kubernetes', since clients wait
+//! for them.
 
 pub(crate) mod controller;
 mod limits;

@@ -1,6 +1,6 @@
-//! Disruption budgets: how many of the pods that one covers may be evicted now.
+//! Computes the status of PodDisruptionBudgets.
 //!
-//! [`plan`] is pure. Evictions charge a budget themselves; this brings it back in line with what the pods are.
+//! Evictions decrement a budget themselves; this controller recomputes it from the pods.
 
 pub(crate) mod controller;
 

@@ -1,6 +1,6 @@
-//! EndpointSlices for Endpoints that people write: a Service without a selector leads where they say, and proxies read slices only.
+//! Mirrors the Endpoints of Services without a selector to EndpointSlices, which are all that proxies read.
 //!
-//! Kubernetes, "EndpointSlices": EndpointSlice mirroring.
+//! See "EndpointSlice mirroring" in the Kubernetes documentation.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! EndpointSlices: for each Service with a selector, the addresses and ports of its pods.
+//! Plans the EndpointSlices of Services with a selector.
 //!
-//! [`plan`] is pure and changes as few slices as it can: every node's proxy reads each change.
+//! [`plan`] changes as few slices as possible, because every node's proxy processes each change.
 
 pub(crate) mod controller;
 pub(crate) mod desired;

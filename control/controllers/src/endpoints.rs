@@ -1,4 +1,4 @@
-//! Endpoints: the older form of what EndpointSlices say, for clients that still read it.
+//! Plans the legacy Endpoints object of a Service.
 
 pub(crate) mod controller;
 

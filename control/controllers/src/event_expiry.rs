@@ -1,5 +1,4 @@
-//! Events are kept for an hour after they last happened, and only so many of them: thousands of pods that come and go
-//! would otherwise leave more behind than they took.
+//! Deletes Events an hour after their last occurrence, and caps their total number.
 
 use std::time::Duration;
 

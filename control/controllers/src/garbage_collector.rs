@@ -1,8 +1,7 @@
-//! Garbage collection: objects whose owners are gone go too, and owners wait for theirs where they asked for that.
+//! Garbage collection: deletes objects whose owners are gone, and handles foreground and orphan deletion.
 //!
-//! The [`graph`] knows every object's identity and owners, at one revision of the store. [`judge`] says what becomes of
-//! one object; it is pure. An owner counts as absent only if no object of its uid exists: a new object of the same name
-//! does not inherit anything.
+//! The [`graph`] holds every object's owners at one revision, and [`judge`] decides about one object. Owners are
+//! matched by UID, so a new object with the same name inherits no dependents.
 
 pub(crate) mod controller;
 pub(crate) mod graph;

@@ -1,8 +1,7 @@
-//! Autoscaling: as many pods as keep what each uses near a target.
+//! Plans the replica count of a HorizontalPodAutoscaler from pod usage and earlier recommendations.
 //!
-//! [`plan`] is pure: it is given what the pods use, what it recommended before and the time. What one metric asks for is
-//! decided in `replicas`, how fast that may be followed in `behavior`. Rules, reasons and words as upstream's
-//! `pkg/controller/podautoscaler`.
+//! `replicas` computes the recommendation of one metric and `behavior` limits its rate of change. Rules, reasons and
+//! messages follow Kubernetes' `pkg/controller/podautoscaler`.
 
 mod behavior;
 pub(crate) mod controller;

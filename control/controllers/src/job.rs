@@ -1,7 +1,7 @@
-//! Jobs: pods that run until enough of them have succeeded, or too many have failed.
+//! Plans the pods and status of a Job.
 //!
-//! [`plan`] is pure. A pod's end is counted exactly once, although pods may be deleted at any time: a finalizer keeps an
-//! ended pod until the status has noted it ([`count`]). Words of conditions, reasons and annotations are Kubernetes'.
+//! Each finished pod is counted exactly once: a finalizer holds it until the status records it ([`count`]). Conditions,
+//! reasons and annotations match Kubernetes'.
 
 mod backoff;
 pub(crate) mod controller;

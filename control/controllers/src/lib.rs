@@ -1,7 +1,8 @@
-//! Controllers: each brings one kind of object from what is to what is wanted.
+//! The built-in controllers.
 //!
-//! A controller is a pure plan over observed objects, in a file of its own; the runner is the one loop that watches,
-//! queues, plans and applies. Plans are level-driven: they see the whole state and are never told what changed.
+//! Each controller is a pure function from observed objects to a plan, plus a `Controller` implementation that maps
+//! changes to keys and applies plans. The loop is in `isopod_reconcile::runner`. Plans are level-triggered: they see
+//! the whole state, not the change.
 
 mod certificate_signer;
 mod cluster_roles;

@@ -1,7 +1,7 @@
-//! Services of type `LoadBalancer`: the ready nodes are their load balancer, and its addresses are theirs.
+//! Assigns the addresses of ready nodes to Services of type `LoadBalancer`.
 //!
-//! A node has each port once, so one plan is made for all Services. An address in the status is what tells the nodes
-//! to open the Service's ports: it gets all of them or none.
+//! Node ports are a shared resource, so one plan covers all Services. Nodes open a Service's ports once its status has
+//! an address; a Service gets all of its ports or none.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;

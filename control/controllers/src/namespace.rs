@@ -1,4 +1,4 @@
-//! Deletion of namespaces: everything in them goes first, then the finalizer that held them.
+//! Plans namespace deletion: deletes the contents, then removes the finalizer.
 
 pub(crate) mod controller;
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! What every namespace has from the start: the ServiceAccount `default`, and the ConfigMap `kube-root-ca.crt` by which
-//! applications know the API server.
+//! Creates the `default` ServiceAccount and the `kube-root-ca.crt` ConfigMap in every namespace.
 
 use std::sync::Arc;
 

@@ -1,12 +1,11 @@
-//! Nodes that have fallen silent, and the taints that follow from a node's conditions.
+//! Detects unresponsive nodes and keeps node taints in line with their conditions.
 //!
-//! A node says that it lives by renewing its Lease or writing its status. When that happened is measured by this
-//! member's clock, at the moment the change is seen: the clocks of nodes do not matter. Renewals are rare, to be cheap
-//! where there are many nodes; that a node's process has ended is known much sooner, for the member that it was
-//! connected to says so in the Lease (`membership::presence`).
+//! A heartbeat is a Lease renewal or a status update, timed by this member's clock when it is observed, so node clocks
+//! do not matter. Heartbeats are infrequent to keep large clusters cheap. A terminated agent is detected sooner,
+//! because the member it was connected to marks its Lease (`membership::presence`).
 //!
-//! Pods have to leave a silent node only while there is another one that lives: when nobody is heard, the fault is more
-//! likely with who listens.
+//! Pods are evicted only while another node is alive: if no node sends heartbeats, the control plane is the likelier
+//! fault.
 
 pub(crate) mod controller;
 pub(super) mod rate;

@@ -1,4 +1,4 @@
-//! Which objects belong to a controller's object: by controller reference and by selector.
+//! Decides whether a controller owns, adopts or releases an object, by controller reference and selector.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! Pods that nobody else removes: those bound to a node that is gone, those that wait for a node although they are being
-//! deleted, replicas ended by a node shutdown, and the oldest of too many that have ended.
+//! Pod garbage collection: deletes pods bound to a deleted node, unscheduled terminating pods, replicas ended by a node
+//! shutdown, and the oldest finished pods beyond a limit.
 //!
-//! A silent node may still run its pods, so they keep their names and volumes until an operator vouches that it is off, by
-//! deleting the Node or by the taint [`OUT_OF_SERVICE`].
+//! An unresponsive node may still run its pods, so they keep their names and volumes until an operator deletes the Node
+//! or adds the [`OUT_OF_SERVICE`] taint.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! What the controllers that keep pods have in common: pods made from a template, created and deleted with an event for
-//! each, adopted and released.
+//! Pod operations shared by workload controllers: create from a template, delete, adopt and release, with events.
 
 use std::sync::Arc;
 

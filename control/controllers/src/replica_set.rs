@@ -1,6 +1,4 @@
-//! ReplicaSets: as many pods of one template as wanted.
-//!
-//! [`plan`] is pure. ReplicationControllers are planned as the ReplicaSets they stand for ([`convert`]).
+//! Plans the pods of a ReplicaSet. ReplicationControllers are converted to ReplicaSets first ([`convert`]).
 
 mod backoff;
 pub(crate) mod controller;

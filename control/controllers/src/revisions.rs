@@ -1,7 +1,6 @@
-//! The templates that a StatefulSet or DaemonSet has had, as ControllerRevisions: what `kubectl rollout history` lists
-//! and `kubectl rollout undo` goes back to.
+//! The ControllerRevisions of StatefulSets and DaemonSets, used by `kubectl rollout history` and `undo`.
 //!
-//! [`History::of`] is pure. A revision's data is a patch that puts its template back, which is what clients apply.
+//! A revision's data is a patch that restores its template.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

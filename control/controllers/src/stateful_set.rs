@@ -1,7 +1,7 @@
-//! StatefulSets: pods that keep their names, made, replaced and deleted in order.
+//! Plans the pods of a StatefulSet.
 //!
-//! [`plan`] is pure: one step at a time for an ordered set, all at once for a parallel one. Pods are numbered; one is only
-//! replaced under the same name, and only when it is gone, so that there are never two of a name.
+//! An ordered set advances one step at a time and a parallel set all at once. A pod is replaced under the same name
+//! only after it is gone, so no ordinal ever runs twice.
 
 mod claims;
 pub(crate) mod controller;

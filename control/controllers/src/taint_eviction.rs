@@ -1,4 +1,4 @@
-//! Pods that must leave a node because they do not tolerate its `NoExecute` taints, at once or after a while.
+//! Evicts pods that do not tolerate their node's `NoExecute` taints, at once or after `tolerationSeconds`.
 
 use std::collections::HashMap;
 use std::sync::Arc;

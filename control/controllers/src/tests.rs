@@ -1,4 +1,4 @@
-//! A store in which nobody else works, for controllers that are asked one plan at a time.
+//! A test fixture: a store with no controller running, for testing one plan at a time.
 
 use isopod_raft_store::{Config, Store};
 use isopod_reconcile::cache::View;

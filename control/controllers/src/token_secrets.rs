@@ -1,5 +1,5 @@
-//! Secrets of the type `kubernetes.io/service-account-token`: filled in with a token that lasts as long as the Secret, and
-//! deleted with their account. Tools that manage several clusters still ask for tokens in this way.
+//! Populates Secrets of type `kubernetes.io/service-account-token` with a token that lives as long as the Secret, and
+//! deletes them with their ServiceAccount.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,9 +1,8 @@
-//! Volumes that outlive pods: claims are bound to them, directories are made for claims, and what was made is removed.
+//! The persistent volume controllers.
 //!
-//! [`claims`] gives every claim its volume, one that exists or a new one; [`reclaim`] tells how far each volume is and
-//! removes it after its claim; [`ephemeral`] makes the claims that live as long as their pod. A new volume is a directory
-//! of the node that the scheduler chose for the claim's first pod: the node makes it when it is mounted, and removes it
-//! when it is asked to.
+//! [`claims`] binds claims and provisions volumes, [`reclaim`] maintains volume phases and deletes released volumes,
+//! and [`ephemeral`] creates the claims of ephemeral volumes. A provisioned volume is a directory on the node chosen
+//! for the claim's first pod. The node creates it on mount and removes it on request.
 
 pub(crate) mod claims;
 pub(crate) mod ephemeral;

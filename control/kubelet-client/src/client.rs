@@ -1,8 +1,7 @@
-//! How a member reaches a node's own server for logs, metrics and connections into its pods: through the node's tunnel,
-//! or else at the address that the node reported.
+//! Connects to a node's server through the node's tunnel, or else at its reported address.
 //!
-//! Either way the connection is mutual TLS, and the node is verified by name. Nodes that predate named certificates are
-//! verified by their InternalIP. No redirect is followed.
+//! Both ways use mutual TLS and verify the node by name. Nodes that predate named certificates are verified by their
+//! InternalIP. Redirects are not followed.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

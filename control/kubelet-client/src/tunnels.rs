@@ -1,7 +1,7 @@
-//! The connections that nodes have opened to this member, over which it reaches their servers.
+//! Reverse tunnels that nodes open to this member.
 //!
 //! A node upgrades a request to HTTP/2 with the roles reversed; each CONNECT stream then leads to its server. Tunnels
-//! do not depend on a quorum, so an election interrupts no session.
+//! do not depend on quorum, so an election interrupts no session.
 
 use std::collections::HashMap;
 use std::time::Duration;

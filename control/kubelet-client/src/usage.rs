@@ -1,7 +1,4 @@
-//! What pods and nodes use now.
-//!
-//! Each node measures by itself; a member asks those that matter when somebody wants to know, and remembers the answers
-//! for a moment. So nothing of it is written to the store, and nothing is asked while nobody looks.
+//! Fetches the resource usage of nodes and pods on demand and caches it briefly. Nothing is written to the store.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

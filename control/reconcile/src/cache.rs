@@ -1,7 +1,7 @@
-//! What controllers and the scheduler see: the objects they work on, decoded once per revision and indexed.
+//! The object cache of the controllers and the scheduler: objects are decoded once per revision and indexed.
 //!
-//! One [`feed`] follows the store and hands out [`Batch`]es: what changed, and the whole [`View`] after it. All kinds
-//! stand at the same revision, so a component that has seen the revision of its own write sees everything before it.
+//! One [`feed`] watches the store and publishes [`Batch`]es: the changes and the resulting [`View`]. All kinds in a
+//! view are at the same revision, so a component that sees its own write also sees every earlier one.
 
 pub mod feed;
 mod key;

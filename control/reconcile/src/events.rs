@@ -1,7 +1,7 @@
-//! Events: what the scheduler and the controllers tell users about an object.
+//! Records Kubernetes Events for the scheduler and the controllers.
 //!
-//! Recording never waits and never fails: events are told on a best effort. One writer puts them into the store, many
-//! at a time, counts repetitions instead of storing them, and holds back whoever tells too much ([`correlate`]).
+//! Recording is best effort and never blocks. One writer stores events in batches, after deduplication and rate
+//! limiting (`correlate`).
 
 mod correlate;
 

@@ -1,7 +1,8 @@
-//! The one loop of all controllers: watch, queue of keys, plan, apply, and again on a change or on a timer.
+//! The reconcile loop of all controllers: queue the keys that changes affect, plan, apply, and requeue on failure or by
+//! timer.
 //!
-//! A key is never planned twice at once, and not before the cache shows what the last work on it wrote: so a plan
-//! never sees less than its controller has done, and creates nothing twice.
+//! A key is never reconciled concurrently, nor before the cache shows the writes of its previous plan. A controller
+//! therefore never creates an object twice.
 
 pub mod metrics;
 mod queue;

@@ -1,5 +1,7 @@
-//! Blobs on disk: `blobs/sha256/<first two digits>/<hex>`, each written to `uploads/` first, verified, synced
-//! and renamed. A file in `blobs/` is therefore always whole and of the digest in its name.
+//! Blob storage at `blobs/sha256/<first two digits>/<hex>`.
+//!
+//! A blob is written to `uploads/`, verified, synced and renamed, so every file in `blobs/` is complete and matches its
+//! name.
 
 use std::collections::HashMap;
 use std::fs::File;

@@ -1,9 +1,9 @@
-//! Manifests and tags: keys of the replicated store.
+//! Manifests and tags in the replicated store.
 //!
-//! `/artifacts/manifests/<name>@<digest>` holds the media type, a line feed, and the manifest's bytes;
-//! `/artifacts/tags/<name>:<tag>` holds a digest, `/artifacts/platforms/<name>@<digest>` what a container image is for.
-//! `@` and `:` cannot be in a name, so a name is never a prefix of another's keys. `/artifacts/wants/<name>@<digest>`
-//! stands beside the manifest of a component: the names of its imports, one a line. Admission and the scheduler look there.
+//! `/artifacts/manifests/<name>@<digest>` holds the media type, a line feed and the manifest.
+//! `/artifacts/tags/<name>:<tag>` holds a digest. `/artifacts/platforms/<name>@<digest>` holds a container image's
+//! platform. `/artifacts/wants/<name>@<digest>` holds a component's imports, one per line, for admission and the
+//! scheduler. Names cannot contain `@` or `:`, so one repository's keys are never a prefix of another's.
 
 use std::collections::HashSet;
 

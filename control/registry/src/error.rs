@@ -1,4 +1,4 @@
-//! Errors as the distribution specification words them: a code, a sentence, a status.
+//! Errors in the format of the OCI distribution specification.
 
 use http::{Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};

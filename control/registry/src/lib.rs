@@ -1,8 +1,8 @@
 //! The artifact registry: the OCI distribution API (v1.1) under `/v2/`.
 //!
-//! Blobs lie on disk by digest ([`blobs`]), on several members ([`replication`]); manifests and tags are keys of the
-//! replicated store ([`catalog`]), so that what a tag names is decided by one committed write. `image:` references
-//! with the host `registry.local` mean this registry.
+//! Blobs are stored on disk by digest and replicated between members. Manifests and tags are keys in the replicated
+//! store, so a tag changes in one committed write. Image references with the host `registry.local` refer to this
+//! registry.
 
 mod blobs;
 mod catalog;

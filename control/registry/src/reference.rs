@@ -1,4 +1,4 @@
-//! Repository names, tags and digests, by the grammar of the distribution specification.
+//! Parses repository names, tags and digests by the grammar of the distribution specification.
 
 use std::fmt;
 

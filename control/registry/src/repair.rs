@@ -1,5 +1,5 @@
-//! Blobs outlive the members that they were pushed to: each member fetches those that it lacks, and none leaves before the
-//! others have what it had.
+//! Repairs blob replication: each member fetches missing blobs, and a member is removed only after the others have its
+//! blobs.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
-//! Blobs across members: each blob is on a majority of them before a manifest may name it, and a member that lacks
-//! one fetches it from another and keeps it.
+//! Blob replication. A blob must be on a majority of members before a manifest may reference it, and a member fetches
+//! and keeps blobs that it lacks.
 //!
-//! Manifests and tags need none of this: they are keys of the replicated store. Requests between members carry
-//! `from=member` in their query and are answered from what is there, so that nobody asks in circles.
+//! Requests between members carry `from=member` in their query and are served locally, which prevents forwarding loops.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Paths below `/v2`: which operation, on which repository.
+//! Parses paths under `/v2` into operations.
 
 use http::Method;
 

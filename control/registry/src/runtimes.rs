@@ -1,5 +1,4 @@
-//! Which runtime the images of this registry are for, and whether it can run them, as far as the catalog tells: no blob
-//! is read here.
+//! Looks up an image's runtime and imports in the catalog, without reading blobs.
 
 use isopod_raft_store::{Snapshot, Store};
 use isopod_spec::artifact::{CLUSTER_REGISTRY, is_wasm_layer, wasm_rank};

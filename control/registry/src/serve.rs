@@ -1,4 +1,4 @@
-//! Each operation of the distribution API, from request to answer.
+//! Handlers for the operations of the distribution API.
 
 use bytes::Bytes;
 use futures::StreamExt as _;

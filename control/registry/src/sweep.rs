@@ -1,7 +1,6 @@
-//! Removes blobs that no manifest names any more, so that a registry whose artifacts are deleted grows smaller.
+//! Garbage collection of blobs that no manifest references.
 //!
-//! A client sends or finds blobs first and the manifest that names them last: what was written or asked for in the last hour
-//! stays.
+//! Clients push or check blobs before they push the manifest, so blobs written or requested in the last hour are kept.
 
 use std::collections::HashSet;
 use std::path::Path;

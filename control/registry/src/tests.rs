@@ -1,4 +1,4 @@
-//! The distribution API as clients use it: push in one request and in chunks, pull, list, delete, refusals.
+//! Tests of the distribution API: monolithic and chunked push, pull, list, delete and errors.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! All nodes and what runs on them, kept up to date change by change.
+//! The scheduler cache: all nodes and their pods, updated incrementally.
 //!
-//! A pod counts on its node from the moment it is chosen (`assumed`), until it has ended or is gone. A pod that waits for
-//! others to leave has its room reserved meanwhile.
+//! A pod counts on its node from when it is assumed until it finishes or is deleted. A pod that waits for preemption
+//! has its resources reserved.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Pods that want the same: what was found out for one of them in a pass holds for the others.
+//! Equivalence classes: pods with equal requirements share filter and score results within a pass.
 //!
-//! What does not depend on load is worked out once per pass, the rest again for the nodes that changed only.
+//! Load-independent results are computed once per pass, and the rest again only for nodes that changed.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! What else in the cluster bears on where pods go: the labels of namespaces, what spreads pods by default, and the
-//! budgets that limit how many may be disrupted.
+//! Other state that affects scheduling: namespace labels, the selectors for default spreading, and disruption budgets.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Why a pod has no node, in Kubernetes' words, since users and tools know them; and what could change that.
+//! Describes why a pod fits no node, in Kubernetes' wording, and which cluster events could change that.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

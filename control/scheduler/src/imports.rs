@@ -1,7 +1,7 @@
-//! What components import, against what nodes offer.
+//! Compares the imports of components with the interfaces that nodes offer.
 //!
-//! Nodes of one version offer the same, so a pass compares each image with each offer, not each pod with each node. A pod
-//! carries only the offers that fall short: mostly none, and then nothing is left to ask of a node.
+//! Nodes of one version offer the same set, so each image is compared with each distinct set, not each pod with each
+//! node. A pod carries only the sets that are insufficient, usually none.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

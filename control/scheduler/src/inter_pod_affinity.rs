@@ -1,4 +1,4 @@
-//! Affinity between pods: those that must or should be near others or apart from them, in both directions.
+//! Inter-pod affinity and anti-affinity, as a filter and a score, including the rules of existing pods.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! The scheduler: finds a node for every pod that has none.
+//! The scheduler: assigns a node to every pending pod.
 //!
-//! One [`pass`] decides about many pods against a [`cache`] of the nodes that is kept up to date change by change; it
-//! is pure. Decisions are written many at a time. A chosen pod counts on its node at once, so the next pass need not
-//! wait for the writes of this one.
+//! Each `pass` is a pure function that decides many pods against an incrementally updated cache of the nodes. Decisions
+//! are written in batches. An assigned pod counts on its node immediately, so the next pass does not wait for the
+//! writes.
 
 mod cache;
 mod class;

@@ -1,4 +1,4 @@
-//! One node as the scheduler sees it: what it has, and what the pods on it take.
+//! The scheduler's state of one node: its capacity and what its pods request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

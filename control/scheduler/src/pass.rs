@@ -1,7 +1,7 @@
-//! One pass over waiting pods: a node for each, or the reason why there is none.
+//! One scheduling pass: finds a node for each pending pod, or the reason why none fits.
 //!
-//! Pods that want the same share what does not depend on load ([`Class`]), so a pass costs little more per pod than
-//! comparing the nodes once. Pure: the same picture and pods give the same decisions.
+//! Pods with equal requirements share results ([`Class`]), so a pod costs little more than one comparison of the nodes.
+//! A pass is deterministic.
 
 use std::sync::Arc;
 

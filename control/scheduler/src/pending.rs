@@ -1,6 +1,4 @@
-//! Pods that wait for a node: who is next, who waits for a change of the cluster, and for how long.
-//!
-//! Pure: the time is an argument.
+//! The scheduling queue: active pods, pods in back-off, and unschedulable pods that wait for a cluster event.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};

@@ -1,5 +1,4 @@
-//! How many pods there are on each node that a rule asks for, kept up to date pod by pod: a rule is not looked up
-//! among all pods each time that it is applied.
+//! Incrementally updated counts of the pods on each node that match a rule, which avoid scanning all pods.
 
 use isopod_spec::helpers;
 use k8s_openapi::api::core::v1::Pod;

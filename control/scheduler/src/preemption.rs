@@ -1,8 +1,8 @@
-//! Preemption: which pods of lower priority would have to leave which node so that a pod finds room there.
+//! Preemption: chooses a node and the lower-priority pods to evict from it.
 //!
-//! On each node all of them leave first, then as many as possible come back, the most important first, and those whose
-//! disruption budget allows nothing more before the others. Of the nodes the one that loses least is taken.
-//! A pod that is on its way out counts like any other, since it may never be gone; but it is not sent away again.
+//! On each node all lower-priority pods are removed, then as many as possible are restored: first those whose
+//! disruption budget is exhausted, then by priority. The node with the least loss wins. Terminating pods count like
+//! others, since they may never finish, but are not evicted again.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

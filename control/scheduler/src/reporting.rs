@@ -1,7 +1,6 @@
-//! Pods without a node are told why, at a pace: bindings, and what users ask for at the same time, come first.
+//! Rate-limits the reports of unschedulable pods, so that bindings and user requests come first.
 //!
-//! A cluster without room may refuse thousands of pods at once, and saying so costs two writes for each. Pure: the time
-//! is an argument.
+//! A full cluster may reject thousands of pods at once, and each report costs two writes.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

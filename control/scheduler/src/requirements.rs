@@ -1,4 +1,4 @@
-//! What a pod wants of a node and of the pods around it, worked out once per pod.
+//! A pod's scheduling requirements, computed once per pod.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! How good a node is for a pod, among those that it can go to: Kubernetes' scores, each from 0 to 100, and its weights.
+//! Scores feasible nodes from 0 to 100, with Kubernetes' plugins and weights.
 
 use crate::node::{NodeState, Shares};
 use crate::requirements::PodRequirements;

@@ -1,4 +1,4 @@
-//! Which pods a rule of a pod is about: by namespace and labels, and within which part of the cluster.
+//! Parsed affinity terms and spread constraints: namespaces, label selector and topology key.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

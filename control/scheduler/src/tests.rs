@@ -1,4 +1,4 @@
-//! Who goes where, and why not.
+//! Tests of scheduling decisions and their messages.
 
 mod capacity;
 mod imports;

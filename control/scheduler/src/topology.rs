@@ -1,4 +1,4 @@
-//! Which domain of a topology each node is in: nodes with the same value of a label are one domain.
+//! Maps nodes to topology domains: nodes with the same value of a label form one domain.
 
 use std::collections::HashMap;
 use std::sync::Arc;

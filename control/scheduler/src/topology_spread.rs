@@ -1,4 +1,4 @@
-//! Spreading: that the pods of a selector are even over the domains of a topology, as a filter and as a score.
+//! Topology spread constraints, as a filter and a score.
 
 use std::collections::BTreeSet;
 

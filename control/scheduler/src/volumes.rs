@@ -1,8 +1,8 @@
-//! What a pod's claims say about where it can go.
+//! Volume constraints on a pod's node.
 //!
-//! A claim that has a volume holds its pods near that volume. One that waits for its first pod can be had where a free
-//! volume suits it, or where one can be made; the node that is chosen is written on it, and the pod waits until it is
-//! bound.
+//! A bound claim restricts the pod to nodes that can reach its volume. An unbound `WaitForFirstConsumer` claim allows
+//! nodes where a free volume matches or one can be provisioned. The chosen node is recorded on the claim, and the pod
+//! waits until it is bound.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

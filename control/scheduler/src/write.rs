@@ -1,4 +1,4 @@
-//! Carries decisions out: bindings, and the condition and event that say why there is none.
+//! Writes decisions: bindings, or the condition and event of an unschedulable pod.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What programs beside the API look for: by which authority its clients are known, and by which names nodes run pods.
+//! Objects that add-ons expect: the client CA for extension API servers, and the RuntimeClasses.
 
 use isopod_spec::node::runtime_class;
 use isopod_spec::status::Status;

@@ -1,5 +1,5 @@
-//! Where the members' APIs are, as the endpoints of `default/kubernetes`. A slice has one family of addresses and one port,
-//! so members that listen on different ports, as those of one machine do, are in slices of their own.
+//! Publishes the members' API addresses as the endpoints of `default/kubernetes`, one slice per address family and
+//! port.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -1,4 +1,4 @@
-//! The PriorityClasses that every cluster has.
+//! The built-in PriorityClasses.
 
 use isopod_spec::scheduling::priority_class::SYSTEM;
 use isopod_spec::status::Status;

@@ -1,6 +1,5 @@
-//! The default roles and bindings: made when missing, and completed when an older version, or somebody, left them with
-//! less; what was added to them stays. The annotation `rbac.authorization.kubernetes.io/autoupdate: "false"` keeps
-//! this away from an object.
+//! Reconciles the default roles and bindings: creates missing ones, restores missing rules and keeps additions. The
+//! annotation `rbac.authorization.kubernetes.io/autoupdate: "false"` exempts an object.
 
 use futures::future::try_join_all;
 use isopod_auth::rbac::defaults::{self, AUTOUPDATE};

@@ -1,4 +1,4 @@
-//! The StorageClass that every cluster has: directories of nodes.
+//! The default StorageClass, which provisions directories on nodes.
 
 use isopod_reconcile::volumes::PROVISIONER;
 use isopod_spec::status::Status;

@@ -1,4 +1,4 @@
-//! What the first objects say. That they come to be is tested with the controllers.
+//! Tests of the bootstrap objects' contents. Their creation is tested with the controllers.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

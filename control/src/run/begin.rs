@@ -1,6 +1,6 @@
-//! Who this member is: the one that lives in the data directory, the first of a new cluster, or one that joins.
+//! Determines a member's identity at start: resume from the data directory, create a cluster, or join one.
 //!
-//! Nothing is written before it is decided, so a start that fails can be tried again.
+//! Nothing is written until that is decided, so a failed start can be retried.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Where a member listens, and where it says that it is reached.
+//! Binds a member's listeners and determines its advertised addresses.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

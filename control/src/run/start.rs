@@ -1,4 +1,4 @@
-//! From the options to a member that listens: everything is made here and handed to what needs it.
+//! Constructs a member's components and wires them together.
 
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::path::{Path, PathBuf};

@@ -1,8 +1,7 @@
-//! What a connection is doing: how many of its requests are open, since when there is none, and whether anybody who is
-//! known has asked anything on it.
+//! Tracks a connection's open requests, idle time and authentication.
 //!
-//! A connection without a request is closed after a while, and one of a stranger soon: sending pings, settings or half
-//! a header is no request.
+//! Idle connections are closed, unauthenticated ones sooner. Pings, settings and partial headers do not count as
+//! activity.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! A stream that gathers what the streams of one HTTP/2 connection have to say.
+//! Coalesces the writes of an HTTP/2 connection.
 //!
-//! One change of an object may be news for a hundred watches of one client. Each is a task of its own, the connection's task
-//! runs between them, and hyper flushes after each frame: a record of TLS and a call of the kernel for each. Here a flush
-//! waits until the connection's task has its next turn, behind the tasks that were ready before it.
+//! One change may wake a hundred watches of one client, and hyper flushes after each frame, which costs a TLS record
+//! and a system call. This stream defers a flush until the connection's task is next polled, after the tasks that were
+//! already runnable.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};

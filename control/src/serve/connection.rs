@@ -1,4 +1,4 @@
-//! One connection, from its handshake to its end.
+//! Serves one connection, from the TLS handshake until it closes.
 
 use std::convert::Infallible;
 use std::io;

@@ -1,8 +1,8 @@
-//! Answers that do not move: over HTTP/2 a client can read its connection and still give one stream no room.
+//! Detects stalled HTTP/2 responses, whose client reads the connection but grants the stream no flow-control window.
 //!
-//! Each chunk of an answer tells when bytes of it leave, also after its body has ended. The connection looks now and then
-//! for an answer that has bytes waiting of which none has left: a watch with nothing to say has none waiting, and a slow
-//! reader takes some. A chunk costs a few atomic operations, and neither a lock nor a look at the clock.
+//! Each response chunk records when its bytes are sent, even after the body has ended. The connection periodically
+//! looks for a response with pending bytes and no progress, so idle watches and slow readers are unaffected. A chunk
+//! costs a few atomic operations.
 
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};

@@ -1,5 +1,4 @@
-//! Hostile clients against a whole member: each is cut off or held to its bound, and whoever means well is served
-//! meanwhile.
+//! Tests that a member limits or disconnects misbehaving clients while it keeps serving others.
 
 mod raw;
 

@@ -1,7 +1,7 @@
-//! A stream whose peer must take what is written to it: one that reads nothing for long is cut off.
+//! A write timeout for streams.
 //!
-//! Without this a client that stopped in the middle of a watch or a large list would hold its connection, and what
-//! waits to be sent on it, for ever: over HTTP/1 nothing else would notice.
+//! Without it, an HTTP/1 client that stops reading a watch or a large list would hold its connection and buffers
+//! forever.
 
 use std::io;
 use std::pin::Pin;

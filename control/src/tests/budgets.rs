@@ -1,4 +1,4 @@
-//! Disruption budgets for pods that a custom resource keeps.
+//! Tests of disruption budgets for pods owned by a custom resource.
 
 use std::sync::Arc;
 

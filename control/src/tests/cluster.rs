@@ -1,4 +1,4 @@
-//! A cluster in one process: a real store, everything the leader runs, and nodes that pretend to run pods.
+//! An in-process cluster: a real store, the leader's components and simulated nodes.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! What controllers do about objects that are left behind, cannot be met, or name times that never come.
+//! Tests of edge cases: orphaned objects, unsatisfiable specs and far-future times.
 
 use isopod_spec::resource::Resource;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, StatefulSet};

@@ -1,4 +1,4 @@
-//! Controllers and a custom kind whose definition changes.
+//! Tests of controllers while a CRD changes.
 
 use isopod_storage::objects::{Commit, Propagation};
 use k8s_openapi::api::core::v1::ConfigMap;

@@ -1,8 +1,8 @@
-//! What happens between decoding and storing: defaults that need other objects, and checks against them.
+//! Admission: defaults and checks that need other objects, applied between decoding and storing.
 //!
-//! What must never be wrong (the namespace and the definition live, an address is free) becomes a compare of the write's
-//! transaction. Defaults and bounds, as of LimitRanges, are those that this member has seen, like upstream's. All of it is pure;
-//! the store is only read through the snapshot given.
+//! Conditions that must hold at commit (the namespace and the CRD exist, an address is free) become compares in the
+//! write's transaction. Defaults and bounds, such as LimitRanges, come from this member's snapshot, as in Kubernetes.
+//! All functions are pure.
 
 pub(crate) mod addresses;
 mod default_class;

@@ -1,8 +1,7 @@
-//! The kinds that a member serves: those of the build, and those of the CustomResourceDefinitions in its store.
+//! The kinds that a member serves: the built-in ones and those of stored CustomResourceDefinitions.
 //!
-//! [`ServedKinds`] is what everybody asks. It is brought to a state of the store whenever it matters that it is not
-//! older than that state (discovery, a kind that is not known), and follows the store besides, so that the usual
-//! request only loads a pointer.
+//! [`ServedKinds`] follows the store, so a normal request only loads a pointer. Discovery and requests for an unknown
+//! kind first bring it up to date.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,8 +1,8 @@
-//! Typed objects over the store, under the same rules as the HTTP API.
+//! Typed reads and writes of objects, under the same rules as the HTTP API.
 //!
-//! Controllers, the scheduler, the registry and the bootstrap hold an [`Objects`] and never touch the store's
-//! bytes; the HTTP verbs call the erased functions of the same handle after decoding. So there is one set of
-//! rules: prepare, admit, validate, then one transaction compared against what the decision was made on.
+//! Controllers and the scheduler use the typed methods of [`Objects`], and the API's verbs its type-erased ones. Every
+//! write is prepared, admitted and validated, then committed in one transaction on the condition that its inputs are
+//! unchanged.
 
 mod apply;
 mod bind;

@@ -1,4 +1,4 @@
-//! What an error of a write means to a controller.
+//! Classifies the errors of writes, for callers that retry or ignore some of them.
 
 use isopod_spec::status::{Reason, Status};
 

@@ -1,8 +1,7 @@
-//! The stored form of an object, read and completed without parsing it.
+//! The stored form of objects: decoding it, and splicing responses from it without parsing.
 //!
-//! A value in the store is the object's JSON without `kind`, `apiVersion` and `metadata.resourceVersion`, and
-//! begins with exactly `{"metadata":{`. What a client reads is that value with the missing fields spliced in, so
-//! answering costs a copy.
+//! A stored value is the object's JSON without `kind`, `apiVersion` and `metadata.resourceVersion`, and starts with
+//! exactly `{"metadata":{`. A response is that value with the missing fields inserted.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::Write as _;

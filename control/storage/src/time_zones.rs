@@ -1,4 +1,4 @@
-//! Time zones by name, from the machine's zoneinfo.
+//! Loads time zones from the host's zoneinfo.
 
 use std::collections::HashMap;
 use std::path::Path;

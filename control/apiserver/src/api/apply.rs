@@ -1,4 +1,4 @@
-//! PATCH with `application/apply-patch+yaml`: server-side apply.
+//! Server-side apply: PATCH with `application/apply-patch+yaml`.
 
 use http::StatusCode;
 use isopod_auth::{Attributes, Decision, ResourceAttributes};

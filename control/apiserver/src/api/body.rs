@@ -1,5 +1,4 @@
-//! From the bytes of a body to the object they mean: JSON, YAML and Kubernetes' protobuf all become JSON here, and
-//! are decoded once.
+//! Decodes request bodies. JSON, YAML and Kubernetes protobuf are converted to JSON and decoded once.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! One request after its path is read: what every verb gets to see.
+//! The request context that verb handlers receive: identity, path, query, headers and body.
 
 use std::sync::Arc;
 use std::time::Duration;

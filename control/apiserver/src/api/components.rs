@@ -1,4 +1,4 @@
-//! ComponentStatuses: the readiness checks of the member that is asked, as objects.
+//! ComponentStatuses: this member's readiness checks as API objects.
 
 use std::sync::Arc;
 

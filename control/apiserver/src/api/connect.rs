@@ -1,5 +1,4 @@
-//! `pods/portforward`, `exec` and `attach`: the client's connection, handed through to the node that the pod runs on.
-//! What goes through it is between those two.
+//! `pods/portforward`, `exec` and `attach`: relays the upgraded connection to the pod's node without interpreting it.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! POST of a new object.
+//! The create verb (POST).
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Walking a state in key order, a bounded number of objects at a time.
+//! Iterates over a snapshot in key order, in bounded steps.
 //!
-//! A cursor owns its snapshot, so that an answer may be made while it is sent, and returns to the runtime often
-//! enough that a selector which matches nothing in a large state holds nobody up.
+//! A cursor owns its snapshot, so a response can be built while it is sent. It yields regularly, so that a selector
+//! that matches nothing in a large store does not block the runtime.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! DELETE of an object, and of a collection.
+//! The delete and deletecollection verbs.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

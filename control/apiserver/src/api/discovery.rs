@@ -1,4 +1,4 @@
-//! What is served: `/version`, `/api`, `/apis` and the lists below them, all made from the registry of kinds.
+//! Discovery: `/version`, `/api`, `/apis` and the resource lists, generated from the registry of kinds.
 
 use bytes::Bytes;
 use http::StatusCode;

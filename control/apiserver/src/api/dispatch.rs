@@ -1,4 +1,4 @@
-//! From a route to the verb that answers it: may the caller do this, is there such a kind, does it know the verb?
+//! Authorizes a routed request, resolves its kind and calls the verb's handler.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
-//! What watchers need of recent events, made once for all of them.
+//! Caches decoded objects and encoded frames of recent events, so that watchers share the work.
 //!
-//! A Table and a few field selectors need the object, not its bytes; and watchers who want the same
-//! form of it are sent the same frame. The watchers of one event come one after the other within a moment, so a small
-//! memory of the latest serves nearly all.
+//! Tables and some field selectors need the decoded object. Watchers process an event at nearly the same time, so a
+//! small cache is enough.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;

@@ -1,4 +1,4 @@
-//! `/healthz`, `/livez`, `/readyz`: is the process sound, and should it get traffic?
+//! The health checks behind `/healthz`, `/livez` and `/readyz`.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! LIST: the objects of a state, whole or in pages, spliced together while they are sent.
+//! The list verb: streams whole or paginated lists, concatenated from stored bytes.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! `pods/log`: the output of a container, asked of the node it runs on and passed through as it comes.
+//! `pods/log`: streams a container's log from its node.
 
 use futures::{FutureExt as _, StreamExt as _};
 use http::{HeaderMap, Response, StatusCode};

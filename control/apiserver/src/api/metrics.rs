@@ -1,6 +1,6 @@
-//! What the API counts about itself, under the names that dashboards and alerts for Kubernetes know.
+//! API server metrics, under Kubernetes' metric names.
 //!
-//! Labels are bounded: groups, versions and resources come from the registry of kinds, never from a path.
+//! Label cardinality is bounded: groups, versions and resources come from the registry of kinds, never from a path.
 
 mod process;
 

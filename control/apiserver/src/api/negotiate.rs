@@ -1,7 +1,7 @@
-//! What the client can read (`Accept`), and in what its body is written (`Content-Type`).
+//! Content negotiation: `Accept` and `Content-Type`.
 //!
-//! Objects are answered in JSON, in one of three forms: as they are, as a Table of printer columns, or as
-//! metadata alone. Discovery has a form of its own. What is whole, and in no special form, can be had in YAML too.
+//! Objects are returned as JSON, either whole, as a Table or as metadata only. Discovery has an aggregated form.
+//! Complete responses in the plain form are also available as YAML.
 
 /// How objects are shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

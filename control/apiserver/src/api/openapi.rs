@@ -1,5 +1,4 @@
-//! OpenAPI v3: the index of documents, and one document for each group version, under an address that changes
-//! with its content, so that clients may keep it for good. And version 2, one document of everything.
+//! Serves OpenAPI: the v3 index, one content-addressed v3 document per group version, and the single v2 document.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

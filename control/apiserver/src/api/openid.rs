@@ -1,4 +1,4 @@
-//! How others may check ServiceAccount tokens by themselves: the key, and where it is found.
+//! OpenID discovery and the key set, with which others can verify ServiceAccount tokens.
 
 use http::{HeaderValue, StatusCode};
 use isopod_auth::SigningKey;

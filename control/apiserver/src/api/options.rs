@@ -1,4 +1,4 @@
-//! What a list or watch request asks for: the parameters of `meta.k8s.io` ListOptions and their rules.
+//! Parses and validates the `ListOptions` of list and watch requests.
 
 use std::time::Duration;
 

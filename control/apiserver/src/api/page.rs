@@ -1,7 +1,7 @@
-//! The continue token of a paged list: which state is being listed, and where the next page begins.
+//! The continue token of a paginated list.
 //!
-//! Clients treat it as opaque. It says nothing that the client could not see: a revision and the key, below the
-//! listed prefix, of the first object that was not shown.
+//! It is opaque to clients but holds no secret: a revision, and the key of the next object relative to the listed
+//! prefix.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

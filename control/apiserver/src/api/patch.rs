@@ -1,5 +1,5 @@
-//! PATCH: JSON patch, merge patch and strategic merge patch, applied to what is stored, again if another write
-//! came between. Server-side apply is [`super::apply`].
+//! The patch verb: JSON patch, merge patch and strategic merge patch, retried on conflict. See [`super::apply`] for
+//! server-side apply.
 
 use bytes::Bytes;
 use http::header;

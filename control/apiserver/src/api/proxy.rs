@@ -1,8 +1,7 @@
-//! `proxy` below nodes, pods and Services: requests that are handed on to what runs in the cluster, for dashboards and
-//! for people who reach only the API.
+//! The `proxy` subresource of nodes, pods and Services.
 //!
-//! Pods are reached through their nodes, as for port forwarding. Bodies stream both ways and have no bound here, as
-//! nothing of them is kept; a connection that the pod takes over is handed through. Whoever the caller is, is not told.
+//! Pods are reached through their nodes, as for port forwarding. Bodies stream in both directions and are not buffered,
+//! so they have no size limit. Upgrades are relayed. The caller's identity is not forwarded.
 
 mod headers;
 mod links;

@@ -1,4 +1,4 @@
-//! The query string, decoded once, and how Kubernetes reads its values.
+//! Parses the query string, and converts values by Kubernetes' rules.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! GET of one object.
+//! The get verb.
 
 use http::StatusCode;
 use isopod_raft_store::{ReadError, Snapshot};

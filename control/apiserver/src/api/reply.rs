@@ -1,6 +1,4 @@
-//! Answers: from what a verb returns to an HTTP response.
-//!
-//! Verbs return a [`Reply`] or a [`Status`]; everything about headers, compression and indentation is here.
+//! Converts a handler's [`Reply`] or [`Status`] into an HTTP response: headers, compression and indentation.
 
 use std::convert::Infallible;
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-//! The kinds of metrics.k8s.io: what nodes say that they and their pods use, as objects.
+//! The metrics.k8s.io API, built from the usage summaries of nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

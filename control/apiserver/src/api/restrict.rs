@@ -1,5 +1,5 @@
-//! What a caller may write beyond what a path can tell: a node only its own Node, its own Lease and its own pods (as
-//! upstream's NodeRestriction), and nobody rights that he lacks (as upstream's `registry/rbac`).
+//! Write restrictions that depend on the body: a node may write only its own Node, Lease and pods (NodeRestriction),
+//! and nobody may grant permissions they lack (RBAC escalation prevention).
 
 use isopod_auth::rbac::escalation::full_authority;
 use isopod_auth::{Access, Attributes, Identity, ResourceAttributes};

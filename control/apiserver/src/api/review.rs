@@ -1,4 +1,4 @@
-//! Objects that are answered at once and stored nowhere. Most are questions: who am I, may I, may somebody else.
+//! Create-only resources that are not stored, such as token and access reviews.
 
 use http::{StatusCode, header};
 use isopod_auth::tokens::ISSUER;

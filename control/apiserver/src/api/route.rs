@@ -1,8 +1,8 @@
-//! From a URL path to what it names. Pure: no registry, no store.
+//! Parses a URL path into a route, without consulting the registry or the store.
 //!
-//! `/api/v1/…` is the core group, `/apis/<group>/<version>/…` every other; below that
-//! `[namespaces/<ns>/]<resource>[/<name>[/<subresource>[/…]]]`. Segments are percent-decoded after the split, so an
-//! encoded slash stays inside its segment.
+//! `/api/v1/…` is the core group and `/apis/<group>/<version>/…` any other, followed by
+//! `[namespaces/<ns>/]<resource>[/<name>[/<subresource>[/…]]]`. Segments are percent-decoded after splitting, so an
+//! encoded slash stays in its segment.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! The `scale` subresource: how many replicas a workload should have, whatever its kind.
+//! The `scale` subresource, for any kind that has one.
 
 use http::StatusCode;
 use isopod_spec::field_error::{FieldErrors, Path};

@@ -1,7 +1,7 @@
-//! Which objects a list or watch is about: label and field selectors.
+//! Label and field selection for lists and watches.
 //!
-//! Labels are read from the metadata alone; a name and a namespace narrow the keys that are looked at. Fields that are strings
-//! are looked up in the stored text; only the others need the object decoded.
+//! Labels are read from the metadata only. A name or namespace narrows the key range. String fields are looked up in
+//! the stored JSON; other fields need the decoded object.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! Answers that go on for long, watches and logs, over a WebSocket: for browsers, which can read no other stream so.
+//! Streams watches and logs over WebSocket, for browsers.
 //!
-//! A page cannot set headers either, so its token comes as one of the protocols that it offers.
+//! Browsers cannot set headers on a WebSocket, so the bearer token may be sent as a subprotocol.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Paths below an object: a part of it, another view of it, or something that is done with it.
+//! Dispatches requests for subresources.
 
 use http::StatusCode;
 use isopod_spec::registry;

@@ -1,4 +1,4 @@
-//! The API driven in process, without TLS, over a real store.
+//! API tests, run in process without TLS on a real store.
 
 mod access;
 mod apply;

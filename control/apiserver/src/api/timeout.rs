@@ -1,4 +1,4 @@
-//! For how long a request may be worked on.
+//! Request timeouts.
 
 use std::time::Duration;
 

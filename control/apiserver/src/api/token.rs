@@ -1,6 +1,6 @@
-//! `serviceaccounts/token`: a token that says that its bearer is this ServiceAccount.
+//! `serviceaccounts/token`: issues ServiceAccount tokens.
 //!
-//! As upstream's `pkg/registry/core/serviceaccount/storage/token.go`.
+//! Follows Kubernetes' `pkg/registry/core/serviceaccount/storage/token.go`.
 
 use http::StatusCode;
 use isopod_auth::tokens::{Bound, Claims, ISSUER, Reference};

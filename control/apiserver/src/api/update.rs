@@ -1,4 +1,4 @@
-//! PUT of an object or of a part of it.
+//! The update verb (PUT), for objects and subresources.
 
 use isopod_spec::resource::Target;
 use isopod_spec::status::{Reason, Status};

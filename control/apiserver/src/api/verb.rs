@@ -1,4 +1,4 @@
-//! What a request does: its verb, in the words of RBAC and in those of metrics.
+//! A request's verb, and its names in RBAC and in metrics.
 
 use http::Method;
 

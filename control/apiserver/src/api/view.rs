@@ -1,7 +1,6 @@
-//! How stored objects are shown: as they are, as rows of a Table, or as metadata alone; one by one, in a list
-//! and in watch events.
+//! Renders stored objects, lists and watch events as whole objects, Table rows or metadata.
 //!
-//! Objects and metadata are spliced from the stored bytes. Only a Table's cells need the object decoded.
+//! Objects and metadata are spliced from the stored bytes. Only Table cells need decoding.
 
 use std::io::Write as _;
 use std::sync::Arc;

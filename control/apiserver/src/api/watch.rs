@@ -1,7 +1,7 @@
-//! WATCH: the state, if asked for, then every change of it, in order and without gaps.
+//! The watch verb: the initial state if requested, then every change in order.
 //!
-//! A watch is a cursor into the store's history and holds no queue: the client's own pace pulls events through,
-//! and one that falls behind the history is cut off, to begin again from the last revision that it saw.
+//! A watch is a cursor into the store's history and has no queue of its own. A client that falls behind the history is
+//! disconnected, and resumes from the last revision it saw.
 
 mod termination;
 

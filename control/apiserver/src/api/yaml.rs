@@ -1,5 +1,4 @@
-//! Answers in YAML, for people who read them: the documents that are otherwise sent as JSON, with their fields in the
-//! order of the alphabet, as every Kubernetes server writes them.
+//! Converts JSON responses to YAML with sorted keys, as Kubernetes does.
 
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;

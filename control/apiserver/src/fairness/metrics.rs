@@ -1,7 +1,7 @@
-//! What fairness shows, under the names that Kubernetes has for flow control.
+//! Flow control metrics, under Kubernetes' metric names.
 //!
-//! `priority_level` is the level; `flow_schema` is the level with what the request does, as each has seats of its own.
-//! Everything is read when it is asked for: a request that is served at once counts in nothing but its pool.
+//! `priority_level` is the level, and `flow_schema` is the level plus the request class. Values are read from the pools
+//! at scrape time.
 
 use std::fmt;
 use std::sync::Arc;

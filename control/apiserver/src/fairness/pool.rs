@@ -1,4 +1,4 @@
-//! Seats, and a queue for each caller who waits for one.
+//! A pool of seats with one queue per waiting caller.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,5 @@
-//! What is held for each caller: bytes of bodies and of answers, and requests that last.
-//!
-//! Each caller may have a part of all there is, and those who run the cluster find some left when all others have
-//! theirs.
+//! Per-caller quotas for buffered bytes and long-running requests, with a reserve for cluster administrators and
+//! components.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};

@@ -1,4 +1,4 @@
-//! Turns, places in full queues, and what is held for each caller.
+//! Tests of fair queuing, queue overflow and quotas.
 
 use std::task::{Context, Waker};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Keeps the index at the store's state.
+//! Keeps the authorization index up to date with the store.
 
 use std::sync::{Arc, PoisonError};
 

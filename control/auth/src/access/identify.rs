@@ -1,7 +1,6 @@
-//! Who is calling: the identity that the connection or a token shows, or the one that it may take on.
+//! Authenticates a caller by client certificate or bearer token, and applies impersonation.
 //!
-//! Impersonation as upstream's `endpoints/filters/impersonation`: each part that is taken on (user, group, uid, extra)
-//! must be allowed by itself.
+//! As in Kubernetes, each impersonated attribute (user, group, UID, extra) is authorized separately.
 
 use std::sync::Arc;
 

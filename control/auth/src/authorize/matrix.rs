@@ -1,6 +1,6 @@
-//! Every verb on every resource and subresource that is served, and on paths, for every kind of caller, at the choke
-//! point: what is allowed is what is listed here and nothing else. The resources come from the registry, so that a new
-//! kind is in the matrix from its first day.
+//! Tests every verb, resource, subresource and path for every type of caller against an explicit allow list.
+//!
+//! Resources come from the registry, so new kinds are covered automatically.
 
 use std::collections::BTreeSet;
 

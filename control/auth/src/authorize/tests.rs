@@ -1,4 +1,4 @@
-//! Decisions and their words.
+//! Tests of authorization decisions and their messages.
 
 use super::*;
 use crate::identity::{AUTHENTICATED, NODES};

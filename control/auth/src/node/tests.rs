@@ -1,4 +1,4 @@
-//! What nodes reach through their pods.
+//! Tests of the node authorizer.
 
 use serde_json::json;
 

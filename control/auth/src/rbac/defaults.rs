@@ -1,6 +1,7 @@
-//! The roles and bindings that every cluster has, under the names and with the rules that Kubernetes users know.
+//! The default roles and bindings.
 //!
-//! As upstream's `plugin/pkg/auth/authorizer/rbac/bootstrappolicy`, for the kinds that exist here or that charts bring.
+//! Follows Kubernetes' `plugin/pkg/auth/authorizer/rbac/bootstrappolicy`, for the kinds that Isopod serves or that
+//! charts install.
 
 use std::collections::BTreeMap;
 

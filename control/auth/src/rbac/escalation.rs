@@ -1,7 +1,7 @@
-//! Nobody hands on rights that he lacks.
+//! Escalation prevention: callers may grant only permissions that they hold.
 //!
-//! As upstream's `pkg/registry/rbac/validation`: the rules handed on are broken down into the smallest ones, and each
-//! must be covered by a rule that the caller has.
+//! As in Kubernetes' `pkg/registry/rbac/validation`, granted rules are split into single permissions, each of which
+//! must be covered by a rule of the caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

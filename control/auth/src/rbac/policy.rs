@@ -1,5 +1,4 @@
-//! All roles and bindings, by the subject that has them: what a request asks for costs as much as the caller has
-//! roles, however many there are in the cluster.
+//! An index of roles and bindings by subject, so that a lookup's cost depends only on the caller's roles.
 
 use std::fmt;
 use std::ops::ControlFlow;

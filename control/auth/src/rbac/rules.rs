@@ -1,6 +1,6 @@
-//! What one rule allows.
+//! Matches a PolicyRule against a request.
 //!
-//! The rules of upstream's `pkg/apis/rbac/v1/evaluation_helpers.go` and `component-helpers/auth/rbac/validation`.
+//! Follows Kubernetes' `pkg/apis/rbac/v1/evaluation_helpers.go` and `component-helpers/auth/rbac/validation`.
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 

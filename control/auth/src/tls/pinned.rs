@@ -1,7 +1,7 @@
-//! Trust in a server by the hash of its cluster's authority: what a machine knows that has only a join token.
+//! Verifies a server by the CA hash in a join token.
 //!
-//! The server sends its authority's certificate along. When its hash is the expected one, the server's own certificate
-//! is verified with it as usual, under a name that only members have.
+//! The server sends the CA certificate in its chain. If the hash matches, the server's certificate is verified against
+//! that CA, under a name that only members have.
 
 use std::io;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
-//! The certificate that this process shows, replaced by a new one long before it ends.
+//! A certificate that renews itself well before it expires.
 //!
-//! A member may run for longer than a certificate is valid, or have started before its machine's clock was set. The authority
-//! is at hand, so a handshake that finds the certificate old, or of a time to come, has a new one made: no timer, and nothing
-//! to restart.
+//! A member may outlive its certificate, or start before its clock is set. A handshake that finds the certificate old
+//! or not yet valid reissues it from the local CA, so no timer or restart is needed.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,4 @@
-//! What a token says, and whether that still holds.
+//! A token's claims and their validation.
 
 use std::collections::BTreeMap;
 

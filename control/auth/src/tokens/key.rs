@@ -1,4 +1,4 @@
-//! The key that signs tokens: `pki/sa.key` in the data directory, the same on all members of a cluster.
+//! The token signing key, `pki/sa.key` in the data directory. All members have the same key.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Signatures, and what is no token. What tokens are bound to is tested through the API.
+//! Tests of signatures and malformed tokens. Object binding is tested through the API.
 
 use serde_json::json;
 

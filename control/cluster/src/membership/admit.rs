@@ -1,7 +1,7 @@
-//! A machine asks to become a member: what is checked, and what is written.
+//! Handles a machine's request to join as a member.
 //!
-//! Everything is checked before the token is used up, so whatever is refused harms nothing and can be tried again. So can
-//! what was granted, by the same machine, until it has started: an answer may be lost on its way.
+//! All checks run before the token is consumed, so a rejected request can be retried. The same machine can also repeat
+//! a granted request until it has started, in case the response was lost.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
-//! Address allocations in the store: the cluster's pod range, and a record with the range of each node.
+//! Address allocations in the store: the cluster's pod range and each node's range.
 //!
-//! A record is written only if no other record changed meanwhile, so no two nodes share an address, whichever members
-//! admitted them. Peers trust a Node's `podCIDR`, so a node may set it to the range in its record only.
+//! A record is written only if no other record changed meanwhile, so node ranges never overlap. Peers trust a Node's
+//! `podCIDR`, so a node may set it only to its allocated range.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -1,4 +1,4 @@
-//! What a data directory says of its member: `<data>/member.json`, written once it is decided who the member is.
+//! The member identity stored in a data directory: `<data>/member.json`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Every member's part: it keeps its own record true, and its peers' addresses as the records say.
+//! Runs on every member: keeps its own record current, and updates its peers' addresses from their records.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The joining machine's side: ask a member, over TLS whose authority is the one that the token names.
+//! The client side of joining: sends the request over TLS pinned to the CA hash in the token.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! What is asked of every machine that wants in, as a member or as a node: a token, a clock that is right, a release that
-//! is understood, a name that is one.
+//! Checks common to joining members and nodes: token, clock skew, protocol version and name.
 
 use isopod_raft_store::{Revision, Snapshot};
 use isopod_spec::status::Status;

@@ -1,4 +1,4 @@
-//! Enrolment of the nodes that run in a member's own process. They need no token: the process holds the authority's key.
+//! Enrolls the nodes that run in a member's process. They need no token, because the process holds the CA key.
 
 use std::net::IpAddr;
 use std::sync::Arc;

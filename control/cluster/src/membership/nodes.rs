@@ -1,7 +1,6 @@
-//! A machine asks to become a node: what is checked, what is written, and what it is given.
+//! Handles a machine's request to join as a node, and issues its identity.
 //!
-//! Joining again with the same name is for a node whose Node object was deleted: until then a token does not let anybody
-//! take the place of a node that there is.
+//! A name can be reused only after its Node object is deleted, so a token cannot be used to take over an existing node.
 
 use std::net::IpAddr;
 

@@ -1,13 +1,12 @@
-//! Whether the process of a node is there: each agent keeps one request open to some member, and the kernel of its machine
-//! closes that connection when the process ends.
+//! Detects terminated node agents. Each agent holds a request open to a member, and its kernel closes the connection
+//! when the process exits.
 //!
-//! The answer begins with a number for the connection, which the agent writes into its Lease, as the annotation
-//! [`CONNECTION`]. When the request ends and the Lease still names it some moments later, nobody has connected in its
-//! place: the member replaces it by [`OVER`], and the node controller, wherever it runs, gives the node up after a short
-//! while unless it connects again. So the members exchange nothing while all is well, and renewals can be rare.
+//! The response starts with a connection ID, which the agent writes to its Lease as the annotation `CONNECTION`. If the
+//! Lease still has that ID shortly after the request ends, the member replaces it with `OVER`. The node lifecycle
+//! controller then marks the node unreachable unless it reconnects soon. Members thus exchange nothing in normal
+//! operation, and Lease renewals can be infrequent.
 //!
-//! A member that stops or loses its quorum ends these requests and says nothing about its nodes: they connect to
-//! another one.
+//! A member that stops or loses quorum ends these requests without marking its nodes, which connect to another member.
 
 use std::time::Duration;
 

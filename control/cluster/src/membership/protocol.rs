@@ -1,4 +1,4 @@
-//! What members and the command line say to each other below `/isopod/v1/`, as JSON.
+//! The JSON requests and responses of the `/isopod/v1/` API.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

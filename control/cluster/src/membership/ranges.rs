@@ -1,7 +1,7 @@
-//! The cluster's address ranges: which are usable, what they must not overlap, and how a node gets its share.
+//! The cluster's address ranges: validation, overlap checks and allocation to nodes.
 //!
-//! Nodes' ranges are allocated from the [`PodRange`]. Nothing else depends on it, so it can change at any time and nodes
-//! keep the ranges they have.
+//! Node ranges are allocated from the [`PodRange`]. Nothing else depends on it, so it can change at any time, and nodes
+//! keep their ranges.
 
 #[cfg(test)]
 mod tests;

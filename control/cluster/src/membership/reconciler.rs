@@ -1,4 +1,4 @@
-//! The leader's part: Raft's configuration follows the members' records, one step at a time.
+//! Runs on the leader: reconciles Raft's configuration with the member records, one change at a time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

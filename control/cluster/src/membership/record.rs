@@ -1,7 +1,7 @@
-//! One record for each member: `/isopod/<cluster>/members/<number>` in the store, JSON; and the next free number.
+//! Member records, stored as JSON at `/isopod/<cluster>/members/<number>`, and the next free member number.
 //!
-//! A number is used once: whoever has a number below the next one and no record was removed. A state that was restored
-//! or recovered belongs to a new cluster, which therefore begins with no record, whoever was a member before.
+//! Numbers are never reused: a number below the next free one without a record belongs to a removed member. A restored
+//! or recovered store is a new cluster and starts without records.
 
 use std::collections::BTreeMap;
 

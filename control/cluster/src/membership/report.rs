@@ -1,4 +1,4 @@
-//! The list of members: what the records say, and what only the leader knows.
+//! Builds the member list from the records and the leader's replication state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

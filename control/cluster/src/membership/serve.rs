@@ -1,5 +1,4 @@
-//! The members' part of the API: `/isopod/v1/…`. Errors are Kubernetes `Status` objects, so that every client shows
-//! their message.
+//! The membership API under `/isopod/v1/`. Errors are Kubernetes `Status` objects, which every client can display.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! A snapshot of the whole store, sent while it is written.
+//! Streams a snapshot of the store as a response body.
 
 use std::io::{self, Write};
 

@@ -1,8 +1,8 @@
-//! Join tokens: `<id>.<secret>.<hash of the authority's certificate>`.
+//! Join tokens: `<id>.<secret>.<hash of the CA certificate>`.
 //!
-//! A token is a Secret of the type that Kubernetes uses for such, `bootstrap-token-<id>` in `kube-system`, with an
-//! expiration and the one role that it lets in. Only a digest of the secret is stored, so reading Secrets lets nobody
-//! in. The hash lets the joining machine know the cluster before it says anything.
+//! A token is stored as the Secret `bootstrap-token-<id>` in `kube-system`, with an expiration and one role. Only a
+//! digest of the secret is stored, so reading Secrets does not reveal it. The CA hash lets a joining machine verify the
+//! cluster before it sends the token.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Expired join tokens are removed, some time after they let nobody in any more.
+//! Deletes join tokens some time after they expire.
 
 use std::time::Duration;
 

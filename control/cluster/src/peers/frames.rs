@@ -1,4 +1,4 @@
-//! How messages lie in the stream: each after its length, a little-endian u32.
+//! Message framing: each message follows its length, a little-endian u32.
 
 use std::convert::Infallible;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! The peers' listener: who connects, and the messages they send.
+//! The peer listener: authenticates members and receives their messages.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Counts of the way to each peer, for `/metrics`.
+//! Per-peer transport metrics.
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};

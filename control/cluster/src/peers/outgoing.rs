@@ -1,4 +1,4 @@
-//! The way to one peer: connect, send what is queued until the connection ends, connect again.
+//! Sends queued messages to one peer, reconnecting when the connection ends.
 
 use std::collections::HashSet;
 use std::io;

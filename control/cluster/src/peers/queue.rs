@@ -1,4 +1,4 @@
-//! Messages that wait for one peer: first in, first out, bounded in bytes, never waiting for room.
+//! The non-blocking FIFO queue of messages for one peer, bounded in bytes.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

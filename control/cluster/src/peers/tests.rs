@@ -1,4 +1,4 @@
-//! Two members with real sockets on loopback: who is let in, the order of messages, full queues, reconnecting.
+//! Tests of the transport over loopback: authentication, ordering, full queues and reconnection.
 
 use std::net::SocketAddr;
 use std::sync::Mutex;

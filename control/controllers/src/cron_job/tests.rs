@@ -1,4 +1,4 @@
-//! CronJobs: when Jobs are made, what is in their way, what is remembered.
+//! Tests of CronJob schedules, concurrency policies and history limits.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Which nodes a DaemonSet's pod may run on, and the pod that is made for one.
+//! Decides which nodes are eligible for a DaemonSet, and builds the pod for a node.
 
 use isopod_spec::helpers;
 use isopod_spec::scheduling::affinity;

@@ -1,4 +1,4 @@
-//! Replacing a DaemonSet's old pods, a few nodes at a time.
+//! Rolling updates of a DaemonSet.
 
 use std::sync::Arc;
 

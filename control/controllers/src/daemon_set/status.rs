@@ -1,4 +1,4 @@
-//! A DaemonSet's status: on how many nodes its pods should be, are, and serve.
+//! Computes a DaemonSet's status.
 
 use std::time::Duration;
 

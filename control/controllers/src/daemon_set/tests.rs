@@ -1,4 +1,4 @@
-//! DaemonSets: which nodes get a pod, how old ones are replaced, and what the status says of it.
+//! Tests of DaemonSet placement, rollouts and status.
 
 use std::sync::Arc;
 

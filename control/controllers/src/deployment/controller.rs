@@ -1,4 +1,4 @@
-//! The Deployment controller: what wakes it, what it looks at, how its plans are carried out.
+//! The Deployment controller: maps changes to keys, reads the cache and applies plans.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! How many pods a rollout may add and miss.
+//! Resolves `maxSurge` and `maxUnavailable`.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;

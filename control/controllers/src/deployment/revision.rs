@@ -1,4 +1,4 @@
-//! Which ReplicaSet stands for which template: finding it, naming it, numbering it.
+//! Finds, names and numbers the ReplicaSet of a pod template.
 
 use std::fmt::Write as _;
 

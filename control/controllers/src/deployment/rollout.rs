@@ -1,6 +1,6 @@
-//! The steps of a rollout: what to create, grow and shrink next.
+//! Rollout steps: which ReplicaSet to create, scale up or scale down next.
 //!
-//! A pass makes one step. The next pass starts from what that step did, so surge and unavailability hold at every moment.
+//! Each pass makes one step from the result of the last, so the surge and unavailability limits always hold.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A change of `replicas` in the middle of a rollout, or while paused: every ReplicaSet keeps its share.
+//! Proportional scaling of a Deployment that is paused or in the middle of a rollout.
 
 use super::limits::Limits;
 use super::revision::{self, DESIRED_REPLICAS, MAX_REPLICAS};

@@ -1,4 +1,4 @@
-//! A Deployment's status: counts of its ReplicaSets, and the conditions that say how the rollout stands.
+//! Computes a Deployment's replica counts and conditions.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Rollouts step by step, and the properties that hold for all of them.
+//! Step-by-step and property tests of rollouts.
 
 mod world;
 

@@ -1,4 +1,4 @@
-//! The disruption controller: what wakes it, what it looks at, how its plans are carried out.
+//! The PodDisruptionBudget controller: maps changes to keys, reads the cache and applies plans.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

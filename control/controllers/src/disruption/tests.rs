@@ -1,4 +1,4 @@
-//! Budgets: what may be evicted, by what is wanted and what is there.
+//! Tests of PodDisruptionBudget status.
 
 use isopod_spec::resource::Resource;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};

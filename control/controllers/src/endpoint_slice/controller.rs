@@ -1,4 +1,4 @@
-//! The EndpointSlice controller: what wakes it, what it looks at, how its plans are carried out.
+//! The EndpointSlice controller: maps changes to keys, reads the cache and applies plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The endpoints that a Service should have, grouped by what a slice has in common: address family and ports.
+//! Computes a Service's desired endpoints, grouped by address family and ports.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What slices hold, and how few of them change.
+//! Tests of EndpointSlice contents and of minimal updates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

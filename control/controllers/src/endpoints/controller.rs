@@ -1,4 +1,4 @@
-//! The Endpoints controller: it wakes when the EndpointSlice controller does.
+//! The Endpoints controller. It reacts to the same changes as the EndpointSlice controller.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The garbage collector: how the graph follows the store, and how verdicts are carried out.
+//! The garbage collector's controller: updates the graph and applies verdicts.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Who owns whom: every object of the store by uid, with its owners and dependents.
+//! The ownership graph of all stored objects, keyed by UID.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Who goes with whom.
+//! Tests of cascading deletion.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! How fast a target follows what its load asks for: windows in which the steadiest of all recommendations counts, and
-//! policies that bound the change in a period.
+//! Scaling behavior: stabilization windows and rate policies.
 
 use std::time::Duration;
 

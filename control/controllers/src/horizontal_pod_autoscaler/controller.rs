@@ -1,4 +1,4 @@
-//! The autoscaling controller: what wakes it, whom it asks, how its plans are carried out.
+//! The HorizontalPodAutoscaler controller: fetches usage from nodes and applies plans.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};

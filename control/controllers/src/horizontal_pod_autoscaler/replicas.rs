@@ -1,7 +1,6 @@
-//! How many pods one metric asks for.
+//! Computes the replica count that one metric recommends.
 //!
-//! Pods that are only starting, and pods that were not measured, are counted so that the answer errs towards leaving
-//! things as they are.
+//! Pods that are starting or have no metrics are counted conservatively, in favour of not scaling.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Autoscalers: how many pods, by what these use, by what was recommended before, and by the time.
+//! Tests of autoscaling decisions.
 
 use expect_test::{Expect, expect};
 use proptest::prelude::*;

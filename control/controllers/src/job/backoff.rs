@@ -1,4 +1,4 @@
-//! How long a Job waits after failures before it tries again.
+//! Back-off after a Job's pods fail.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
-//! Counting each pod's end once.
+//! Counts each finished pod exactly once.
 //!
-//! An ended pod is first noted by its uid in the status, then let go (its finalizer is taken away), and only when it is
-//! seen to be gone or free does the note become a count. Whatever write fails in between, the next pass goes on from
-//! there.
+//! The pod's UID is first recorded in the status, then its finalizer is removed, and only after that is observed does
+//! the UID become a count. If a write fails, the next pass resumes from there.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! An Indexed Job whose spec limits failures number by number (`backoffLimitPerIndex`): how often each was tried.
+//! Per-index failure counts of an Indexed Job, for `backoffLimitPerIndex`.
 //!
-//! Each pod carries in annotations how many pods of its number have failed before it. So that the count is not lost, the
-//! newest failed pod of a number is held until another has taken its place, or none will.
+//! Each pod's annotations carry the number of earlier failures of its index. To preserve the count, the newest failed
+//! pod of an index is kept until it is replaced or no replacement will come.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

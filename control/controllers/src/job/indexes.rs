@@ -1,4 +1,4 @@
-//! The numbers of an Indexed Job's pods: `0,2-5,9` in the status, an annotation and a label on each pod.
+//! Completion indexes of an Indexed Job: ranges such as `0,2-5,9` in the status, and each pod's annotation and label.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! What a Job's failure policy says of a failed pod: the first rule that fits decides.
+//! Evaluates a Job's pod failure policy. The first matching rule wins.
 
 use isopod_spec::helpers;
 use k8s_openapi::api::batch::v1::{

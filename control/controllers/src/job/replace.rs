@@ -1,4 +1,4 @@
-//! Which pods of a running Job come and go.
+//! Decides which pods of a running Job to create and delete.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

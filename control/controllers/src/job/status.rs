@@ -1,4 +1,4 @@
-//! A Job's conditions: whether it runs, rests, has succeeded or failed, and since when.
+//! Computes a Job's conditions.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A Job's success policy: an Indexed Job may be complete before all of its numbers are.
+//! Evaluates the success policy of an Indexed Job.
 
 use k8s_openapi::api::batch::v1::JobSpec;
 

@@ -1,4 +1,4 @@
-//! Jobs: which pods come and go, what is counted, how Jobs end.
+//! Tests of Job pods, counts and completion.
 
 mod leaving;
 mod policy;

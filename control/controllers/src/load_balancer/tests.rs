@@ -1,4 +1,4 @@
-//! Tables: Services and nodes in, addresses out.
+//! Table tests of LoadBalancer address assignment.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! The namespace controller: what wakes it, what it looks at, how its plans are carried out.
+//! The namespace controller: maps changes to keys, reads the cache and applies plans.
 
 use std::collections::HashMap;
 use std::sync::Arc;

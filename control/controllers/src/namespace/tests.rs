@@ -1,4 +1,4 @@
-//! What is deleted, what is said meanwhile, and when a namespace may go.
+//! Tests of namespace deletion and its conditions.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The node lifecycle controller: when nodes were last heard of, and how plans are carried out.
+//! The node lifecycle controller: tracks heartbeats and applies plans.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The rate limit on evicting the pods of silent nodes.
+//! Rate limit for evicting pods from unresponsive nodes.
 //!
-//! Silence may be a network fault behind which the pods still serve. Evicting node by node leaves it time to heal, and
-//! keeps the remaining nodes from receiving all pods at once.
+//! The cause may be a network partition behind which the pods still serve. Evicting one node at a time gives it time to
+//! heal, and spreads the load on the remaining nodes.
 
 use std::time::Duration;
 

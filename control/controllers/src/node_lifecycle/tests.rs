@@ -1,4 +1,4 @@
-//! When a node is given up, and how its taints follow its conditions.
+//! Tests of node failure detection and condition taints.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! How long the place of a pod that was lost young stays empty: its successor is likely to fare no better.
+//! Back-off before replacing a pod that was lost soon after its creation, since its replacement is likely to fail too.
 //!
-//! Pure. Only those places wait. Pods that are missing for any other reason are made at once, also during a wait.
+//! Pods that are missing for other reasons are created at once, even during a back-off.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! The controller of ReplicaSets and ReplicationControllers: what wakes it, what it looks at, how its plans are carried
-//! out.
+//! The ReplicaSet and ReplicationController controller: maps changes to keys, reads the cache and applies plans.
 
 use std::collections::HashMap;
 use std::marker::PhantomData;

@@ -1,4 +1,4 @@
-//! The kinds that this controller keeps, in the form of ReplicaSets.
+//! Converts between ReplicationControllers and ReplicaSets.
 
 use std::sync::Arc;
 

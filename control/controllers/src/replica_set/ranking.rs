@@ -1,4 +1,4 @@
-//! Which of several pods goes first when there are too many: the one that is missed least.
+//! Ranks surplus pods for deletion.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! A ReplicaSet's status: how many pods there are, ready and available.
+//! Computes a ReplicaSet's status.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Which pods come and go, and what the status says of them.
+//! Tests of ReplicaSet scaling and status.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A StatefulSet's claims: one for each pod and template, by names that stay, and whose they are.
+//! Creates a StatefulSet's claims, one per pod and template, and maintains their owner references.
 
 use std::sync::Arc;
 

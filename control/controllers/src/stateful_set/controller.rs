@@ -1,4 +1,4 @@
-//! The StatefulSet controller: what wakes it, what it looks at, how its plans are carried out.
+//! The StatefulSet controller: maps changes to keys, reads the cache and applies plans.
 
 use std::sync::Arc;
 

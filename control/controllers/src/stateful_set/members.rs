@@ -1,4 +1,4 @@
-//! A StatefulSet's pods by their numbers, and how each of them is.
+//! A StatefulSet's pods by ordinal, and their health.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A StatefulSet's status: how many pods there are, ready, available and of which version.
+//! Computes a StatefulSet's status.
 
 use isopod_spec::helpers::{self, count, some_count};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};

@@ -1,4 +1,4 @@
-//! StatefulSets: the order in which pods come, go and are replaced, and what the status says of it.
+//! Tests of StatefulSet ordering, updates and status.
 
 use std::sync::Arc;
 

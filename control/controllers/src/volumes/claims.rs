@@ -1,7 +1,7 @@
-//! Claims get their volumes: the smallest free one that suits, or one that is made for them.
+//! Binds each claim to the smallest matching free volume, or provisions one.
 //!
-//! [`plan`] is pure and takes one step at a time. The volume is reserved first, by one compared write, so that no two
-//! claims ever have the same; what is left of a binding that stopped half-way is carried on from there.
+//! [`plan`] takes one step at a time. The volume is reserved first with a conditional write, so two claims never share
+//! one, and an interrupted binding resumes from there.
 
 pub(crate) mod controller;
 mod provision;

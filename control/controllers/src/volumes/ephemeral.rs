@@ -1,4 +1,4 @@
-//! The claims of generic ephemeral volumes: each lives as long as the pod that it is made for.
+//! Creates the claims of generic ephemeral volumes, owned by their pods.
 
 use std::sync::Arc;
 

@@ -1,7 +1,6 @@
-//! Volumes: how far each is, and what becomes of it after its claim.
+//! Plans a volume's phase and applies its reclaim policy.
 //!
-//! [`plan`] is pure. Where a directory was made for a claim and is to go with it, the node that has it is asked first, and
-//! the object goes only when the directory is gone.
+//! A provisioned volume's object is deleted only after its node has removed the directory.
 
 pub(crate) mod controller;
 

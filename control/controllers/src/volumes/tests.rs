@@ -1,4 +1,4 @@
-//! Claims and volumes: who gets which, in what order, and what becomes of both.
+//! Tests of binding, provisioning and reclaiming volumes.
 
 use std::sync::Arc;
 

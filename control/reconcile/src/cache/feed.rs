@@ -1,4 +1,4 @@
-//! Follows the store and tells subscribers what changed, with the decoded state after it.
+//! Watches the store and sends subscribers each batch of changes with the resulting view.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Finds the pods of a selector, and the selectors of a pod, without looking at all others of the namespace.
+//! An index from selectors to pods and from pods to selectors, which avoids scanning a namespace.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 

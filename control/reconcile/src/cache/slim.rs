@@ -1,4 +1,4 @@
-//! What the view leaves out of objects, so that a control plane of many pods stays small.
+//! Strips unused fields from cached objects to save memory.
 
 use isopod_spec::resource::Part;
 use k8s_openapi::api::core::v1::Pod;

@@ -1,4 +1,4 @@
-//! All objects of one kind, decoded, in key order, by owner and by labels.
+//! The decoded objects of one kind, ordered by key and indexed by owner, labels and a kind-specific key.
 
 use std::ops::Bound;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! How the view follows the store.
+//! Tests of the cache's indexes and of following the store.
 
 use std::sync::Arc;
 

@@ -1,7 +1,6 @@
-//! How often subscribers hear of changes: at once while little happens, and of many together while much does.
+//! Throttles batches: changes are delivered at once under low load and coalesced under high load.
 //!
-//! Every batch wakes each controller once, however much is in it: while thousands of objects are written in a second,
-//! that would take longer than the writes. Pure: the time is an argument.
+//! Each batch wakes every controller, which at thousands of writes per second would cost more than the writes.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Which occurrences become events of their own, which are counted on one that exists, and which are held back.
+//! Deduplicates, aggregates and rate-limits events.
 //!
-//! The rules are those of Kubernetes' clients: the same text about the same object is one event with a count; many
-//! texts of one reason become one combined event; and each object has a budget of events per component.
+//! Follows client-go: identical messages about an object become one event with a count, many messages with one reason
+//! become a combined event, and each object has a budget per component.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;

@@ -1,6 +1,4 @@
-//! What the queues of controllers count, under the names that dashboards for Kubernetes know.
-//!
-//! A queue looks up its own numbers once, when it is made; counts go on from one term of leadership to the next.
+//! Work queue metrics, under Kubernetes' metric names. Counters persist across leadership terms.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

@@ -1,7 +1,4 @@
-//! The keys a runner has to look at: each once, not while it is being worked on, not before it is due, and not so often
-//! that the others have to wait.
-//!
-//! Pure: the time and the revision that the cache has reached are arguments.
+//! A deduplicating, delaying and rate-limited work queue. The time and the cache's revision are arguments.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;

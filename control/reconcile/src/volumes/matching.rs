@@ -1,4 +1,4 @@
-//! Which volumes a claim can be bound to.
+//! Decides which volumes match a claim.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! No node is given more than it has.
+//! Tests that no node is overcommitted.
 
 use std::collections::BTreeMap;
 

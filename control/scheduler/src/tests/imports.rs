@@ -1,4 +1,4 @@
-//! Components go where their imports are offered.
+//! Tests that components are placed on nodes that provide their imports.
 
 use std::cell::Cell;
 

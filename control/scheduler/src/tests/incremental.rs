@@ -1,4 +1,4 @@
-//! A picture that was kept up to date change by change is the one that a look at everything would give.
+//! Tests that the incrementally updated cache equals one built from scratch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

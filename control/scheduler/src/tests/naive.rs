@@ -1,5 +1,5 @@
-//! The scheduler against a second implementation that looks at everything anew for each pod and node: whatever is
-//! decided breaks no rule, and a pod is refused only if every node breaks one.
+//! Compares the scheduler with a naive implementation: no decision breaks a rule, and a pod is rejected only if no node
+//! fits.
 
 use isopod_spec::helpers;
 use k8s_openapi::api::core::v1::{

@@ -1,4 +1,4 @@
-//! Who makes room for whom.
+//! Tests of preemption.
 
 use expect_test::expect;
 use isopod_reconcile::cache::{Change, ObjectKey};

@@ -1,4 +1,4 @@
-//! In which order pods are decided, and when they are tried again.
+//! Tests of queue order and retries.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The pace at which refused pods are told why.
+//! Tests of rate-limited failure reports.
 
 use std::time::Duration;
 

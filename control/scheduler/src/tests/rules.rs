@@ -1,4 +1,4 @@
-//! Tables of cases for the rules between pods, and for scores that need more than one node.
+//! Table tests of inter-pod rules and of scores across nodes.
 
 use isopod_reconcile::cache::Change;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetSpec, StatefulSet, StatefulSetSpec};

@@ -1,4 +1,4 @@
-//! Claims and volumes: which nodes they leave, and what a pod is told that they leave none.
+//! Tests of volume constraints and their messages.
 
 use isopod_reconcile::volumes::{BIND_COMPLETED, DIRECTORY, PROVISIONER, SELECTED_NODE};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};

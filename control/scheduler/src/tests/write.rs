@@ -1,4 +1,4 @@
-//! Decisions that are written to a real store.
+//! Tests of writing decisions to a real store.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Answers over a real HTTP/2 connection whose client gives them more or less room.
+//! Tests of stall detection on a real HTTP/2 connection.
 
 use std::convert::Infallible;
 

@@ -1,4 +1,4 @@
-//! Frames of HTTP/2 as no client library would send them (RFC 9113, section 4).
+//! Builds raw HTTP/2 frames that no client library would send (RFC 9113, section 4).
 
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 

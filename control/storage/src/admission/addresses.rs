@@ -1,8 +1,7 @@
-//! Service addresses and node ports: who owns which.
+//! Allocation of Service cluster IPs and node ports.
 //!
-//! Each address and port in use is a key in the store whose value names the Service. The keys are written and
-//! deleted in the transaction that writes the Service, under the compare that nobody owns them, so that two
-//! Services never share one, whatever races.
+//! Each address and port in use is a store key whose value names the Service. The keys change in the transaction that
+//! writes the Service, on the condition that they are free, so concurrent writes cannot allocate one twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! The class of an object that names none: the newest of those that an annotation marks as the default.
+//! Finds the default class of a kind: the newest one with the default annotation.
 
 use isopod_raft_store::{KeyRange, Snapshot};
 use isopod_spec::registry;

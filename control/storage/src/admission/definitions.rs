@@ -1,4 +1,4 @@
-//! Custom objects and their definition: no object is pruned by a schema that is not its own.
+//! Checks custom objects against their current CRD, so that none is pruned by an outdated schema.
 
 use isopod_raft_store::{Compare, KeyRange, Snapshot};
 use isopod_spec::apiextensions::{only_version, stored_kind};

@@ -1,5 +1,4 @@
-//! Ephemeral containers that could not run beside the ones that are there. They cannot be taken away again, so they are
-//! refused while the one who adds them still looks.
+//! Rejects ephemeral containers that cannot run beside the pod's containers, since they cannot be removed later.
 
 use isopod_raft_store::Snapshot;
 use isopod_spec::artifact::CLUSTER_REGISTRY;

@@ -1,6 +1,6 @@
-//! What admission does for single kinds: one table, with a row for each kind that needs any.
+//! The table of admission hooks, with one row per kind.
 //!
-//! A row is found by the kind's name, which a custom kind may have too: a hook leaves an object of another type alone.
+//! Rows are looked up by kind name. A custom kind may have the same name, so hooks ignore objects of other types.
 
 use isopod_raft_store::{Compare, Op, Snapshot};
 use isopod_spec::registry;

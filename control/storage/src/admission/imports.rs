@@ -1,7 +1,7 @@
-//! Containers whose component could not start on any node: refused while the one who applies them still looks.
+//! Rejects containers whose component has imports that no node provides.
 //!
-//! Only for artifacts of the cluster's own registry, which knows what they import, and only while all nodes are of this
-//! version: another may offer more, or less, and then the scheduler looks for one that offers it.
+//! Applies only to artifacts in the cluster's registry, and only while all nodes run this version. Otherwise the
+//! scheduler looks for a node that provides the imports.
 
 use isopod_raft_store::{KeyRange, Snapshot};
 use isopod_registry::unmet_imports;

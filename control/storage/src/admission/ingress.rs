@@ -1,7 +1,6 @@
-//! The class of a new Ingress: the default one, unless it names its own.
+//! Sets the default IngressClass on a new Ingress.
 //!
-//! Follows upstream's admission plugin `DefaultIngressClass` and what `ValidateIngressCreate` says of the annotation that
-//! named the class before there was a field.
+//! Follows Kubernetes' `DefaultIngressClass` plugin, and `ValidateIngressCreate` for the legacy class annotation.
 
 use isopod_raft_store::Snapshot;
 use isopod_spec::field_error::{FieldErrors, Path};

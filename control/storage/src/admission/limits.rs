@@ -1,7 +1,6 @@
-//! What the LimitRanges of a namespace say to a new pod or claim: what containers get that ask for nothing, and how much
-//! or how little may be asked for.
+//! Applies a namespace's LimitRanges to new pods and claims: default resources, minimums and maximums.
 //!
-//! Follows upstream's admission plugin `LimitRanger`.
+//! Follows Kubernetes' `LimitRanger` plugin.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

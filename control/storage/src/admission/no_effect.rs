@@ -1,7 +1,7 @@
-//! What a pod asks for that a WebAssembly component has no use of: taken, and told with a warning.
+//! Warnings for pod settings that have no effect on a WebAssembly component.
 //!
-//! Only what asks for more than a component gets. That it has no rights, no root file system and no other programs is so
-//! without being asked for, so `runAsNonRoot` or `drop: [ALL]` are met, and say nothing here.
+//! Only settings that ask for more than a component gets cause a warning. Restrictions such as `runAsNonRoot` or `drop:
+//! [ALL]` always hold.
 
 use std::cell::LazyCell;
 

@@ -1,5 +1,4 @@
-//! What a new Pod gets from the cluster: its service account and how long it stays on a node that is lost. Pure
-//! functions over the Pod.
+//! Sets the ServiceAccount and the default node-failure tolerations of a new pod.
 
 use isopod_spec::core::pod::qos::{self, QosClass};
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration};

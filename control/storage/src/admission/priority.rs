@@ -1,6 +1,6 @@
-//! The priority of a new pod, by the PriorityClass that it names or that is the default.
+//! Resolves a new pod's priority from its PriorityClass or the default one.
 //!
-//! Follows upstream's admission plugin `Priority`.
+//! Follows Kubernetes' `Priority` plugin.
 
 use isopod_raft_store::{KeyRange, Snapshot};
 use isopod_spec::registry;

@@ -1,6 +1,6 @@
-//! What a new pod gets from the RuntimeClass that it names: overhead, the nodes that it may go to, and tolerations.
+//! Applies a RuntimeClass's overhead, node selector and tolerations to a new pod.
 //!
-//! Follows upstream's admission plugin `RuntimeClass`.
+//! Follows Kubernetes' `RuntimeClass` plugin.
 
 use isopod_raft_store::Snapshot;
 use isopod_spec::node::runtime_class;

@@ -1,6 +1,6 @@
-//! The class of a new claim that names none, and whether a claim may grow.
+//! Sets the default StorageClass on a new claim, and checks whether a claim may be resized.
 //!
-//! Follows upstream's admission plugins `DefaultStorageClass` and `PersistentVolumeClaimResize`.
+//! Follows Kubernetes' `DefaultStorageClass` and `PersistentVolumeClaimResize` plugins.
 
 use isopod_raft_store::Snapshot;
 use isopod_spec::registry;

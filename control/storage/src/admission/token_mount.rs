@@ -1,6 +1,6 @@
-//! What a pod gets from its ServiceAccount: the volume in which it finds its token, and the secrets to pull images with.
+//! Adds the ServiceAccount's token volume and image pull secrets to a new pod.
 //!
-//! As upstream's `plugin/pkg/admission/serviceaccount`.
+//! Follows Kubernetes' `plugin/pkg/admission/serviceaccount`.
 
 use isopod_spec::meta::generate_name;
 use k8s_openapi::api::core::v1::{

@@ -1,5 +1,4 @@
-//! CronJobs in time zones that do not exist: they would never make a Job. The one question of admission to the machine, whose
-//! zoneinfo is what the controller reads.
+//! Rejects CronJobs with an unknown time zone. This is the only admission check that reads the host (its zoneinfo).
 
 use isopod_spec::field_error::{FieldErrors, Path};
 use isopod_spec::resource::{Kind, Object};

@@ -1,4 +1,4 @@
-//! Server-side apply to what is stored. The rules are [`isopod_spec::apply`]'s.
+//! Server-side apply to stored objects. The merge rules are in [`isopod_spec::apply`].
 
 use std::sync::Arc;
 

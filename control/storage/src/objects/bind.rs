@@ -1,4 +1,4 @@
-//! Binding pods to nodes: the scheduler's write, and the `binding` subresource.
+//! Binds pods to nodes, for the scheduler and the `binding` subresource.
 
 use bytes::Bytes;
 use futures::future::join_all;

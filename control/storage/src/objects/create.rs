@@ -1,4 +1,4 @@
-//! Creating: prepare, admit, validate, store if the name is free.
+//! Creates objects: prepare, admit, validate, and store if the name is free.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,7 +1,7 @@
-//! Deleting: at once, after a grace period, or once the last finalizer is gone.
+//! Deletes objects: immediately, after a grace period, or when the last finalizer is removed.
 //!
-//! [`plan`] decides and is pure; its rules are those of upstream's generic registry. A deletion only ever moves
-//! forward: a second request may shorten a grace period or change the policy, never lengthen it or take the deletion back.
+//! [`plan`] follows Kubernetes' generic registry. A repeated request may shorten the grace period or change the
+//! propagation policy, but cannot extend or cancel the deletion.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

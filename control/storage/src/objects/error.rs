@@ -1,4 +1,4 @@
-//! What the store's errors mean to a client.
+//! Converts store errors to API statuses.
 
 use isopod_raft_store::{ProposeError, ReadError};
 use isopod_spec::status::Status;

@@ -1,7 +1,7 @@
-//! Eviction: deleting a pod as far as its disruption budget allows. `kubectl drain` and autoscalers of nodes ask for it.
+//! Evicts pods, subject to their disruption budgets.
 //!
-//! [`judge`] is pure. An eviction that a budget pays for is first written into the budget, compared against the version
-//! that was judged: two evictions at once cannot both have the last of it.
+//! An eviction is first recorded in the budget with a conditional write, so concurrent evictions cannot both use the
+//! last allowed disruption.
 
 use isopod_spec::resource::{Target, Typed};
 use isopod_spec::selector::Selector;

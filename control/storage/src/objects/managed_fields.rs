@@ -1,6 +1,6 @@
-//! Which manager a write is accounted to, and the stored form with the account in it.
+//! Tracks `managedFields` on writes and includes them in the stored form.
 //!
-//! The rules are [`isopod_spec::managed`]'s; an account that would make an object too large to be stored is left out.
+//! The rules are in [`isopod_spec::managed`]. They are dropped if they would make the object too large to store.
 
 use bytes::Bytes;
 use isopod_spec::managed::{self, Writer};

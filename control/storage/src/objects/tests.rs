@@ -1,4 +1,4 @@
-//! Typed objects over a real store.
+//! Tests of typed object access on a real store.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Updating: read, let the caller make the new object, prepare, admit, validate, and store it if nobody came
-//! between; else once more from what is stored then.
+//! Updates objects: read, modify, prepare, admit, validate and store, retrying if another write intervened.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What the process uses, read from `/proc` when asked.
+//! Process metrics, read from `/proc` at scrape time.
 
 use std::fs;
 

@@ -1,5 +1,4 @@
-//! Headers on their way between a client and a pod: what concerns one connection ends there (RFC 9110 §7.6), and what
-//! says who the client is stays with the API.
+//! Removes hop-by-hop headers (RFC 9110 §7.6) and the caller's credentials from proxied messages.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 

@@ -1,5 +1,5 @@
-//! Links of a page that is reached through `proxy`: those that begin at the root of the pod's own server get the path before
-//! them under which that server is reached, as Kubernetes does it. What a page's programs ask for is theirs to know.
+//! Rewrites root-relative links in proxied HTML to include the proxy path, as Kubernetes does. Scripts are not
+//! rewritten.
 
 use super::headers::relocated;
 

@@ -1,7 +1,6 @@
-//! Which port of which pod a proxied request is for.
+//! Resolves the pod and port that a proxied request targets.
 //!
-//! Only addresses that pods of the cluster have now are asked: Endpoints can be written by people who may not reach
-//! everything that this member can.
+//! Only current pod addresses are accepted: whoever can write Endpoints must not reach everything that this member can.
 
 use isopod_raft_store::Snapshot;
 use isopod_spec::core::pod::is_finished;

@@ -1,4 +1,4 @@
-//! What nodes may write, without the HTTP around it. Handing on rights is tested through the API.
+//! Tests of node restrictions. Escalation prevention is tested through the API.
 
 use isopod_auth::identity::NODES;
 use isopod_spec::registry;

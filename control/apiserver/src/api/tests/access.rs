@@ -1,4 +1,4 @@
-//! Who may do what, through the API: roles, handing on rights, another's name, and questions about it all.
+//! Tests of RBAC, escalation prevention, impersonation and access reviews.
 
 use http::{Method, Request};
 use http_body_util::Full;

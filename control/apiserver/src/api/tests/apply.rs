@@ -1,4 +1,4 @@
-//! Server-side apply and managed fields over HTTP: what is refused, what is written, and what is not.
+//! Tests of server-side apply and managed fields.
 
 use http::Method;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Certificate signing requests: who asks is not for the asker to say, and who approves needs a right on the signer.
+//! Tests of CertificateSigningRequests: the server sets the requester, and approval needs permission on the signer.
 
 use bytes::Bytes;
 use http::{Method, Request};

@@ -1,4 +1,4 @@
-//! The classes of objects that name none.
+//! Tests of default classes.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! POST.
+//! Tests of the create verb.
 
 use std::convert::Infallible;
 use std::sync::Arc;

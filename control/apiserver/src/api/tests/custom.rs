@@ -1,4 +1,4 @@
-//! Custom kinds behind the API: served as soon as they are declared, and under the rules of their definition.
+//! Tests of serving and validating custom resources.
 
 use std::sync::Arc;
 

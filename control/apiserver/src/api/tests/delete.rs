@@ -1,4 +1,4 @@
-//! DELETE.
+//! Tests of the delete verbs.
 
 use serde_json::json;
 

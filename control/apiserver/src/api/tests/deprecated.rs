@@ -1,4 +1,4 @@
-//! Kinds that something newer has taken the place of: every answer about them says so.
+//! Tests of deprecation warnings.
 
 use http::Method;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! What is served, and how the server is.
+//! Tests of discovery, OpenAPI, health checks and metrics.
 
 use http::Method;
 use isopod_auth::Identity;

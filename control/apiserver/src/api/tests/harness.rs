@@ -1,4 +1,4 @@
-//! A member of its own for each test: a store in a temporary directory, the API over it, and a client.
+//! A test fixture: a store in a temporary directory, the API on top of it, and a client.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! LIST and GET.
+//! Tests of the list and get verbs.
 
 use http::Method;
 use isopod_auth::Identity;

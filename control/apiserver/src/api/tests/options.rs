@@ -1,5 +1,4 @@
-//! What all writes have in common: dry runs, what becomes of fields that should not be there, and the form of
-//! the answer.
+//! Tests of options common to all writes: dry run, field validation and response formats.
 
 use http::Method;
 use serde_json::json;

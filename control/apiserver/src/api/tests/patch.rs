@@ -1,4 +1,4 @@
-//! PATCH, and the subresources that are written through it.
+//! Tests of the patch verb, including subresources.
 
 use http::Method;
 use isopod_raft_store::{Op, Txn};

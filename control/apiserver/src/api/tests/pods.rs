@@ -1,4 +1,4 @@
-//! What is special about pods: admission, binding, graceful deletion, logs.
+//! Tests of pod admission, binding, graceful deletion and logs.
 
 use http::Method;
 use serde_json::{Value, json};

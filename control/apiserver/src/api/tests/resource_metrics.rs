@@ -1,4 +1,4 @@
-//! metrics.k8s.io, made of what nodes say; and what else a node's server answers.
+//! Tests of metrics.k8s.io and of proxying to a node's server.
 
 use isopod_auth::Identity;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Objects that are written again and again, by several writers and through several versions: nothing of them is lost.
+//! Tests that repeated writes by several managers and API versions lose no data.
 
 use futures::future::join_all;
 use http::Method;

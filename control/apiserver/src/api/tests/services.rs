@@ -1,4 +1,4 @@
-//! Service addresses and node ports.
+//! Tests of cluster IP and node port allocation.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Objects that come back from a client in Go: it leaves out what is empty and adds empty structs, and means no change.
+//! Tests that a round trip through a Go client, which drops empty values and adds empty structs, changes nothing.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! ServiceAccount tokens through the API: made, used, bound, ended.
+//! Tests of issuing, using and invalidating ServiceAccount tokens.
 
 use http::{Method, Request};
 use http_body_util::Full;

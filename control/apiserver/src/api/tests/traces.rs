@@ -1,5 +1,4 @@
-//! What clients really send, request by request: here kubectl for its commands, more of them, helm and
-//! operators in files of their own.
+//! Replays the requests that real clients send. This file covers kubectl.
 
 mod helm;
 mod looking;

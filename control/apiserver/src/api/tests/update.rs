@@ -1,4 +1,4 @@
-//! PUT.
+//! Tests of the update verb.
 
 use isopod_spec::registry;
 use isopod_spec::resource::Kind;

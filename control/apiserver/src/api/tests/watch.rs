@@ -1,4 +1,4 @@
-//! WATCH.
+//! Tests of the watch verb.
 
 use std::time::Duration;
 

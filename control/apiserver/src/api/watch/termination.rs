@@ -1,4 +1,4 @@
-//! What ends a watch besides its time: from then on it would mislead its client, who does better to come again.
+//! Conditions that end a watch before its timeout, because continuing would mislead the client.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Who may hand on what.
+//! Tests of escalation prevention.
 
 use expect_test::expect;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, RoleBinding};

@@ -1,4 +1,4 @@
-//! The index after every kind of change.
+//! Tests of the index after each type of change.
 
 use serde_json::json;
 

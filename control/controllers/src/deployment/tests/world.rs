@@ -1,4 +1,4 @@
-//! A Deployment with its ReplicaSets and a clock: plans are carried out on it, and told in words.
+//! A simulated Deployment with ReplicaSets and a clock, to which tests apply plans.
 
 use std::sync::Arc;
 

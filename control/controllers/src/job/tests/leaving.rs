@@ -1,4 +1,4 @@
-//! Pods that are deleted, by others or by the Job: what they count as, and when the next one comes.
+//! Tests of counting and replacing terminating Job pods.
 
 use super::*;
 

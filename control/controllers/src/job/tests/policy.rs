@@ -1,4 +1,4 @@
-//! Failure policies: which ends of pods count, and which end the Job.
+//! Tests of pod failure policies.
 
 use super::*;
 

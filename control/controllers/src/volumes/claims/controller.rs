@@ -1,4 +1,4 @@
-//! The controller of claims: what wakes it, what it looks at, how its plans are carried out.
+//! The PersistentVolumeClaim controller: maps changes to keys, reads the cache and applies plans.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

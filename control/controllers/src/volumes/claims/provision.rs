@@ -1,4 +1,4 @@
-//! A volume for a claim that no existing one suits.
+//! Provisions a volume for a claim that no existing volume matches.
 
 use isopod_reconcile::events::Level;
 use isopod_reconcile::volumes::{DIRECTORY, NO_PROVISIONER, PROVISIONER, SELECTED_NODE, class_of, spec_of};

@@ -1,4 +1,4 @@
-//! Addresses and node ports: given out, honoured, refused, freed.
+//! Tests of allocating and releasing cluster IPs and node ports.
 
 use serde_json::{Value, json};
 

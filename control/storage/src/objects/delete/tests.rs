@@ -1,4 +1,4 @@
-//! How a deletion goes, by kind, options and finalizers.
+//! Tests of deletion by kind, options and finalizers.
 
 use isopod_spec::registry;
 use isopod_spec::resource::Typed;

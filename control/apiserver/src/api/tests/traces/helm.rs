@@ -1,4 +1,4 @@
-//! What helm 4 sends to install, upgrade and uninstall a release, request by request.
+//! Replays the requests of Helm 4 for install, upgrade and uninstall.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What kubectl sends to look at objects: all kinds, long lists, parts of names, what was and what would be.
+//! Replays the requests of kubectl's read-only commands.
 
 use serde_json::{Value, json};
 

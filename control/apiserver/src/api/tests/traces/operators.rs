@@ -1,4 +1,4 @@
-//! What operators send: those of controller-runtime, of kube-rs and of the Python client.
+//! Replays the requests of controller-runtime, kube-rs and the Python client.
 
 use http::Method;
 use k8s_pb::api::coordination::v1::{Lease, LeaseSpec};

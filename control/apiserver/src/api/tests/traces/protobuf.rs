@@ -1,4 +1,4 @@
-//! Bodies as the typed clients of client-go write them.
+//! Tests with protobuf bodies as client-go's typed clients encode them.
 
 use http::Method;
 use k8s_pb::api::authentication::v1::{
