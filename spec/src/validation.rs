@@ -7,7 +7,6 @@ use std::net::IpAddr;
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use crate::cidr::Cidr;
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::meta;
 
@@ -96,7 +95,7 @@ pub(crate) fn endpoint_address(path: &Path<'_>, value: &str, errors: &mut FieldE
 pub(crate) fn cidr(path: &Path<'_>, value: &str, errors: &mut FieldErrors) {
     if value.is_empty() {
         errors.required(path, "");
-    } else if Cidr::parse(value).is_none() {
+    } else if crate::cidr::parse(value).is_none() {
         errors.invalid(path, value, "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)");
     }
 }

@@ -322,9 +322,9 @@ struct Query<'a>(&'a str);
 
 impl Query<'_> {
     fn get(self, name: &str) -> Option<String> {
-        let pairs = self.0.split('&').filter_map(|pair| pair.split_once('='));
-        let value = pairs.filter(|(key, _)| *key == name).map(|(_, value)| value).next()?;
-        Some(percent_encoding::percent_decode_str(value).decode_utf8_lossy().into_owned())
+        form_urlencoded::parse(self.0.as_bytes())
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.into_owned())
     }
 
     /// Whether another member asks.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_reconcile::cache::{Delta, ObjectKey};
+use isopod_spec::backoff::exponential;
 use isopod_spec::helpers;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::Instant;
@@ -181,7 +182,7 @@ impl Pending {
 
     fn backoff(&self, key: &ObjectKey) -> Duration {
         let attempts = self.waiting.get(key).map_or(1, |waiting| waiting.attempts);
-        BACKOFF_FIRST.saturating_mul(1 << attempts.saturating_sub(1).min(8)).min(BACKOFF_MAX)
+        exponential(BACKOFF_FIRST, BACKOFF_MAX, attempts.max(1))
     }
 
     fn park(&mut self, key: &ObjectKey, not_before: Instant, timer: Instant, retry_on: ClusterEvents) {

@@ -14,26 +14,23 @@ mod managed_fields;
 mod update;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use isopod_raft_store::{Compare, Entry, KeyRange, Revision, Snapshot, Store, Txn, TxnResponse};
+use isopod_spec::backoff;
 use isopod_spec::registry::{self, Kinds};
 use isopod_spec::resource::{Kind, Object, Resource, Target, Typed};
 use isopod_spec::status::Status;
 use tokio_util::sync::CancellationToken;
 
-pub use self::apply::Configuration;
-pub use self::apply::untyped;
+pub use self::apply::{Configuration, untyped};
 pub use self::bind::Binding;
-pub use self::delete::Deleted;
-pub use self::delete::{DeleteOptions, Propagation};
-pub use self::error::propose_failed;
-pub use self::error::read_failed;
+pub use self::delete::{DeleteOptions, Deleted, Propagation};
+pub use self::error::{propose_failed, read_failed};
 pub(crate) use self::managed_fields::Ownership;
-pub use self::update::Change;
-pub use self::update::Current;
-pub use self::update::Reach;
+pub use self::update::{Change, Current, Reach};
 pub use crate::admission::Policy;
 use crate::admission::ServiceRange;
 use crate::custom::{Definitions, ServedKinds};
@@ -262,8 +259,9 @@ impl Objects {
         if tried < TRIES_AT_ONCE {
             return newer;
         }
-        let longest = 2 << (tried - TRIES_AT_ONCE).min(5);
-        tokio::time::sleep(std::time::Duration::from_millis(rand::random_range(0..longest))).await;
+        let failures = u32::try_from(tried - TRIES_AT_ONCE + 1).unwrap_or(u32::MAX);
+        let longest = backoff::exponential(Duration::from_millis(2), Duration::from_millis(64), failures);
+        tokio::time::sleep(longest.mul_f64(rand::random())).await;
         self.store.snapshot()
     }
 
@@ -290,7 +288,7 @@ impl Objects {
 }
 
 /// How long a member waits for a revision that the leader has already committed.
-const CATCH_UP: std::time::Duration = std::time::Duration::from_secs(3);
+const CATCH_UP: Duration = Duration::from_secs(3);
 
 /// A new UUID. Its randomness is that of the thread's own generator, which asks the kernel for a seed now and then.
 pub fn new_uid() -> String {

@@ -1,9 +1,5 @@
 //! Parses the query string, and converts values by Kubernetes' rules.
 
-use std::borrow::Cow;
-
-use percent_encoding::percent_decode_str;
-
 /// Most words of a command that is run in a container, each a parameter of its own.
 pub(crate) const WORDS_MAX: usize = 4096;
 /// More parameters than this are not read.
@@ -16,15 +12,8 @@ pub(crate) struct Query(Vec<(String, String)>);
 impl Query {
     /// Reads `a=b&c=d`; what is no UTF-8 after decoding is replaced, as it can match nothing.
     pub(crate) fn parse(raw: Option<&str>) -> Query {
-        let pairs = raw.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).take(PARAMETERS_MAX);
-        Query(
-            pairs
-                .map(|pair| {
-                    let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-                    (decode(name), decode(value))
-                })
-                .collect(),
-        )
+        let pairs = form_urlencoded::parse(raw.unwrap_or_default().as_bytes());
+        Query(pairs.into_owned().take(PARAMETERS_MAX).collect())
     }
 
     /// Gives a parameter this value, whatever it was sent with.
@@ -74,11 +63,6 @@ impl Query {
     pub(crate) fn integer(&self, name: &str) -> Result<Option<i64>, &str> {
         self.text(name).map(|value| value.parse().map_err(|_| value)).transpose()
     }
-}
-
-fn decode(raw: &str) -> String {
-    let spaced: Cow<'_, str> = if raw.contains('+') { raw.replace('+', " ").into() } else { raw.into() };
-    percent_decode_str(&spaced).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use isopod_auth::ca;
 use isopod_auth::tls::blames_clock;
 use isopod_raft_store::MemberId;
+use isopod_spec::backoff;
 use rustls_pki_types::{InvalidDnsNameError, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -64,7 +65,7 @@ enum Error {
 /// Sends to `peer` until `shutdown`.
 pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, shutdown: CancellationToken) {
     let mut address = peer.address.subscribe();
-    let mut backoff = BACKOFF_MIN;
+    let mut failures = 0_u32;
     let mut said = HashSet::new();
     loop {
         let target = address.borrow_and_update().clone();
@@ -75,21 +76,22 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, shutdown: Cancella
             error = exchange(&shared, &peer, &target) => error,
         };
         if peer.disconnected_after_use() {
-            (backoff, said) = (BACKOFF_MIN, HashSet::new());
+            (failures, said) = (0, HashSet::new());
         }
         peer.queue.clear();
         report(&peer, &target, &error, &mut said);
         if matches!(error, Error::Removed) {
             shared.removed_by.send_replace(Some(peer.member));
         }
+        failures = failures.saturating_add(1);
+        let delay = backoff::exponential(BACKOFF_MIN, BACKOFF_MAX, failures);
         // Cancel-safe: all only wait.
         tokio::select! {
             () = shutdown.cancelled() => return,
             _ = address.changed() => {}
             () = peer.heard.notified() => {}
-            () = tokio::time::sleep(backoff.mul_f64(0.5 + rand::random::<f64>() / 2.0)) => {}
+            () = tokio::time::sleep(delay.mul_f64(0.5 + rand::random::<f64>() / 2.0)) => {}
         }
-        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_spec::backoff::exponential;
 use isopod_spec::helpers;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -48,8 +49,8 @@ impl Streak {
 
 /// How much longer to wait after the last of so many failures.
 pub(super) fn wait_after(last: Timestamp, failures: usize, now: Timestamp) -> Option<Duration> {
-    let doublings = u32::try_from(failures.saturating_sub(1)).unwrap_or(u32::MAX).min(10);
-    helpers::remaining(&Time(last), (FIRST * 2_u32.pow(doublings)).min(LONGEST), now)
+    let failures = u32::try_from(failures.max(1)).unwrap_or(u32::MAX);
+    helpers::remaining(&Time(last), exponential(FIRST, LONGEST, failures), now)
 }
 
 /// When a pod ended: when its last container did, or when it was told to go.

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use isopod_spec::backoff::exponential;
 use isopod_spec::helpers;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::ReplicaSet;
@@ -40,7 +41,7 @@ pub(super) fn is_early_loss(set: &ReplicaSet, old: &Pod, new: Option<&Pod>, now:
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     since: Timestamp,
-    wait: Duration,
+    failures: u32,
     places: usize,
 }
 
@@ -52,14 +53,15 @@ impl Backoff {
             return;
         }
         let is_first = now.duration_since(self.since) > FORGOTTEN;
-        let wait = if is_first { WAIT_FIRST } else { (self.wait * 2).clamp(WAIT_FIRST, WAIT_MAX) };
-        *self = Backoff { since: now, wait, places: 1 };
+        let failures = if is_first { 1 } else { self.failures.saturating_add(1) };
+        *self = Backoff { since: now, failures, places: 1 };
     }
 
     /// How many places stay empty, and for how long. A clock that is set back does not make that longer than the wait.
     pub(super) fn holds(&self, now: Timestamp) -> Option<(usize, Duration)> {
-        let left = helpers::remaining(&Time(self.since), self.wait, now)?;
-        (left <= self.wait).then_some((self.places, left))
+        let wait = exponential(WAIT_FIRST, WAIT_MAX, self.failures);
+        let left = helpers::remaining(&Time(self.since), wait, now)?;
+        (left <= wait).then_some((self.places, left))
     }
 }
 

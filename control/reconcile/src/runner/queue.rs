@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use isopod_raft_store::Revision;
+use isopod_spec::backoff::exponential;
 use tokio::time::Instant;
 
 use super::metrics::QueueMetrics;
@@ -165,8 +166,8 @@ impl Queue {
             Completion::Failed => {
                 // The backoff decides alone when the key comes again.
                 item.again = false;
-                let wait = backoff(item.failures);
                 item.failures += 1;
+                let wait = exponential(BACKOFF_FIRST, BACKOFF_MAX, item.failures);
                 self.metrics.retries.inc();
                 self.add_at(key.clone(), now + wait);
             }
@@ -211,10 +212,6 @@ impl Item {
     fn lap(&mut self, now: Instant) -> f64 {
         self.since.replace(now).map_or(0.0, |since| now.saturating_duration_since(since).as_secs_f64())
     }
-}
-
-fn backoff(failures: u32) -> Duration {
-    BACKOFF_FIRST.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX)
 }
 
 #[cfg(test)]
@@ -296,7 +293,6 @@ mod tests {
         assert_eq!(taken(&mut queue, now), ["a"]);
         queue.done(&key("a"), Completion::Succeeded, Revision(0), now, NO_REST);
         assert!(queue.items.is_empty(), "idle keys take no memory");
-        assert_eq!(backoff(40), BACKOFF_MAX);
     }
 
     #[tokio::test]

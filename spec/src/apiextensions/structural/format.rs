@@ -8,7 +8,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::jiff::civil::Date;
 
-use crate::cidr::Cidr;
 use crate::meta;
 
 /// Whether `text` is of the format; true for formats that are not known.
@@ -18,7 +17,7 @@ pub(in super::super) fn matches(format: &str, text: &str) -> bool {
         "date" => text.len() == 10 && text.parse::<Date>().is_ok(),
         "ipv4" => text.contains('.') && without_zeros(text).parse::<IpAddr>().is_ok(),
         "ipv6" => text.parse::<Ipv6Addr>().is_ok(),
-        "cidr" => Cidr::parse(&without_zeros(text)).is_some(),
+        "cidr" => crate::cidr::parse(&without_zeros(text)).is_some(),
         "mac" => is_mac(text),
         "uuid" => is_uuid(text, None),
         "uuid3" => is_uuid(text, Some('3')),

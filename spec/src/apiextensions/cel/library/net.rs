@@ -4,15 +4,15 @@ use std::net::IpAddr;
 
 use cel::common::types::{CelBool, CelInt, CelString};
 use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overload};
+use ipnet::IpNet;
 
 use super::value::{Own, content, read};
-use crate::cidr::Cidr;
 
 content!(IpAddr, "net.IP");
-content!(Cidr, "net.CIDR");
+content!(IpNet, "net.CIDR");
 
 type Ip = Own<IpAddr>;
-type Range = Own<Cidr>;
+type Range = Own<IpNet>;
 
 pub(super) fn add(env: &mut Env) -> Result<(), DeclarationError> {
     add_overload!(env, fn ip: (CelString) -> Result<Ip>)?;
@@ -45,8 +45,8 @@ fn is_mapped(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(own) if own.to_ipv4_mapped().is_some())
 }
 
-fn parse_cidr(text: &str) -> Option<Cidr> {
-    Cidr::parse(text).filter(|range| !is_mapped(range.address))
+fn parse_cidr(text: &str) -> Option<IpNet> {
+    crate::cidr::parse(text).filter(|range| !is_mapped(range.addr()))
 }
 
 fn ip(text: &CelString<'_>) -> Result<Ip, ExecutionError> {
@@ -120,7 +120,7 @@ fn cidr_string(this: &Range) -> CelString<'static> {
 }
 
 fn contains_ip(this: &Range, address: &Ip) -> CelBool {
-    this.0.contains(address.0).into()
+    this.0.contains(&address.0).into()
 }
 
 fn contains_ip_text(this: &Range, text: &CelString<'_>) -> Result<CelBool, ExecutionError> {
@@ -128,7 +128,7 @@ fn contains_ip_text(this: &Range, text: &CelString<'_>) -> Result<CelBool, Execu
 }
 
 fn contains_cidr(this: &Range, other: &Range) -> CelBool {
-    (this.0.bits <= other.0.bits && this.0.contains(other.0.address)).into()
+    this.0.contains(&other.0).into()
 }
 
 fn contains_cidr_text(this: &Range, text: &CelString<'_>) -> Result<CelBool, ExecutionError> {
@@ -136,13 +136,13 @@ fn contains_cidr_text(this: &Range, text: &CelString<'_>) -> Result<CelBool, Exe
 }
 
 fn address(this: &Range) -> Ip {
-    Own(this.0.address)
+    Own(this.0.addr())
 }
 
 fn masked(this: &Range) -> Range {
-    Own(this.0.masked())
+    Own(this.0.trunc())
 }
 
 fn prefix_length(this: &Range) -> CelInt {
-    CelInt::from(i64::from(this.0.bits))
+    CelInt::from(i64::from(this.0.prefix_len()))
 }
