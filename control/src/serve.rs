@@ -13,16 +13,19 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::Full;
 use isopod_apiserver::api::{self, Api};
+use isopod_auth::attributes::of_isopod_path;
 use isopod_auth::identity::ANONYMOUS;
 use isopod_auth::{Access, Attributes, Decision, Identity};
 use isopod_cluster::membership::{self, Membership};
 use isopod_cluster::unauthenticated::{UnauthenticatedLimit, is_transient};
+use isopod_kubelet_client::body::{BoxError, ResponseBody};
 use isopod_kubelet_client::tunnels::Tunnels;
 use isopod_registry::Registry;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -47,6 +50,8 @@ pub(crate) struct Handlers {
     pub(crate) access: Access,
     pub(crate) registry: Registry,
     pub(crate) membership: Arc<Membership>,
+    /// The routes under `/isopod/v1/`.
+    pub(crate) routes: Router,
 }
 
 /// Serves until `shutdown`, then lets requests in flight finish for a short while.
@@ -118,10 +123,7 @@ pub struct InProcessClient {
 
 impl InProcessClient {
     /// Answers a request. Never fails: errors are answers.
-    pub fn answer(
-        &self,
-        request: Request<Full<Bytes>>,
-    ) -> BoxFuture<'static, Response<isopod_kubelet_client::body::ResponseBody>> {
+    pub fn answer(&self, request: Request<Full<Bytes>>) -> BoxFuture<'static, Response<ResponseBody>> {
         answer(&self.handlers, Arc::clone(&self.identity), request)
     }
 }
@@ -131,10 +133,10 @@ fn answer<B>(
     handlers: &Handlers,
     identity: Arc<Identity>,
     request: Request<B>,
-) -> BoxFuture<'static, Response<isopod_kubelet_client::body::ResponseBody>>
+) -> BoxFuture<'static, Response<ResponseBody>>
 where
     B: http_body::Body<Data = Bytes> + Unpin + Send + Sync + 'static,
-    B::Error: Into<isopod_kubelet_client::body::BoxError> + Send,
+    B::Error: Into<BoxError> + Send,
 {
     let path = request.uri().path();
     let is_registry = path == "/v2" || path.starts_with("/v2/");
@@ -159,7 +161,7 @@ where
     }
     let (access, method) = (handlers.access.clone(), request.method().clone());
     let is_open = membership::serve::is_open(&method, path);
-    let (registry, membership) = (handlers.registry.clone(), Arc::clone(&handlers.membership));
+    let (registry, routes) = (handlers.registry.clone(), handlers.routes.clone());
     async move {
         let verb = method.as_str().to_ascii_lowercase();
         let mut is_known = false;
@@ -169,7 +171,7 @@ where
                 is_known = caller.user != ANONYMOUS;
                 let attributes = match is_registry {
                     true => Attributes::Path { verb: &verb, path },
-                    false => Attributes::Resource(isopod_auth::attributes::of_isopod_path(&method, path)),
+                    false => Attributes::Resource(of_isopod_path(&method, path)),
                 };
                 access.authorize(&caller, &attributes).await
             }
@@ -179,7 +181,7 @@ where
             Decision::Allow if is_registry => registry.handle(request).await,
             Decision::Deny(reason) if is_registry => isopod_registry::denied(&reason),
             Decision::Deny(reason) if !is_open => membership::serve::denied(&reason),
-            _ => membership::serve::handle(membership, &identity, request).await,
+            _ => membership::serve::handle(routes, identity, request).await,
         };
         if is_known {
             response.extensions_mut().insert(api::Authenticated);

@@ -15,6 +15,7 @@ mod delete;
 mod discovery;
 mod dispatch;
 mod event_cache;
+mod fixed;
 mod health;
 mod list;
 mod log;
@@ -195,7 +196,7 @@ where
     answer(&api, call).await
 }
 
-async fn answer(api: &Api, mut call: Call) -> Response<ResponseBody> {
+async fn answer(api: &Arc<Api>, mut call: Call) -> Response<ResponseBody> {
     let (response_options, audit_id, began) = (call.response_options(), call.audit_id(), Instant::now());
     let (route, was_known) = (route::parse(&call.path), call.identity.user != ANONYMOUS);
     let open = api.metrics.begin(!matches!(call.method, Method::GET | Method::HEAD));

@@ -6,6 +6,7 @@
 
 pub(crate) mod admit;
 pub mod allocations;
+mod changes;
 pub mod data_dir;
 pub mod follow;
 pub mod join;

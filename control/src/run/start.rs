@@ -204,6 +204,7 @@ impl Parts<'_> {
             leader: LeaderClient::new(tls),
             registry: registry.clone(),
         };
+        let membership = Arc::new(membership);
         let access = Access::new(self.store.clone(), SigningKey::load_or_create(&self.config.data_dir)?);
         let mut metrics = Metrics::default();
         metrics.register_collector(Box::new(PeerMetrics(self.peers.clone())));
@@ -222,7 +223,8 @@ impl Parts<'_> {
                 shutdown: draining,
             })),
             access,
-            membership: Arc::new(membership),
+            routes: isopod_cluster::membership::serve::router(Arc::clone(&membership)),
+            membership,
         }))
     }
 }

@@ -9,11 +9,10 @@ use isopod_spec::status::Status;
 
 use super::call::Call;
 use super::create::view;
-use super::health::Check;
+use super::health::{Check, Probe};
 use super::options::ReadAt;
 use super::reply::Reply;
 use super::resource_metrics::write;
-use super::route::Probe;
 use super::selection::Selection;
 use super::{Api, ObjectRef};
 

@@ -16,13 +16,13 @@ use super::reply::{Content, Reply};
 use super::route::{ResourcePath, Route};
 use super::verb::Verb;
 use super::{
-    Api, ObjectRef, components, create, delete, health, list, openapi, openid, patch, read, resource_metrics,
-    review, socket, subresource, timeout, update, watch,
+    Api, ObjectRef, components, create, delete, fixed, list, openapi, patch, read, resource_metrics, review,
+    socket, subresource, timeout, update, watch,
 };
 use crate::fairness::{LongRunning, Quota, RequestClass, too_many_requests};
 
 /// Answers a request.
-pub(crate) async fn dispatch(api: &Api, route: &Route, call: &mut Call) -> Result<Reply, Status> {
+pub(crate) async fn dispatch(api: &Arc<Api>, route: &Route, call: &mut Call) -> Result<Reply, Status> {
     socket::take_token(&mut call.headers)?;
     call.identity = api.access.identify(&call.identity, &call.headers).await?;
     if let Route::Resource(path) = route {
@@ -35,26 +35,19 @@ pub(crate) async fn dispatch(api: &Api, route: &Route, call: &mut Call) -> Resul
     if !matches!(call.method, Method::GET | Method::HEAD) {
         return Err(Status::method_not_allowed(GroupResource { group: "", resource: "" }, "this method"));
     }
-    match route {
-        Route::Version => Ok(discovery::version(&api.build)),
-        Route::Health(probe, check) => Ok(health::answer(api, *probe, check.as_deref(), call).await),
-        _ => {
-            let quota = api.fairness.quota(&call.identity);
-            let allowed = timeout::time_allowed(&call.query);
-            api.fairness.run(&quota, RequestClass::Read, allowed, about(api, route, call)).await
+    if *route == Route::Other && fixed::is_exempt(&call.path) {
+        return fixed::respond(api, call).await;
+    }
+    let (quota, allowed) = (api.fairness.quota(&call.identity), timeout::time_allowed(&call.query));
+    let call = &*call;
+    let reply = async {
+        match route {
+            Route::Other => fixed::respond(api, call).await,
+            Route::Unknown => Err(Status::no_such_resource()),
+            _ => described(api, route, call).await,
         }
-    }
-}
-
-/// What there is to know about the cluster, besides its objects.
-async fn about(api: &Api, route: &Route, call: &Call) -> Result<Reply, Status> {
-    match route {
-        Route::Metrics => Ok(api.metrics.answer(call.header(&http::header::ACCEPT).unwrap_or_default())),
-        Route::OpenIdConfiguration => Ok(openid::configuration()),
-        Route::OpenIdKeys => Ok(openid::keys(api.access.tokens().key())),
-        Route::Unknown | Route::Resource(_) => Err(Status::no_such_resource()),
-        _ => described(api, route, call).await,
-    }
+    };
+    api.fairness.run(&quota, RequestClass::Read, allowed, reply).await
 }
 
 /// A request for objects, when its caller's turn comes.

@@ -11,12 +11,35 @@ use k8s_openapi::api::core::v1::Namespace;
 use tokio::sync::Semaphore;
 
 use super::Api;
-use super::call::Call;
+use super::query::Query;
 use super::reply::Reply;
-use super::route::Probe;
 
 /// A member that takes longer to have all that is committed is behind.
 const CATCH_UP: Duration = Duration::from_secs(1);
+
+/// Which of the health endpoints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Probe {
+    /// The old name of liveness.
+    Healthz,
+    /// Should the process be restarted?
+    Livez,
+    /// Should it get traffic?
+    Readyz,
+}
+
+impl Probe {
+    pub(crate) const ALL: [Probe; 3] = [Probe::Healthz, Probe::Livez, Probe::Readyz];
+
+    /// The path without its slash, as the answers print it.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Probe::Healthz => "healthz",
+            Probe::Livez => "livez",
+            Probe::Readyz => "readyz",
+        }
+    }
+}
 
 /// One thing that may be wrong.
 #[derive(Debug, Clone, Copy)]
@@ -96,7 +119,7 @@ impl LagCheck {
 
 /// The paths of all probes and their checks.
 pub(crate) fn paths() -> impl Iterator<Item = String> {
-    [Probe::Healthz, Probe::Livez, Probe::Readyz].into_iter().flat_map(|probe| {
+    Probe::ALL.into_iter().flat_map(|probe| {
         let checks = Check::of(probe).iter().map(move |check| format!("/{}/{}", probe.name(), check.name()));
         checks.chain([format!("/{}", probe.name())])
     })
@@ -151,9 +174,9 @@ impl fmt::Display for Report<'_> {
 }
 
 /// Answers a probe, or one check of it.
-pub(crate) async fn answer(api: &Api, probe: Probe, only: Option<&str>, call: &Call) -> Reply {
+pub(crate) async fn answer(api: &Api, probe: Probe, only: Option<&str>, query: &Query) -> Reply {
     let checks = Check::of(probe);
-    let excluded: Vec<&str> = call.query.all("exclude").collect();
+    let excluded: Vec<&str> = query.all("exclude").collect();
     let mut results = Vec::new();
     for check in checks.iter().filter(|check| only.is_none_or(|only| only == check.name())) {
         let result = match () {
@@ -169,7 +192,7 @@ pub(crate) async fn answer(api: &Api, probe: Probe, only: Option<&str>, call: &C
     match () {
         () if report.results.is_empty() => Reply::text(StatusCode::NOT_FOUND, "404 page not found\n"),
         () if report.has_failed() => Reply::text(StatusCode::INTERNAL_SERVER_ERROR, report.to_string()),
-        () if call.query.get("verbose").is_some() => Reply::text(StatusCode::OK, report.to_string()),
+        () if query.get("verbose").is_some() => Reply::text(StatusCode::OK, report.to_string()),
         () => Reply::text(StatusCode::OK, "ok"),
     }
 }

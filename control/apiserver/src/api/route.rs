@@ -15,12 +15,6 @@ use super::query::Query;
 pub(crate) enum Route {
     /// `/`
     Root,
-    /// `/version`
-    Version,
-    /// `/healthz`, `/livez`, `/readyz` and a single check of them.
-    Health(Probe, Option<String>),
-    /// `/metrics`
-    Metrics,
     /// `/api`
     CoreVersions,
     /// `/apis`
@@ -35,36 +29,12 @@ pub(crate) enum Route {
     OpenApiDocument(String),
     /// `/openapi/v2`
     OpenApiV2,
-    /// `/.well-known/openid-configuration`
-    OpenIdConfiguration,
-    /// `/openid/v1/jwks`
-    OpenIdKeys,
     /// An object, a collection or a subresource.
     Resource(ResourcePath),
-    /// Nothing of ours.
+    /// A valid path outside the Kubernetes API, left to the router of fixed routes.
+    Other,
+    /// An invalid path.
     Unknown,
-}
-
-/// Which of the health endpoints.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Probe {
-    /// The old name of liveness.
-    Healthz,
-    /// Should the process be restarted?
-    Livez,
-    /// Should it get traffic?
-    Readyz,
-}
-
-impl Probe {
-    /// The path without its slash, as the answers print it.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Probe::Healthz => "healthz",
-            Probe::Livez => "livez",
-            Probe::Readyz => "readyz",
-        }
-    }
 }
 
 /// The parts of a resource path.
@@ -104,16 +74,9 @@ pub(crate) fn parse(path: &str) -> Route {
     let words: Vec<&str> = segments.iter().map(AsRef::as_ref).collect();
     match words.as_slice() {
         [] => Route::Root,
-        ["version"] => Route::Version,
-        ["metrics"] => Route::Metrics,
-        ["healthz", check @ ..] => health(Probe::Healthz, check),
-        ["livez", check @ ..] => health(Probe::Livez, check),
-        ["readyz", check @ ..] => health(Probe::Readyz, check),
         ["openapi", "v2"] => Route::OpenApiV2,
         ["openapi", "v3"] => Route::OpenApiIndex,
         ["openapi", "v3", document @ ..] => Route::OpenApiDocument(document.join("/")),
-        [".well-known", "openid-configuration"] => Route::OpenIdConfiguration,
-        ["openid", "v1", "jwks"] => Route::OpenIdKeys,
         ["api"] => Route::CoreVersions,
         ["api", version] => Route::GroupVersion(String::new(), (*version).to_owned()),
         ["api", version, rest @ ..] => resource("", version, rest),
@@ -121,7 +84,7 @@ pub(crate) fn parse(path: &str) -> Route {
         ["apis", group] => Route::Group((*group).to_owned()),
         ["apis", group, version] => Route::GroupVersion((*group).to_owned(), (*version).to_owned()),
         ["apis", group, version, rest @ ..] => resource(group, version, rest),
-        _ => Route::Unknown,
+        _ => Route::Other,
     }
 }
 
@@ -170,14 +133,6 @@ fn split(path: &str) -> Option<Vec<Cow<'_, str>>> {
             if raw.is_empty() { None } else { segment.decode_utf8().ok() }
         })
         .collect()
-}
-
-fn health(probe: Probe, check: &[&str]) -> Route {
-    match check {
-        [] => Route::Health(probe, None),
-        [name] => Route::Health(probe, Some((*name).to_owned())),
-        _ => Route::Unknown,
-    }
 }
 
 fn resource(group: &str, version: &str, rest: &[&str]) -> Route {
@@ -261,10 +216,7 @@ mod tests {
     fn other_paths_name_what_they_should() {
         for (path, expected) in [
             ("/", Route::Root),
-            ("/version", Route::Version),
-            ("/version/", Route::Version),
-            ("/readyz", Route::Health(Probe::Readyz, None)),
-            ("/livez/storage", Route::Health(Probe::Livez, Some("storage".into()))),
+            ("/version", Route::Other),
             ("/api", Route::CoreVersions),
             ("/api/v1", Route::GroupVersion(String::new(), "v1".into())),
             ("/apis", Route::Groups),
@@ -272,7 +224,6 @@ mod tests {
             ("/apis/apps/v1", Route::GroupVersion("apps".into(), "v1".into())),
             ("/openapi/v3", Route::OpenApiIndex),
             ("/openapi/v3/apis/apps/v1", Route::OpenApiDocument("apis/apps/v1".into())),
-            ("/nothing", Route::Unknown),
             ("//api", Route::Unknown),
             ("/api//v1", Route::Unknown),
             ("/api/v1/%ff", Route::Unknown),

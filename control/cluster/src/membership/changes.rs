@@ -1,0 +1,184 @@
+//! Administrative membership changes: removing and promoting members, and transferring leadership.
+
+use std::time::{Duration, Instant};
+
+use http::StatusCode;
+use isopod_raft_store::{Compare, MemberId, MembershipChange, MembershipError, TransferError};
+use isopod_spec::status::{Reason, Status};
+
+use super::protocol::{self, Done, HandOver, MemberList, MemberRole, MemberState};
+use super::record::{self, DesiredState, MemberStore};
+use super::{Membership, admit};
+
+/// How long a member that is taken out may take to be out.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a new leader may take to know who answers.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+impl Membership {
+    /// Takes a member out, and waits until it is.
+    pub async fn remove(&self, word: &str) -> Result<Done, Status> {
+        let (member_store, state) = (MemberStore::of(&self.store), self.newest().await?);
+        let records = member_store.all(&state);
+        let member = record::find(&records, word).ok_or_else(|| no_member(word))?;
+        let list = self.settled_list().await;
+        check_removal(&list, member.0).map_err(conflict)?;
+        let answers = list.members.iter().any(|own| own.id == member.0 && own.state == MemberState::Healthy);
+        let (mut record, at) = member_store.get(&state, member).ok_or_else(|| no_member(word))?;
+        let leaving = (member != self.own).then_some(record.api_address.as_str());
+        self.registry.do_without(leaving, answers).await.map_err(conflict)?;
+        record.standing = DesiredState::Leaves;
+        let mut txn = member_store.replace(member, &record, at);
+        // Two removals at once must not leave nobody: both are decided on the records as they are.
+        txn.compares.push(Compare::RangeUnchanged(member_store.range(), state.revision()));
+        if !self.propose(txn).await?.held() {
+            return Err(conflict("the members changed at the same moment: try again".to_owned()));
+        }
+        self.wait_until_gone(member).await?;
+        let warning = protocol::advice(admit::staying(&member_store.all(&self.store.snapshot())));
+        Ok(Done { member: member.0, name: record.name, warning })
+    }
+
+    /// All members, once a leader that was just elected knows who answers.
+    async fn settled_list(&self) -> MemberList {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        loop {
+            let list = self.list().await;
+            let is_settled = list.members.iter().all(|member| member.state != MemberState::Unknown);
+            if is_settled || Instant::now() >= deadline {
+                return list;
+            }
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    }
+
+    async fn wait_until_gone(&self, member: MemberId) -> Result<(), Status> {
+        let member_store = MemberStore::of(&self.store);
+        let gone = async {
+            loop {
+                let state = self.store.snapshot();
+                if member_store.get(&state, member).is_none() {
+                    return;
+                }
+                match self.store.watch(member_store.range(), state.revision()) {
+                    Ok(mut changes) => drop(changes.next().await),
+                    Err(_) => tokio::time::sleep(LOOK_AGAIN).await,
+                }
+            }
+        };
+        tokio::time::timeout(REMOVE_TIMEOUT, gone).await.map_err(|_| {
+            conflict(format!(
+                "member {member} is to leave, and has not left yet: `isopod member list` shows how it goes on"
+            ))
+        })
+    }
+
+    /// Lets a learner vote at once.
+    pub(super) async fn promote(&self, word: &str) -> Result<Done, Status> {
+        let records = MemberStore::of(&self.store).all(&self.newest().await?);
+        let member = record::find(&records, word).ok_or_else(|| no_member(word))?;
+        match self.store.change_membership(MembershipChange::Promote(member)).await {
+            Ok(()) | Err(MembershipError::IsAVoter { .. }) => {}
+            Err(error) => return Err(refusal(&error)),
+        }
+        let name = records.get(&member).map(|record| record.name.clone()).unwrap_or_default();
+        let warning = protocol::advice(self.store.members().borrow().voters.len());
+        Ok(Done { member: member.0, name, warning })
+    }
+
+    pub(super) async fn hand_over(&self, wanted: HandOver) -> Result<Done, Status> {
+        let records = MemberStore::of(&self.store).all(&self.newest().await?);
+        let find = |word: String| record::find(&records, &word).ok_or_else(|| no_member(&word));
+        let to = wanted.to.map(find).transpose()?;
+        let leader = self.store.transfer_leadership(to).await.map_err(|error| match error {
+            TransferError::NotAVoter { .. } | TransferError::NoOtherVoter => {
+                Status::bad_request(error.to_string())
+            }
+            _ => Status::unavailable(error.to_string()),
+        })?;
+        let name = records.get(&leader).map(|record| record.name.clone()).unwrap_or_default();
+        Ok(Done { member: leader.0, name, warning: None })
+    }
+}
+
+/// Whether the others can do without the member: there must be a voter that stays, and a majority of voters that answer.
+fn check_removal(list: &MemberList, member: u64) -> Result<(), String> {
+    let is_voter = |other: &&protocol::MemberView| other.role == MemberRole::Voter;
+    let voters: Vec<_> = list.members.iter().filter(is_voter).collect();
+    if !voters.iter().any(|voter| voter.id == member) {
+        return Ok(());
+    }
+    let stays = |voter: &protocol::MemberView| voter.id != member && voter.state != MemberState::Leaving;
+    let staying: Vec<_> = voters.iter().filter(|voter| stays(voter)).collect();
+    if staying.is_empty() {
+        return Err(format!(
+            "member {member} is the last voter: the cluster would be gone. To end it, stop the process and delete its folder"
+        ));
+    }
+    let silent: Vec<_> = staying.iter().filter(|voter| voter.state == MemberState::Silent).collect();
+    if staying.len() - silent.len() > staying.len() / 2 {
+        return Ok(());
+    }
+    let names: Vec<&str> = silent.iter().map(|voter| voter.name.as_str()).collect();
+    Err(format!(
+        "without member {member}, {} of {} voters would not answer ({}) and nothing could be written any more: bring them back or remove them first",
+        silent.len(),
+        staying.len(),
+        names.join(", ")
+    ))
+}
+
+/// 409: not as things are. Clients do not try it again by themselves, as they do when a server is not available.
+fn conflict(message: String) -> Status {
+    Status { code: StatusCode::CONFLICT.as_u16(), reason: Reason::Conflict, message, details: None }
+}
+
+fn no_member(word: &str) -> Status {
+    Status::bad_request(format!(
+        "no member has the name or number {word:?}: `isopod member list` shows them all"
+    ))
+}
+
+fn refusal(error: &MembershipError) -> Status {
+    match error {
+        MembershipError::NoLeader | MembershipError::Closed | MembershipError::Unknown => {
+            Status::unavailable(error.to_string())
+        }
+        _ => Status::bad_request(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(states: &[(u64, MemberRole, MemberState)]) -> MemberList {
+        let member = |&(id, role, state): &(u64, MemberRole, MemberState)| protocol::MemberView {
+            id,
+            name: format!("member-{id}"),
+            role,
+            leader: id == 1,
+            state,
+            revision: None,
+            behind: None,
+            peer_address: String::new(),
+            api_address: String::new(),
+            link: None,
+        };
+        MemberList { members: states.iter().map(member).collect(), ..MemberList::default() }
+    }
+
+    #[test]
+    fn a_removal_leaves_a_majority_that_answers() {
+        use MemberRole::{Learner, Voter};
+        use MemberState::{Healthy, Leaving, Silent};
+        let one_is_silent = list(&[(1, Voter, Healthy), (2, Voter, Silent), (3, Voter, Healthy)]);
+        assert_eq!(check_removal(&one_is_silent, 2), Ok(()));
+        let error = check_removal(&one_is_silent, 3).unwrap_err();
+        assert!(error.contains("1 of 2 voters would not answer (member-2)"), "{error}");
+        let last = list(&[(1, Voter, Healthy), (2, Voter, Leaving), (3, Learner, Healthy)]);
+        assert!(check_removal(&last, 1).unwrap_err().contains("the last voter"));
+        assert_eq!(check_removal(&last, 3), Ok(()));
+    }
+}
