@@ -1,7 +1,7 @@
 //! A whole store in one file, and a store from one.
 //!
 //! The file is a snapshot file as every member writes them. What is restored or recovered is a *new cluster* of one voter:
-//! members of the old one cannot talk to it, and join it anew with empty folders. It goes on at a much later revision,
+//! members of the old one cannot talk to it, and join it anew with empty directories. It goes on at a much later revision,
 //! so that whoever knew the old one (a watch that resumes, a list that pages on) is told to read again instead of missing
 //! what happened.
 
@@ -46,7 +46,7 @@ impl Saved {
             revision: machine.revision(),
             keys: machine.entries().len(),
             data_bytes: machine.data_bytes(),
-            sum: machine.sum(),
+            sum: machine.state_hash(),
         }
     }
 }
@@ -78,8 +78,8 @@ pub fn inspect(file: &Path) -> Result<Saved, BackupError> {
     Ok(Saved::of(&meta, &machine))
 }
 
-/// Makes a folder from a file that [`Store::save`] wrote: a new cluster of this one member, which has the same entries.
-/// Returns what is in the folder then. Blocks.
+/// Makes a directory from a file that [`Store::save`] wrote: a new cluster of this one member, which has the same entries.
+/// Returns what is in the directory then. Blocks.
 pub fn restore(dir: &Path, file: &Path, member: MemberId) -> Result<Saved, BackupError> {
     let (_, machine) = snapshot_file::read_file(file_to_read(file)?, file.to_owned())?;
     let disk = LocalDisk::open(dir)?;
@@ -102,9 +102,9 @@ pub(crate) fn found(
     Ok(Saved::of(&meta, &machine))
 }
 
-/// Makes the member of this folder the only one of a new cluster, when most others are lost for good. It keeps what is in
+/// Makes the member of this directory the only one of a new cluster, when most others are lost for good. It keeps what is in
 /// its log: every write that it acknowledged or was told of, and perhaps some that were under way; what only the lost ones
-/// had is gone. The driver must not run. Returns what is in the folder then. Blocks.
+/// had is gone. The driver must not run. Returns what is in the directory then. Blocks.
 pub fn recover(config: &Config) -> Result<Saved, BackupError> {
     recover_on(config, Arc::new(LocalDisk::open(&config.dir)?), new_cluster())
 }

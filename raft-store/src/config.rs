@@ -3,19 +3,19 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::index::Terms;
+use crate::index::IndexFn;
 use crate::membership::{ClusterId, Founding, MemberId};
 
 /// Options of one member.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Folder of this member; made when missing, locked while open.
+    /// Directory of this member; made when missing, locked while open.
     pub dir: PathBuf,
     /// Who this member is.
     pub member: MemberId,
-    /// The cluster a new folder belongs to; `None` draws a number. An old folder keeps its own.
+    /// The cluster a new directory belongs to; `None` draws a number. An old directory keeps its own.
     pub cluster: Option<ClusterId>,
-    /// How a new folder begins.
+    /// How a new directory begins.
     pub founding: Founding,
     /// How long history is kept for watches and paged lists (default five minutes) ...
     pub history_window: Duration,
@@ -31,11 +31,11 @@ pub struct Config {
     /// Keys and values of one transaction, at most.
     pub txn_bytes_max: usize,
     /// What is said of values, to find their keys by ([`crate::Snapshot::range_of`]); nothing by default.
-    pub terms: Terms,
+    pub terms: IndexFn,
 }
 
 impl Config {
-    /// The defaults, for a folder.
+    /// The defaults, for a directory.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),

@@ -19,7 +19,7 @@ pub use crate::error::disk::{Action, DiskError};
 /// What a crash leaves whole or untouched.
 pub(crate) const SECTOR_BYTES: usize = 512;
 
-/// One folder with the files of one member, owned by this process alone.
+/// One directory with the files of one member, owned by this process alone.
 pub trait Disk: Send + Sync {
     /// Names of all files.
     fn list(&self) -> Result<Vec<String>, DiskError>;

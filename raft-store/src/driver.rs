@@ -187,9 +187,9 @@ impl Driver {
     }
 
     fn send(&mut self) {
-        for letter in self.member.take_messages() {
-            if let Some(bytes) = transport::encode(self.shared.0.cluster, &letter) {
-                self.transport.send(letter.to, bytes);
+        for envelope in self.member.take_messages() {
+            if let Some(bytes) = transport::encode(self.shared.0.cluster, &envelope) {
+                self.transport.send(envelope.to, bytes);
             }
         }
     }

@@ -13,14 +13,14 @@ use crate::state::Revision;
 /// Why a store could not be opened. Nothing was changed or lost.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has the folder open.
+    /// Another process has the directory open.
     #[error("the data folder {} is in use by another process", dir.display())]
     Locked {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
     /// A file is not as it was written: bytes were changed or lost after they had been on the disk. Nothing was started
-    /// and nothing removed; put the file back, or the whole folder from a backup.
+    /// and nothing removed; put the file back, or the whole directory from a backup.
     #[error("{} is damaged at offset {offset}: {reason}", path.display())]
     Damaged {
         /// The file.
@@ -40,10 +40,10 @@ pub enum OpenError {
         /// The greatest known format.
         supported: u32,
     },
-    /// The folder belongs to another member.
+    /// The directory belongs to another member.
     #[error("the data folder {} belongs to member {found}, not to member {wanted}", dir.display())]
     OtherMember {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
         /// Whose it is.
         found: MemberId,
@@ -67,19 +67,19 @@ pub enum OpenError {
 /// Why a snapshot was not saved, restored or recovered from. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// There is a store in the folder already.
+    /// There is a store in the directory already.
     #[error("the folder {} has a store in it: restore into an empty one", dir.display())]
     NotEmpty {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
-    /// The folder has no store, or one of a member that never got any data.
+    /// The directory has no store, or one of a member that never got any data.
     #[error("there is nothing to recover in the folder {}", dir.display())]
     Nothing {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
-    /// The folder or the file could not be opened.
+    /// The directory or the file could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The state could not be read.
@@ -119,7 +119,7 @@ pub enum ProposeError {
     /// The disk has no room for the log; it did not happen. Writes resume by themselves when there is space.
     #[error("the disk of {} is full: writes are refused until there is space, reads go on", dir.display())]
     DiskFull {
-        /// The folder of the store.
+        /// The directory of the store.
         dir: PathBuf,
     },
     /// The disk of the leader, which is another member, has no room for the log; it did not happen.
@@ -254,18 +254,18 @@ pub enum DriverError {
     /// The state differs from that of most members: it must not be served, and has to be fetched again from them.
     #[error("the state in {} differs from that of most members after entry {index}: it has to be fetched again from them", dir.display())]
     Diverged {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
         /// The Raft index after which it was found.
         index: u64,
     },
-    /// The log ends before what this member has acknowledged: its folder was put back from an older copy, or its disk lies.
+    /// The log ends before what this member has acknowledged: its directory was put back from an older copy, or its disk lies.
     #[error("the log in {} ends before what this member acknowledged: its data has to be fetched again from the other members", dir.display())]
     Forgot {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
-    /// Bytes changed in memory. What is on the disk is as it was: opening the folder again reads it back.
+    /// Bytes changed in memory. What is on the disk is as it was: opening the directory again reads it back.
     #[error("values in memory are not as they were written: the memory of this machine may be faulty")]
     Unsound,
     /// The Raft library refused what it never should.

@@ -13,12 +13,12 @@ use imbl::OrdSet;
 use crate::keyspace::{KeyRange, Map};
 
 /// Says the terms of a value: `(key, value, say)`. Must depend on its arguments alone.
-pub type Terms = fn(&[u8], &[u8], &mut dyn FnMut(u64));
+pub type IndexFn = fn(&[u8], &[u8], &mut dyn FnMut(u64));
 
 /// The keys by term. Cloning costs a pointer.
 #[derive(Clone)]
 pub(crate) struct Index {
-    terms: Terms,
+    terms: IndexFn,
     keys: OrdSet<(u64, Bytes)>,
 }
 
@@ -30,12 +30,12 @@ impl fmt::Debug for Index {
 
 impl Index {
     /// That of an empty state.
-    pub(crate) fn new(terms: Terms) -> Self {
+    pub(crate) fn new(terms: IndexFn) -> Self {
         Self { terms, keys: OrdSet::new() }
     }
 
     /// That of a whole state.
-    pub(crate) fn of(terms: Terms, map: &Map) -> Self {
+    pub(crate) fn of(terms: IndexFn, map: &Map) -> Self {
         let mut index = Self::new(terms);
         map.iter().for_each(|(key, entry)| index.change(key, None, Some(&entry.value)));
         index
@@ -48,7 +48,7 @@ impl Index {
     }
 
     /// What it goes by.
-    pub(crate) fn terms(&self) -> Terms {
+    pub(crate) fn terms(&self) -> IndexFn {
         self.terms
     }
 

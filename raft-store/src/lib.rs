@@ -12,8 +12,8 @@
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let folder = tempfile::tempdir()?;
-//! let (store, driver) = Store::open(Config::new(folder.path())).await?;
+//! # let directory = tempfile::tempdir()?;
+//! let (store, driver) = Store::open(Config::new(directory.path())).await?;
 //! let shutdown = CancellationToken::new();
 //! let running = tokio::spawn(driver.run(shutdown.clone()));
 //!
@@ -52,7 +52,7 @@
 //! | `disk` | the file operations, behind a trait |
 //! | `transport` | messages between members: who carries them, and their bytes |
 //! | `membership` | who takes part, and the steps by which that changes |
-//! | `sum` | the number by which members compare their states |
+//! | `state_hash` | the number by which members compare their states |
 
 mod backup;
 pub mod command;
@@ -78,8 +78,8 @@ mod shared;
 mod simulation;
 mod snapshot_file;
 pub mod state;
+mod state_hash;
 pub mod store;
-mod sum;
 mod timing;
 pub mod transport;
 pub mod watch;
@@ -93,7 +93,9 @@ pub use driver::Driver;
 pub use error::{
     BackupError, DriverError, MembershipError, OpenError, ProposeError, ReadError, TransferError,
 };
-pub use index::Terms;
+pub use index::IndexFn;
+#[doc(hidden)]
+pub use index::IndexFn as Terms;
 pub use membership::{
     ClusterId, Contact, Founding, Leadership, MemberId, Members, MembershipChange, Progress,
 };

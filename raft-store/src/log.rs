@@ -119,7 +119,7 @@ pub(crate) struct Sizes {
 }
 
 impl Log {
-    /// Begins an empty log after `base`, in a folder that has none.
+    /// Begins an empty log after `base`, in a directory that has none.
     pub(crate) fn create(
         disk: Arc<dyn Disk>,
         options: Options,

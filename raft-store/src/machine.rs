@@ -11,10 +11,10 @@ use bytes::Bytes;
 
 use crate::command::{Compare, Op, Txn, TxnResponse};
 use crate::event::Event;
-use crate::index::{Index, Terms};
+use crate::index::{Index, IndexFn};
 use crate::mutant::{self, Mutant};
 use crate::state::{Entry, KeyRange, Map, Revision, Snapshot};
-use crate::sum;
+use crate::state_hash;
 
 /// How many revisions back deletions are remembered for [`Compare::RangeUnchanged`]. It is a count and not a
 /// time because `apply` knows no clock; at 1,000 deletions a second it is a quarter of a minute, far longer than a
@@ -30,7 +30,7 @@ pub(crate) struct Machine {
     /// Bytes of all keys and values.
     data_bytes: u64,
     /// Of all entries.
-    sum: u64,
+    state_hash: u64,
     index: Index,
 }
 
@@ -52,12 +52,12 @@ impl Machine {
         let data_bytes = map.iter().map(|(key, entry)| size_of_pair(key, entry)).sum();
         let newest = map.values().map(|entry| entry.modified).max().unwrap_or(Revision::FIRST);
         let revision = if mutant::planted(Mutant::RevisionReused) { newest } else { revision };
-        let sum = count(&map);
-        Self { map, revision, deletes, data_bytes, sum, index: Index::new(|_, _, _| {}) }
+        let state_hash = count(&map);
+        Self { map, revision, deletes, data_bytes, state_hash, index: Index::new(|_, _, _| {}) }
     }
 
     /// The same, where keys are found by what `terms` says of their values.
-    pub(crate) fn indexed(self, terms: Terms) -> Self {
+    pub(crate) fn indexed(self, terms: IndexFn) -> Self {
         Self { index: Index::of(terms, &self.map), ..self }
     }
 
@@ -77,13 +77,13 @@ impl Machine {
     }
 
     /// Tells this state from others.
-    pub(crate) fn sum(&self) -> u64 {
-        self.sum
+    pub(crate) fn state_hash(&self) -> u64 {
+        self.state_hash
     }
 
     /// Whether everything in memory is as it was written. Walks all of it.
     pub(crate) fn is_sound(&self) -> bool {
-        count(&self.map) == self.sum || mutant::planted(Mutant::MemoryNotCounted)
+        count(&self.map) == self.state_hash || mutant::planted(Mutant::MemoryNotCounted)
     }
 
     pub(crate) fn snapshot(&self) -> Snapshot {
@@ -91,7 +91,7 @@ impl Machine {
     }
 
     /// What values are found by.
-    pub(crate) fn terms(&self) -> Terms {
+    pub(crate) fn terms(&self) -> IndexFn {
         self.index.terms()
     }
 
@@ -145,8 +145,9 @@ impl Machine {
         };
         self.data_bytes += size_of_pair(&key, &entry);
         self.data_bytes -= previous.as_ref().map_or(0, |previous| size_of_pair(&key, previous));
-        let before = previous.as_ref().map_or(0, |previous| sum::of_entry(&key, previous));
-        self.sum = self.sum.wrapping_add(sum::of_entry(&key, &entry)).wrapping_sub(before);
+        let before = previous.as_ref().map_or(0, |previous| state_hash::of_entry(&key, previous));
+        self.state_hash =
+            self.state_hash.wrapping_add(state_hash::of_entry(&key, &entry)).wrapping_sub(before);
         let old = previous.as_ref().map(|previous| &previous.value[..]);
         self.index.change(&key, old, Some(&entry.value));
         Event { key, revision, entry: Some(entry), previous }
@@ -155,7 +156,7 @@ impl Machine {
     fn delete(&mut self, key: &Bytes, revision: Revision) -> Option<Event> {
         let (key, previous) = self.map.remove_with_key(key)?;
         self.data_bytes -= size_of_pair(&key, &previous);
-        self.sum = self.sum.wrapping_sub(sum::of_entry(&key, &previous));
+        self.state_hash = self.state_hash.wrapping_sub(state_hash::of_entry(&key, &previous));
         self.index.change(&key, Some(&previous.value), None);
         self.deletes.push_back((revision, key.clone()));
         Some(Event { key, revision, entry: None, previous: Some(previous) })
@@ -200,7 +201,7 @@ impl Machine {
 }
 
 fn count(map: &Map) -> u64 {
-    sum::of_all(map.iter().map(|(key, entry)| (key, &**entry)))
+    state_hash::of_all(map.iter().map(|(key, entry)| (key, &**entry)))
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@
 //! entry that carries it was applied, and an entry is applied only when it is durable on a quorum.
 
 mod apply;
-mod asks;
 mod changes;
+mod compaction;
 mod compare;
 mod fetch;
 mod forwards;
@@ -14,12 +14,12 @@ mod forwards;
 pub(crate) mod inspect;
 mod join;
 mod leaving;
-mod letters;
+mod messaging;
 mod observe;
 mod proposals;
 mod reads;
+mod requests;
 mod snapshots;
-mod upkeep;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -40,16 +40,16 @@ use crate::raft_logger;
 use crate::shared::{Input, Shared};
 use crate::snapshot_file::Meta;
 use crate::timing::Timing;
-use crate::transport::Letter;
-use asks::Asks;
-use compare::Sums;
+use crate::transport::Envelope;
+use compaction::Compaction;
+use compare::StateHashes;
 use fetch::Incoming;
 use forwards::Forwards;
 use join::Joining;
 use proposals::Proposals;
 use reads::Reads;
+use requests::PeerRequests;
 use snapshots::Outgoing;
-use upkeep::Upkeep;
 
 pub(crate) use changes::change_of;
 pub(crate) use join::JOINING_FILE;
@@ -74,7 +74,7 @@ const INFLIGHT_MESSAGES: usize = 64;
 /// Committed entries handed out at a time.
 const APPLY_BYTES: u64 = 16 << 20;
 
-/// What [`crate::open`] found in the folder.
+/// What [`crate::open`] found in the directory.
 pub(crate) struct Parts {
     pub(crate) machine: Machine,
     pub(crate) log: Log,
@@ -85,7 +85,7 @@ pub(crate) struct Parts {
     pub(crate) conf_state: ConfState,
     /// Tells this run of the member from its others.
     pub(crate) run: u64,
-    /// The folder says that it has not been let in.
+    /// The directory says that it has not been let in.
     pub(crate) is_joining: bool,
 }
 
@@ -99,12 +99,12 @@ pub(crate) struct Member {
     applied: Position,
     proposals: Proposals,
     forwards: Forwards,
-    asks: Asks,
+    peer_requests: PeerRequests,
     reads: Reads,
-    upkeep: Upkeep,
+    compaction: Compaction,
     run: u64,
     joining: Joining,
-    /// The folder says that this member has not been let in.
+    /// The directory says that this member has not been let in.
     is_marked: bool,
     /// It was let in since it was started.
     was_let_in: bool,
@@ -119,12 +119,12 @@ pub(crate) struct Member {
     leadership_changed_at: Duration,
     /// Empty members that this one let in as the leader, and which run of them.
     let_in: BTreeMap<MemberId, u64>,
-    sums: Sums,
+    hashes: StateHashes,
     incoming: Option<Incoming>,
     outgoing_snapshots: Outgoing,
     /// Raft waits for news of these, and nothing could be offered to them.
     refused_snapshots: Vec<MemberId>,
-    outgoing: Vec<Letter>,
+    outgoing: Vec<Envelope>,
     /// When `progress` was last told, unless it is to be told at once.
     told_progress_at: Option<Duration>,
     /// The disk was full; it is asked again at this time.
@@ -191,9 +191,9 @@ impl Member {
             applied,
             proposals,
             forwards: Forwards::new(config.member, run),
-            asks: Asks::default(),
+            peer_requests: PeerRequests::default(),
             reads: Reads::new(run),
-            upkeep: Upkeep::new(meta.position.index, config.snapshot_after_bytes),
+            compaction: Compaction::new(meta.position.index, config.snapshot_after_bytes),
             run,
             joining: if is_joining { Joining::Knocking(Duration::ZERO) } else { Joining::Joined },
             heard_at: BTreeMap::new(),
@@ -202,7 +202,7 @@ impl Member {
             was_let_in: false,
             begun_anew: 0,
             let_in: BTreeMap::new(),
-            sums: Sums::default(),
+            hashes: StateHashes::default(),
             incoming: None,
             outgoing_snapshots: Outgoing::default(),
             refused_snapshots: Vec::new(),
@@ -241,9 +241,9 @@ impl Member {
                 Input::Read(request) => self.read(request),
                 Input::Copy(reply) => self.copy_out(reply),
                 Input::Task(task) => self.forwards.accept(task, now),
-                Input::Letter { letter, bytes } => {
+                Input::Envelope { envelope, bytes } => {
                     self.shared.letter_taken(bytes);
-                    self.receive(letter)?;
+                    self.receive(envelope)?;
                 }
                 Input::Done(outcome) => self.job_done(outcome)?,
                 Input::Shutdown => self.leave(),
@@ -309,8 +309,8 @@ impl Member {
 
     /// Messages for other members, to be sent before the caller waits for the disk: those of a leader may overtake its
     /// own write, and those that must not are not among them yet.
-    pub(crate) fn take_messages(&mut self) -> Vec<Letter> {
-        letters::leave_out_repeated(&mut self.outgoing);
+    pub(crate) fn take_messages(&mut self) -> Vec<Envelope> {
+        messaging::leave_out_repeated(&mut self.outgoing);
         std::mem::take(&mut self.outgoing)
     }
 
@@ -326,7 +326,7 @@ impl Member {
             return false;
         }
         if raft.state == StateRole::Leader {
-            let waiting = self.proposals.are_waiting() || self.asks.are_waiting();
+            let waiting = self.proposals.are_waiting() || self.peer_requests.are_waiting();
             return waiting && raft.lead_transferee.is_none();
         }
         raft.leader_id != raft::INVALID_ID && self.proposals.are_waiting() && !self.forwards.is_full()
@@ -384,7 +384,7 @@ impl Member {
         self.observe_leadership();
         self.publish_lease();
         self.finish_joining();
-        self.tend_sums();
+        self.compare_hashes();
         self.tell_progress();
         self.plan_jobs();
         self.count();

@@ -94,16 +94,16 @@ impl MembershipChange {
     }
 }
 
-/// How a new folder begins. An old one goes on as it is.
+/// How a new directory begins. An old one goes on as it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Founding {
     /// As a new cluster of this one member.
     #[default]
     Alone,
     /// As a member that waits for the leader of an existing cluster to tell it everything: a new one, or one that was there
-    /// before and lost its folder.
+    /// before and lost its directory.
     Join,
-    /// As [`Join`](Self::Join), also when the folder holds something: it is set aside, and fetched anew from the others.
+    /// As [`Join`](Self::Join), also when the directory holds something: it is set aside, and fetched anew from the others.
     /// For a member whose data is damaged or differs from theirs; it goes on under the same number.
     Reseed,
 }

@@ -1,4 +1,4 @@
-//! From the files of a folder to a member that can run. Everything is checked first; only then is a torn tail cut and
+//! From the files of a directory to a member that can run. Everything is checked first; only then is a torn tail cut and
 //! an old file removed.
 
 use std::sync::Arc;
@@ -77,8 +77,8 @@ fn is_joining(names: &[String]) -> bool {
 /// What a file is called that is kept only to be looked at.
 const ASIDE: &str = ".aside";
 
-/// Takes everything out of use that the folder holds, unless the member waits already to be let in. From the first step on,
-/// opening the folder waits to be let in too. What was set aside an earlier time goes: the member had a state since.
+/// Takes everything out of use that the directory holds, unless the member waits already to be let in. From the first step on,
+/// opening the directory waits to be let in too. What was set aside an earlier time goes: the member had a state since.
 fn set_aside(disk: &dyn Disk) -> Result<(), OpenError> {
     let mut names = disk.list()?;
     let waits = is_joining(&names);

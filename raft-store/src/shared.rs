@@ -17,8 +17,8 @@ use crate::machine::Machine;
 use crate::membership::{ClusterId, Leadership, MemberId, Members, Progress};
 use crate::snapshot_file::Meta;
 use crate::state::{Revision, Snapshot};
-use crate::transport::letter::{Reply, Request};
-use crate::transport::{self, Letter, MessageError};
+use crate::transport::message::{Reply, Request};
+use crate::transport::{self, Envelope, MessageError};
 use crate::worker::Outcome;
 
 /// Memory that writes under way may take together.
@@ -47,7 +47,7 @@ pub(crate) struct Shared {
     /// No other member can commit, so `state` has every acknowledged write: a local read is linearizable.
     sole_voter: AtomicBool,
     /// Length of the messages of other members in the inbox.
-    letter_bytes: AtomicUsize,
+    envelope_bytes: AtomicUsize,
     /// Until when this member, as the leader, may answer reads by itself, in nanoseconds on `clock`; zero: it may not.
     lease_until: AtomicU64,
     /// Somebody used the lease since it was last asked.
@@ -85,8 +85,8 @@ pub(crate) enum Input {
     Task(Task),
     Copy(oneshot::Sender<(Meta, Machine)>),
     /// From another member.
-    Letter {
-        letter: Letter,
+    Envelope {
+        envelope: Envelope,
         /// Its length on the way.
         bytes: usize,
     },
@@ -118,12 +118,12 @@ impl Proposal {
 /// A change of members or of leadership that somebody waits for.
 pub(crate) struct Task {
     pub(crate) request: Request,
-    reply: oneshot::Sender<Result<Reply, NoFate>>,
+    reply: oneshot::Sender<Result<Reply, NoReply>>,
 }
 
 /// Why there is no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NoFate {
+pub(crate) enum NoReply {
     NoLeader,
     TimedOut(MemberId),
     Unknown,
@@ -131,7 +131,7 @@ pub(crate) enum NoFate {
 }
 
 impl Task {
-    pub(crate) fn answer(self, answer: Result<Reply, NoFate>) {
+    pub(crate) fn answer(self, answer: Result<Reply, NoReply>) {
         // Nobody may be waiting any more.
         self.reply.send(answer).ok();
     }
@@ -171,7 +171,7 @@ impl Shared {
             history: History::new(state, limits),
             inbox: Inbox::new(),
             sole_voter: AtomicBool::new(false),
-            letter_bytes: AtomicUsize::new(0),
+            envelope_bytes: AtomicUsize::new(0),
             lease_until: AtomicU64::new(0),
             lease_wanted: AtomicBool::new(false),
             clock: OnceLock::new(),
@@ -197,10 +197,10 @@ impl Shared {
     }
 
     /// Hands a task to the driver.
-    pub(crate) fn hand_in(&self, request: Request) -> Result<Answer<Reply, NoFate>, NoFate> {
+    pub(crate) fn hand_in(&self, request: Request) -> Result<Answer<Reply, NoReply>, NoReply> {
         let (reply, answer) = oneshot::channel();
         let task = Task { request, reply };
-        self.inbox.push(Input::Task(task)).map_err(|_| NoFate::Closed)?;
+        self.inbox.push(Input::Task(task)).map_err(|_| NoReply::Closed)?;
         Ok(answer)
     }
 
@@ -309,25 +309,25 @@ impl Shared {
 
     /// The same, when it is known whose it must be.
     pub(crate) fn receive_from(&self, sender: MemberId, bytes: &[u8]) -> Result<(), MessageError> {
-        let letter = transport::decode(self.cluster, bytes)?;
-        if letter.from != sender {
-            return Err(MessageError::OtherSender { found: letter.from });
+        let envelope = transport::decode(self.cluster, bytes)?;
+        if envelope.from != sender {
+            return Err(MessageError::OtherSender { found: envelope.from });
         }
-        self.take(letter, bytes.len())
+        self.take(envelope, bytes.len())
     }
 
-    fn take(&self, letter: Letter, bytes: usize) -> Result<(), MessageError> {
-        let waiting = self.letter_bytes.load(Ordering::Relaxed);
+    fn take(&self, envelope: Envelope, bytes: usize) -> Result<(), MessageError> {
+        let waiting = self.envelope_bytes.load(Ordering::Relaxed);
         if self.inbox.len() >= MESSAGES_MAX || waiting > MESSAGES_BYTES_MAX {
             return Err(MessageError::Overloaded);
         }
-        self.letter_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.inbox.push(Input::Letter { letter, bytes }).map_err(|_| MessageError::Closed)
+        self.envelope_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.inbox.push(Input::Envelope { envelope, bytes }).map_err(|_| MessageError::Closed)
     }
 
     /// A message was taken out of the inbox.
     pub(crate) fn letter_taken(&self, bytes: usize) {
-        self.letter_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.envelope_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Ends everything that waits: writes, reads and watches. What was handed to the driver and not yet proposed did
@@ -340,8 +340,8 @@ impl Shared {
             match input {
                 Input::Propose(proposal) => proposal.answer(Err(ProposeError::Closed)),
                 Input::Read(request) => request.answer(Err(ReadError::Closed)),
-                Input::Task(task) => task.answer(Err(NoFate::Closed)),
-                Input::Copy(_) | Input::Letter { .. } | Input::Done(_) | Input::Shutdown => {}
+                Input::Task(task) => task.answer(Err(NoReply::Closed)),
+                Input::Copy(_) | Input::Envelope { .. } | Input::Done(_) | Input::Shutdown => {}
             }
         }
         self.leadership.send_if_modified(|leadership| {
@@ -371,7 +371,7 @@ mod tests {
         let cluster = ClusterId(7);
         let shared = Shared::new(&Config::new("unused"), cluster, Machine::new().snapshot());
         let message = Message { msg_type: MessageType::MsgHeartbeat, from: 2, to: 1, ..Message::default() };
-        let bytes = transport::encode(cluster, &Letter::of(message)).expect("one for others");
+        let bytes = transport::encode(cluster, &Envelope::of(message)).expect("one for others");
         let found = MemberId(2);
         assert_eq!(shared.receive_from(MemberId(3), &bytes), Err(MessageError::OtherSender { found }));
         assert_eq!(shared.inbox.len(), 0);
@@ -382,7 +382,7 @@ mod tests {
     #[test]
     fn messages_beyond_what_may_wait_are_refused_until_some_are_taken() {
         let shared = Shared::new(&Config::new("unused"), ClusterId(7), Machine::new().snapshot());
-        let beat = || Letter::of(Message { msg_type: MessageType::MsgHeartbeat, ..Message::default() });
+        let beat = || Envelope::of(Message { msg_type: MessageType::MsgHeartbeat, ..Message::default() });
         for (count, bytes) in [(MESSAGES_MAX, 1), (2, MESSAGES_BYTES_MAX / 2 + 1)] {
             for _ in 0..count {
                 assert_eq!(shared.take(beat(), bytes), Ok(()));

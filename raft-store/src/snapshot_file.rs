@@ -6,7 +6,7 @@
 //!
 //! The first block is the [`Meta`], the others hold deletions and entries in key order, none split between two. Each
 //! checksum goes on from the one before, and the first from that of the head, so that blocks cannot change places. A file is written under another name,
-//! synced, renamed, and the folder synced: one that has its name is complete. The same state gives the same bytes.
+//! synced, renamed, and the directory synced: one that has its name is complete. The same state gives the same bytes.
 
 mod blocks;
 
@@ -63,7 +63,7 @@ pub(crate) fn index_of(name: &str) -> Option<u64> {
 pub(crate) fn write(disk: &dyn Disk, meta: &Meta, machine: &Machine) -> Result<u64, DiskError> {
     let written = write_unfinished(disk, meta, machine);
     if written.is_err() {
-        // It takes space that may be missing; if removing fails too, opening the folder removes it.
+        // It takes space that may be missing; if removing fails too, opening the directory removes it.
         drop(disk.remove(UNFINISHED_FILE));
     }
     let length = written?;

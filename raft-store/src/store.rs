@@ -17,11 +17,11 @@ use crate::history::NoState;
 use crate::machine::Machine;
 use crate::membership::{ClusterId, Leadership, MemberId, Members, MembershipChange, Progress};
 use crate::open;
-use crate::shared::{NoFate, Shared};
+use crate::shared::{NoReply, Shared};
 use crate::snapshot_file::Meta;
 use crate::state::{KeyRange, Revision, Snapshot};
 use crate::timing::Timing;
-use crate::transport::letter::{Reply, Request};
+use crate::transport::message::{Reply, Request};
 use crate::transport::{Alone, MessageError, Transport};
 use crate::watch::{Watch, WatchEnd};
 
@@ -71,7 +71,7 @@ pub struct Status {
 }
 
 impl Store {
-    /// Opens or creates the folder, recovers state, returns the handle and the driver to run. What one member alone
+    /// Opens or creates the directory, recovers state, returns the handle and the driver to run. What one member alone
     /// acknowledged before is in the state at once; with more members, what is known to be committed.
     pub async fn open(config: Config) -> Result<(Self, Driver), OpenError> {
         Self::open_with(config, Arc::new(Alone)).await
@@ -219,9 +219,9 @@ impl Store {
             Ok(Reply::LastVoter) => Err(MembershipError::LastVoter { member }),
             Ok(Reply::Behind(entries)) => Err(MembershipError::Behind { member, entries }),
             Ok(Reply::QuorumAtRisk) => Err(MembershipError::QuorumAtRisk),
-            Err(NoFate::NoLeader) => Err(MembershipError::NoLeader),
-            Err(NoFate::Closed) => Err(MembershipError::Closed),
-            Ok(_) | Err(NoFate::Unknown | NoFate::TimedOut(_)) => Err(MembershipError::Unknown),
+            Err(NoReply::NoLeader) => Err(MembershipError::NoLeader),
+            Err(NoReply::Closed) => Err(MembershipError::Closed),
+            Ok(_) | Err(NoReply::Unknown | NoReply::TimedOut(_)) => Err(MembershipError::Unknown),
         }
     }
 
@@ -233,9 +233,9 @@ impl Store {
             Ok(_) => {
                 Err(to.map_or(TransferError::NoOtherVoter, |member| TransferError::NotAVoter { member }))
             }
-            Err(NoFate::TimedOut(to)) => Err(TransferError::TimedOut { to }),
-            Err(NoFate::NoLeader | NoFate::Unknown) => Err(TransferError::NoLeader),
-            Err(NoFate::Closed) => Err(TransferError::Closed),
+            Err(NoReply::TimedOut(to)) => Err(TransferError::TimedOut { to }),
+            Err(NoReply::NoLeader | NoReply::Unknown) => Err(TransferError::NoLeader),
+            Err(NoReply::Closed) => Err(TransferError::Closed),
         }
     }
 
@@ -244,9 +244,9 @@ impl Store {
         self.shared.copy()
     }
 
-    async fn hand_in(&self, request: Request) -> Result<Reply, NoFate> {
+    async fn hand_in(&self, request: Request) -> Result<Reply, NoReply> {
         let answer = self.shared.hand_in(request)?;
-        answer.await.unwrap_or(Err(NoFate::Unknown))
+        answer.await.unwrap_or(Err(NoReply::Unknown))
     }
 
     /// Takes a message that another member's [`Transport`] sent to this one.
@@ -286,7 +286,7 @@ impl Store {
         }
     }
 
-    /// The folder it was opened with.
+    /// The directory it was opened with.
     pub fn dir(&self) -> &Path {
         &self.shared.dir
     }

@@ -7,7 +7,7 @@
 //! Raft copes with messages that are lost, late, doubled or out of order, so a transport may drop what it cannot send
 //! at once; it must not block and must not queue without bound.
 
-pub(crate) mod letter;
+pub(crate) mod message;
 
 use bytes::{BufMut, Bytes};
 use raft::eraftpb::{Message, MessageType};
@@ -15,7 +15,7 @@ use raft::eraftpb::{Message, MessageType};
 use crate::log::frame;
 use crate::membership::{ClusterId, MemberId};
 use crate::wire::{Reader, put_bytes};
-use letter::Note;
+use message::ControlMessage;
 
 /// Carries messages to other members.
 pub trait Transport: Send + Sync {
@@ -80,7 +80,7 @@ const TYPES: [(u8, MessageType); 12] = [
 
 /// What one member sends to another.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Letter {
+pub(crate) struct Envelope {
     pub(crate) to: MemberId,
     pub(crate) from: MemberId,
     pub(crate) body: Body,
@@ -89,30 +89,30 @@ pub(crate) struct Letter {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Body {
     Raft(Message),
-    Note(Note),
+    ControlMessage(ControlMessage),
 }
 
-impl Letter {
+impl Envelope {
     pub(crate) fn of(message: Message) -> Self {
         Self { to: MemberId(message.to), from: MemberId(message.from), body: Body::Raft(message) }
     }
 }
 
 /// A letter as it goes over the network; `None` for Raft's messages that stay inside a member or carry a snapshot.
-pub(crate) fn encode(cluster: ClusterId, letter: &Letter) -> Option<Bytes> {
-    let kind = match &letter.body {
+pub(crate) fn encode(cluster: ClusterId, envelope: &Envelope) -> Option<Bytes> {
+    let kind = match &envelope.body {
         Body::Raft(message) => TYPES.iter().find(|(_, known)| *known == message.msg_type)?.0,
-        Body::Note(note) => note.kind(),
+        Body::ControlMessage(note) => note.kind(),
     };
     let mut into = vec![0; size_of::<u32>()];
     into.put_u8(FORMAT);
     into.put_u64_le(cluster.0);
     into.put_u8(kind);
-    into.put_u64_le(letter.to.0);
-    into.put_u64_le(letter.from.0);
-    match &letter.body {
+    into.put_u64_le(envelope.to.0);
+    into.put_u64_le(envelope.from.0);
+    match &envelope.body {
         Body::Raft(message) => put_message(&mut into, message),
-        Body::Note(note) => note.put(&mut into),
+        Body::ControlMessage(note) => note.put(&mut into),
     }
     let checksum = crc32c::crc32c(&into[size_of::<u32>()..]);
     into[..size_of::<u32>()].copy_from_slice(&checksum.to_le_bytes());
@@ -120,7 +120,7 @@ pub(crate) fn encode(cluster: ClusterId, letter: &Letter) -> Option<Bytes> {
 }
 
 /// Reads what [`encode`] wrote.
-pub(crate) fn decode(cluster: ClusterId, bytes: &[u8]) -> Result<Letter, MessageError> {
+pub(crate) fn decode(cluster: ClusterId, bytes: &[u8]) -> Result<Envelope, MessageError> {
     let mut reader = Reader::new(bytes);
     let checksum = reader.u32().ok_or(MessageError::Unreadable)?;
     if crc32c::crc32c(&bytes[size_of::<u32>()..]) != checksum || reader.u8() != Some(FORMAT) {
@@ -130,16 +130,16 @@ pub(crate) fn decode(cluster: ClusterId, bytes: &[u8]) -> Result<Letter, Message
     if found != cluster {
         return Err(MessageError::OtherCluster { found });
     }
-    letter(&mut reader).filter(|_| reader.is_empty()).ok_or(MessageError::Unreadable)
+    envelope(&mut reader).filter(|_| reader.is_empty()).ok_or(MessageError::Unreadable)
 }
 
-fn letter(reader: &mut Reader<'_>) -> Option<Letter> {
+fn envelope(reader: &mut Reader<'_>) -> Option<Envelope> {
     let (kind, to, from) = (reader.u8()?, MemberId(reader.u64()?), MemberId(reader.u64()?));
     let body = match TYPES.iter().find(|(known, _)| *known == kind) {
         Some((_, msg_type)) => Body::Raft(message(reader, *msg_type, to, from)?),
-        None => Body::Note(Note::read(kind, reader)?),
+        None => Body::ControlMessage(ControlMessage::read(kind, reader)?),
     };
-    Some(Letter { to, from, body })
+    Some(Envelope { to, from, body })
 }
 
 fn put_message(into: &mut Vec<u8>, message: &Message) {
@@ -210,39 +210,43 @@ mod tests {
 
     const CLUSTER: ClusterId = ClusterId(11);
 
-    fn letters() -> Vec<Letter> {
-        let notes = letter::examples().into_iter();
-        let notes = notes.map(|note| Letter { to: MemberId(1), from: MemberId(2), body: Body::Note(note) });
-        TYPES.iter().map(|(_, msg_type)| Letter::of(raft(*msg_type))).chain(notes).collect()
+    fn envelopes() -> Vec<Envelope> {
+        let notes = message::examples().into_iter();
+        let notes = notes.map(|note| Envelope {
+            to: MemberId(1),
+            from: MemberId(2),
+            body: Body::ControlMessage(note),
+        });
+        TYPES.iter().map(|(_, msg_type)| Envelope::of(raft(*msg_type))).chain(notes).collect()
     }
 
     #[test]
     fn every_kind_of_letter_comes_back_as_it_was() {
-        for letter in letters() {
-            let bytes = encode(CLUSTER, &letter).expect("it is one for others");
-            assert_eq!(decode(CLUSTER, &bytes), Ok(letter));
+        for envelope in envelopes() {
+            let bytes = encode(CLUSTER, &envelope).expect("it is one for others");
+            assert_eq!(decode(CLUSTER, &bytes), Ok(envelope));
         }
-        assert_eq!(encode(CLUSTER, &Letter::of(raft(MessageType::MsgHup))), None);
+        assert_eq!(encode(CLUSTER, &Envelope::of(raft(MessageType::MsgHup))), None);
     }
 
     /// The fixture has one message of each kind, in hexadecimal.
     #[test]
     fn peer_protocol_1_is_unchanged() {
-        let hex = |letter| -> String {
-            encode(CLUSTER, &letter).unwrap().iter().map(|byte| format!("{byte:02x}")).collect()
+        let hex = |envelope| -> String {
+            encode(CLUSTER, &envelope).unwrap().iter().map(|byte| format!("{byte:02x}")).collect()
         };
         let fixture =
             std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/src/transport/protocol-1.txt"));
         assert_eq!(
-            letters().into_iter().map(hex).collect::<Vec<_>>().join("\n"),
+            envelopes().into_iter().map(hex).collect::<Vec<_>>().join("\n"),
             fixture.unwrap().trim_end()
         );
     }
 
     #[test]
     fn a_letter_of_another_cluster_or_a_damaged_one_is_refused() {
-        for letter in letters() {
-            let bytes = encode(CLUSTER, &letter).expect("it is one for others");
+        for envelope in envelopes() {
+            let bytes = encode(CLUSTER, &envelope).expect("it is one for others");
             let other = ClusterId(12);
             assert_eq!(decode(other, &bytes), Err(MessageError::OtherCluster { found: CLUSTER }));
             for at in 0..bytes.len() {
@@ -258,7 +262,7 @@ mod tests {
     fn a_count_that_is_not_there_reserves_nothing() {
         let message = raft(MessageType::MsgHeartbeat);
         let count = 2 * frame::entry_len(&message.entries[0]) + 4;
-        let mut bytes = encode(CLUSTER, &Letter::of(message)).expect("one for others").to_vec();
+        let mut bytes = encode(CLUSTER, &Envelope::of(message)).expect("one for others").to_vec();
         let count = bytes.len() - count;
         bytes[count..count + 4].copy_from_slice(&u32::MAX.to_le_bytes());
         let checksum = crc32c::crc32c(&bytes[4..]);

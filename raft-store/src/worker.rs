@@ -7,12 +7,12 @@ use bytes::Bytes;
 
 use crate::disk::{Disk, DiskError, DiskFile};
 use crate::error::OpenError;
-use crate::index::Terms;
+use crate::index::IndexFn;
 use crate::log::{self, segment};
 use crate::machine::Machine;
 use crate::membership::MemberId;
 use crate::snapshot_file::{self, Meta, RECEIVED_FILE};
-use crate::transport::letter::SnapshotId;
+use crate::transport::message::SnapshotId;
 
 /// A part of a snapshot on its way: large enough to be worth a round trip, small enough to delay no heartbeat.
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -28,7 +28,7 @@ pub(crate) enum Job {
     /// Write a part of a snapshot that another member sends; the first begins the file.
     WriteChunk { offset: u64, bytes: Bytes },
     /// Read back what was received.
-    CheckReceived { terms: Terms },
+    CheckReceived { terms: IndexFn },
     /// Count everything in memory.
     Count { machine: Box<Machine> },
     /// Remove files that are of no use any more, in this order.
@@ -115,7 +115,7 @@ fn read_chunk(
 }
 
 /// Makes it durable before anything relies on it.
-fn check_received(disk: &dyn Disk, terms: Terms) -> Result<(Meta, Machine), OpenError> {
+fn check_received(disk: &dyn Disk, terms: IndexFn) -> Result<(Meta, Machine), OpenError> {
     disk.open(RECEIVED_FILE)?.sync()?;
     disk.sync_dir()?;
     let (meta, machine) = snapshot_file::read_unnamed(disk, RECEIVED_FILE)?;

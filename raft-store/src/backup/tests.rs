@@ -1,4 +1,4 @@
-//! Backups of real folders, and members that go on alone.
+//! Backups of real directories, and members that go on alone.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -50,8 +50,8 @@ async fn filled(dir: &Path) -> Running {
     running
 }
 
-async fn saved(running: &Running, folder: &Path) -> (PathBuf, Saved) {
-    let file = folder.join("backup");
+async fn saved(running: &Running, directory: &Path) -> (PathBuf, Saved) {
+    let file = directory.join("backup");
     let into = File::create(&file).expect("it can be made");
     let saved = running.store.save(into).await.expect("it is written");
     (file, saved)
@@ -59,14 +59,14 @@ async fn saved(running: &Running, folder: &Path) -> (PathBuf, Saved) {
 
 #[tokio::test]
 async fn a_restored_store_has_the_same_entries_in_a_new_cluster() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let old = filled(&folder.path().join("old")).await;
-    let (file, saved) = saved(&old, folder.path()).await;
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let old = filled(&directory.path().join("old")).await;
+    let (file, saved) = saved(&old, directory.path()).await;
     assert_eq!((saved.keys, saved.revision), (7, Revision(21)));
     assert_eq!(inspect(&file).expect("it is whole"), saved);
     // What comes later is not in it.
     let last = old.put("/late", "1").await;
-    let dir = folder.path().join("new");
+    let dir = directory.path().join("new");
     let restored = restore(&dir, &file, MemberId(4)).expect("it is restored");
     assert_eq!((restored.sum, restored.keys), (saved.sum, saved.keys));
     let new = Running::open(Config { member: MemberId(4), ..Config::new(&dir) }).await;
@@ -84,12 +84,12 @@ async fn a_restored_store_has_the_same_entries_in_a_new_cluster() {
 
 #[tokio::test]
 async fn a_file_that_is_cut_short_or_damaged_restores_nothing() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let old = filled(&folder.path().join("old")).await;
-    let (file, _) = saved(&old, folder.path()).await;
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let old = filled(&directory.path().join("old")).await;
+    let (file, _) = saved(&old, directory.path()).await;
     old.close().await;
     let whole = std::fs::read(&file).expect("it is there");
-    let dir = folder.path().join("new");
+    let dir = directory.path().join("new");
     for (length, flipped) in [(whole.len() - 1, None), (10, None), (0, None), (whole.len(), Some(100))] {
         let mut bytes = whole[..length].to_vec();
         flipped.into_iter().for_each(|at: usize| bytes[at] ^= 1);
@@ -103,10 +103,10 @@ async fn a_file_that_is_cut_short_or_damaged_restores_nothing() {
 
 #[tokio::test]
 async fn nothing_is_restored_over_a_store() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let dir = folder.path().join("old");
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let dir = directory.path().join("old");
     let old = filled(&dir).await;
-    let (file, _) = saved(&old, folder.path()).await;
+    let (file, _) = saved(&old, directory.path()).await;
     let error = restore(&dir, &file, MemberId(1)).expect_err("it is in use");
     assert!(matches!(error, BackupError::Open(OpenError::Locked { .. })), "{error:?}");
     old.close().await;
@@ -116,9 +116,9 @@ async fn nothing_is_restored_over_a_store() {
 
 #[tokio::test]
 async fn a_member_recovers_with_all_that_is_in_its_log() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let config = Config::new(folder.path());
-    let old = filled(folder.path()).await;
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let config = Config::new(directory.path());
+    let old = filled(directory.path()).await;
     let (cluster, values, last) = (old.store.cluster(), old.values(), old.store.snapshot().revision());
     old.close().await;
     let recovered = recover(&config).expect("there is a store");
@@ -136,7 +136,7 @@ async fn a_member_recovers_with_all_that_is_in_its_log() {
 
 #[test]
 fn there_is_nothing_to_recover_in_an_empty_folder() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let error = recover(&Config::new(folder.path())).expect_err("it is empty");
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let error = recover(&Config::new(directory.path())).expect_err("it is empty");
     assert!(matches!(error, BackupError::Nothing { .. }), "{error:?}");
 }

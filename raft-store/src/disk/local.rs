@@ -1,4 +1,4 @@
-//! A folder of this machine's file system.
+//! A directory of this machine's file system.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::{Action, Disk, DiskError, DiskFile};
 use crate::error::OpenError;
 
-/// Held open and locked for as long as the folder is in use; its content means nothing.
+/// Held open and locked for as long as the directory is in use; its content means nothing.
 const LOCK_FILE: &str = "lock";
 
 /// Secrets of a cluster are in here: for its owner alone.
@@ -18,18 +18,18 @@ const FILE_MODE: u32 = 0o600;
 
 pub(crate) struct LocalDisk {
     dir: PathBuf,
-    /// Opened once: what is synced is the folder we locked.
+    /// Opened once: what is synced is the directory we locked.
     handle: File,
     /// The lock ends when this is closed, also when the process is killed.
     _lock: File,
 }
 
 impl LocalDisk {
-    /// Makes the folder when it is missing, and locks it.
+    /// Makes the directory when it is missing, and locks it.
     pub(crate) fn open(dir: &Path) -> Result<Self, OpenError> {
         let fail =
             |action: Action, path: &Path, source| OpenError::from(DiskError::new(action, path, source));
-        make_folder(dir).map_err(|error| fail(Action::MakeFolder, dir, error))?;
+        create_directory(dir).map_err(|error| fail(Action::MakeFolder, dir, error))?;
         let path = dir.join(LOCK_FILE);
         let lock = OpenOptions::new().create(true).truncate(false).write(true).mode(FILE_MODE).open(&path);
         let lock = lock.map_err(|error| fail(Action::Open, &path, error))?;
@@ -49,9 +49,9 @@ pub(crate) fn file_to_read(path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> 
     Ok(Arc::new(LocalFile { file, path: path.to_owned() }))
 }
 
-/// Makes the folder and those it is in, and makes their names durable: a folder that vanishes with a crash would take
+/// Makes the directory and those it is in, and makes their names durable: a directory that vanishes with a crash would take
 /// everything acknowledged with it.
-fn make_folder(dir: &Path) -> io::Result<()> {
+fn create_directory(dir: &Path) -> io::Result<()> {
     let missing: Vec<&Path> =
         dir.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()).collect();
     DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(dir)?;

@@ -22,7 +22,7 @@ pub(crate) struct MemoryDisk {
 struct State {
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
-    /// Changes of names since the folder was synced.
+    /// Changes of names since the directory was synced.
     renamings: Vec<BTreeMap<String, u64>>,
     files: HashMap<u64, FileState>,
     next_file: u64,

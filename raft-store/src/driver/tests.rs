@@ -306,8 +306,8 @@ struct Witness(MemoryDisk, Sender<u64>);
 
 impl Transport for Witness {
     fn send(&self, _to: MemberId, message: Bytes) {
-        let letter = transport::decode(ClusterId(7), &message).expect("it was just written");
-        if matches!(letter.body, Body::Raft(message) if !message.entries.is_empty()) {
+        let envelope = transport::decode(ClusterId(7), &message).expect("it was just written");
+        if matches!(envelope.body, Body::Raft(message) if !message.entries.is_empty()) {
             self.1.send(self.0.syncs()).expect("the test goes on");
         }
     }

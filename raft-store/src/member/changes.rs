@@ -6,7 +6,7 @@ use raft::{ProgressState, StateRole};
 use super::{Member, raft_failed};
 use crate::error::DriverError;
 use crate::membership::{Contact, MemberId, Members, MembershipChange, Progress};
-use crate::transport::letter::{self, Note, Origin, Reply, Request};
+use crate::transport::message::{self, ControlMessage, Origin, Reply, Request};
 use crate::wire::Reader;
 
 /// A learner may be promoted when it lacks no more than what comes in during a few round trips.
@@ -20,7 +20,7 @@ const SILENT_AFTER_TIMEOUTS: u32 = 3;
 fn context_of(origin: Origin, change: MembershipChange) -> Vec<u8> {
     let mut context = Vec::new();
     origin.put(&mut context);
-    letter::put_change(&mut context, change);
+    message::put_change(&mut context, change);
     context
 }
 
@@ -28,7 +28,7 @@ fn context_of(origin: Origin, change: MembershipChange) -> Vec<u8> {
 pub(crate) fn change_of(entry: &Entry) -> Option<MembershipChange> {
     let mut reader = Reader::new(&entry.context);
     Origin::read(&mut reader)?;
-    let change = letter::change(&mut reader)?;
+    let change = message::change(&mut reader)?;
     reader.is_empty().then_some(change)
 }
 
@@ -188,7 +188,7 @@ impl Member {
             if member == self.id() {
                 return Err(DriverError::Removed { member });
             }
-            self.post(member, Note::NotAMember { index: entry.index });
+            self.post(member, ControlMessage::NotAMember { index: entry.index });
         }
         Ok(())
     }

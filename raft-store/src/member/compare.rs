@@ -9,7 +9,7 @@ use raft::StateRole;
 use super::Member;
 use crate::error::DriverError;
 use crate::membership::MemberId;
-use crate::transport::letter::Note;
+use crate::transport::message::ControlMessage;
 use crate::worker::Job;
 
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ const COUNT_EVERY: Duration = Duration::from_secs(60);
 const SUMS_MAX: usize = 4_096;
 
 #[derive(Default)]
-pub(super) struct Sums {
+pub(super) struct StateHashes {
     /// The sums after the last entries, by index.
     known: VecDeque<(u64, u64)>,
     /// The leader's question that this member has not come to yet.
@@ -32,7 +32,7 @@ pub(super) struct Sums {
     count_at: Duration,
 }
 
-impl Sums {
+impl StateHashes {
     fn at(&self, index: u64) -> Option<u64> {
         let first = self.known.front()?.0;
         let place = usize::try_from(index.checked_sub(first)?).ok()?;
@@ -52,66 +52,66 @@ impl Sums {
 }
 
 /// The sum that more than half of the voters have, if so many are known to have one.
-fn majority(sums: &BTreeMap<MemberId, u64>, voters: &[u64]) -> Option<u64> {
-    let of_voters = || sums.iter().filter(|(member, _)| voters.contains(&member.0)).map(|(_, sum)| *sum);
+fn majority(hashes: &BTreeMap<MemberId, u64>, voters: &[u64]) -> Option<u64> {
+    let of_voters = || hashes.iter().filter(|(member, _)| voters.contains(&member.0)).map(|(_, sum)| *sum);
     of_voters().find(|sum| of_voters().filter(|other| other == sum).count() > voters.len() / 2)
 }
 
 impl Member {
     /// Asks the others, and has the memory counted, once in a while.
-    pub(super) fn tend_sums(&mut self) {
-        if self.now >= self.sums.count_at + COUNT_EVERY {
-            self.sums.count_at = self.now;
-            self.upkeep.add(Job::Count { machine: Box::new(self.machine.clone()) });
+    pub(super) fn compare_hashes(&mut self) {
+        if self.now >= self.hashes.count_at + COUNT_EVERY {
+            self.hashes.count_at = self.now;
+            self.compaction.add(Job::Count { machine: Box::new(self.machine.clone()) });
         }
-        let due = self.now >= self.sums.compare_at + COMPARE_EVERY && self.needs_ticks();
+        let due = self.now >= self.hashes.compare_at + COMPARE_EVERY && self.needs_ticks();
         if !due || self.node.raft.state != StateRole::Leader {
             return;
         }
-        self.sums.compare_at = self.now;
-        let (index, sum, me) = (self.applied.index, self.machine.sum(), self.id());
-        self.sums.asked = Some((index, BTreeMap::from([(me, sum)])));
+        self.hashes.compare_at = self.now;
+        let (index, sum, me) = (self.applied.index, self.machine.state_hash(), self.id());
+        self.hashes.asked = Some((index, BTreeMap::from([(me, sum)])));
         let others = self.conf_state.voters.iter().chain(&self.conf_state.learners);
         let others: Vec<MemberId> = others.map(|id| MemberId(*id)).filter(|id| *id != me).collect();
-        others.into_iter().for_each(|to| self.post(to, Note::Compare { index, sum }));
+        others.into_iter().for_each(|to| self.post(to, ControlMessage::Compare { index, sum }));
     }
 
     /// The leader wants to know this member's sum.
-    pub(super) fn asked_for_sum(&mut self, leader: MemberId, index: u64) {
+    pub(super) fn hash_requested(&mut self, leader: MemberId, index: u64) {
         if index > self.applied.index {
-            self.sums.awaited = Some((leader, index));
-        } else if let Some(sum) = self.sums.at(index) {
-            self.post(leader, Note::Compared { index, sum });
+            self.hashes.awaited = Some((leader, index));
+        } else if let Some(sum) = self.hashes.at(index) {
+            self.post(leader, ControlMessage::Compared { index, sum });
         }
     }
 
     /// An entry was applied.
     pub(super) fn note_sum(&mut self) {
         let index = self.applied.index;
-        self.sums.note(index, self.machine.sum());
-        if let Some((leader, _)) = self.sums.awaited.take_if(|(_, awaited)| *awaited <= index) {
-            self.asked_for_sum(leader, index);
+        self.hashes.note(index, self.machine.state_hash());
+        if let Some((leader, _)) = self.hashes.awaited.take_if(|(_, awaited)| *awaited <= index) {
+            self.hash_requested(leader, index);
         }
     }
 
     /// A member says its sum.
     pub(super) fn compared(&mut self, from: MemberId, index: u64, sum: u64) -> Result<(), DriverError> {
         let me = self.id();
-        let Some((asked, sums)) = self.sums.asked.as_mut().filter(|(asked, _)| *asked == index) else {
+        let Some((asked, hashes)) = self.hashes.asked.as_mut().filter(|(asked, _)| *asked == index) else {
             return Ok(());
         };
         let asked = *asked;
-        sums.insert(from, sum);
-        let sums = sums.clone();
-        if sums.values().all(|other| *other == sum) {
+        hashes.insert(from, sum);
+        let hashes = hashes.clone();
+        if hashes.values().all(|other| *other == sum) {
             return Ok(());
         }
-        tracing::error!(index = asked, ?sums, "members have different states");
-        let Some(right) = majority(&sums, &self.conf_state.voters) else { return Ok(()) };
-        for (member, _) in sums.iter().filter(|(member, sum)| **sum != right && **member != me) {
-            self.post(*member, Note::Differs { index });
+        tracing::error!(index = asked, ?hashes, "members have different states");
+        let Some(right) = majority(&hashes, &self.conf_state.voters) else { return Ok(()) };
+        for (member, _) in hashes.iter().filter(|(member, sum)| **sum != right && **member != me) {
+            self.post(*member, ControlMessage::Differs { index });
         }
-        if sums.get(&me) == Some(&right) { Ok(()) } else { Err(self.diverged(index)) }
+        if hashes.get(&me) == Some(&right) { Ok(()) } else { Err(self.diverged(index)) }
     }
 
     /// The leader found that this member is the odd one.
@@ -130,20 +130,20 @@ mod tests {
 
     #[test]
     fn sums_are_found_by_index_and_forgotten_in_order() {
-        let mut sums = Sums::default();
-        (5..5_000).for_each(|index| sums.note(index, index * 10));
-        assert_eq!(sums.at(4_999), Some(49_990));
-        assert_eq!(sums.at(5_000 - SUMS_MAX as u64), Some((5_000 - SUMS_MAX as u64) * 10));
-        assert_eq!((sums.at(5), sums.at(5_000)), (None, None));
-        sums.note(9_000, 1);
-        assert_eq!((sums.at(9_000), sums.at(4_999)), (Some(1), None), "a jump begins anew");
+        let mut hashes = StateHashes::default();
+        (5..5_000).for_each(|index| hashes.note(index, index * 10));
+        assert_eq!(hashes.at(4_999), Some(49_990));
+        assert_eq!(hashes.at(5_000 - SUMS_MAX as u64), Some((5_000 - SUMS_MAX as u64) * 10));
+        assert_eq!((hashes.at(5), hashes.at(5_000)), (None, None));
+        hashes.note(9_000, 1);
+        assert_eq!((hashes.at(9_000), hashes.at(4_999)), (Some(1), None), "a jump begins anew");
     }
 
     #[test]
     fn only_more_than_half_of_all_voters_are_right() {
-        let case = |sums: &[(u64, u64)], voters: &[u64]| {
-            let sums = sums.iter().map(|(member, sum)| (MemberId(*member), *sum)).collect();
-            majority(&sums, voters)
+        let case = |hashes: &[(u64, u64)], voters: &[u64]| {
+            let hashes = hashes.iter().map(|(member, sum)| (MemberId(*member), *sum)).collect();
+            majority(&hashes, voters)
         };
         assert_eq!(case(&[(1, 7), (2, 7), (3, 8)], &[1, 2, 3]), Some(7));
         assert_eq!(case(&[(1, 8), (2, 7), (3, 7)], &[1, 2, 3]), Some(7));

@@ -13,7 +13,7 @@ use crate::error::{DriverError, OpenError};
 use crate::machine::Machine;
 use crate::membership::MemberId;
 use crate::snapshot_file::{self, Meta};
-use crate::transport::letter::{Note, SnapshotId};
+use crate::transport::message::{ControlMessage, SnapshotId};
 use crate::worker::Job;
 
 /// A chunk that does not come is asked for again.
@@ -85,7 +85,7 @@ impl Member {
         };
         *asked_at = now;
         let (from, snapshot, offset) = (*from, *snapshot, *have);
-        self.post(from, Note::Want { snapshot, offset });
+        self.post(from, ControlMessage::Want { snapshot, offset });
     }
 
     pub(super) fn received(&mut self, snapshot: SnapshotId, offset: u64, bytes: Bytes) {
@@ -97,7 +97,7 @@ impl Member {
         }
         incoming.heard_at = self.now;
         incoming.stage = Stage::Busy(end);
-        self.upkeep.add(Job::WriteChunk { offset, bytes });
+        self.compaction.add(Job::WriteChunk { offset, bytes });
     }
 
     /// A chunk is in the file.
@@ -113,7 +113,7 @@ impl Member {
             *stage = Stage::Receiving(have);
             self.want();
         } else {
-            self.upkeep.add(Job::CheckReceived { terms: self.machine.terms() });
+            self.compaction.add(Job::CheckReceived { terms: self.machine.terms() });
         }
         Ok(())
     }
@@ -186,7 +186,7 @@ impl Member {
         };
         assert_eq!(meta.position.index, wanted.get_metadata().index, "Raft was given another snapshot");
         let log = self.node.mut_store();
-        // From here on, opening the folder finds the log behind the received file, and completes this.
+        // From here on, opening the directory finds the log behind the received file, and completes this.
         let restarted = if begun { Ok(()) } else { log.restart(meta.position, state) };
         if let Err(error) = restarted {
             let stage = Stage::Whole(Box::new((meta, machine)));

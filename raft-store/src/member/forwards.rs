@@ -13,13 +13,13 @@ use raft::StateRole;
 use raft::eraftpb::Entry;
 
 use super::Member;
-use super::asks::WINDOW;
 use super::proposals::{Batch, FATE_WAIT, LEADER_WAIT, Proposals, Waiting};
+use super::requests::WINDOW;
 use crate::error::ProposeError;
 use crate::membership::MemberId;
 use crate::mutant::{self, Mutant};
-use crate::shared::{NoFate, Task};
-use crate::transport::letter::{Note, Origin, Reply, Request};
+use crate::shared::{NoReply, Task};
+use crate::transport::message::{ControlMessage, Origin, Reply, Request};
 use crate::wire::Reader;
 
 /// A question without an answer is put again, under its number.
@@ -133,7 +133,7 @@ impl Forwards {
     pub(super) fn close(&mut self) {
         let tasks = self.tasks.drain(..).map(|(task, _)| task);
         let moving = self.moving.drain(..).map(|(task, ..)| task);
-        tasks.chain(moving).for_each(|task| task.task.answer(Err(NoFate::Closed)));
+        tasks.chain(moving).for_each(|task| task.task.answer(Err(NoReply::Closed)));
     }
 }
 
@@ -143,7 +143,7 @@ impl Sent {
             What::Writes { batch, .. } => {
                 batch.into_iter().for_each(|waiting| waiting.proposal.answer(Err(ProposeError::Unknown)))
             }
-            What::Task(task) => task.answer(Err(NoFate::Unknown)),
+            What::Task(task) => task.answer(Err(NoReply::Unknown)),
         }
     }
 }
@@ -186,7 +186,7 @@ impl Member {
         for _ in 0..self.forwards.tasks.len() {
             let Some((TaskSince { task, since }, at)) = self.forwards.tasks.pop_front() else { break };
             if self.now > since + LEADER_WAIT {
-                task.answer(Err(NoFate::NoLeader));
+                task.answer(Err(NoReply::NoLeader));
             } else if at > self.now || leader == raft::INVALID_ID || self.forwards.is_full() {
                 self.forwards.tasks.push_back((TaskSince { task, since }, at));
             } else {
@@ -204,7 +204,7 @@ impl Member {
 
     fn ask(&mut self, leader: MemberId, origin: Origin, request: Request) {
         let answered = self.forwards.answered().min(origin.number);
-        self.post(leader, Note::Ask { term: self.node.raft.term, origin, answered, request });
+        self.post(leader, ControlMessage::Ask { term: self.node.raft.term, origin, answered, request });
     }
 
     /// A question may have been lost on the way. The leader of the same term knows it when it was not.
@@ -260,7 +260,7 @@ impl Member {
         let (leader, now) = (MemberId(self.node.raft.leader_id), self.now);
         let ended = self.forwards.moving.extract_if(.., |(_, to, until)| *to == leader || now > *until);
         for (task, to, _) in ended {
-            let fate = if to == leader { Ok(Reply::Moving(to)) } else { Err(NoFate::TimedOut(to)) };
+            let fate = if to == leader { Ok(Reply::Moving(to)) } else { Err(NoReply::TimedOut(to)) };
             task.task.answer(fate);
         }
     }

@@ -11,10 +11,10 @@ use super::Member;
 use crate::error::DriverError;
 use crate::membership::{MemberId, MembershipChange};
 use crate::mutant::{self, Mutant};
-use crate::transport::letter::Note;
+use crate::transport::message::ControlMessage;
 use crate::worker::Job;
 
-/// In the folder from before there is anything else in it until the member is let in.
+/// In the directory from before there is anything else in it until the member is let in.
 pub(crate) const JOINING_FILE: &str = "joining";
 
 /// How often it asks.
@@ -27,7 +27,7 @@ pub(crate) enum Joining {
     Joined,
     /// It is mute, and asked at this time.
     Knocking(Duration),
-    /// It was let in; the folder still says otherwise.
+    /// It was let in; the directory still says otherwise.
     LetIn,
 }
 
@@ -47,7 +47,7 @@ impl Member {
             && self.now >= asked_at
         {
             self.joining = Joining::Knocking(self.now + KNOCK_EVERY);
-            self.post(at, Note::Joining { run: self.joins_as() });
+            self.post(at, ControlMessage::Joining { run: self.joins_as() });
         }
     }
 
@@ -84,7 +84,7 @@ impl Member {
             progress.next_idx = 1;
         }
         self.let_in.insert(member, run);
-        self.post(member, Note::Admitted { run, term: self.node.raft.term });
+        self.post(member, ControlMessage::Admitted { run, term: self.node.raft.term });
     }
 
     /// The leader was told that this member has more than it has. A learner, and one that was just let in as one, asks it to
@@ -113,13 +113,13 @@ impl Member {
         }
     }
 
-    /// When its term and vote are on the disk, the folder is as that of any member.
+    /// When its term and vote are on the disk, the directory is as that of any member.
     pub(super) fn finish_joining(&mut self) {
         let written = self.node.store().unsynced().is_none() && self.unwritten.is_none();
         if self.joining == Joining::LetIn && written {
             self.joining = Joining::Joined;
             self.is_marked = false;
-            self.upkeep.add(Job::Remove { names: vec![JOINING_FILE.to_owned()] });
+            self.compaction.add(Job::Remove { names: vec![JOINING_FILE.to_owned()] });
         }
     }
 }

@@ -36,7 +36,7 @@ impl Member {
     pub(super) fn hand_over(&mut self) {
         let raft = &self.node.raft;
         let leads = raft.state == StateRole::Leader && raft.lead_transferee.is_none();
-        let given = self.proposals.are_waiting() || self.asks.are_waiting();
+        let given = self.proposals.are_waiting() || self.peer_requests.are_waiting();
         let hands_over = self.leave_by.is_some() && !mutant::planted(Mutant::NoHandOver);
         if hands_over && leads && !given && !self.is_sole_voter() {
             self.handed_over_in = Some(raft.term);

@@ -51,7 +51,7 @@ impl Member {
     pub(super) fn count(&self) {
         let (counters, log) = (&self.shared.counters, self.node.store().sizes());
         counters.applied_index.store(self.applied.index, Ordering::Relaxed);
-        counters.snapshot_index.store(self.upkeep.snapshot_index(), Ordering::Relaxed);
+        counters.snapshot_index.store(self.compaction.snapshot_index(), Ordering::Relaxed);
         counters.data_bytes.store(self.machine.data_bytes(), Ordering::Relaxed);
         counters.log_bytes.store(log.bytes, Ordering::Relaxed);
         counters.log_segments.store(log.segments as u64, Ordering::Relaxed);

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use raft::StateRole;
 
-use super::asks::Asked;
+use super::requests::ForwardedProposal;
 use super::{Member, raft_failed};
 use crate::command::{Txn, TxnResponse, codec};
 use crate::error::{DriverError, ProposeError};
 use crate::log::frame::Position;
 use crate::shared::Proposal;
-use crate::transport::letter::Reply;
+use crate::transport::message::Reply;
 
 /// Transactions are put into one entry up to this size, about, or an eighth of a segment; and entries into one sync up
 /// to four times that. More would only delay the first answers.
@@ -231,7 +231,7 @@ impl Member {
 
     /// Proposes the next batch that another member asked for; returns its size.
     fn propose_asked(&mut self, round: usize) -> Result<usize, DriverError> {
-        let Some(Asked { origin, txns, data }) = self.asks.next() else { return Ok(0) };
+        let Some(ForwardedProposal { origin, txns, data }) = self.peer_requests.next() else { return Ok(0) };
         let bytes = data.len();
         if !self.has_room(round + bytes)? {
             self.tell(origin, Reply::DiskFull);

@@ -39,7 +39,7 @@ pub(super) struct Reads {
     asked_count: u64,
     waiting: Vec<Waiting>,
     /// Oldest first; at most one per [`ASK_AGAIN`], each for at most [`WAIT`].
-    asked: VecDeque<Asked>,
+    asked: VecDeque<ReadIndexRequest>,
     /// Confirmed, and the index that must be applied.
     confirmed: VecDeque<(u64, Vec<Waiting>)>,
     lease: Option<Lease>,
@@ -59,7 +59,7 @@ struct Waiting {
     since: Duration,
 }
 
-struct Asked {
+struct ReadIndexRequest {
     number: u64,
     at: Duration,
     /// The term in which this member led when it asked.
@@ -103,7 +103,7 @@ impl Reads {
     fn next_question(&mut self, at: Duration, led_term: Option<u64>) -> Vec<u8> {
         self.asked_count += 1;
         let reads = std::mem::take(&mut self.waiting);
-        self.asked.push_back(Asked { number: self.asked_count, at, led_term, reads });
+        self.asked.push_back(ReadIndexRequest { number: self.asked_count, at, led_term, reads });
         let mut context = Vec::with_capacity(16);
         context.put_u64_le(self.run);
         context.put_u64_le(self.asked_count);

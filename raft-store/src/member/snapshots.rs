@@ -15,7 +15,7 @@ use crate::error::OpenError;
 use crate::log::frame::Position;
 use crate::membership::MemberId;
 use crate::snapshot_file;
-use crate::transport::letter::{Note, SnapshotId};
+use crate::transport::message::{ControlMessage, SnapshotId};
 use crate::worker::Job;
 
 /// An offer that is not taken up is made again.
@@ -64,7 +64,7 @@ impl Member {
         tracing::info!(%to, index = snapshot.position.index, bytes = snapshot.bytes, "offering a snapshot");
         let sending = Sending { snapshot, file, offered_at: self.now, heard_at: self.now, reading: false };
         self.outgoing_snapshots.0.insert(to, sending);
-        self.post(to, Note::Offer { snapshot });
+        self.post(to, ControlMessage::Offer { snapshot });
     }
 
     fn open_snapshot(&self, metadata: &SnapshotMetadata) -> Option<(SnapshotId, Arc<dyn DiskFile>)> {
@@ -88,7 +88,7 @@ impl Member {
         }
         sending.heard_at = self.now;
         if !std::mem::replace(&mut sending.reading, true) {
-            self.upkeep.add(Job::ReadChunk { to: from, snapshot, file: sending.file.clone(), offset });
+            self.compaction.add(Job::ReadChunk { to: from, snapshot, file: sending.file.clone(), offset });
         }
     }
 
@@ -104,7 +104,7 @@ impl Member {
         sending.reading = false;
         match read {
             Ok(bytes) if sending.snapshot == snapshot => {
-                self.post(to, Note::Chunk { snapshot, offset, bytes });
+                self.post(to, ControlMessage::Chunk { snapshot, offset, bytes });
             }
             Ok(_) => {}
             Err(error) => {
@@ -113,7 +113,7 @@ impl Member {
                     "a snapshot cannot be sent; another one is made"
                 );
                 self.end_sending(to);
-                if snapshot.position.index == self.upkeep.snapshot_index() {
+                if snapshot.position.index == self.compaction.snapshot_index() {
                     self.node.mut_store().withdraw_snapshot();
                 }
             }
@@ -141,7 +141,7 @@ impl Member {
                 again.push((*to, sending.snapshot));
             }
         }
-        again.into_iter().for_each(|(to, snapshot)| self.post(to, Note::Offer { snapshot }));
+        again.into_iter().for_each(|(to, snapshot)| self.post(to, ControlMessage::Offer { snapshot }));
         silent.into_iter().for_each(|to| self.end_sending(to));
     }
 

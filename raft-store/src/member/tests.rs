@@ -9,7 +9,7 @@ mod joining;
 mod leases;
 mod members;
 mod snapshots;
-mod sums;
+mod state_hashes;
 
 use super::*;
 use crate::command::Compare;

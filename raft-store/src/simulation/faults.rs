@@ -43,7 +43,7 @@ pub(super) enum Kind {
     Damage,
     /// A bit changes in the memory of a process.
     Flip,
-    /// A folder is removed while the process is down.
+    /// A directory is removed while the process is down.
     Wipe,
 }
 

@@ -1,4 +1,4 @@
-//! Members that lose what they have: a folder is gone, a bit rots in a file or flips in memory. Whoever lost something is
+//! Members that lose what they have: a directory is gone, a bit rots in a file or flips in memory. Whoever lost something is
 //! sent it again by the others, and votes again when somebody sees to it. One at a time, so that the others are enough.
 
 use rand::RngExt;
@@ -18,7 +18,7 @@ impl World {
         self.nodes.len() >= 3 && self.lost.is_none() && self.nodes[at].running.is_some()
     }
 
-    /// A folder is removed.
+    /// A directory is removed.
     pub(super) fn wipe(&mut self, at: usize, down: Micros) {
         if self.may_lose(at) {
             self.crash(at, false, down);
@@ -80,11 +80,11 @@ impl World {
         self.oracle.forget(self.nodes[at].id);
     }
 
-    /// A folder could be opened.
+    /// A directory could be opened.
     pub(super) fn opened(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         if node.returning {
-            // From now on its folder says what it waits for.
+            // From now on its directory says what it waits for.
             node.config.founding = Founding::Join;
         } else if self.lost == Some(at) {
             // What rotted was of no use any more.

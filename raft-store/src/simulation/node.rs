@@ -20,7 +20,7 @@ use crate::membership::Founding;
 use crate::open;
 use crate::shared::{Input, Shared};
 use crate::store::Store;
-use crate::transport::{self, Letter};
+use crate::transport::{self, Envelope};
 use crate::worker::{Job, Outcome};
 
 pub(super) struct Node {
@@ -63,7 +63,7 @@ pub(super) struct Running {
 /// What a turn leaves to be done.
 #[derive(Default)]
 pub(super) struct Effects {
-    pub(super) letters: Vec<(Bytes, Letter)>,
+    pub(super) envelopes: Vec<(Bytes, Envelope)>,
     pub(super) jobs: Vec<Job>,
     /// The process was asked to stop, and has done all that it can before.
     pub(super) stops: bool,
@@ -196,13 +196,13 @@ impl Node {
         let running = self.running.as_mut().expect("only a process that runs goes on");
         running.syncing = stepped.map_err(End::Failed)?;
         let cluster = running.shared.cluster;
-        let letters = running.member.take_messages();
-        let encode = |letter: Letter| Some((transport::encode(cluster, &letter)?, letter));
-        let letters = letters.into_iter().filter_map(encode).collect();
+        let envelopes = running.member.take_messages();
+        let encode = |envelope: Envelope| Some((transport::encode(cluster, &envelope)?, envelope));
+        let envelopes = envelopes.into_iter().filter_map(encode).collect();
         let waits = running.syncing.is_some();
         let jobs = if waits { Vec::new() } else { running.member.take_jobs() };
         let stops = !waits && running.member.is_stopping() && !running.member.wants_more();
-        Ok(Effects { letters, jobs, stops })
+        Ok(Effects { envelopes, jobs, stops })
     }
 
     /// Gives jobs to the second thread; whether it had none.

@@ -26,7 +26,7 @@ const SECOND_CLUSTER: ClusterId = ClusterId(6);
 /// The new cluster has all its members within this time.
 const GROWN_WITHIN: Micros = 20_000_000;
 
-/// A file outside of all folders.
+/// A file outside of all directories.
 const BACKUP_FILE: &str = "backup";
 
 impl World {
@@ -69,7 +69,7 @@ impl World {
         let Some((meta, machine)) = self.saved.take() else { return Ok(()) };
         let at = self.random.random_range(0..self.nodes.len());
         let machine = match written_and_read(&meta, &machine) {
-            Ok(read) if read.sum() == machine.sum() => read,
+            Ok(read) if read.state_hash() == machine.state_hash() => read,
             Ok(_) => violation!("a backup of revision {} reads back as another state", machine.revision()),
             Err(error) => violation!("a backup of revision {} is not readable: {error}", machine.revision()),
         };

@@ -314,18 +314,20 @@ impl World {
 
     /// What a member wants after it acted: messages go out, the disk and the second thread begin to work.
     fn carry_out(&mut self, at: usize, effects: Result<Effects, End>) -> Check {
-        let Effects { letters, jobs, stops } = match effects {
+        let Effects { envelopes, jobs, stops } = match effects {
             Ok(effects) => effects,
             Err(end) => return self.ended(at, &end),
         };
         self.spring(at);
-        for (bytes, letter) in letters {
-            self.trace.note(self.now, &[17, letter.to.0], || format!("member {} sends {letter:?}", at + 1));
-            if let Body::Raft(message) = &letter.body {
+        for (bytes, envelope) in envelopes {
+            self.trace
+                .note(self.now, &[17, envelope.to.0], || format!("member {} sends {envelope:?}", at + 1));
+            if let Body::Raft(message) = &envelope.body {
                 self.oracle.sent(message)?;
             }
-            for (takes, bytes) in self.network.carry(letter.from.0, letter.to.0, &bytes, &mut self.random) {
-                self.at(self.now + takes, Event::Deliver { to: letter.to.0, bytes });
+            for (takes, bytes) in self.network.carry(envelope.from.0, envelope.to.0, &bytes, &mut self.random)
+            {
+                self.at(self.now + takes, Event::Deliver { to: envelope.to.0, bytes });
             }
         }
         for job in &jobs {

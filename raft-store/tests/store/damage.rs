@@ -7,7 +7,7 @@ use isopod_raft_store::{Config, OpenError};
 
 use crate::running::{Running, config};
 
-/// A folder with some writes in its log, and the paths of its files.
+/// A directory with some writes in its log, and the paths of its files.
 async fn written() -> (tempfile::TempDir, PathBuf, PathBuf) {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let running = Running::open(dir.path()).await;

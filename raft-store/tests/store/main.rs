@@ -1,4 +1,4 @@
-//! The store as its users see it: on a real folder, with its driver running.
+//! The store as its users see it: on a real directory, with its driver running.
 
 mod concurrency;
 mod damage;

@@ -1,4 +1,4 @@
-//! Three members with their drivers, on real folders; messages go from one to the other in this process.
+//! Three members with their drivers, on real directories; messages go from one to the other in this process.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -70,28 +70,28 @@ impl Member {
     }
 }
 
-fn config(folder: &Path, id: u64, founding: Founding) -> Config {
+fn config(directory: &Path, id: u64, founding: Founding) -> Config {
     Config {
         member: MemberId(id),
         cluster: Some(ClusterId(3)),
         founding,
-        ..Config::new(folder.join(id.to_string()))
+        ..Config::new(directory.join(id.to_string()))
     }
 }
 
 /// A cluster that grew to three.
-async fn three(network: &Network, folder: &Path) -> [Member; 3] {
-    let first = Member::open(network, config(folder, 1, Founding::Alone)).await;
+async fn three(network: &Network, directory: &Path) -> [Member; 3] {
+    let first = Member::open(network, config(directory, 1, Founding::Alone)).await;
     first.put("/first", "1").await;
-    let second = grow(network, folder, &first, 2).await;
-    let third = grow(network, folder, &first, 3).await;
+    let second = grow(network, directory, &first, 2).await;
+    let third = grow(network, directory, &first, 3).await;
     [first, second, third]
 }
 
-async fn grow(network: &Network, folder: &Path, any: &Member, id: u64) -> Member {
+async fn grow(network: &Network, directory: &Path, any: &Member, id: u64) -> Member {
     let member = MemberId(id);
     any.store.change_membership(MembershipChange::AddLearner(member)).await.expect("it is added");
-    let joined = Member::open(network, config(folder, id, Founding::Join)).await;
+    let joined = Member::open(network, config(directory, id, Founding::Join)).await;
     eventually("it may vote", async || {
         match any.store.change_membership(MembershipChange::Promote(member)).await {
             Ok(()) => true,
@@ -109,8 +109,8 @@ fn leads(member: &Member) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_one_member_acknowledges_every_member_reads() {
-    let (network, folder) = (Network::default(), tempfile::tempdir().expect("a temporary folder"));
-    let members = three(&network, folder.path()).await;
+    let (network, directory) = (Network::default(), tempfile::tempdir().expect("a temporary folder"));
+    let members = three(&network, directory.path()).await;
     for round in 0..20_usize {
         let written = members[round % 3].put("/a", &round.to_string()).await;
         for reader in &members {
@@ -125,8 +125,8 @@ async fn what_one_member_acknowledges_every_member_reads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_and_watches_go_on_over_the_loss_of_the_leader() {
-    let (network, folder) = (Network::default(), tempfile::tempdir().expect("a temporary folder"));
-    let members = three(&network, folder.path()).await;
+    let (network, directory) = (Network::default(), tempfile::tempdir().expect("a temporary folder"));
+    let members = three(&network, directory.path()).await;
     let (leaders, rest): (Vec<Member>, Vec<Member>) = members.into_iter().partition(leads);
     let from = rest[0].store.snapshot().revision();
     let mut watch = rest[0].store.watch(KeyRange::prefix("/a/"), from).expect("it is kept");
@@ -148,8 +148,8 @@ async fn writes_and_watches_go_on_over_the_loss_of_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_ends_loses_no_write_and_a_member_that_comes_back_has_all() {
-    let (network, folder) = (Network::default(), tempfile::tempdir().expect("a temporary folder"));
-    let mut members = Vec::from(three(&network, folder.path()).await);
+    let (network, directory) = (Network::default(), tempfile::tempdir().expect("a temporary folder"));
+    let mut members = Vec::from(three(&network, directory.path()).await);
     for round in 0..3 {
         let leader = members.iter().position(leads).expect("one leads");
         let leader = members.remove(leader);
@@ -162,7 +162,7 @@ async fn a_leader_that_ends_loses_no_write_and_a_member_that_comes_back_has_all(
         });
         leader.close(&network).await;
         writes.await.expect("no panic");
-        let back = Member::open(&network, config(folder.path(), id.0, Founding::Join)).await;
+        let back = Member::open(&network, config(directory.path(), id.0, Founding::Join)).await;
         let newest = members[0].store.snapshot().revision();
         let waited = back.store.wait_applied(newest, Duration::from_secs(60)).await;
         assert_eq!(waited.expect("it catches up").count(&KeyRange::prefix(format!("/{round}/"))), 50);
@@ -176,8 +176,8 @@ async fn a_leader_that_ends_loses_no_write_and_a_member_that_comes_back_has_all(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_was_removed_ends_and_says_so() {
-    let (network, folder) = (Network::default(), tempfile::tempdir().expect("a temporary folder"));
-    let [first, second, third] = three(&network, folder.path()).await;
+    let (network, directory) = (Network::default(), tempfile::tempdir().expect("a temporary folder"));
+    let [first, second, third] = three(&network, directory.path()).await;
     let id = third.store.id();
     second.store.change_membership(MembershipChange::Remove(id)).await.expect("it is removed");
     let ended = third.driver.await.expect("no panic");

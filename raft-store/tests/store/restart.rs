@@ -1,4 +1,4 @@
-//! What a folder gives back when it is opened again.
+//! What a directory gives back when it is opened again.
 
 use std::path::Path;
 

@@ -40,7 +40,7 @@ impl Running {
         self.store.propose(Txn::of(vec![put(key, value)])).await.expect("it commits");
     }
 
-    /// Ends the driver; the folder is free afterwards, once the handles are gone.
+    /// Ends the driver; the directory is free afterwards, once the handles are gone.
     pub(crate) async fn close(self) {
         self.shutdown.cancel();
         self.driver.await.expect("the driver does not panic").expect("it ends well");

@@ -1,6 +1,6 @@
 //! Rules in the Common Expression Language: `x-kubernetes-validations`.
 //!
-//! The `cel` crate parses and evaluates; it knows neither types nor costs. When a definition is written, [`vet`] holds
+//! The `cel` crate parses and evaluates; it knows neither types nor costs. When a definition is written, [`validate`] holds
 //! its rules against its schema: their types ([`checker`]) and what they may cost ([`cost`]). When an object is
 //! written, [`evaluate`] runs them, and [`meter`] stops one that takes too much after all. Follows
 //! `pkg/apiserver/schema/cel` upstream.
@@ -18,13 +18,13 @@ mod signature;
 mod syntax;
 #[cfg(test)]
 mod tests;
-mod vet;
+mod validate;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{JSONSchemaProps, ValidationRule};
 
 pub(super) use self::evaluate::check;
 use self::meter::Program;
-pub(super) use self::vet::vet;
+pub(super) use self::validate::validate;
 use super::pattern::Patterns;
 use super::structural;
 use crate::field_error::{FieldErrors, Path};

@@ -29,11 +29,11 @@ fn reads_that_wait_share_a_question() {
     let leader = cluster.leader();
     cluster.put(leader, "/a", "1").expect("it commits");
     let (asked, questions) = mpsc::channel();
-    cluster.copies = Box::new(move |letter| {
-        if let Body::Raft(message) = &letter.body
+    cluster.copies = Box::new(move |envelope| {
+        if let Body::Raft(message) = &envelope.body
             && message.msg_type == MessageType::MsgReadIndex
         {
-            asked.send(letter.from).expect("the test goes on");
+            asked.send(envelope.from).expect("the test goes on");
         }
         1
     });
@@ -59,9 +59,9 @@ fn a_leader_sends_what_its_own_disk_does_not_have_yet() {
     let unsynced = node.member.step(inputs.into_iter(), cluster.now).expect("the disk is well");
     let unsynced = unsynced.expect("the write is to be synced");
     let last = node.member.log().last().index;
-    let has_it = |letter: &Letter| matches!(&letter.body, Body::Raft(message) if message.entries.iter().any(|entry| entry.index == last));
+    let has_it = |envelope: &Envelope| matches!(&envelope.body, Body::Raft(message) if message.entries.iter().any(|entry| entry.index == last));
     let sent = node.member.take_messages();
-    assert_eq!(sent.iter().filter(|letter| has_it(letter)).count(), 2, "to both others: {sent:?}");
+    assert_eq!(sent.iter().filter(|envelope| has_it(envelope)).count(), 2, "to both others: {sent:?}");
     unsynced.sync().expect("the disk is well");
     assert!(node.member.synced(&unsynced).expect("the disk is well").is_none());
     // They were not delivered: Raft sends them again.

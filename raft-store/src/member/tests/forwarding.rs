@@ -3,10 +3,10 @@
 use super::harness::{Cluster, put};
 use super::*;
 use crate::transport::Body;
-use crate::transport::letter::{Note, Request};
+use crate::transport::message::{ControlMessage, Request};
 
-fn is_ask(letter: &Letter) -> bool {
-    matches!(letter.body, Body::Note(Note::Ask { .. }))
+fn is_ask(envelope: &Envelope) -> bool {
+    matches!(envelope.body, Body::ControlMessage(ControlMessage::Ask { .. }))
 }
 
 #[test]
@@ -24,7 +24,7 @@ fn a_write_on_any_member_is_there_to_be_read_when_it_is_acknowledged() {
 #[test]
 fn a_forwarded_write_that_comes_many_times_happens_once() {
     let mut cluster = Cluster::new();
-    cluster.copies = Box::new(|letter| if is_ask(letter) { 3 } else { 1 });
+    cluster.copies = Box::new(|envelope| if is_ask(envelope) { 3 } else { 1 });
     let leader = cluster.leader();
     for number in 0..10 {
         let at = (leader + 1 + number % 2) % 3;
@@ -39,10 +39,10 @@ fn a_forwarded_write_that_comes_many_times_happens_once() {
 fn a_forwarded_write_that_is_lost_on_the_way_is_sent_again() {
     let mut cluster = Cluster::new();
     let leader = cluster.leader();
-    let mut asks = 0;
-    cluster.copies = Box::new(move |letter| {
-        asks += usize::from(is_ask(letter));
-        usize::from(!is_ask(letter) || asks % 3 == 0)
+    let mut peer_requests = 0;
+    cluster.copies = Box::new(move |envelope| {
+        peer_requests += usize::from(is_ask(envelope));
+        usize::from(!is_ask(envelope) || peer_requests % 3 == 0)
     });
     let written = cluster.put((leader + 1) % 3, "/a", "value").expect("it commits");
     assert_eq!(written.revision, Revision(2));
@@ -56,7 +56,7 @@ fn writes_forwarded_to_a_leader_that_dies_happen_once_under_the_next() {
     cluster.tick();
     // It reaches the old leader, which tells nobody of it.
     let mut waiting = cluster.nodes[at].propose(put("/a", "1"));
-    cluster.copies = Box::new(|letter| usize::from(is_ask(letter)));
+    cluster.copies = Box::new(|envelope| usize::from(is_ask(envelope)));
     cluster.tick();
     cluster.nodes[old].cut_off = true;
     cluster.copies = Box::new(|_| 1);
@@ -86,9 +86,9 @@ fn a_late_copy_of_a_write_for_an_earlier_leader_does_nothing() {
     cluster.ask(new, back).expect("it takes over");
     cluster.leader();
     let before = cluster.nodes[old].revision();
-    for letter in late {
-        let bytes = crate::transport::encode(CLUSTER, &letter).expect("one for others");
-        let to = cluster.nodes.iter().find(|node| node.id() == letter.to).expect("it is there");
+    for envelope in late {
+        let bytes = crate::transport::encode(CLUSTER, &envelope).expect("one for others");
+        let to = cluster.nodes.iter().find(|node| node.id() == envelope.to).expect("it is there");
         to.shared.receive(&bytes).expect("it can be read");
     }
     cluster.tick();
@@ -142,10 +142,10 @@ fn a_copy_that_comes_when_the_leader_is_deposed_is_not_turned_away() {
     cluster.tick();
     let mut waiting = cluster.nodes[at].propose(put("/a", "1"));
     cluster.nodes[at].step(cluster.now);
-    let asks = cluster.nodes[at].member.take_messages();
+    let peer_requests = cluster.nodes[at].member.take_messages();
     let deliver = |cluster: &mut Cluster| {
-        for letter in asks.iter().filter(|letter| is_ask(letter)) {
-            let bytes = crate::transport::encode(CLUSTER, letter).expect("one for others");
+        for envelope in peer_requests.iter().filter(|envelope| is_ask(envelope)) {
+            let bytes = crate::transport::encode(CLUSTER, envelope).expect("one for others");
             cluster.nodes[old].shared.receive(&bytes).expect("it can be read");
         }
     };

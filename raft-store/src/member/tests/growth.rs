@@ -3,7 +3,7 @@
 use super::harness::{Cluster, Node};
 use super::*;
 use crate::membership::{Members, MembershipChange};
-use crate::transport::letter::Reply;
+use crate::transport::message::Reply;
 
 fn members(node: &Node) -> (Vec<u64>, Vec<u64>) {
     let Members { voters, learners } = node.shared.members.borrow().clone();

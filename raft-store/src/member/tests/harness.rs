@@ -10,9 +10,9 @@ use crate::command::{Op, Txn, TxnResponse};
 use crate::disk::memory::MemoryDisk;
 use crate::member::*;
 use crate::membership::{Founding, MembershipChange};
-use crate::shared::NoFate;
+use crate::shared::NoReply;
 use crate::state::{KeyRange, Revision};
-use crate::transport::letter::{Reply, Request};
+use crate::transport::message::{Reply, Request};
 use crate::{open, snapshot_file, transport};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(5);
@@ -33,10 +33,10 @@ pub(super) struct Cluster {
     pub(super) nodes: Vec<Node>,
     pub(super) now: Duration,
     /// What the network does to a letter: how many of it arrive.
-    pub(super) copies: Box<dyn FnMut(&Letter) -> usize>,
+    pub(super) copies: Box<dyn FnMut(&Envelope) -> usize>,
     /// The one-way latency of the network.
     pub(super) latency: Duration,
-    in_flight: VecDeque<(Duration, Letter)>,
+    in_flight: VecDeque<(Duration, Envelope)>,
 }
 
 /// A wait for an answer, polled by hand.
@@ -80,7 +80,7 @@ impl Node {
         Self { config, disk, shared, member, cut_off: false, ended: None }
     }
 
-    /// A member with an empty folder that waits for a leader.
+    /// A member with an empty directory that waits for a leader.
     pub(super) fn joining(id: u64) -> Self {
         Self::open(Config { founding: Founding::Join, ..config(id) }, MemoryDisk::default())
     }
@@ -127,9 +127,9 @@ impl Node {
         })
     }
 
-    pub(super) fn hand_in(&self, request: Request) -> Waiting<Result<Reply, NoFate>> {
+    pub(super) fn hand_in(&self, request: Request) -> Waiting<Result<Reply, NoReply>> {
         let shared = self.shared.clone();
-        Waiting::new(async move { shared.hand_in(request)?.await.unwrap_or(Err(NoFate::Unknown)) })
+        Waiting::new(async move { shared.hand_in(request)?.await.unwrap_or(Err(NoReply::Unknown)) })
     }
 
     pub(super) fn revision(&self) -> Revision {
@@ -187,29 +187,29 @@ impl Cluster {
     pub(super) fn talk(&mut self) {
         loop {
             self.nodes.iter_mut().for_each(|node| node.step(self.now));
-            let sent: Vec<Letter> = self
+            let sent: Vec<Envelope> = self
                 .nodes
                 .iter_mut()
                 .flat_map(|node| {
-                    let letters = node.member.take_messages();
-                    if node.cut_off || node.ended.is_some() { Vec::new() } else { letters }
+                    let envelopes = node.member.take_messages();
+                    if node.cut_off || node.ended.is_some() { Vec::new() } else { envelopes }
                 })
                 .collect();
-            self.in_flight.extend(sent.into_iter().map(|letter| (self.now + self.latency, letter)));
+            self.in_flight.extend(sent.into_iter().map(|envelope| (self.now + self.latency, envelope)));
             let due = self.in_flight.partition_point(|(at, _)| *at <= self.now);
-            let sent: Vec<Letter> = self.in_flight.drain(..due).map(|(_, letter)| letter).collect();
+            let sent: Vec<Envelope> = self.in_flight.drain(..due).map(|(_, envelope)| envelope).collect();
             let busy = self.nodes.iter().any(|node| node.ended.is_none() && node.shared.inbox.len() > 0);
             if sent.is_empty() && !busy {
                 return;
             }
-            sent.iter().for_each(|letter| self.deliver(letter));
+            sent.iter().for_each(|envelope| self.deliver(envelope));
         }
     }
 
-    fn deliver(&mut self, letter: &Letter) {
-        let bytes = transport::encode(CLUSTER, letter).expect("it is for another member");
-        let copies = (self.copies)(letter);
-        let to = self.nodes.iter().find(|node| node.id() == letter.to);
+    fn deliver(&mut self, envelope: &Envelope) {
+        let bytes = transport::encode(CLUSTER, envelope).expect("it is for another member");
+        let copies = (self.copies)(envelope);
+        let to = self.nodes.iter().find(|node| node.id() == envelope.to);
         if let Some(to) = to.filter(|to| !to.cut_off && to.ended.is_none()) {
             (0..copies).for_each(|_| to.shared.receive(&bytes).expect("it can be read"));
         }
@@ -240,11 +240,11 @@ impl Cluster {
         self.until("an answer", |_| waiting.poll())
     }
 
-    pub(super) fn change(&mut self, at: usize, change: MembershipChange) -> Result<Reply, NoFate> {
+    pub(super) fn change(&mut self, at: usize, change: MembershipChange) -> Result<Reply, NoReply> {
         self.ask(at, Request::Change(change))
     }
 
-    pub(super) fn ask(&mut self, at: usize, request: Request) -> Result<Reply, NoFate> {
+    pub(super) fn ask(&mut self, at: usize, request: Request) -> Result<Reply, NoReply> {
         let mut waiting = self.nodes[at].hand_in(request);
         self.until("an answer", |_| waiting.poll())
     }

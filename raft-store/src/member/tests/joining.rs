@@ -1,4 +1,4 @@
-//! Members that come with an empty folder.
+//! Members that come with an empty directory.
 
 use super::harness::{Cluster, Node, config};
 use super::*;
@@ -7,7 +7,7 @@ use crate::error::OpenError;
 use crate::membership::{Founding, MembershipChange};
 use crate::open;
 use crate::transport::Body;
-use crate::transport::letter::{Note, Reply};
+use crate::transport::message::{ControlMessage, Reply};
 
 fn lose_disk(cluster: &mut Cluster, at: usize) -> MemberId {
     let id = cluster.nodes[at].id();
@@ -35,7 +35,7 @@ fn a_member_that_lost_its_disk_comes_back_as_a_learner_and_gets_everything() {
     assert_eq!(members.learners, [id]);
     promote(&mut cluster, leader, id);
     cluster.everyone_agrees();
-    // Its folder is that of a member: it comes back without asking.
+    // Its directory is that of a member: it comes back without asking.
     let disk = cluster.nodes[lost].disk.crashed(1);
     cluster.nodes[lost] = Node::open(Config { founding: Founding::Join, ..config(id.0) }, disk);
     assert!(!cluster.nodes[lost].member.is_mute());
@@ -51,11 +51,11 @@ fn an_empty_member_says_nothing_else_before_it_is_let_in() {
     let id = lose_disk(&mut cluster, lost);
     // The leader's answer is lost for a while.
     let mut admitted = 0;
-    cluster.copies = Box::new(move |letter| {
-        let admission = matches!(letter.body, Body::Note(Note::Admitted { .. }));
+    cluster.copies = Box::new(move |envelope| {
+        let admission = matches!(envelope.body, Body::ControlMessage(ControlMessage::Admitted { .. }));
         admitted += usize::from(admission);
-        let knocks = matches!(letter.body, Body::Note(Note::Joining { .. }));
-        assert!(letter.from != id || knocks || admitted > 3, "{letter:?}");
+        let knocks = matches!(envelope.body, Body::ControlMessage(ControlMessage::Joining { .. }));
+        assert!(envelope.from != id || knocks || admitted > 3, "{envelope:?}");
         usize::from(!admission || admitted > 3)
     });
     cluster.everyone_agrees();
@@ -103,7 +103,11 @@ fn what_a_member_said_before_it_was_let_in_does_no_harm_when_it_comes_late() {
     let run = cluster.nodes[lost].member.run;
     cluster.everyone_agrees();
     promote(&mut cluster, leader, id);
-    let late = Letter { to: cluster.nodes[leader].id(), from: id, body: Body::Note(Note::Joining { run }) };
+    let late = Envelope {
+        to: cluster.nodes[leader].id(),
+        from: id,
+        body: Body::ControlMessage(ControlMessage::Joining { run }),
+    };
     let bytes = crate::transport::encode(CLUSTER, &late).expect("one for others");
     cluster.nodes[leader].shared.receive(&bytes).expect("it can be read");
     cluster.tick();
@@ -195,15 +199,15 @@ fn what_the_leader_said_before_an_empty_member_was_let_in_does_no_harm_when_it_c
     // Heartbeats for what it had.
     let kept = std::rc::Rc::new(std::cell::RefCell::new(Vec::new()));
     let seen = kept.clone();
-    cluster.copies = Box::new(move |letter| {
-        if letter.to == id && matches!(letter.body, Body::Raft(_)) {
-            seen.borrow_mut().push(letter.clone());
+    cluster.copies = Box::new(move |envelope| {
+        if envelope.to == id && matches!(envelope.body, Body::Raft(_)) {
+            seen.borrow_mut().push(envelope.clone());
         }
         1
     });
     (0..3).for_each(|_| cluster.tick());
-    for letter in kept.take() {
-        let bytes = crate::transport::encode(CLUSTER, &letter).expect("one for others");
+    for envelope in kept.take() {
+        let bytes = crate::transport::encode(CLUSTER, &envelope).expect("one for others");
         cluster.nodes[lost].shared.receive(&bytes).expect("it can be read");
         cluster.tick();
     }
@@ -219,9 +223,9 @@ fn an_acknowledgement_from_before_the_loss_that_comes_late_is_found_out() {
     let id = cluster.nodes[lost].id();
     let kept = std::rc::Rc::new(std::cell::RefCell::new(Vec::new()));
     let seen = kept.clone();
-    cluster.copies = Box::new(move |letter| {
-        if letter.from == id && matches!(letter.body, Body::Raft(_)) {
-            seen.borrow_mut().push(letter.clone());
+    cluster.copies = Box::new(move |envelope| {
+        if envelope.from == id && matches!(envelope.body, Body::Raft(_)) {
+            seen.borrow_mut().push(envelope.clone());
         }
         1
     });
@@ -232,8 +236,8 @@ fn an_acknowledgement_from_before_the_loss_that_comes_late_is_found_out() {
     cluster.copies = Box::new(|_| 1);
     lose_disk(&mut cluster, lost);
     cluster.until("it is let in", |cluster| (!cluster.nodes[lost].member.is_mute()).then_some(()));
-    for letter in kept.take() {
-        let bytes = crate::transport::encode(CLUSTER, &letter).expect("one for others");
+    for envelope in kept.take() {
+        let bytes = crate::transport::encode(CLUSTER, &envelope).expect("one for others");
         cluster.nodes[leader].shared.receive(&bytes).expect("it can be read");
     }
     cluster.put(leader, "/a", "2").expect("it commits");

@@ -7,7 +7,7 @@ use super::*;
 use crate::command::{Op, Txn};
 use crate::disk::memory::Faults;
 use crate::transport::Body;
-use crate::transport::letter::Request;
+use crate::transport::message::Request;
 
 /// Whether a read is answered without a word to anybody.
 fn answers_by_itself(node: &mut Node, now: Duration) -> bool {
@@ -86,7 +86,7 @@ fn a_member_that_was_just_started_does_not_vote() {
     let disk = cluster.nodes[restarted].disk.crashed(1);
     cluster.nodes[restarted] = Node::open(config, disk);
     cluster.nodes[leader].cut_off = true;
-    let asks = |letter: &Letter| matches!(&letter.body, Body::Raft(message) if message.msg_type == MessageType::MsgRequestPreVote);
+    let peer_requests = |envelope: &Envelope| matches!(&envelope.body, Body::Raft(message) if message.msg_type == MessageType::MsgRequestPreVote);
     // The other one has not heard of the leader for so long that it asks within the time, whatever it has drawn.
     for _ in 0..11 {
         cluster.nodes[candidate].member.tick();
@@ -96,10 +96,10 @@ fn a_member_that_was_just_started_does_not_vote() {
         cluster.now += TICK;
         cluster.nodes[candidate].member.tick();
         cluster.nodes[candidate].step(cluster.now);
-        for letter in cluster.nodes[candidate].member.take_messages() {
-            early += usize::from(asks(&letter));
-            let bytes = crate::transport::encode(CLUSTER, &letter).expect("one for others");
-            let to = cluster.nodes.iter().find(|node| node.id() == letter.to).expect("it is there");
+        for envelope in cluster.nodes[candidate].member.take_messages() {
+            early += usize::from(peer_requests(&envelope));
+            let bytes = crate::transport::encode(CLUSTER, &envelope).expect("one for others");
+            let to = cluster.nodes.iter().find(|node| node.id() == envelope.to).expect("it is there");
             to.shared.receive(&bytes).expect("it can be read");
         }
         let now = cluster.now;
@@ -212,13 +212,13 @@ fn a_leader_with_a_lease_answers_the_others_at_once() {
     // A quorum could not be asked.
     cluster.nodes[third].cut_off = true;
     let asked = cluster.nodes[reader].id();
-    cluster.copies = Box::new(move |letter| usize::from(letter.from != asked || is_question(letter)));
+    cluster.copies = Box::new(move |envelope| usize::from(envelope.from != asked || is_question(envelope)));
     let mut read = cluster.nodes[reader].confirm_read();
     cluster.talk();
     assert_eq!(read.poll(), Some(Ok(())));
     assert_eq!(cluster.nodes[reader].revision(), Revision(2));
 }
 
-fn is_question(letter: &Letter) -> bool {
-    matches!(&letter.body, Body::Raft(message) if message.msg_type == MessageType::MsgReadIndex)
+fn is_question(envelope: &Envelope) -> bool {
+    matches!(&envelope.body, Body::Raft(message) if message.msg_type == MessageType::MsgReadIndex)
 }

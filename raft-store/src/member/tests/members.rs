@@ -3,8 +3,8 @@
 use super::harness::{Cluster, Node};
 use super::*;
 use crate::membership::{Contact, Leadership, MembershipChange};
-use crate::shared::NoFate;
-use crate::transport::letter::{Reply, Request};
+use crate::shared::NoReply;
+use crate::transport::message::{Reply, Request};
 
 #[test]
 fn changes_that_make_no_sense_are_refused_and_repeated_ones_do_nothing() {
@@ -100,7 +100,7 @@ fn leadership_is_not_given_to_one_that_has_no_vote_or_does_not_answer() {
     let gone = (leader + 1) % 3;
     cluster.nodes[gone].cut_off = true;
     let id = cluster.nodes[gone].id();
-    assert_eq!(cluster.ask(leader, Request::Transfer(Some(id))), Err(NoFate::TimedOut(id)));
+    assert_eq!(cluster.ask(leader, Request::Transfer(Some(id))), Err(NoReply::TimedOut(id)));
     cluster.put(leader, "/a", "1").expect("it goes on leading");
 }
 
@@ -143,7 +143,7 @@ fn a_voter_that_was_cut_off_for_long_comes_back_and_disturbs_nobody() {
 #[test]
 fn a_member_that_joins_waits_and_disturbs_nobody() {
     let mut cluster = Cluster::of(vec![Node::joining(9)]);
-    cluster.copies = Box::new(|letter| panic!("it sent {letter:?}"));
+    cluster.copies = Box::new(|envelope| panic!("it sent {envelope:?}"));
     (0..100).for_each(|_| cluster.tick());
     assert!(!cluster.nodes[0].shared.is_sole_voter());
     assert_eq!(cluster.nodes[0].shared.leadership.borrow().leader, None);

@@ -12,7 +12,7 @@ use crate::history::Read;
 use crate::membership::{Founding, MembershipChange};
 use crate::state::KeyRange;
 use crate::transport::Body;
-use crate::transport::letter::{Note, Reply};
+use crate::transport::message::{ControlMessage, Reply};
 use crate::watch::WatchEnd;
 
 /// Snapshots are written, and the log cut, all the time.
@@ -61,8 +61,13 @@ fn rot(disk: &MemoryDisk) {
     disk.tamper(&newest, |content| *content.last_mut().expect("it is not empty") ^= 1);
 }
 
-fn is_chunk_traffic(letter: &Letter) -> bool {
-    matches!(letter.body, Body::Note(Note::Offer { .. } | Note::Want { .. } | Note::Chunk { .. }))
+fn is_chunk_traffic(envelope: &Envelope) -> bool {
+    matches!(
+        envelope.body,
+        Body::ControlMessage(
+            ControlMessage::Offer { .. } | ControlMessage::Want { .. } | ControlMessage::Chunk { .. }
+        )
+    )
 }
 
 #[test]
@@ -76,7 +81,7 @@ fn a_member_that_lags_behind_the_log_is_sent_the_state_and_goes_on() {
     assert!(first > 10, "the log was cut");
     cluster.nodes[late].cut_off = false;
     cluster.everyone_agrees();
-    assert!(cluster.nodes[late].member.upkeep.snapshot_index() > 1);
+    assert!(cluster.nodes[late].member.compaction.snapshot_index() > 1);
     cluster.put(late, "/a", "1").expect("it takes part");
     // And it has it on its disk.
     let disk = cluster.nodes[late].disk.crashed(1);
@@ -90,11 +95,11 @@ fn chunks_that_are_lost_or_doubled_are_asked_for_again() {
     let (mut cluster, _) = one_that_lags();
     let (asked, offsets) = mpsc::channel();
     let mut chance = 1_u64;
-    cluster.copies = Box::new(move |letter| {
-        if let Body::Note(Note::Want { offset, .. }) = letter.body {
+    cluster.copies = Box::new(move |envelope| {
+        if let Body::ControlMessage(ControlMessage::Want { offset, .. }) = envelope.body {
             asked.send(offset).expect("the test goes on");
         }
-        if !is_chunk_traffic(letter) {
+        if !is_chunk_traffic(envelope) {
             return 1;
         }
         // Not in turn: that could lose the same message each time that it is sent.
@@ -124,8 +129,9 @@ fn a_snapshot_that_rots_while_it_is_sent_is_refused_and_sent_anew() {
     let disk = cluster.nodes[leader].disk.clone();
     // The second is of the last entry, and so is the one that takes its place.
     let mut times = 2;
-    cluster.copies = Box::new(move |letter| {
-        if times > 0 && matches!(letter.body, Body::Note(Note::Chunk { offset: 0, .. })) {
+    cluster.copies = Box::new(move |envelope| {
+        if times > 0 && matches!(envelope.body, Body::ControlMessage(ControlMessage::Chunk { offset: 0, .. }))
+        {
             rot(&disk);
             times -= 1;
         }
@@ -144,7 +150,7 @@ fn a_receiver_that_hears_nothing_holds_up_nobody() {
     cluster.nodes[late].cut_off = true;
     fill(&mut cluster, leader, 100, 400);
     cluster.nodes[late].cut_off = false;
-    cluster.copies = Box::new(|letter| usize::from(!is_chunk_traffic(letter)));
+    cluster.copies = Box::new(|envelope| usize::from(!is_chunk_traffic(envelope)));
     let begun = cluster.now;
     for _ in 0..20 {
         cluster.put(leader, "/a", "1").expect("it commits");

@@ -1,11 +1,11 @@
 //! Evaluation on a budget.
 //!
 //! The `cel` crate counts nothing, so a [`Program`] is its expression with tolls in it ([`tolls`]): functions that take
-//! from the budget what is about to be done with a value ([`price`]), and hand the value on. Once the budget is spent
+//! from the budget what is about to be done with a value ([`call_cost`]), and hand the value on. Once the budget is spent
 //! they all fail, and no loop begins. So time and memory are bounded by the budget, whatever the rule and the object.
 
+pub(super) mod call_cost;
 mod patterns;
-pub(super) mod price;
 mod tolls;
 
 use std::sync::Arc;
@@ -48,13 +48,13 @@ struct Budget(AtomicU64);
 
 /// A toll, as the evaluator calls it and as it is written.
 type Function = Box<dyn for<'b, 'v> Fn(&mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v> + Send + Sync>;
-type Toll = for<'b, 'v> fn(&Budget, &mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v>;
+type CostCheck = for<'b, 'v> fn(&Budget, &mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v>;
 
-const TOLLS: [(&str, Toll); 7] = [
-    (tolls::READ, |budget, call| budget.pass(call, price::reading)),
-    (tolls::COPY, |budget, call| budget.pass(call, price::copying)),
-    (tolls::GLANCE, |budget, call| budget.pass(call, price::glancing)),
-    (tolls::SEARCH, |budget, call| budget.pass(call, price::searching)),
+const COST_CHECKS: [(&str, CostCheck); 7] = [
+    (tolls::READ, |budget, call| budget.pass(call, call_cost::reading)),
+    (tolls::COPY, |budget, call| budget.pass(call, call_cost::copying)),
+    (tolls::GLANCE, |budget, call| budget.pass(call, call_cost::glancing)),
+    (tolls::SEARCH, |budget, call| budget.pass(call, call_cost::searching)),
     (tolls::LOOP, looping),
     (tolls::DEAR, dear_call),
     (tolls::PATTERN, patterns::call),
@@ -78,9 +78,9 @@ impl Machine {
     pub(super) fn new() -> Machine {
         let budget = Arc::new(Budget(AtomicU64::new(STEPS_MAX)));
         let mut context = Context::with_env(library::env());
-        for (name, toll) in TOLLS {
+        for (name, cost_check) in COST_CHECKS {
             let budget = Arc::clone(&budget);
-            let function: Function = Box::new(move |call| toll(&budget, call));
+            let function: Function = Box::new(move |call| cost_check(&budget, call));
             context.add_function(name, function).expect("the library has no such names");
         }
         Machine { budget, context }
@@ -94,7 +94,7 @@ impl Machine {
     /// Counts the making of a value that programs are to run on.
     pub(super) fn bring(&self, value: Box<dyn Val>) -> Box<dyn Val> {
         // The next run fails if this was too much.
-        let _ = self.budget.take(price::reading(&*value));
+        let _ = self.budget.take(call_cost::reading(&*value));
         value
     }
 
@@ -108,7 +108,7 @@ impl Machine {
         self.budget.take(program.steps)?;
         let mut scope = self.context.new_inner_scope();
         for (name, value) in std::iter::once(("self", own)).chain(old.map(|old| ("oldSelf", old))) {
-            self.budget.take(price::copying(&*value))?;
+            self.budget.take(call_cost::copying(&*value))?;
             scope.add_variable_as_val(name, value);
         }
         for (name, pattern) in &program.patterns {
@@ -141,14 +141,14 @@ impl Budget {
 
 fn looping<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v> {
     let turn = number(&call.args, 0).unwrap_or(1);
-    budget.pass(call, |range| price::looping(range, turn))
+    budget.pass(call, |range| call_cost::looping(range, turn))
 }
 
 /// Calls the function that the first operand names with the others, if there is enough left for it.
 fn dear_call<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) -> Outcome<'b, 'v> {
     let func_name = text(&call.args, 0)?.to_owned();
     let operands = call.args.split_off(1);
-    budget.take(price::of_dear(&func_name, &operands))?;
+    budget.take(call_cost::of_dear(&func_name, &operands))?;
     // The crate finds methods for expressions only.
     let (mut scope, mut args) = (call.ptx.new_inner_scope(), Vec::new());
     for (index, operand) in operands.into_iter().enumerate() {

@@ -11,7 +11,7 @@ use cel::common::types::{CelList, CelMap, CelString, DYN_TYPE, Type};
 use cel::common::value::{Builtin, BuiltinRef, CowVal, StaticVal, Val};
 
 use super::super::structural::List;
-use super::meter::price;
+use super::meter::call_cost;
 
 /// To the evaluator it is the list or map inside it.
 #[derive(Clone, Debug)]
@@ -26,9 +26,9 @@ struct Inner<V: ?Sized> {
 
 impl Shared {
     pub(super) fn new(value: impl Val + 'static, list: List) -> Shared {
-        let sorting = if list == List::Atomic { 1 } else { price::SORTING };
+        let sorting = if list == List::Atomic { 1 } else { call_cost::SORTING };
         let own = value.as_sizer().map_or(0, |own| own.size().inner().unsigned_abs());
-        Shared(Arc::new(Inner { weight: price::reading(&value) + own * (sorting - 1), list, value }))
+        Shared(Arc::new(Inner { weight: call_cost::reading(&value) + own * (sorting - 1), list, value }))
     }
 
     /// The steps of reading all of it.

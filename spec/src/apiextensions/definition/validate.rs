@@ -142,7 +142,7 @@ fn schemas(
         selectable_fields(own, &root, &SPEC.child("versions").index(index), errors);
         // Rules that were taken once do not stand in the way of other changes, such as the end of the definition.
         if errors.is_empty() && !stored.iter().any(|old| old.name == own.name && old.schema == own.schema) {
-            cel::vet(&root, &path, errors);
+            cel::validate(&root, &path, errors);
         }
     }
 }

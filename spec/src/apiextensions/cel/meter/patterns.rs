@@ -12,7 +12,7 @@ use cel::{ExecutionError, FunctionContext};
 use super::super::library::Outcome;
 use super::super::library::value::{Own, content};
 use super::super::syntax::{self, inner_mut};
-use super::{Budget, number, price, text};
+use super::{Budget, call_cost, number, text};
 use crate::apiextensions::pattern::{Pattern, Patterns};
 
 /// Each takes a text and a pattern; `findAll` also how many it is to find at most.
@@ -66,7 +66,7 @@ pub(super) fn call<'b, 'v>(budget: &Budget, call: &mut FunctionContext<'b, 'v>) 
             let mut all: Vec<Box<dyn Val>> = Vec::new();
             for (_, found) in (0..number(&call.args, 3).unwrap_or(u64::MAX)).zip(pattern.find_all(subject)) {
                 // Each search may have read on to the end of the text.
-                budget.take(price::ITEM + price::of_bytes(subject.len() - found.start()))?;
+                budget.take(call_cost::ITEM + call_cost::of_bytes(subject.len() - found.start()))?;
                 all.push(Box::new(copy(found.as_str())));
             }
             Ok(CowVal::owned(CelList::from(all)))

@@ -5,7 +5,7 @@ use cel::common::ast::{CallExpr, Expr, LiteralValue, operators};
 use cel::parser::Expression;
 
 use super::super::syntax::{self, ACCUMULATOR, inner, inner_mut};
-use super::{patterns, price};
+use super::{call_cost, patterns};
 
 /// All of the value is read.
 pub(super) const READ: &str = "@read";
@@ -28,7 +28,8 @@ pub(super) fn put(expression: &mut Expression) {
     match &mut expression.expr {
         Expr::Call(call) => put_in_call(call),
         Expr::Comprehension(own) => {
-            let turn = steps(&own.loop_cond) + steps(&own.loop_step) + price::of_bytes(own.iter_var.len());
+            let turn =
+                steps(&own.loop_cond) + steps(&own.loop_step) + call_cost::of_bytes(own.iter_var.len());
             let turn = syntax::made(Expr::Literal(LiteralValue::Int(turn.cast_signed().into())));
             own.iter_range = syntax::call(LOOP, vec![turn, std::mem::take(&mut own.iter_range)]);
             before(&mut own.accu_init, COPY);
@@ -65,7 +66,7 @@ fn put_in_call(call: &mut CallExpr) {
         before(operand, if index == 0 { first } else { others });
     }
     let stand_in = match name {
-        _ if price::is_dear(name) => DEAR,
+        _ if call_cost::is_dear(name) => DEAR,
         _ if patterns::FUNCTIONS.contains(&name) => PATTERN,
         _ => return,
     };
@@ -85,19 +86,19 @@ fn is_pick(expression: &Expression) -> bool {
     }
 }
 
-fn before(operand: &mut Expression, toll: &str) {
+fn before(operand: &mut Expression, cost_check: &str) {
     // Literals are among the steps, and what a loop has gathered was paid for item by item.
     if !matches!(operand.expr, Expr::Literal(_)) && syntax::name(operand) != Some(ACCUMULATOR) {
-        *operand = syntax::call(toll, vec![std::mem::take(operand)]);
+        *operand = syntax::call(cost_check, vec![std::mem::take(operand)]);
     }
 }
 
 /// What it takes to go through all of an expression once.
 pub(super) fn steps(expression: &Expression) -> u64 {
     let own = match &expression.expr {
-        Expr::Literal(value) => price::reading(&*value.to_val()),
-        Expr::Ident(name) => price::of_bytes(name.len()),
-        Expr::Select(select) => price::of_bytes(select.field.len()),
+        Expr::Literal(value) => call_cost::reading(&*value.to_val()),
+        Expr::Ident(name) => call_cost::of_bytes(name.len()),
+        Expr::Select(select) => call_cost::of_bytes(select.field.len()),
         _ => 1,
     };
     own + inner(expression).into_iter().map(steps).sum::<u64>()

@@ -19,7 +19,7 @@ fn refusal(spec: &str) -> String {
 }
 
 /// A definition as it may be stored without having been vetted.
-fn unvetted(spec: &str) -> CustomResourceDefinition {
+fn unvalidated(spec: &str) -> CustomResourceDefinition {
     let mut stored: CustomResourceDefinition = serde_json::from_slice(&body(&definition(spec))).unwrap();
     stored.set_defaults();
     stored
@@ -30,7 +30,7 @@ fn evaluated(rule: &str, spec: &Value) -> String {
     let rules = json!([{"rule": rule}]);
     let schema = format!("{{x-kubernetes-preserve-unknown-fields: true, x-kubernetes-validations: {rules}}}");
     let object = json!({"metadata": {"name": "a"}, "spec": spec}).to_string();
-    made(&stored_kind(&unvetted(&schema)).unwrap(), &object)
+    made(&stored_kind(&unvalidated(&schema)).unwrap(), &object)
         .err()
         .map(|status| status.message)
         .unwrap_or_default()
@@ -54,8 +54,8 @@ fn a_definition_needs_the_bounds_that_keep_its_rules_within_the_budget() {
 
 #[test]
 fn a_stored_definition_is_vetted_again_only_when_its_schema_changes() {
-    let stored = unvetted(&format!("{{type: array, items: {{type: integer}}, {PAIRS}}}"));
-    let other = unvetted(&format!("{{type: array, items: {{type: number}}, {PAIRS}}}"));
+    let stored = unvalidated(&format!("{{type: array, items: {{type: integer}}, {PAIRS}}}"));
+    let other = unvalidated(&format!("{{type: array, items: {{type: number}}, {PAIRS}}}"));
     for (new, is_taken) in [(&stored, true), (&other, false)] {
         let mut errors = FieldErrors::new();
         new.validate_change(&stored, Target::Main, &mut errors);

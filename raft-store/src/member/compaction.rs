@@ -18,7 +18,7 @@ const FULL_RETRY: Duration = Duration::from_secs(1);
 const LOG_LENGTHS_MAX: u64 = 4;
 
 /// What is under way and what is due.
-pub(super) struct Upkeep {
+pub(super) struct Compaction {
     jobs: Vec<Job>,
     /// A job makes the next segment.
     preparing: bool,
@@ -33,7 +33,7 @@ pub(super) struct Upkeep {
     snapshot_at: u64,
 }
 
-impl Upkeep {
+impl Compaction {
     pub(super) fn new(snapshot_index: u64, snapshot_after_bytes: u64) -> Self {
         Self {
             jobs: Vec::new(),
@@ -58,7 +58,7 @@ impl Upkeep {
 impl Member {
     /// Work for another thread.
     pub(crate) fn take_jobs(&mut self) -> Vec<Job> {
-        std::mem::take(&mut self.upkeep.jobs)
+        std::mem::take(&mut self.compaction.jobs)
     }
 
     /// Whether the log has room for `bytes` of entries. While the disk is full it is asked for more once in a while.
@@ -108,24 +108,24 @@ impl Member {
 
     /// Starts what is due.
     pub(super) fn plan_jobs(&mut self) {
-        if self.now < self.upkeep.retry_at {
+        if self.now < self.compaction.retry_at {
             return;
         }
-        let (log, upkeep) = (self.node.store(), &mut self.upkeep);
-        if log.wants_spare() && !upkeep.preparing {
-            upkeep.preparing = true;
-            upkeep.jobs.push(Job::PrepareSegment { segment_bytes: log.segment_bytes() });
+        let (log, compaction) = (self.node.store(), &mut self.compaction);
+        if log.wants_spare() && !compaction.preparing {
+            compaction.preparing = true;
+            compaction.jobs.push(Job::PrepareSegment { segment_bytes: log.segment_bytes() });
         }
-        let after = upkeep.snapshot_after_bytes.max(self.machine.data_bytes());
-        let grown = log.bytes_written() - upkeep.snapshot_at;
+        let after = compaction.snapshot_after_bytes.max(self.machine.data_bytes());
+        let grown = log.bytes_written() - compaction.snapshot_at;
         let due = grown > after || log.wants_snapshot();
-        let needed = self.applied.index > upkeep.snapshot_index || !log.has_snapshot();
-        if due && !upkeep.writing && needed {
-            upkeep.writing = true;
-            upkeep.snapshot_at = log.bytes_written();
+        let needed = self.applied.index > compaction.snapshot_index || !log.has_snapshot();
+        if due && !compaction.writing && needed {
+            compaction.writing = true;
+            compaction.snapshot_at = log.bytes_written();
             let meta =
                 Meta { cluster: self.cluster, position: self.applied, conf_state: self.conf_state.clone() };
-            upkeep.jobs.push(Job::WriteSnapshot { meta, machine: Box::new(self.machine.clone()) });
+            compaction.jobs.push(Job::WriteSnapshot { meta, machine: Box::new(self.machine.clone()) });
         }
     }
 
@@ -133,16 +133,16 @@ impl Member {
     pub(super) fn job_done(&mut self, outcome: Outcome) -> Result<(), DriverError> {
         match outcome {
             Outcome::Segment(Ok(file)) => {
-                self.upkeep.preparing = false;
+                self.compaction.preparing = false;
                 self.node.mut_store().set_spare(file);
                 Ok(())
             }
             Outcome::Segment(Err(error)) => {
-                self.upkeep.preparing = false;
+                self.compaction.preparing = false;
                 self.job_failed(error, "making the next segment")
             }
             Outcome::Snapshot { meta, written: Ok(bytes) } => {
-                self.upkeep.writing = false;
+                self.compaction.writing = false;
                 self.snapshot_written(meta, bytes);
                 Ok(())
             }
@@ -153,9 +153,9 @@ impl Member {
             Outcome::ChunkWritten(written) => self.chunk_written(written),
             Outcome::Received(read) => self.checked(*read),
             Outcome::Snapshot { written: Err(error), .. } => {
-                self.upkeep.writing = false;
+                self.compaction.writing = false;
                 // Due again as soon as jobs are.
-                self.upkeep.snapshot_at = 0;
+                self.compaction.snapshot_at = 0;
                 self.job_failed(error, "writing a snapshot")
             }
             Outcome::Sound => Ok(()),
@@ -170,16 +170,16 @@ impl Member {
             return Err(error.into());
         }
         tracing::warn!(path = %error.path.display(), "{what} failed: the disk is full; it is tried again");
-        self.upkeep.retry_at = self.now + FULL_RETRY;
+        self.compaction.retry_at = self.now + FULL_RETRY;
         Ok(())
     }
 
     fn snapshot_written(&mut self, meta: Meta, bytes: u64) {
         let index = meta.position.index;
         tracing::debug!(index, bytes, "snapshot written");
-        if index < self.upkeep.snapshot_index {
+        if index < self.compaction.snapshot_index {
             // One of another member has taken its place meanwhile.
-            self.upkeep.jobs.push(Job::Remove { names: vec![snapshot_file::name_of(index)] });
+            self.compaction.jobs.push(Job::Remove { names: vec![snapshot_file::name_of(index)] });
             return;
         }
         self.snapshot_in_place(meta);
@@ -189,20 +189,20 @@ impl Member {
     pub(super) fn snapshot_in_place(&mut self, meta: Meta) {
         let index = meta.position.index;
         let keep_from = self.needed_by_others().map_or(index, |needed| needed.min(index));
-        let old = std::mem::replace(&mut self.upkeep.snapshot_index, index);
+        let old = std::mem::replace(&mut self.compaction.snapshot_index, index);
         let log = self.node.mut_store();
         log.set_newest_snapshot(meta);
         // One that took the place of a damaged file has its name.
         let mut names: Vec<String> = (old < index).then(|| snapshot_file::name_of(old)).into_iter().collect();
         names.extend(log.cut(keep_from));
-        self.upkeep.jobs.push(Job::Remove { names });
+        self.compaction.jobs.push(Job::Remove { names });
     }
 
     /// The last entry before those that a member that answers will need, unless the log has grown too long for
     /// waiting: then it is sent a snapshot.
     fn needed_by_others(&self) -> Option<u64> {
         let (log, raft) = (self.node.store(), &self.node.raft);
-        let long = self.upkeep.snapshot_after_bytes.max(self.machine.data_bytes()) * LOG_LENGTHS_MAX;
+        let long = self.compaction.snapshot_after_bytes.max(self.machine.data_bytes()) * LOG_LENGTHS_MAX;
         if raft.state != StateRole::Leader || log.sizes().bytes > long {
             return None;
         }

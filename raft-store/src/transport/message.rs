@@ -61,7 +61,7 @@ pub(crate) enum Reply {
 
 /// A message of our own.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Note {
+pub(crate) enum ControlMessage {
     /// To the leader of `term`, and to no other. All questions below `answered` need no answer any more.
     Ask {
         term: u64,
@@ -136,7 +136,7 @@ const COMPARE: u8 = 40;
 const COMPARED: u8 = 41;
 const DIFFERS: u8 = 42;
 
-impl Note {
+impl ControlMessage {
     pub(crate) fn kind(&self) -> u8 {
         match self {
             Self::Ask { .. } => ASK,
@@ -315,11 +315,11 @@ fn snapshot(reader: &mut Reader<'_>) -> Option<SnapshotId> {
 
 /// One of each, for the tests of the codec.
 #[cfg(test)]
-pub(crate) fn examples() -> Vec<Note> {
+pub(crate) fn examples() -> Vec<ControlMessage> {
     let origin = Origin { member: MemberId(2), run: 3, number: 4 };
     let snapshot = SnapshotId { position: Position { index: 5, term: 6 }, bytes: 7 };
-    let ask = |request| Note::Ask { term: 8, origin, answered: 3, request };
-    let tell = |reply| Note::Tell { origin, reply };
+    let ask = |request| ControlMessage::Ask { term: 8, origin, answered: 3, request };
+    let tell = |reply| ControlMessage::Tell { origin, reply };
     vec![
         ask(Request::Write(Bytes::from_static(b"data"))),
         ask(Request::Change(MembershipChange::AddLearner(MemberId(9)))),
@@ -338,14 +338,14 @@ pub(crate) fn examples() -> Vec<Note> {
         tell(Reply::Behind(10)),
         tell(Reply::QuorumAtRisk),
         tell(Reply::NoOtherVoter),
-        Note::Offer { snapshot },
-        Note::Want { snapshot, offset: 11 },
-        Note::Chunk { snapshot, offset: 12, bytes: Bytes::from_static(b"bytes") },
-        Note::Joining { run: 13 },
-        Note::Admitted { run: 14, term: 15 },
-        Note::NotAMember { index: 16 },
-        Note::Compare { index: 17, sum: 18 },
-        Note::Compared { index: 19, sum: 20 },
-        Note::Differs { index: 21 },
+        ControlMessage::Offer { snapshot },
+        ControlMessage::Want { snapshot, offset: 11 },
+        ControlMessage::Chunk { snapshot, offset: 12, bytes: Bytes::from_static(b"bytes") },
+        ControlMessage::Joining { run: 13 },
+        ControlMessage::Admitted { run: 14, term: 15 },
+        ControlMessage::NotAMember { index: 16 },
+        ControlMessage::Compare { index: 17, sum: 18 },
+        ControlMessage::Compared { index: 19, sum: 20 },
+        ControlMessage::Differs { index: 21 },
     ]
 }

@@ -8,8 +8,8 @@ use raft::eraftpb::{Message, MessageType};
 use super::Member;
 use crate::error::DriverError;
 use crate::membership::MemberId;
-use crate::transport::letter::Note;
-use crate::transport::{Body, Letter};
+use crate::transport::message::ControlMessage;
+use crate::transport::{Body, Envelope};
 
 /// What only members say.
 const TAKES_PART: [MessageType; 5] = [
@@ -25,18 +25,18 @@ const AHEAD_FOR: Duration = Duration::from_secs(2);
 
 /// Leaves out what tells a member only how much is committed, when another message follows that tells it too: under load
 /// that is half of all. A member that may be sent two at a time is not waited for, so none is missed.
-pub(super) fn leave_out_repeated(letters: &mut Vec<Letter>) {
+pub(super) fn leave_out_repeated(envelopes: &mut Vec<Envelope>) {
     let mut told: Vec<u64> = Vec::new();
-    let mut at = letters.len();
+    let mut at = envelopes.len();
     while at > 0 {
         at -= 1;
-        let Body::Raft(message) = &letters[at].body else { continue };
+        let Body::Raft(message) = &envelopes[at].body else { continue };
         if message.msg_type != MessageType::MsgAppend {
             continue;
         }
         let repeated = told.contains(&message.to);
         if repeated && message.entries.is_empty() {
-            letters.remove(at);
+            envelopes.remove(at);
         } else if !repeated {
             told.push(message.to);
         }
@@ -45,8 +45,8 @@ pub(super) fn leave_out_repeated(letters: &mut Vec<Letter>) {
 
 impl Member {
     /// Takes in what another member sent. What was sent to somebody else is not read.
-    pub(super) fn receive(&mut self, letter: Letter) -> Result<(), DriverError> {
-        let Letter { to, from, body } = letter;
+    pub(super) fn receive(&mut self, envelope: Envelope) -> Result<(), DriverError> {
+        let Envelope { to, from, body } = envelope;
         // Raft must not be touched while it waits for something to be written; what matters is sent again.
         if to != self.id() || self.unwritten.is_some() {
             return Ok(());
@@ -54,28 +54,38 @@ impl Member {
         self.note_heard(from);
         if self.is_mute() {
             match body {
-                Body::Note(Note::Admitted { run, term }) => self.admitted(from, run, term),
+                Body::ControlMessage(ControlMessage::Admitted { run, term }) => {
+                    self.admitted(from, run, term)
+                }
                 _ => self.knock(from),
             }
             return Ok(());
         }
         match body {
             Body::Raft(message) => return self.receive_raft(from, message),
-            Body::Note(Note::Ask { term, origin, answered, request }) => {
+            Body::ControlMessage(ControlMessage::Ask { term, origin, answered, request }) => {
                 self.answer_stranger(from);
                 self.asked(term, origin, answered, request);
             }
-            Body::Note(Note::Tell { origin, reply }) => self.told(origin, reply),
-            Body::Note(Note::NotAMember { index }) => return self.told_not_a_member(index),
-            Body::Note(Note::Offer { snapshot }) => self.offered(from, snapshot),
-            Body::Note(Note::Want { snapshot, offset }) => self.wanted(from, snapshot, offset),
-            Body::Note(Note::Chunk { snapshot, offset, bytes }) => self.received(snapshot, offset, bytes),
-            Body::Note(Note::Joining { run }) => self.knocked(from, run),
-            Body::Note(Note::Compare { index, .. }) => self.asked_for_sum(from, index),
-            Body::Note(Note::Compared { index, sum }) => return self.compared(from, index, sum),
-            Body::Note(Note::Differs { index }) => return self.differs(from, index),
+            Body::ControlMessage(ControlMessage::Tell { origin, reply }) => self.told(origin, reply),
+            Body::ControlMessage(ControlMessage::NotAMember { index }) => {
+                return self.told_not_a_member(index);
+            }
+            Body::ControlMessage(ControlMessage::Offer { snapshot }) => self.offered(from, snapshot),
+            Body::ControlMessage(ControlMessage::Want { snapshot, offset }) => {
+                self.wanted(from, snapshot, offset)
+            }
+            Body::ControlMessage(ControlMessage::Chunk { snapshot, offset, bytes }) => {
+                self.received(snapshot, offset, bytes)
+            }
+            Body::ControlMessage(ControlMessage::Joining { run }) => self.knocked(from, run),
+            Body::ControlMessage(ControlMessage::Compare { index, .. }) => self.hash_requested(from, index),
+            Body::ControlMessage(ControlMessage::Compared { index, sum }) => {
+                return self.compared(from, index, sum);
+            }
+            Body::ControlMessage(ControlMessage::Differs { index }) => return self.differs(from, index),
             // For those who are not let in yet.
-            Body::Note(Note::Admitted { .. }) => {}
+            Body::ControlMessage(ControlMessage::Admitted { .. }) => {}
         }
         Ok(())
     }
@@ -118,16 +128,16 @@ impl Member {
     fn goes_first(&self, message: &Message) -> bool {
         let raft = &self.node.raft;
         let mine = (raft.raft_log.last_term(), raft.raft_log.last_index());
-        let asks =
+        let peer_requests =
             message.msg_type == MessageType::MsgRequestPreVote && raft.state == StateRole::PreCandidate;
-        asks && message.from < raft.id && (message.log_term, message.index) <= mine
+        peer_requests && message.from < raft.id && (message.log_term, message.index) <= mine
     }
 
     /// A member that was removed may not have heard of it: nobody sends it entries any more.
     fn answer_stranger(&mut self, from: MemberId) {
         let knows_members = !self.conf_state.voters.is_empty();
         if knows_members && !self.takes_part(from) {
-            self.post(from, Note::NotAMember { index: self.applied.index });
+            self.post(from, ControlMessage::NotAMember { index: self.applied.index });
         }
     }
 
@@ -155,8 +165,8 @@ impl Member {
     }
 
     /// Sends a message of our own.
-    pub(super) fn post(&mut self, to: MemberId, note: Note) {
-        self.outgoing.push(Letter { to, from: self.id(), body: Body::Note(note) });
+    pub(super) fn post(&mut self, to: MemberId, note: ControlMessage) {
+        self.outgoing.push(Envelope { to, from: self.id(), body: Body::ControlMessage(note) });
     }
 
     /// Sends Raft's messages. A snapshot is only offered: its bytes are asked for in parts.
@@ -165,7 +175,7 @@ impl Member {
             if message.msg_type == MessageType::MsgSnapshot {
                 self.offer(&message);
             } else {
-                self.outgoing.push(Letter::of(message));
+                self.outgoing.push(Envelope::of(message));
             }
         }
     }
@@ -182,13 +192,17 @@ mod tests {
         let append = |to, commit, entries: u64| {
             let entries = (0..entries).map(|_| Entry::default()).collect::<Vec<_>>().into();
             let msg_type = MessageType::MsgAppend;
-            Letter::of(Message { msg_type, to, from: 1, commit, entries, ..Message::default() })
+            Envelope::of(Message { msg_type, to, from: 1, commit, entries, ..Message::default() })
         };
-        let beat =
-            Letter::of(Message { msg_type: MessageType::MsgHeartbeat, to: 2, from: 1, ..Message::default() });
+        let beat = Envelope::of(Message {
+            msg_type: MessageType::MsgHeartbeat,
+            to: 2,
+            from: 1,
+            ..Message::default()
+        });
         let (first, second) = (append(2, 8, 1), append(2, 9, 2));
         let last = append(3, 8, 0);
-        let mut letters = vec![
+        let mut envelopes = vec![
             append(2, 7, 0),
             first.clone(),
             append(3, 7, 0),
@@ -197,7 +211,7 @@ mod tests {
             second.clone(),
             last.clone(),
         ];
-        leave_out_repeated(&mut letters);
-        assert_eq!(letters, [first, beat, second, last]);
+        leave_out_repeated(&mut envelopes);
+        assert_eq!(envelopes, [first, beat, second, last]);
     }
 }

@@ -18,10 +18,11 @@ const SCHEMA_COST_MAX: u64 = 100_000_000;
 const DEAREST: usize = 4;
 
 /// Checks the rules of a schema that has no other faults.
-pub(in super::super) fn vet(root: &Node, path: &Path<'_>, errors: &mut FieldErrors) {
-    let mut vetting = Vetting { errors, defaults: evaluate::Evaluation::new(), total: 0, dear: Vec::new() };
-    vetting.node(root, &Shape::of_root(root), path, Place { times: Some(1), unkeyed_list: None });
-    let Vetting { total, mut dear, .. } = vetting;
+pub(in super::super) fn validate(root: &Node, path: &Path<'_>, errors: &mut FieldErrors) {
+    let mut validator =
+        Validator { errors, defaults: evaluate::Evaluation::new(), total: 0, dear: Vec::new() };
+    validator.node(root, &Shape::of_root(root), path, Place { times: Some(1), unkeyed_list: None });
+    let Validator { total, mut dear, .. } = validator;
     if total > SCHEMA_COST_MAX {
         dear.sort_by_key(|(cost, _)| Reverse(*cost));
         for (_, field) in dear.iter().take(DEAREST) {
@@ -43,7 +44,7 @@ struct Place<'p> {
     unkeyed_list: Option<&'p Path<'p>>,
 }
 
-struct Vetting<'e> {
+struct Validator<'e> {
     errors: &'e mut FieldErrors,
     defaults: evaluate::Evaluation,
     total: u64,
@@ -51,7 +52,7 @@ struct Vetting<'e> {
     dear: Vec<(u64, String)>,
 }
 
-impl Vetting<'_> {
+impl Validator<'_> {
     fn node(&mut self, node: &Node, shape: &Shape<'_>, path: &Path<'_>, place: Place<'_>) {
         if !node.has_rules {
             return;

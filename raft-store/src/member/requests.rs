@@ -11,7 +11,7 @@ use super::Member;
 use crate::command::{Txn, codec};
 use crate::membership::MemberId;
 use crate::mutant::{self, Mutant};
-use crate::transport::letter::{Note, Origin, Reply, Request};
+use crate::transport::message::{ControlMessage, Origin, Reply, Request};
 
 /// Questions under way from one run of a member; it keeps to this.
 pub(super) const WINDOW: u64 = 1_024;
@@ -24,15 +24,15 @@ const QUEUE_BYTES: usize = 64 << 20;
 
 /// The leader's memory of what it was asked.
 #[derive(Default)]
-pub(super) struct Asks {
+pub(super) struct PeerRequests {
     term: u64,
     runs: BTreeMap<(MemberId, u64), Run>,
-    queue: VecDeque<Asked>,
+    queue: VecDeque<ForwardedProposal>,
     queued_bytes: usize,
 }
 
 /// Transactions that another member wants in the log.
-pub(super) struct Asked {
+pub(super) struct ForwardedProposal {
     pub(super) origin: Origin,
     pub(super) txns: Vec<Txn>,
     pub(super) data: Bytes,
@@ -49,7 +49,7 @@ struct Run {
 
 /// Whether a question is new.
 #[derive(Debug, PartialEq, Eq)]
-enum Sight {
+enum Freshness {
     New,
     /// It came before; this was the reply.
     Again(Option<Reply>),
@@ -57,14 +57,14 @@ enum Sight {
     Ignored,
 }
 
-impl Asks {
-    fn see(&mut self, term: u64, origin: Origin, answered: u64) -> Sight {
+impl PeerRequests {
+    fn see(&mut self, term: u64, origin: Origin, answered: u64) -> Freshness {
         if self.term != term {
             (self.term, self.runs) = (term, BTreeMap::new());
         }
         let key = (origin.member, origin.run);
         if self.runs.len() >= RUNS_MAX && !self.runs.contains_key(&key) {
-            return Sight::Ignored;
+            return Freshness::Ignored;
         }
         let run = self.runs.entry(key).or_default();
         if answered > run.floor {
@@ -72,14 +72,14 @@ impl Asks {
             run.seen = run.seen.split_off(&answered);
         }
         if origin.number < run.floor || origin.number >= run.floor + 2 * WINDOW {
-            return Sight::Ignored;
+            return Freshness::Ignored;
         }
         match run.seen.get(&origin.number) {
-            Some(_) if mutant::planted(Mutant::ForwardedTwice) => Sight::New,
-            Some(reply) => Sight::Again(*reply),
+            Some(_) if mutant::planted(Mutant::ForwardedTwice) => Freshness::New,
+            Some(reply) => Freshness::Again(*reply),
             None => {
                 run.seen.insert(origin.number, None);
-                Sight::New
+                Freshness::New
             }
         }
     }
@@ -113,12 +113,12 @@ impl Asks {
         }
     }
 
-    fn push(&mut self, asked: Asked) {
+    fn push(&mut self, asked: ForwardedProposal) {
         self.queued_bytes += asked.data.len();
         self.queue.push_back(asked);
     }
 
-    pub(super) fn next(&mut self) -> Option<Asked> {
+    pub(super) fn next(&mut self) -> Option<ForwardedProposal> {
         let next = self.queue.pop_front()?;
         self.queued_bytes -= next.data.len();
         Some(next)
@@ -138,13 +138,13 @@ impl Member {
         }
         if raft.state != StateRole::Leader || raft.term != term {
             // This member leads that term no longer, and never will again: what was not taken then never will be.
-            if let Some(reply) = self.asks.recall(term, origin) {
-                self.post(origin.member, Note::Tell { origin, reply });
+            if let Some(reply) = self.peer_requests.recall(term, origin) {
+                self.post(origin.member, ControlMessage::Tell { origin, reply });
             }
             return;
         }
-        match self.asks.see(term, origin, answered) {
-            Sight::New => match request {
+        match self.peer_requests.see(term, origin, answered) {
+            Freshness::New => match request {
                 Request::Write(data) => self.asked_to_write(origin, data),
                 request => {
                     if let Some(reply) = self.decide(origin, &request) {
@@ -152,35 +152,35 @@ impl Member {
                     }
                 }
             },
-            Sight::Again(Some(reply)) => self.post(origin.member, Note::Tell { origin, reply }),
+            Freshness::Again(Some(reply)) => self.post(origin.member, ControlMessage::Tell { origin, reply }),
             // It is in the log, where its owner finds it.
-            Sight::Again(None) | Sight::Ignored => {}
+            Freshness::Again(None) | Freshness::Ignored => {}
         }
     }
 
     fn asked_to_write(&mut self, origin: Origin, data: Bytes) {
-        if self.asks.queued_bytes + data.len() > QUEUE_BYTES {
-            self.asks.forget(origin);
+        if self.peer_requests.queued_bytes + data.len() > QUEUE_BYTES {
+            self.peer_requests.forget(origin);
             return;
         }
         // What cannot be read here could be applied nowhere.
         match codec::decode(&data) {
-            Some(txns) => self.asks.push(Asked { origin, txns, data }),
+            Some(txns) => self.peer_requests.push(ForwardedProposal { origin, txns, data }),
             None => tracing::error!(from = %origin.member, "transactions of another member cannot be read"),
         }
     }
 
     /// Replies to a question, and remembers it.
     pub(super) fn tell(&mut self, origin: Origin, reply: Reply) {
-        self.asks.replied(origin, reply);
-        self.post(origin.member, Note::Tell { origin, reply });
+        self.peer_requests.replied(origin, reply);
+        self.post(origin.member, ControlMessage::Tell { origin, reply });
     }
 
     /// What waits for a leader that this member is no longer was never proposed.
     pub(super) fn turn_away_asks(&mut self) {
         let raft = &self.node.raft;
-        if raft.state != StateRole::Leader || raft.term != self.asks.term {
-            while let Some(Asked { origin, .. }) = self.asks.next() {
+        if raft.state != StateRole::Leader || raft.term != self.peer_requests.term {
+            while let Some(ForwardedProposal { origin, .. }) = self.peer_requests.next() {
                 self.tell(origin, Reply::NotNow);
             }
         }
@@ -197,50 +197,62 @@ mod tests {
 
     #[test]
     fn a_question_is_new_once_in_a_term() {
-        let mut asks = Asks::default();
-        assert_eq!(asks.see(1, origin(1, 1), 1), Sight::New);
-        assert_eq!(asks.see(1, origin(1, 1), 1), Sight::Again(None));
-        asks.replied(origin(1, 1), Reply::DiskFull);
-        assert_eq!(asks.see(1, origin(1, 1), 1), Sight::Again(Some(Reply::DiskFull)));
-        assert_eq!(asks.see(1, origin(1, 3), 1), Sight::New, "they may overtake each other");
-        assert_eq!(asks.see(1, origin(1, 2), 1), Sight::New);
-        assert_eq!(asks.see(1, origin(2, 1), 1), Sight::New, "another run counts for itself");
-        assert_eq!(asks.see(1, origin(1, 3), 1), Sight::Again(None), "and the first is not forgotten");
+        let mut peer_requests = PeerRequests::default();
+        assert_eq!(peer_requests.see(1, origin(1, 1), 1), Freshness::New);
+        assert_eq!(peer_requests.see(1, origin(1, 1), 1), Freshness::Again(None));
+        peer_requests.replied(origin(1, 1), Reply::DiskFull);
+        assert_eq!(peer_requests.see(1, origin(1, 1), 1), Freshness::Again(Some(Reply::DiskFull)));
+        assert_eq!(peer_requests.see(1, origin(1, 3), 1), Freshness::New, "they may overtake each other");
+        assert_eq!(peer_requests.see(1, origin(1, 2), 1), Freshness::New);
+        assert_eq!(peer_requests.see(1, origin(2, 1), 1), Freshness::New, "another run counts for itself");
+        assert_eq!(
+            peer_requests.see(1, origin(1, 3), 1),
+            Freshness::Again(None),
+            "and the first is not forgotten"
+        );
     }
 
     #[test]
     fn when_the_term_is_over_only_what_was_not_taken_is_turned_away() {
-        let mut asks = Asks::default();
-        assert_eq!(asks.see(1, origin(1, 5), 5), Sight::New);
-        assert_eq!(asks.recall(1, origin(1, 5)), None, "it may be in the log");
-        assert_eq!(asks.recall(1, origin(1, 4)), None, "so may one that was forgotten");
-        assert_eq!(asks.recall(1, origin(1, 6)), Some(Reply::NotNow));
-        assert_eq!(asks.recall(1, origin(2, 1)), Some(Reply::NotNow));
-        assert_eq!(asks.recall(0, origin(1, 6)), None, "of other terms nothing is known");
-        asks.replied(origin(1, 5), Reply::DiskFull);
-        assert_eq!(asks.recall(1, origin(1, 5)), Some(Reply::DiskFull));
+        let mut peer_requests = PeerRequests::default();
+        assert_eq!(peer_requests.see(1, origin(1, 5), 5), Freshness::New);
+        assert_eq!(peer_requests.recall(1, origin(1, 5)), None, "it may be in the log");
+        assert_eq!(peer_requests.recall(1, origin(1, 4)), None, "so may one that was forgotten");
+        assert_eq!(peer_requests.recall(1, origin(1, 6)), Some(Reply::NotNow));
+        assert_eq!(peer_requests.recall(1, origin(2, 1)), Some(Reply::NotNow));
+        assert_eq!(peer_requests.recall(0, origin(1, 6)), None, "of other terms nothing is known");
+        peer_requests.replied(origin(1, 5), Reply::DiskFull);
+        assert_eq!(peer_requests.recall(1, origin(1, 5)), Some(Reply::DiskFull));
     }
 
     #[test]
     fn what_was_answered_is_forgotten_and_never_new_again() {
-        let mut asks = Asks::default();
+        let mut peer_requests = PeerRequests::default();
         for number in 1..=10 * WINDOW {
-            assert_eq!(asks.see(1, origin(1, number), number.saturating_sub(5)), Sight::New);
+            assert_eq!(peer_requests.see(1, origin(1, number), number.saturating_sub(5)), Freshness::New);
         }
-        assert!(asks.runs[&(MemberId(2), 1)].seen.len() <= 6);
-        assert_eq!(asks.see(1, origin(1, 7), 1), Sight::Ignored);
-        assert_eq!(asks.see(1, origin(1, 100 * WINDOW), 1), Sight::Ignored, "too far ahead to be remembered");
+        assert!(peer_requests.runs[&(MemberId(2), 1)].seen.len() <= 6);
+        assert_eq!(peer_requests.see(1, origin(1, 7), 1), Freshness::Ignored);
+        assert_eq!(
+            peer_requests.see(1, origin(1, 100 * WINDOW), 1),
+            Freshness::Ignored,
+            "too far ahead to be remembered"
+        );
     }
 
     #[test]
     fn the_memory_is_bounded_however_many_runs_there_are() {
-        let mut asks = Asks::default();
+        let mut peer_requests = PeerRequests::default();
         for run in 0..2 * RUNS_MAX as u64 {
-            let sight = asks.see(1, origin(run, 1), 1);
-            assert_eq!(sight == Sight::New, run < RUNS_MAX as u64);
+            let sight = peer_requests.see(1, origin(run, 1), 1);
+            assert_eq!(sight == Freshness::New, run < RUNS_MAX as u64);
         }
-        assert_eq!(asks.runs.len(), RUNS_MAX);
-        assert_eq!(asks.see(1, origin(0, 1), 1), Sight::Again(None), "what is known stays known");
-        assert_eq!(asks.see(2, origin(9_999, 1), 1), Sight::New, "a new term begins anew");
+        assert_eq!(peer_requests.runs.len(), RUNS_MAX);
+        assert_eq!(
+            peer_requests.see(1, origin(0, 1), 1),
+            Freshness::Again(None),
+            "what is known stays known"
+        );
+        assert_eq!(peer_requests.see(2, origin(9_999, 1), 1), Freshness::New, "a new term begins anew");
     }
 }
