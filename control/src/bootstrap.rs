@@ -57,7 +57,7 @@ pub(crate) async fn run(objects: Objects, config: Config, shutdown: Cancellation
         let voters = members.borrow_and_update().voters.clone();
         let places = places::of(&member_store.all(&state), &voters, config.api).await;
         if let Err(status) = create(&objects, &config, &places).await {
-            tracing::warn!(%status, "the cluster's first objects are not complete yet");
+            tracing::warn!(%status, "failed to create the bootstrap objects; retrying");
             match shutdown.run_until_cancelled(tokio::time::sleep(RETRY_AFTER)).await {
                 Some(()) => continue,
                 None => return,

@@ -89,17 +89,17 @@ impl Singletons {
                     None => return,
                 },
             };
-            tracing::info!(term, "this member leads: controllers and scheduler start");
+            tracing::info!(term, "became leader; starting controllers and scheduler");
             // Whichever branch ends drops the work, and with it every task of it.
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = lost(&mut leadership, term) => tracing::info!(term, "leadership is lost: controllers and scheduler stop"),
+                () = lost(&mut leadership, term) => tracing::info!(term, "lost leadership; stopping controllers and scheduler"),
                 what = self.lead(term, &shutdown) => {
                     // The parts hear of the shutdown too, and may end a moment before this loop does.
                     if shutdown.is_cancelled() {
                         return;
                     }
-                    tracing::error!(term, what, "ended by itself: all controllers start anew");
+                    tracing::error!(term, what, "a leader task exited unexpectedly; restarting all controllers");
                     tokio::time::sleep(RESTART_AFTER).await;
                 }
             }
@@ -175,14 +175,14 @@ async fn lead(
     });
     tasks.spawn(async {
         if let Err(error) = feed.run(stop).await {
-            tracing::error!(error = &error as &dyn std::error::Error, "controllers see nothing any more");
+            tracing::error!(error = &error as &dyn std::error::Error, "controller cache stopped");
         }
         "feed"
     });
     match tasks.join_next().await {
         Some(Ok(what)) => what,
         Some(Err(error)) => {
-            tracing::error!(%error, "a controller ended in a panic");
+            tracing::error!(%error, "a controller panicked");
             "a controller"
         }
         None => "everything",

@@ -82,7 +82,7 @@ pub struct Options {
 pub enum StartError {
     /// The directory is empty, and nothing says what to do about that.
     #[error(
-        "{} holds no member yet: start a new cluster with --init, or join one with --join HOST:6443 --token T (`isopod token create` on a machine of that cluster makes the token)",
+        "{} holds no member yet: start a new cluster with --init, or join one with --join HOST:6443 --token T (`isopod token create` on a machine of that cluster creates the token)",
         dir.display()
     )]
     NobodyHome {
@@ -90,13 +90,13 @@ pub enum StartError {
         dir: PathBuf,
     },
     /// There are no others that have its data.
-    #[error("{} is the folder of a member that has no others: nobody has its data", dir.display())]
+    #[error("{} belongs to the only member of its cluster: no other member has its data", dir.display())]
     NobodyToAsk {
         /// The directory.
         dir: PathBuf,
     },
     /// It could not be made the only member.
-    #[error("cannot go on alone")]
+    #[error("cannot recover as a single-member cluster")]
     Recover(#[from] BackupError),
     /// It has others, and was started in a way that does not reach them.
     #[error("{} belongs to a cluster of several members: start it with `isopod server`", dir.display())]
@@ -105,9 +105,7 @@ pub enum StartError {
         dir: PathBuf,
     },
     /// Its Services have their addresses from another range.
-    #[error(
-        "the Services of this cluster have their addresses in {stored}, which cannot become {asked}: leave out --service-cidr"
-    )]
+    #[error("this cluster's Service range is {stored} and cannot be changed to {asked}: omit --service-cidr")]
     OtherRange {
         /// What the cluster was founded with.
         stored: ServiceRange,
@@ -116,7 +114,7 @@ pub enum StartError {
     },
     /// The store does not say its range, and this one cannot be it.
     #[error(
-        "the Services of this cluster begin at {first}, which {range} does not: give their range with --service-cidr"
+        "this cluster's Service range begins at {first}, which does not match {range}: set it with --service-cidr"
     )]
     OtherFirstAddress {
         /// The address of `default/kubernetes`.
@@ -126,7 +124,7 @@ pub enum StartError {
     },
     /// Its state is gone, and nobody else has it.
     #[error(
-        "{} has lost its store, and there is no other member to fetch it from: restore a snapshot into an empty folder (isopod snapshot restore), or delete this one to begin anew",
+        "{} has lost its store, and there is no other member to fetch it from: restore a snapshot into an empty directory (isopod snapshot restore), or delete this one to start a new cluster",
         dir.display()
     )]
     StoreLost {
@@ -134,13 +132,13 @@ pub enum StartError {
         dir: PathBuf,
     },
     /// What the directory says of its member cannot be read or written.
-    #[error("cannot use the data folder")]
+    #[error("cannot use the data directory")]
     Folder(#[from] data_dir::Error),
     /// The cluster did not let it in.
     #[error("cannot join the cluster")]
     Join(#[from] join::Error),
     /// The range of Service addresses is not one.
-    #[error("the range of Service addresses cannot be used")]
+    #[error("invalid Service range")]
     ServiceRange(#[from] InvalidRange),
     /// The data directory cannot be used; the message names the file.
     #[error("cannot open the store")]
@@ -167,7 +165,7 @@ pub enum StartError {
     },
     /// All of a machine's addresses are none that others could be told.
     #[error(
-        "other members cannot be told to connect to {address}: name a host or address of this machine with --advertise-address"
+        "cannot advertise {address} to other members: set --advertise-address to a host name or address of this machine"
     )]
     Unspecified {
         /// The address asked for.
@@ -192,7 +190,7 @@ pub enum RunError {
     Store(#[source] DriverError),
     /// The other members took it out.
     #[error(
-        "member {member} was removed from the cluster: remove its data folder {}; with a new token the machine can join again",
+        "member {member} was removed from the cluster: delete its data directory {}; the machine can then join again with a new token",
         dir.display()
     )]
     Removed {
@@ -205,10 +203,10 @@ pub enum RunError {
     #[error("the listener of {0} failed")]
     Listener(&'static str, #[source] io::Error),
     /// A task panicked; the log says where.
-    #[error("a part of the member panicked")]
+    #[error("a task of the member panicked")]
     Panicked(#[from] tokio::task::JoinError),
     /// A part ended although nobody asked it to.
-    #[error("{0} ended by itself")]
+    #[error("{0} exited unexpectedly")]
     Ended(&'static str),
 }
 
@@ -299,9 +297,9 @@ impl Member {
                 .map_err(|error| RunError::Listener("the API", error))
                 .map(|()| "the API's listener")
         });
-        parts.spawn(part("the custom kinds", self.objects.follow_kinds(serving.clone())));
+        parts.spawn(part("the custom resource watcher", self.objects.follow_kinds(serving.clone())));
         parts.spawn(part("the controllers", self.singletons.run(serving.clone())));
-        parts.spawn(part("the watch over nodes' connections", self.disconnect_reporter.run(serving.clone())));
+        parts.spawn(part("the node connection monitor", self.disconnect_reporter.run(serving.clone())));
         parts.spawn(part("the membership", self.follower.run(serving.clone())));
         let mut has_store = true;
         // Cancel-safe: the handles are polled again below.
@@ -324,7 +322,7 @@ impl Member {
         while let Some(ended) = parts.join_next().await {
             outcome = outcome.and(ended.map_err(Into::into).flatten().map(drop));
         }
-        tracing::info!("requests and controllers have ended: the store closes");
+        tracing::info!("requests and controllers have stopped; closing the store");
         store_stop.cancel();
         if has_store {
             let stored = driver.await?.map_err(store_failed);

@@ -76,7 +76,7 @@ pub(crate) async fn run(
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) if is_transient(&error) => {
-                tracing::warn!(%error, "cannot accept a connection");
+                tracing::warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
@@ -94,7 +94,7 @@ pub(crate) async fn run(
     let drained =
         tokio::time::timeout(DRAIN_TIMEOUT, async { while connections.join_next().await.is_some() {} });
     if drained.await.is_err() {
-        tracing::info!(open = connections.len(), "connections were cut after the drain time");
+        tracing::info!(open = connections.len(), "drain timeout expired; closing the remaining connections");
     }
     Ok(())
 }
@@ -110,7 +110,7 @@ fn connections_max() -> usize {
     let files = limit.current.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX);
     let max = CONNECTIONS_MAX.min(files / 2);
     if max < CONNECTIONS_MAX {
-        tracing::info!(max, "fewer connections than could be are taken: the limit of open files is low");
+        tracing::info!(max, "connection limit reduced: the open file limit is low");
     }
     max
 }

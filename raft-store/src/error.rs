@@ -14,7 +14,7 @@ use crate::state::Revision;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process has the directory open.
-    #[error("the data folder {} is in use by another process", dir.display())]
+    #[error("the data directory {} is in use by another process", dir.display())]
     Locked {
         /// The directory.
         dir: PathBuf,
@@ -31,7 +31,7 @@ pub enum OpenError {
         reason: &'static str,
     },
     /// A file was written by a later release.
-    #[error("{} has format {found}, this release knows formats up to {supported}", path.display())]
+    #[error("{} has format {found}, but this release supports formats up to {supported}", path.display())]
     TooNew {
         /// The file.
         path: PathBuf,
@@ -41,7 +41,7 @@ pub enum OpenError {
         supported: u32,
     },
     /// The directory belongs to another member.
-    #[error("the data folder {} belongs to member {found}, not to member {wanted}", dir.display())]
+    #[error("the data directory {} belongs to member {found}, not to member {wanted}", dir.display())]
     OtherMember {
         /// The directory.
         dir: PathBuf,
@@ -51,10 +51,10 @@ pub enum OpenError {
         wanted: MemberId,
     },
     /// A member that joins must know what it joins.
-    #[error("a member that joins must be told the number of its cluster")]
+    #[error("a joining member needs a cluster ID")]
     NoCluster,
     /// The Raft library refused what it was given.
-    #[error("the raft library refused the configuration")]
+    #[error("the raft library rejected the configuration")]
     Raft {
         /// What it says.
         source: Box<dyn std::error::Error + Send + Sync>,
@@ -68,13 +68,13 @@ pub enum OpenError {
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// There is a store in the directory already.
-    #[error("the folder {} has a store in it: restore into an empty one", dir.display())]
+    #[error("the directory {} already contains a store: restore into an empty one", dir.display())]
     NotEmpty {
         /// The directory.
         dir: PathBuf,
     },
     /// The directory has no store, or one of a member that never got any data.
-    #[error("there is nothing to recover in the folder {}", dir.display())]
+    #[error("there is nothing to recover in the directory {}", dir.display())]
     Nothing {
         /// The directory.
         dir: PathBuf,
@@ -86,7 +86,7 @@ pub enum BackupError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// Values in memory are not as they were written.
-    #[error("values in memory are not as they were written: the memory of this machine may be faulty")]
+    #[error("the in-memory state does not match its hash: this machine's memory may be faulty")]
     Unsound,
     /// What was to take the snapshot did not.
     #[error("cannot write the snapshot")]
@@ -117,13 +117,15 @@ pub enum ProposeError {
         key: Bytes,
     },
     /// The disk has no room for the log; it did not happen. Writes resume by themselves when there is space.
-    #[error("the disk of {} is full: writes are refused until there is space, reads go on", dir.display())]
+    #[error("the disk of {} is full: writes are refused until there is space; reads continue", dir.display())]
     DiskFull {
         /// The directory of the store.
         dir: PathBuf,
     },
     /// The disk of the leader, which is another member, has no room for the log; it did not happen.
-    #[error("the leader's disk is full: writes are refused until a member with space leads, reads go on")]
+    #[error(
+        "the leader's disk is full: writes are refused until a member with space becomes leader; reads continue"
+    )]
     LeaderDiskFull,
     /// No leader was found in time; it did not happen.
     #[error("there is no leader: a majority of the members cannot be reached")]
@@ -146,7 +148,7 @@ pub enum MembershipError {
         member: MemberId,
     },
     /// It is a voter already, and voters are not made learners.
-    #[error("member {member} is a voter already")]
+    #[error("member {member} is already a voter")]
     IsAVoter {
         /// Who was meant.
         member: MemberId,
@@ -158,7 +160,7 @@ pub enum MembershipError {
         member: MemberId,
     },
     /// A learner that votes before it has caught up would hold up every write.
-    #[error("member {member} lacks {entries} entries: wait until it has caught up")]
+    #[error("member {member} is {entries} entries behind: wait until it has caught up")]
     Behind {
         /// Who was meant.
         member: MemberId,
@@ -166,10 +168,10 @@ pub enum MembershipError {
         entries: u64,
     },
     /// After the change, those who answer would be no majority.
-    #[error("the change would leave no majority of voters that can be reached")]
+    #[error("the change would leave no reachable majority of voters")]
     QuorumAtRisk,
     /// No leader was found in time, or it was busy with another change; nothing changed.
-    #[error("there is no leader that could change the members")]
+    #[error("there is no leader to change the membership")]
     NoLeader,
     /// The store is closed; nothing changed.
     #[error("the store is closed")]
@@ -189,7 +191,7 @@ pub enum TransferError {
         member: MemberId,
     },
     /// There is nobody else.
-    #[error("there is no other voter that can be reached")]
+    #[error("no other voter is reachable")]
     NoOtherVoter,
     /// There is no leader that could hand over.
     #[error("there is no leader")]
@@ -217,7 +219,7 @@ pub enum ReadError {
         oldest: Revision,
     },
     /// The revision is not reached yet.
-    #[error("revision {revision} lies in the future; the latest is {latest}")]
+    #[error("revision {revision} is in the future; the latest is {latest}")]
     Future {
         /// What was asked for.
         revision: Revision,
@@ -246,13 +248,13 @@ pub enum DriverError {
         index: u64,
     },
     /// The other members removed this one.
-    #[error("member {member} was removed from the cluster; its data folder is of no use any more")]
+    #[error("member {member} was removed from the cluster; its data directory can no longer be used")]
     Removed {
         /// Which one: this one.
         member: MemberId,
     },
     /// The state differs from that of most members: it must not be served, and has to be fetched again from them.
-    #[error("the state in {} differs from that of most members after entry {index}: it has to be fetched again from them", dir.display())]
+    #[error("the state in {} differs from the majority's after entry {index}: it must be refetched from the other members", dir.display())]
     Diverged {
         /// The directory.
         dir: PathBuf,
@@ -260,13 +262,13 @@ pub enum DriverError {
         index: u64,
     },
     /// The log ends before what this member has acknowledged: its directory was put back from an older copy, or its disk lies.
-    #[error("the log in {} ends before what this member acknowledged: its data has to be fetched again from the other members", dir.display())]
+    #[error("the log in {} lacks entries that this member acknowledged: its data must be refetched from the other members", dir.display())]
     Forgot {
         /// The directory.
         dir: PathBuf,
     },
     /// Bytes changed in memory. What is on the disk is as it was: opening the directory again reads it back.
-    #[error("values in memory are not as they were written: the memory of this machine may be faulty")]
+    #[error("the in-memory state does not match its hash: this machine's memory may be faulty")]
     Unsound,
     /// The Raft library refused what it never should.
     #[error("the raft library failed")]
@@ -275,12 +277,12 @@ pub enum DriverError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The driver's thread could not be started.
-    #[error("cannot start the thread of the store")]
+    #[error("cannot start the store's thread")]
     Thread {
         /// Why.
         source: std::io::Error,
     },
     /// The driver's thread ended in a panic: an invariant is broken.
-    #[error("the thread of the store panicked")]
+    #[error("the store's thread panicked")]
     Panicked,
 }

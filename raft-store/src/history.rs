@@ -166,7 +166,7 @@ impl History {
         for commit in commits {
             inner.push(commit, now, &mut touched);
         }
-        assert_eq!(inner.latest(), base.revision, "history and state moved apart");
+        assert_eq!(inner.latest(), base.revision, "history and state have diverged");
         let old_base = std::mem::replace(&mut inner.base, base);
         let forgotten = inner.trim(now);
         drop(inner);
@@ -272,7 +272,7 @@ impl Inner {
     }
 
     fn push(&mut self, commit: Commit, now: Duration, touched: &mut Touched) {
-        assert_eq!(commit.revision, self.latest().next(), "a revision was left out of the history");
+        assert_eq!(commit.revision, self.latest().next(), "a revision is missing from the history");
         for event in &commit.events {
             self.topics.record(&event.key, commit.revision, self.floor, touched);
         }

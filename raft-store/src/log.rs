@@ -304,7 +304,7 @@ impl Log {
 
     /// The frames up to `sequence` are on the disk.
     pub(crate) fn synced(&mut self, sequence: u64) {
-        assert!(sequence <= self.written, "synced what was not written");
+        assert!(sequence <= self.written, "synced data that was not written");
         self.durable = self.durable.max(sequence);
     }
 

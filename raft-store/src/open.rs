@@ -41,7 +41,7 @@ pub(crate) fn open(
     disk: Arc<dyn Disk>,
     run: u64,
 ) -> Result<(Arc<Shared>, Member), OpenError> {
-    assert_ne!(config.member.0, 0, "zero stands for nobody");
+    assert_ne!(config.member.0, 0, "member ID 0 is reserved");
     if config.founding == Founding::Reseed {
         set_aside(&*disk)?;
     }
@@ -100,7 +100,7 @@ fn set_aside(disk: &dyn Disk) -> Result<(), OpenError> {
         disk.rename(name, &format!("{name}{ASIDE}"))?;
     }
     disk.sync_dir()?;
-    tracing::warn!("what the folder held is set aside; everything is fetched anew from the other members");
+    tracing::warn!("moved the existing data aside; refetching everything from the other members");
     Ok(())
 }
 

@@ -137,7 +137,7 @@ pub(crate) fn take_received(disk: &dyn Disk, index: u64) -> Result<(), DiskError
 pub(crate) fn read(disk: &dyn Disk, name: &str) -> Result<(Meta, Machine), OpenError> {
     let (meta, machine) = read_unnamed(disk, name)?;
     if index_of(name) != Some(meta.position.index) {
-        let (path, reason) = (disk.path(name), "its name and its content disagree");
+        let (path, reason) = (disk.path(name), "its name does not match its content");
         return Err(OpenError::Damaged { path, offset: 0, reason });
     }
     Ok((meta, machine))
@@ -180,14 +180,14 @@ fn begin(file: Arc<dyn DiskFile>, path: &Path) -> Result<BlockReader, OpenError>
     let read = file.read_at(0, &mut head)?;
     let damaged = |reason| OpenError::Damaged { path: path.to_owned(), offset: 0, reason };
     let mut reader = Reader::new(head[..read].strip_prefix(MAGIC).ok_or(damaged("it is not a snapshot"))?);
-    let found = reader.u32().filter(|found| *found > 0).ok_or(damaged("its format is impossible"))?;
+    let found = reader.u32().filter(|found| *found > 0).ok_or(damaged("invalid format version"))?;
     let file_bytes = file.size_bytes()?;
     let chain = if found == 1 { 0 } else { crc32c::crc32c(&head) };
     let mut blocks = BlockReader { file, file_bytes, offset: head.len() as u64, begin: 0, chain };
     if found > FORMAT {
         return Err(match blocks.next()? {
             Ok(Some(_)) => OpenError::TooNew { path: path.to_owned(), found, supported: FORMAT },
-            _ => damaged("its format is one of a later release, or its first checksum does not fit"),
+            _ => damaged("its format is from a later release, or its first checksum does not match"),
         });
     }
     Ok(blocks)
@@ -195,10 +195,10 @@ fn begin(file: Arc<dyn DiskFile>, path: &Path) -> Result<BlockReader, OpenError>
 
 /// Reads all blocks. The outer error is the disk's, the inner one says what is wrong with the block last begun.
 fn load(blocks: &mut BlockReader) -> Result<Result<(Meta, Machine), &'static str>, DiskError> {
-    const CONTENT: &str = "a block holds what no release wrote";
+    const CONTENT: &str = "a block has invalid content";
     let first = match blocks.next()? {
         Ok(Some(block)) => block,
-        Ok(None) => return Ok(Err("it is cut short")),
+        Ok(None) => return Ok(Err("it is truncated")),
         Err(reason) => return Ok(Err(reason)),
     };
     let Some(Head { meta, revision, keys, mut deletes_left }) = head(&first) else { return Ok(Err(CONTENT)) };
@@ -223,7 +223,7 @@ fn load(blocks: &mut BlockReader) -> Result<Result<(Meta, Machine), &'static str
         }
     }
     if deletes_left > 0 || map.len() as u64 != keys {
-        return Ok(Err("it is cut short"));
+        return Ok(Err("it is truncated"));
     }
     Ok(Ok((meta, Machine::restore(map, revision, deletes))))
 }

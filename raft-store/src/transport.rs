@@ -30,7 +30,7 @@ pub struct Alone;
 
 impl Transport for Alone {
     fn send(&self, to: MemberId, _message: Bytes) {
-        tracing::debug!(%to, "a message for another member, and no way to it");
+        tracing::debug!(%to, "cannot send a message to another member: no transport is configured");
     }
 }
 
@@ -38,7 +38,7 @@ impl Transport for Alone {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// It is not what a member sends.
-    #[error("the message is damaged or of a format that this release does not know")]
+    #[error("the message is damaged or has an unsupported format")]
     Unreadable,
     /// It comes from another cluster.
     #[error("the message is from cluster {found}")]
@@ -47,13 +47,13 @@ pub enum MessageError {
         found: ClusterId,
     },
     /// It speaks in the name of another member than the one it came from.
-    #[error("the message is in the name of member {found}, who did not send it")]
+    #[error("the message claims to be from member {found}, which did not send it")]
     OtherSender {
         /// In whose name.
         found: MemberId,
     },
     /// Too much waits already; Raft will send what matters again.
-    #[error("too many messages wait")]
+    #[error("the message queue is full")]
     Overloaded,
     /// The store is closed.
     #[error("the store is closed")]

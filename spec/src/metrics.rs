@@ -111,9 +111,9 @@ macro_rules! kind {
             fn columns() -> Vec<Column> {
                 vec![
                     Column::NAME,
-                    Column::text("cpu", "Processor time used, on average over the window."),
+                    Column::text("cpu", "CPU usage, averaged over the window."),
                     Column::text("memory", "Memory in use."),
-                    Column::text("window", "The time that was measured."),
+                    Column::text("window", "The measurement window."),
                 ]
             }
 
@@ -152,14 +152,14 @@ pub fn amount(usage: &Usage, resource: &str) -> Amount {
 pub(crate) fn described(message: &str, field: &str) -> Option<&'static str> {
     let kind = message.strip_prefix("io.k8s.metrics.pkg.apis.metrics.v1beta1.")?;
     Some(match (kind, field) {
-        ("NodeMetrics", "") => "What a node uses, measured when it is read.",
-        ("PodMetrics", "") => "What a pod uses, measured when it is read.",
-        ("ContainerMetrics", "") => "What a container uses.",
+        ("NodeMetrics", "") => "Resource usage of a node.",
+        ("PodMetrics", "") => "Resource usage of a pod.",
+        ("ContainerMetrics", "") => "Resource usage of a container.",
         ("ContainerMetrics", "name") => "The container's name in the pod.",
         (_, "metadata") => "Name, namespace and labels are those of the measured object.",
         (_, "timestamp") => "When the measured window ended.",
-        (_, "window") => "The time over which processor time was averaged.",
-        (_, "containers") => "What each container uses that runs.",
+        (_, "window") => "The interval over which CPU usage was averaged.",
+        (_, "containers") => "Resource usage of each running container.",
         (_, "usage") => "Amounts by resource: cpu and memory.",
         _ => return None,
     })

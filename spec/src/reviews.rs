@@ -37,6 +37,6 @@ struct Unstored;
 
 impl Codec for Unstored {
     fn decode(&self, _json: &[u8]) -> Result<Box<dyn Object>, serde_json::Error> {
-        Err(serde_json::Error::custom("such an object is answered, not stored"))
+        Err(serde_json::Error::custom("objects of this kind are not stored"))
     }
 }

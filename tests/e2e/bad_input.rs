@@ -157,7 +157,7 @@ fn a_component_of_another_world_is_refused_when_it_is_applied() {
     let cluster = Cluster::start();
     cluster.push_guest("stranger");
     let pod = "apiVersion: v1\nkind: Pod\nmetadata: {name: other}\nspec: {containers: [{name: c, image: registry.local/stranger:v1}]}";
-    let why = "container \"c\" imports what no node offers: elsewhere:things/store@1.2.0";
+    let why = "container \"c\" has imports that no node provides: elsewhere:things/store@1.2.0";
     apply_fails(
         &cluster,
         pod,

@@ -206,7 +206,7 @@ fn kubectl_debug_joins_a_pod_that_runs() {
     let described = cluster.kubectl(&["describe", "pod", "unruly"]).ok();
     assert!(described.contains("Ephemeral Containers:\n  asks:"), "{described}");
     let refused = cluster.kubectl(&["debug", "unruly", &image, "--target=unruly"]).err();
-    assert!(refused.contains("is WebAssembly, and has no processes to look at"), "{refused}");
+    assert!(refused.contains("is WebAssembly and has no processes to inspect"), "{refused}");
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn kubectl_debug_says_where_it_cannot_help() {
     super::kubectl::deploy_unruly(&cluster);
     let refused = cluster.kubectl(&["debug", "unruly", "--image=busybox"]).err();
     assert!(
-        refused.contains("has no Docker to run it: look at a copy of the pod on another node"),
+        refused.contains("has no Docker to run it: debug a copy of the pod on another node"),
         "{refused}"
     );
     // What is there stays; and a pod does not begin with one.

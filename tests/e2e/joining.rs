@@ -40,7 +40,7 @@ fn a_node_joins_with_a_token_runs_pods_and_needs_none_to_start_again() {
     // The place of a node that there is cannot be taken, and ranges are given once.
     let other = folder.path().join("other");
     let refused = run(&mut Node::command(&other, &joining), "").err();
-    assert!(refused.contains("there is a node n1 already"), "{refused}");
+    assert!(refused.contains("node n1 already exists"), "{refused}");
     let overlapping = ["--server", &api, "--token", &token, "--name", "n2", "--pod-cidr", pods];
     let refused = run(&mut Node::command(&other, &overlapping), "").err();
     assert!(refused.contains("node n1 has") && refused.contains("overlaps"), "{refused}");
@@ -59,7 +59,7 @@ fn a_node_that_may_not_join_is_told_why() {
     let error = refused(&["--server", &api, "--token", &for_servers, "--name", "n"]);
     assert!(error.contains("the token is not for a node"), "{error}");
     let error = refused(&["--server", &api, "--token", &for_nodes, "--name", "N!"]);
-    assert!(error.contains("cannot be the name of a node"), "{error}");
+    assert!(error.contains("invalid node name"), "{error}");
     let error = refused(&["--server", &api, "--token", &for_nodes, "--name", "n", "--address", "192.0.2.1"]);
     assert!(error.contains("is not an address of this machine"), "{error}");
     let error = refused(&["--server", "127.0.0.1:1", "--token", &for_nodes, "--name", "n"]);
@@ -130,7 +130,7 @@ fn a_member_whose_answer_was_lost_asks_again_and_has_its_token_not_wasted() {
     let (address, passing) = forgetful(founder.api());
     let joined = Server::start(&plane.new_dir(), &Begin::Join(address, founder.token())).expect("it joins");
     founder.await_voters(2);
-    assert!(joined.log().contains("the cluster is asked again"), "{}", joined.log());
-    assert!(founder.log().contains("asks again for its answer"), "{}", founder.log());
+    assert!(joined.log().contains("join request failed; retrying"), "{}", joined.log());
+    assert!(founder.log().contains("repeated its join request"), "{}", founder.log());
     passing.join().expect("nothing panics");
 }

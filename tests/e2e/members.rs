@@ -181,7 +181,7 @@ fn leadership_is_handed_over_and_members_are_removed() {
     // The leader itself: it hands over, is taken out, and ends with an error that says so.
     let asked = &plane.servers[(leader + 1) % 3];
     let outcome = asked.isopod(&["member", "remove", &other]);
-    assert!(outcome.stderr.contains("2 voting members survive the loss of 0"), "{}", outcome.stderr);
+    assert!(outcome.stderr.contains("2 voting members tolerate the loss of 0"), "{}", outcome.stderr);
     outcome.ok();
     assert!(!plane.servers[leader].ended());
     let log = plane.servers[leader].log();
@@ -199,7 +199,7 @@ fn leadership_is_handed_over_and_members_are_removed() {
     let ids: Vec<_> = plane.servers[0].members().iter().map(|member| member["id"].as_u64()).collect();
     assert!(ids.contains(&Some(4)), "{ids:?}");
     let error = plane.servers[0].isopod(&["member", "remove", "nobody"]).err();
-    assert!(error.contains("no member has the name or number \"nobody\""), "{error}");
+    assert!(error.contains("no member has the name or ID \"nobody\""), "{error}");
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn the_last_member_and_a_quorum_cannot_be_removed() {
         silent.map(drop).ok_or_else(|| "not yet".to_owned())
     });
     let error = plane.servers[0].isopod(&["member", "remove", "2"]).err();
-    assert!(error.contains(&format!("would not answer ({name})")), "{error}");
+    assert!(error.contains(&format!("would be unreachable ({name})")), "{error}");
     plane.servers[0].isopod(&["member", "remove", &name]).ok();
     plane.servers[0].await_voters(2);
 }
@@ -241,7 +241,7 @@ fn whoever_may_not_join_is_told_why_and_harms_nothing() {
     let (id, rest) = token.split_once('.').expect("a token has dots");
     let hash = rest.split_once('.').expect("a token has two dots").1;
     let error = refused(join(&api, &format!("{id}.aaaaaaaaaaaaaaaa.{hash}")));
-    assert!(error.contains("does not know the token"), "{error}");
+    assert!(error.contains("unknown token"), "{error}");
     let node = founder.isopod(&["token", "create", "--role", "node"]).ok();
     let error = refused(join(&api, node.trim()));
     assert!(error.contains("not for a server"), "{error}");
@@ -259,13 +259,13 @@ fn whoever_may_not_join_is_told_why_and_harms_nothing() {
 
     let stranger = ControlPlane::start(1);
     let error = refused(join(&api, &stranger.servers[0].token()));
-    assert!(error.contains("does not belong to the cluster that the token is for"), "{error}");
+    assert!(error.contains("does not match the hash in the token"), "{error}");
 
     // After all that the token is as good as new, once.
     let joined = Server::start(&dir, &join(&api, &token)).expect("it joins");
     founder.await_voters(2);
     let error = Server::start(&plane.new_dir(), &join(&api, &token)).map(|server| server.name());
-    assert!(error.as_ref().is_err_and(|error| error.contains("used up")), "{error:?}");
+    assert!(error.as_ref().is_err_and(|error| error.contains("already used")), "{error:?}");
     assert_eq!(founder.members().len(), 2);
     drop(joined);
 }
@@ -303,7 +303,7 @@ fn the_only_member_does_not_begin_anew_without_its_store_or_with_other_addresses
         Server::start(&dir, &Begin::Again(flags)).err().expect("it does not start")
     };
     let error = refusal(&["--service-cidr", "127.1.0.0/16"]);
-    assert!(error.contains("which cannot become 127.1.0.0/16"), "{error}");
+    assert!(error.contains("cannot be changed to 127.1.0.0/16"), "{error}");
     fs::remove_dir_all(dir.join("store")).expect("the store is there");
     let error = refusal(&[]);
     assert!(error.contains("has lost its store"), "{error}");
@@ -413,7 +413,7 @@ fn a_snapshot_makes_a_cluster_of_another_size_with_the_same_objects() {
     let value = restored.kubectl(&["get", "configmap", "kept", "-o", "jsonpath={.data.a}"]).ok();
     assert_eq!(value, "b");
     let error = server.isopod(&["snapshot", "restore", &path, "--data-dir", &text]).err();
-    assert!(error.contains("has a member already"), "{error}");
+    assert!(error.contains("already belongs to a member"), "{error}");
 
     let bytes = fs::read(&file).expect("it was written");
     fs::write(&file, &bytes[..bytes.len() / 2]).expect("it can be written");
@@ -446,14 +446,14 @@ fn the_printed_command_adds_a_member_and_an_even_number_is_warned_of() {
     let joined = Server::start(&plane.new_dir(), &Begin::Join(said("--join"), said("--token")));
     let joined = joined.expect("it joins");
     founder.await_voters(2);
-    let warning = "2 voting members survive the loss of 0";
+    let warning = "2 voting members tolerate the loss of 0";
     assert!(joined.log().contains(warning), "{}", joined.log());
     // Whoever votes already goes on doing so.
     let promoted = founder.isopod(&["member", "promote", &joined.name()]);
     assert!(promoted.stderr.contains(warning), "{}", promoted.stderr);
     assert!(promoted.ok().contains(&format!("({}) votes", joined.name())));
     let error = founder.isopod(&["member", "promote", "nobody"]).err();
-    assert!(error.contains("no member has the name or number \"nobody\""), "{error}");
+    assert!(error.contains("no member has the name or ID \"nobody\""), "{error}");
 }
 
 #[test]

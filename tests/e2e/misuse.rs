@@ -83,7 +83,7 @@ fn a_member_whose_clock_is_an_hour_off_is_told_so_and_comes_back_when_it_is_righ
     plane.servers[0].await_voters(3);
     let history = History::begin(&plane.servers);
     let blamed = |plane: &ControlPlane| -> usize {
-        plane.servers.iter().map(|server| server.log().matches("clock shows: set both clocks").count()).sum()
+        plane.servers.iter().map(|server| server.log().matches("clock: synchronize the clocks").count()).sum()
     };
     for seconds in [3600, -3600] {
         // Set while it runs, even while it leads: nothing that counts time for the store looks at the time of day.

@@ -89,7 +89,7 @@ fn a_join_token_does_not_take_the_place_of_a_node_of_dev() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let args = ["--server", api.trim_start_matches("https://"), "--token", token.trim(), "--name", "isopod"];
     let error = run(&mut isopod_tests::node::Node::command(folder.path(), &args), "").err();
-    assert!(error.contains("there is a node isopod already"), "{error}");
+    assert!(error.contains("node isopod already exists"), "{error}");
 }
 
 #[test]

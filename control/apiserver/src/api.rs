@@ -204,7 +204,7 @@ async fn answer(api: &Arc<Api>, mut call: Call) -> Response<ResponseBody> {
     let outcome = AssertUnwindSafe(dispatch::dispatch(api, &route, &mut call).boxed()).catch_unwind().await;
     let outcome = outcome.unwrap_or_else(|_| {
         tracing::error!(path = call.path, method = %call.method, "a request panicked");
-        Err(Status::internal("the request could not be handled"))
+        Err(Status::internal("request handler panicked"))
     });
     if outcome.is_err() {
         call.discard_body().await;

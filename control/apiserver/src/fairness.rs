@@ -169,7 +169,7 @@ impl Fairness {
         let pool = self.pool(quota.level(), share);
         if !quota.has_room() {
             pool.reject(Rejected::Memory);
-            return Err(too_many_requests("the answers to earlier requests of yours were not taken yet"));
+            return Err(too_many_requests("responses to your earlier requests are still unread"));
         }
         let seat = pool.seat(quota.key(), self.queue_timeout).await;
         if matches!(seat, Err(Rejected::Full)) {

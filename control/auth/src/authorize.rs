@@ -32,12 +32,12 @@ pub(crate) fn grant(
         return Some(format!("{MASTERS} may do everything"));
     }
     if is_public(attributes) {
-        return Some("anybody may read this".to_owned());
+        return Some("allowed for everyone".to_owned());
     }
     if let Some(node) = identity.node()
         && node::may(pods, node, attributes)
     {
-        return Some("a node's agent needs it".to_owned());
+        return Some("allowed by the node authorizer".to_owned());
     }
     policy.grant(identity, attributes).map(|grant| grant.to_string())
 }

@@ -45,7 +45,7 @@ pub enum Error {
     },
     /// A stored file is not what it should be.
     #[error(
-        "{path} is damaged; restore it, or remove the pki folder to make a new authority (every kubeconfig and node must then be given new certificates)"
+        "{path} is damaged; restore it, or remove the pki directory to create a new CA (every kubeconfig and node then needs new certificates)"
     )]
     Damaged {
         /// The file.
@@ -55,7 +55,7 @@ pub enum Error {
         source: rcgen::Error,
     },
     /// A certificate could not be made.
-    #[error("cannot make a certificate")]
+    #[error("failed to create a certificate")]
     Make(#[from] rcgen::Error),
 }
 
@@ -63,19 +63,19 @@ pub enum Error {
 #[derive(Debug, thiserror::Error)]
 pub enum Unsigned {
     /// It is no request, or was not signed with its own key.
-    #[error("the request cannot be read: {0}")]
+    #[error("cannot parse the request: {0}")]
     Request(#[from] rcgen::Error),
     /// Its subject has another form.
-    #[error("the request's subject cannot be read")]
+    #[error("cannot parse the request's subject")]
     Unreadable,
     /// The subject has no common name.
-    #[error("the request names nobody: its subject needs a common name")]
+    #[error("the request's subject has no common name")]
     Nobody,
     /// Programs differ in which of them they show.
     #[error("the request has more than one common name")]
     Names,
     /// Who had such a certificate would be taken for a part of the cluster.
-    #[error("{0:?}: names that begin with \"system:\" are the cluster's own")]
+    #[error("{0:?}: names that begin with \"system:\" are reserved")]
     Reserved(String),
     /// `rcgen` writes one organization only.
     #[error("the request names more than one group (organization), which is not supported")]

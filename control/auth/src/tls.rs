@@ -21,13 +21,13 @@ pub enum Error {
     #[error("the certificate authority cannot be used as a trust root")]
     Root(#[source] rustls::Error),
     /// The authority cannot sign.
-    #[error("a certificate cannot be made")]
+    #[error("failed to create a certificate")]
     Issue(#[from] ca::Error),
     /// The client verifier could not be built.
     #[error("client certificates cannot be verified with this authority")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
     /// Certificate and key do not belong together, or are of a kind that TLS does not take.
-    #[error("certificate and key cannot be used")]
+    #[error("invalid certificate or key")]
     Certificate(#[source] rustls::Error),
 }
 

@@ -36,7 +36,7 @@ const REMEMBERED_MAX: usize = 8192;
 pub enum Refused {
     #[error("the token is not a signed token of this cluster")]
     Malformed,
-    #[error("the token's signature does not hold")]
+    #[error("the token's signature is invalid")]
     Signature,
     #[error("the token is for other audiences: {0:?}")]
     Audience(Vec<String>),
@@ -44,7 +44,7 @@ pub enum Refused {
     Expired,
     #[error("the token is not valid yet")]
     Early,
-    #[error("{0} that the token is bound to is gone")]
+    #[error("{0} that the token is bound to no longer exists")]
     Gone(String),
 }
 

@@ -222,7 +222,7 @@ impl Transport for Peers {
         match self.shared.peers.load().get(&to) {
             Some(peer) => match peer.queue.push(message) {
                 Ok(()) => {}
-                Err(Full) => tracing::debug!(peer = %to, "a message was dropped: the queue is full"),
+                Err(Full) => tracing::debug!(peer = %to, "dropped a peer message: the queue is full"),
             },
             None => drop(self.shared.unaddressed.fetch_add(1, Ordering::Relaxed)),
         }

@@ -142,7 +142,7 @@ fn sign(request: &mut CertificateSigningRequest, authority: &CertificateAuthorit
 fn signed(request: &CertificateSigningRequest, authority: &CertificateAuthority) -> Result<String, String> {
     let usages = request.spec.usages.as_deref().unwrap_or_default();
     if let Some(other) = usages.iter().find(|usage| !USAGES.contains(&usage.as_str())) {
-        return Err(format!("usage {other:?} is not one that this signer gives"));
+        return Err(format!("usage {other:?} is not supported by this signer"));
     }
     if !usages.iter().any(|usage| usage == USAGES[2]) {
         return Err("usages must contain \"client auth\"".to_owned());
@@ -219,7 +219,7 @@ mod tests {
         for (name, groups, words) in [
             ("jane", &["system:masters"][..], "begin with \"system:\""),
             ("system:node:a", &["dev"], "begin with \"system:\""),
-            ("", &["dev"], "names nobody"),
+            ("", &["dev"], "no common name"),
         ] {
             let why = outcome(request(name, groups, &["Approved"])).expect_err("refused");
             assert!(why.contains(words), "{why}");

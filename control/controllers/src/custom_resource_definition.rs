@@ -78,7 +78,7 @@ impl DefinitionSummary {
         let (outline, meta) = match (outline, meta) {
             (Ok(outline), Ok(meta)) => (outline, meta),
             (Err(error), _) | (_, Err(error)) => {
-                tracing::error!(%key, %error, "a stored definition is damaged");
+                tracing::error!(%key, %error, "stored CustomResourceDefinition is damaged");
                 return None;
             }
         };

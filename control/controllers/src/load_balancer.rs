@@ -130,14 +130,16 @@ fn obstacle(service: &Service, holders: &Holders) -> Option<String> {
         let (number, protocol) = (port.port, protocol(port));
         if number < UNPRIVILEGED && !WEB_PORTS.contains(&number) {
             return Some(format!(
-                "port {number} is left to the machines; choose 80, 443, or one from {UNPRIVILEGED} on"
+                "port {number} is reserved for the host; choose 80, 443, or a port from {UNPRIVILEGED} up"
             ));
         }
         let Holder(kind, holder) = holders.get(&(number, protocol.to_owned()))?;
-        Some(format!("the {kind} {holder} has port {number}/{protocol} of the nodes; choose another port"))
+        Some(format!(
+            "the {kind} {holder} already uses port {number}/{protocol} on the nodes; choose another port"
+        ))
     };
     let why = if balancer::of(service) == Balancer::Restricted {
-        "nodes cannot keep to loadBalancerSourceRanges, so its ports stay closed; remove the ranges"
+        "nodes cannot enforce loadBalancerSourceRanges, so the ports stay closed; remove the ranges"
             .to_owned()
     } else {
         ports(service).filter(|port| port.node_port != Some(port.port)).find_map(taken)?
@@ -147,7 +149,7 @@ fn obstacle(service: &Service, holders: &Holders) -> Option<String> {
     Some(if node_ports.is_empty() {
         format!("No external address: {why}")
     } else {
-        format!("No external address: {why}. Its nodePort works all the same: {}", node_ports.join(", "))
+        format!("No external address: {why}. Its nodePort still works: {}", node_ports.join(", "))
     })
 }
 

@@ -58,7 +58,7 @@ where
 pub async fn read_response(body: ResponseBody, bytes_max: usize) -> Result<Bytes, BoxError> {
     collect(body, bytes_max, |_| true).await.map_err(|error| match error {
         CollectError::Broken(error) => error,
-        CollectError::TooLarge | CollectError::NoRoom => "the answer is too large".into(),
+        CollectError::TooLarge | CollectError::NoRoom => "the response is too large".into(),
     })
 }
 

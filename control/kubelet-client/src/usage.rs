@@ -54,7 +54,7 @@ impl Usage {
         }
         let unreachable = |source| NodeUnreachable { node: name.clone(), source };
         let asked = tokio::time::timeout(TIMEOUT, self.ask(node)).await;
-        let summary = asked.map_err(|_| unreachable("it does not answer in time".into()))??;
+        let summary = asked.map_err(|_| unreachable("the request timed out".into()))??;
         self.remember(name, &summary);
         Ok(summary)
     }
@@ -81,7 +81,7 @@ impl Usage {
         };
         let (parts, body) = answer.into_parts();
         if parts.status != StatusCode::OK {
-            return Err(unreachable(format!("it answers {}", parts.status).into()));
+            return Err(unreachable(format!("it responded with {}", parts.status).into()));
         }
         let json = read_response(body, RESPONSE_BYTES_MAX).await.map_err(unreachable)?;
         // That of a full node takes a while.

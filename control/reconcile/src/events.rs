@@ -83,7 +83,7 @@ impl Recorder {
     /// The same for what began `at` an earlier time, and is to be listed before what others have made of it since.
     pub fn record_at(&self, occurrence: Occurrence, at: Timestamp) {
         if self.waiting.try_send((occurrence, at)).is_err() {
-            tracing::debug!("too many events at once: one was dropped");
+            tracing::debug!("dropped an event: the queue is full");
         }
     }
 }
@@ -144,7 +144,7 @@ impl Writer {
             },
         };
         if let Err(status) = written {
-            tracing::debug!(%status, "an event was not stored");
+            tracing::debug!(%status, "failed to store an event");
         }
     }
 }

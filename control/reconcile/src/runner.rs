@@ -219,7 +219,7 @@ impl Runner {
             let planned =
                 catch_unwind(AssertUnwindSafe(|| self.controller.work_on(&key, &self.view, &self.context)));
             let Ok(Planned { plan, again_after }) = planned else {
-                tracing::error!(controller = self.controller.name(), %key, "planning ended in a panic");
+                tracing::error!(controller = self.controller.name(), %key, "controller panicked while planning");
                 self.queue.done(
                     &key,
                     Completion::Failed,
@@ -261,11 +261,11 @@ impl Runner {
         let ended = match result {
             Ok(Ok(())) => Completion::Succeeded,
             Ok(Err(status)) => {
-                tracing::debug!(controller, %key, %status, "a plan was not carried out");
+                tracing::debug!(controller, %key, %status, "failed to apply a plan");
                 Completion::Failed
             }
             Err(error) => {
-                tracing::error!(controller, %key, %error, "a plan ended in a panic");
+                tracing::error!(controller, %key, %error, "controller panicked while applying a plan");
                 Completion::Failed
             }
         };

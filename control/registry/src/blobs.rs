@@ -28,7 +28,7 @@ const ABANDONED: Duration = Duration::from_secs(600);
 
 /// The registry's directory could not be prepared.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot prepare the registry folder {path}")]
+#[error("cannot prepare the registry directory {path}")]
 pub struct OpenError {
     /// The directory.
     pub path: PathBuf,
@@ -91,7 +91,7 @@ impl Blobs {
         if Digest::finish(hasher) == *digest {
             return Ok(());
         }
-        tracing::error!(%digest, "registry: a blob is damaged on the disk; it is removed, to be fetched from another member");
+        tracing::error!(%digest, "registry: removing a damaged blob; it will be fetched from another member");
         match fs::remove_file(self.path(digest)).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -108,7 +108,7 @@ impl Blobs {
 
     /// Opens an upload and returns its id.
     pub(super) async fn start(&self) -> Result<String, Error> {
-        self.forget_abandoned().await.map_err(|e| Error::internal("look at the open uploads", &e))?;
+        self.forget_abandoned().await.map_err(|e| Error::internal("list the open uploads", &e))?;
         let id = uuid::Uuid::new_v4().to_string();
         {
             let mut uploads = self.uploads();
@@ -152,10 +152,9 @@ impl Blobs {
     {
         let mut upload = self.uploads().remove(id).ok_or_else(Error::upload_unknown)?;
         let outcome = match from {
-            Some(start) if start != upload.length => Err(Error::upload_invalid(format!(
-                "the upload stands at byte {}, not {start}",
-                upload.length
-            ))),
+            Some(start) if start != upload.length => {
+                Err(Error::upload_invalid(format!("the upload is at byte {}, not {start}", upload.length)))
+            }
             _ => self.receive(id, &mut upload, body).await,
         };
         let length = upload.length;
@@ -172,12 +171,13 @@ impl Blobs {
         let mut file = fs::OpenOptions::new().write(true).open(self.upload_path(id)).await.map_err(failed)?;
         file.seek(SeekFrom::Start(upload.length)).await.map_err(failed)?;
         while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|e| Error::interrupted(format!("the body broke off: {}", e.into())))?;
+            let frame = frame
+                .map_err(|e| Error::interrupted(format!("failed to read the request body: {}", e.into())))?;
             let Ok(data) = frame.into_data() else { continue };
             let length = upload.length + data.len() as u64;
             if length > self.limits.blob_bytes_max {
                 return Err(Error::size_invalid(format!(
-                    "a blob may have {} bytes at most",
+                    "a blob may have at most {} bytes",
                     self.limits.blob_bytes_max
                 )));
             }
@@ -224,7 +224,7 @@ impl Blobs {
 
     async fn discard(&self, draft: &Path) {
         if let Err(error) = fs::remove_file(draft).await {
-            tracing::warn!(path = %draft.display(), %error, "registry: cannot remove an ended upload");
+            tracing::warn!(path = %draft.display(), %error, "registry: failed to remove a finished upload");
         }
     }
 }
@@ -233,7 +233,7 @@ impl Blobs {
 pub(crate) fn touch(path: &Path) -> bool {
     let Ok(blob) = File::options().write(true).open(path) else { return false };
     if let Err(error) = blob.set_modified(SystemTime::now()) {
-        tracing::debug!(path = %path.display(), %error, "registry: a blob cannot be touched");
+        tracing::debug!(path = %path.display(), %error, "registry: failed to update a blob's modification time");
     }
     true
 }

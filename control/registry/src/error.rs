@@ -58,7 +58,7 @@ impl Error {
         Error::new(
             StatusCode::BAD_REQUEST,
             "MANIFEST_BLOB_UNKNOWN",
-            format!("the manifest names blob {digest}, which was not pushed"),
+            format!("the manifest references blob {digest}, which was not pushed"),
         )
     }
 

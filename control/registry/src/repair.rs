@@ -23,7 +23,7 @@ impl Registry {
         let rounds = async {
             loop {
                 if let Err(error) = self.gather(None).await {
-                    tracing::debug!(error, "registry: missing blobs are fetched later");
+                    tracing::debug!(error, "registry: failed to fetch missing blobs; retrying later");
                 }
                 if let Ok(Err(_)) = tokio::time::timeout(PERIOD, members.changed()).await {
                     // The store is closed.
@@ -62,7 +62,7 @@ impl Registry {
         let holding = own + given.iter().filter(|given| given.is_ok()).count();
         match staying.iter().zip(&given).find_map(|(address, given)| Some((address, given.as_ref().err()?))) {
             Some((address, error)) if holding * 2 <= own + staying.len() => Err(format!(
-                "too few of the members that stay have the registry's content, and {address} does not take it ({error}): try again when it answers"
+                "too few remaining members have the registry's content, and copying it to {address} failed ({error}): try again when that member is reachable"
             )),
             _ => Ok(()),
         }
@@ -72,7 +72,7 @@ impl Registry {
     async fn remove_damaged(&self) -> Result<(), String> {
         for digest in self.catalog.named_blobs().await.map_err(|error| error.to_string())? {
             if let Err(error) = self.blobs.remove_if_damaged(&digest).await {
-                tracing::error!(%digest, %error, "registry: a blob cannot be read");
+                tracing::error!(%digest, %error, "registry: failed to read a blob");
             }
         }
         Ok(())
@@ -89,10 +89,10 @@ impl Registry {
                 here.push(digest);
             } else if let Some(needed) = needed.filter(|needed| !givers.iter().any(|giver| giver == needed)) {
                 return Err(format!(
-                    "{digest} of the registry cannot be fetched from {needed}, which may be alone in having it: try again"
+                    "cannot fetch registry blob {digest} from {needed}, which may have the only copy: try again"
                 ));
             } else {
-                tracing::warn!(%digest, "registry: no member that answers has this blob");
+                tracing::warn!(%digest, "registry: no reachable member has this blob");
             }
         }
         Ok(here)

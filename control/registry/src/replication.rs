@@ -158,7 +158,7 @@ pub(super) async fn ensure_from(
             Ok(true) => return true,
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(address, %digest, error, "registry: cannot fetch a blob from a member");
+                tracing::warn!(address, %digest, error, "registry: failed to fetch a blob from a member");
                 addresses.retain(|other| *other != address);
             }
         }
@@ -179,7 +179,7 @@ async fn fetch(
     match response.status() {
         StatusCode::OK => {}
         StatusCode::NOT_FOUND => return Ok(false),
-        status => return Err(format!("it answered {status}").into()),
+        status => return Err(format!("it responded with {status}").into()),
     }
     let length = response.headers().get(http::header::CONTENT_LENGTH);
     let length = length.and_then(|length| length.to_str().ok()?.parse().ok()).unwrap_or(0);
@@ -225,7 +225,9 @@ pub(super) async fn spread(
         for (address, given) in addresses.iter().zip(join_all(giving).await) {
             match given {
                 Ok(()) => holding += 1,
-                Err(error) => tracing::warn!(address, error, "registry: cannot give a blob to a member"),
+                Err(error) => {
+                    tracing::warn!(address, error, "registry: failed to replicate a blob to a member")
+                }
             }
         }
         if holding * 2 > members {
@@ -233,7 +235,7 @@ pub(super) async fn spread(
         }
     }
     Err(Error::unavailable(format!(
-        "only {holding} of {members} members could store the content; try again when more of them are there"
+        "only {holding} of {members} members could store the content; try again when more are reachable"
     )))
 }
 
@@ -260,7 +262,7 @@ pub(super) async fn give(
             blobs.remove_if_damaged(digest).await?;
         }
         if answer.status() != StatusCode::CREATED {
-            return Err(format!("it answered {} to the upload of {digest}", answer.status()).into());
+            return Err(format!("it responded with {} to the upload of {digest}", answer.status()).into());
         }
     }
     Ok(())

@@ -131,7 +131,7 @@ where
 {
     let limited = Limited::new(body, MANIFEST_BYTES_MAX).collect().await;
     let content = limited
-        .map_err(|_| Error::size_invalid(format!("a manifest may have {MANIFEST_BYTES_MAX} bytes at most")))?
+        .map_err(|_| Error::size_invalid(format!("a manifest may have at most {MANIFEST_BYTES_MAX} bytes")))?
         .to_bytes();
     let digest = Digest::of(&content);
     if let Reference::Digest(expected) = reference

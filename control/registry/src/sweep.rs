@@ -24,8 +24,8 @@ impl Registry {
                 tokio::time::sleep(PERIOD).await;
                 match self.sweep(YOUNG).await {
                     Ok(0) => {}
-                    Ok(bytes) => tracing::info!(bytes, "registry: blobs that no manifest names were removed"),
-                    Err(error) => tracing::warn!(%error, "registry: unused blobs cannot be removed"),
+                    Ok(bytes) => tracing::info!(bytes, "registry: removed unreferenced blobs"),
+                    Err(error) => tracing::warn!(%error, "registry: failed to remove unreferenced blobs"),
                 }
             }
         };

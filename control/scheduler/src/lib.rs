@@ -109,7 +109,7 @@ impl Scheduler {
                 Some(written) = self.writing.join_next() => self.finish(written),
                 Some(told) = self.tellers.join_next() => match told {
                     Ok(took) => self.reporter.rest(took, Instant::now()),
-                    Err(error) => tracing::error!(%error, "telling refused pods why ended in a panic"),
+                    Err(error) => tracing::error!(%error, "scheduler panicked while reporting unschedulable pods"),
                 },
                 () = sleep_until(due) => {}
                 () = sleep_until(tell) => {}
@@ -191,7 +191,7 @@ impl Scheduler {
             Ok(outcomes) => outcomes,
             Err(error) => {
                 // Its pods count as chosen until the scheduler starts anew with the next term.
-                tracing::error!(%error, "writing decisions ended in a panic");
+                tracing::error!(%error, "scheduler panicked while writing decisions");
                 return;
             }
         };

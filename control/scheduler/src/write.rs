@@ -79,7 +79,7 @@ async fn bind(context: &Context, candidate: &Candidate, node: &str) -> Resolutio
         Ok(true) => {}
         Ok(false) => return Resolution::Awaits,
         Err(status) => {
-            tracing::debug!(pod = %candidate.key, node, %status, "a node was not chosen for a claim");
+            tracing::debug!(pod = %candidate.key, node, %status, "failed to set the selected node of a claim");
             return Resolution::Failed;
         }
     }
@@ -94,7 +94,7 @@ async fn bind(context: &Context, candidate: &Candidate, node: &str) -> Resolutio
             Resolution::Bound
         }
         Err(status) => {
-            tracing::debug!(pod = %candidate.key, node, %status, "a pod was not bound");
+            tracing::debug!(pod = %candidate.key, node, %status, "failed to bind a pod");
             Resolution::Failed
         }
     }
@@ -136,7 +136,7 @@ async fn refuse(context: &Context, pod: &Pod, fit_error: &FitError, node: Option
     if let Err(status) = note_refusal(context, pod, message, node).await {
         // Somebody else changed the pod: the condition is written at the next refusal.
         let key = ObjectKey::of(&pod.metadata);
-        tracing::debug!(pod = %key, %status, "a refusal was not noted");
+        tracing::debug!(pod = %key, %status, "failed to mark a pod as unschedulable");
     }
 }
 
@@ -184,7 +184,7 @@ async fn preempt(context: &Context, candidate: &Candidate, node: &str, victims: 
                 None
             }
             Err(status) => {
-                tracing::debug!(pod = %victim.key, %status, "a pod was not made to leave");
+                tracing::debug!(pod = %victim.key, %status, "failed to preempt a pod");
                 Some(victim.key.clone())
             }
         }

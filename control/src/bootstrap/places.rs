@@ -29,7 +29,7 @@ pub(super) async fn of(
             Ok(Some(place)) if !places.contains(&place) => places.push(place),
             Ok(_) => {}
             Err(error) => {
-                tracing::warn!(%member, host = record.api_address, %error, "the API of a member has no address");
+                tracing::warn!(%member, host = record.api_address, %error, "failed to resolve a member's API address");
             }
         }
     }

@@ -274,7 +274,7 @@ async fn open_store(
         {
             tracing::error!(
                 error = &error as &dyn std::error::Error,
-                "everything is fetched again from the other members; what is damaged stays in the folder as *.aside"
+                "refetching all data from the other members; damaged files stay in the data directory as *.aside"
             );
             let options = isopod_raft_store::Config { founding: Founding::Reseed, ..options.clone() };
             Store::open_timed(options, timing, Arc::new(peers.clone())).await?
@@ -289,7 +289,7 @@ async fn open_store(
     let recovering = options.clone();
     let recovered = tokio::task::spawn_blocking(move || isopod_raft_store::recover(&recovering)).await;
     let recovered = recovered.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
-    tracing::warn!(revision = %recovered.revision, keys = recovered.keys, "this member goes on alone, as a new cluster");
+    tracing::warn!(revision = %recovered.revision, keys = recovered.keys, "recovered as a new single-member cluster");
     directory.cluster = Some(recovered.cluster);
     directory.founding = Founding::Alone;
     directory.introduced.clear();
@@ -310,7 +310,7 @@ fn write_kubeconfig(
         Err(ca::Error::Io { source, .. })
             if matches!(source.kind(), StorageFull | QuotaExceeded) && path.exists() =>
         {
-            tracing::warn!(path = %path.display(), "the disk is full: the kubeconfig stays that of an earlier start");
+            tracing::warn!(path = %path.display(), "the disk is full; keeping the previous kubeconfig");
         }
         written => written?,
     }

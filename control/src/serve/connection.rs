@@ -67,14 +67,14 @@ pub(super) async fn run(
     shutdown: CancellationToken,
 ) {
     if let Err(error) = prepare(&stream) {
-        tracing::debug!(%peer, %error, "cannot set the options of a connection");
+        tracing::debug!(%peer, %error, "failed to set socket options");
     }
     let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
     let tls = match slot.evicted.run_until_cancelled(shaken).await {
         Some(Ok(Ok(tls))) => tls,
         Some(Ok(Err(error))) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
-        Some(Err(_)) => return tracing::debug!(%peer, "TLS handshake took too long"),
-        None => return tracing::debug!(%peer, "closed: too many connections of callers who are not known"),
+        Some(Err(_)) => return tracing::debug!(%peer, "TLS handshake timed out"),
+        None => return tracing::debug!(%peer, "closed a connection: too many unauthenticated connections"),
     };
     let client = Arc::new(Client::new(peer_certificate(&tls), slot));
     let host = Arc::clone(&client);

@@ -34,7 +34,7 @@ impl<S> WriteTimeout<S> {
         let gives_up =
             self.gives_up.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(Instant::now() + limit)));
         ready!(gives_up.as_mut().poll(cx));
-        let message = format!("the peer took nothing for {} s", limit.as_secs());
+        let message = format!("write timed out: the peer read nothing for {} s", limit.as_secs());
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)))
     }
 }

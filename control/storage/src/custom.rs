@@ -81,7 +81,7 @@ fn compile(key: &Bytes, entry: &Entry) -> Compiled {
     let kinds = match try_decode::<CustomResourceDefinition>(entry) {
         Ok(definition) => apiextensions::kinds(&definition).into_iter().map(Arc::new).collect(),
         Err(error) => {
-            tracing::error!(key = %key.escape_ascii(), %error, "a stored definition is damaged: its kind is not served");
+            tracing::error!(key = %key.escape_ascii(), %error, "stored CustomResourceDefinition is damaged; its kind is not served");
             Arc::from([])
         }
     };
@@ -160,7 +160,7 @@ impl ServedKinds {
             if matches!(end, WatchEnd::Closed) {
                 return;
             }
-            tracing::warn!(%end, "the custom kinds lag behind the store and are read again");
+            tracing::warn!(%end, "custom resource watcher fell behind the store; reloading definitions");
         }
     }
 }

@@ -241,9 +241,7 @@ impl Objects {
         txn.compares.extend(self.term.map(Compare::Term));
         let response = self.store.propose(txn).await.map_err(|error| propose_failed(&error))?;
         match response.failed {
-            Some(failed) if failed >= own => {
-                Err(Status::unavailable("this member no longer leads the cluster"))
-            }
+            Some(failed) if failed >= own => Err(Status::unavailable("this member is no longer the leader")),
             _ => Ok(response),
         }
     }

@@ -84,7 +84,7 @@ impl MetadataView {
 
 /// Stored bytes that are no object of their kind.
 pub fn corrupt(error: &serde_json::Error) -> Status {
-    Status::internal(format!("a stored object cannot be decoded: {error}"))
+    Status::internal(format!("failed to decode a stored object: {error}"))
 }
 
 /// A stored object in its upstream type, with its resourceVersion.

@@ -68,7 +68,7 @@ impl Recovered {
         }
         if self.torn {
             let path = self.log.disk.path(&last.name);
-            tracing::warn!(path = %path.display(), offset = self.log.offset, "a write that a crash cut short is cut off");
+            tracing::warn!(path = %path.display(), offset = self.log.offset, "truncating an incomplete write left by a crash");
         }
         let torn = self.torn && !mutant::planted(Mutant::TornTailKept);
         if torn || self.file_bytes < last.size_bytes {
@@ -94,10 +94,10 @@ impl Recovered {
         let damaged = |reason| Err(OpenError::Damaged { path, offset: 0, reason });
         let follows = log.segments.is_empty() || first_sequence == log.written + 1;
         if header.first_sequence != first_sequence || !follows {
-            return damaged("the segment before it is missing or incomplete");
+            return damaged("the previous segment is missing or incomplete");
         }
         let Ok(size) = u32::try_from(header.segment_bytes) else {
-            return damaged("its length is impossible");
+            return damaged("its length is invalid");
         };
         // A file cut short reads as if what is missing had never been written.
         bytes.resize(size as usize, 0);
@@ -196,10 +196,10 @@ fn replay(log: &mut Log, frame: Frame, offset: usize, snapshot: Position) -> Res
     let first = log.segments.back().is_some_and(|segment| segment.first_sequence == frame.sequence);
     let begins_with_base = matches!(frame.items.first(), Some(Item::Base(_) | Item::Restart(_)));
     if first != begins_with_base {
-        return Err("a frame is not where it belongs");
+        return Err("a frame is at the wrong offset");
     }
-    let length = u32::try_from(frame.padded).map_err(|_| "a frame is impossibly long")?;
-    let offset = u32::try_from(offset).map_err(|_| "a segment is impossibly long")?;
+    let length = u32::try_from(frame.padded).map_err(|_| "a frame is too long")?;
+    let offset = u32::try_from(offset).map_err(|_| "a segment is too long")?;
     for item in frame.items {
         match item {
             Item::HardState(state) => log.hard_state = state,
@@ -210,7 +210,7 @@ fn replay(log: &mut Log, frame: Frame, offset: usize, snapshot: Position) -> Res
                 log.begin_at(base)
             }
             Item::Restart(base) => log.begin_at(base),
-            Item::Base(_) => return Err("it does not continue the segment before it"),
+            Item::Base(_) => return Err("it does not continue the previous segment"),
             Item::Entry(entry) if entry.index <= log.base.index.min(snapshot.index) => {
                 log.begin_at(Position { index: entry.index, term: entry.term });
             }
@@ -243,16 +243,16 @@ fn judge(bytes: &[u8], offset: usize, why: Unreadable, sequence: u64) -> End {
         return End::Clean;
     };
     if was_durable(&rest[..=used], bytes, offset, sequence) {
-        return End::Damaged("a frame cannot be read that had been on the disk: a later one proves it");
+        return End::Damaged("a frame is unreadable, although a later frame shows that it was synced");
     }
     match why {
         Unreadable::Blank => End::Torn,
         Unreadable::Checksum(length) if frame::looks_torn(rest, offset, length, SECTOR_BYTES) => End::Torn,
-        Unreadable::Checksum(_) => End::Damaged("the checksum of a frame does not fit"),
+        Unreadable::Checksum(_) => End::Damaged("frame checksum mismatch"),
         // No more than a scrap of a length: nothing was written here to its end.
         Unreadable::Length if used < frame::ALIGN_BYTES => End::Torn,
-        Unreadable::Length => End::Damaged("the length of a frame is impossible"),
-        Unreadable::Content => End::Damaged("a frame holds what no release wrote"),
+        Unreadable::Length => End::Damaged("invalid frame length"),
+        Unreadable::Content => End::Damaged("a frame has invalid content"),
     }
 }
 

@@ -103,11 +103,11 @@ impl Header {
         let mut reader = Reader::new(bytes.strip_prefix(MAGIC).ok_or(damaged("it is not a log segment"))?);
         let fields = (reader.u32(), reader.u64(), reader.u64(), reader.u64());
         let (Some(format), Some(member), Some(first_sequence), Some(segment_bytes)) = fields else {
-            return Err(damaged("the header is cut short"));
+            return Err(damaged("the header is truncated"));
         };
         let checked = MAGIC.len() + 4 + 3 * 8;
         if format < FORMAT || reader.u32() != Some(crc32c::crc32c(&bytes[..checked])) {
-            return Err(damaged("the header's checksum does not fit"));
+            return Err(damaged("header checksum mismatch"));
         }
         if format > FORMAT {
             return Err(OpenError::TooNew { path, found: format, supported: FORMAT });

@@ -69,7 +69,10 @@ impl Storage for Log {
 impl Log {
     /// The entries `low..high`, or the first of them that have together at most `bytes_max`, but at least one.
     pub(crate) fn read_entries(&self, low: u64, high: u64, bytes_max: u64) -> Result<Vec<Entry>, DiskError> {
-        assert!(low > self.base.index && high <= self.last().index + 1, "entries {low}..{high} are not here");
+        assert!(
+            low > self.base.index && high <= self.last().index + 1,
+            "entries {low}..{high} are not in the log"
+        );
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0;
         let mut chunk = Chunk::default();

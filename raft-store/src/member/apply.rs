@@ -39,7 +39,7 @@ impl Member {
 
     fn apply_entry(&mut self, entry: &Entry, effects: &mut Effects) -> Result<(), DriverError> {
         let position = Position { index: entry.index, term: entry.term };
-        assert_eq!(position.index, self.applied.index + 1, "an entry was applied twice or left out");
+        assert_eq!(position.index, self.applied.index + 1, "an entry was applied twice or skipped");
         // What this member proposed itself need not be read back.
         let ours = self.proposals.take(position);
         match entry.entry_type {

@@ -88,7 +88,7 @@ impl Member {
 
     pub(super) fn note_space(&mut self) {
         if self.full_until.take().is_some() {
-            tracing::info!("there is space on the disk again; writes resume");
+            tracing::info!("disk space is available again; writes resume");
             self.shared.counters.disk_full.store(false, Ordering::Relaxed);
         }
     }
@@ -139,7 +139,7 @@ impl Member {
             }
             Outcome::Segment(Err(error)) => {
                 self.compaction.preparing = false;
-                self.job_failed(error, "making the next segment")
+                self.job_failed(error, "creating the next segment")
             }
             Outcome::Snapshot { meta, written: Ok(bytes) } => {
                 self.compaction.writing = false;
@@ -169,7 +169,7 @@ impl Member {
         if !error.is_full() {
             return Err(error.into());
         }
-        tracing::warn!(path = %error.path.display(), "{what} failed: the disk is full; it is tried again");
+        tracing::warn!(path = %error.path.display(), "{what} failed: the disk is full; retrying");
         self.compaction.retry_at = self.now + FULL_RETRY;
         Ok(())
     }

@@ -106,7 +106,7 @@ impl Member {
         if hashes.values().all(|other| *other == sum) {
             return Ok(());
         }
-        tracing::error!(index = asked, ?hashes, "members have different states");
+        tracing::error!(index = asked, ?hashes, "state hashes differ between members");
         let Some(right) = majority(&hashes, &self.conf_state.voters) else { return Ok(()) };
         for (member, _) in hashes.iter().filter(|(member, sum)| **sum != right && **member != me) {
             self.post(*member, ControlMessage::Differs { index });

@@ -130,8 +130,10 @@ impl Member {
             }
             Err(OpenError::Disk(error)) => Err(error.into()),
             other => {
-                let reason = other.err().map_or("it is another one".to_owned(), |error| error.to_string());
-                tracing::error!(from = %incoming.from, reason, "a snapshot that was received is of no use");
+                let reason = other
+                    .err()
+                    .map_or("it is not the expected snapshot".to_owned(), |error| error.to_string());
+                tracing::error!(from = %incoming.from, reason, "discarding an unusable snapshot");
                 self.incoming = None;
                 Ok(())
             }
@@ -172,7 +174,7 @@ impl Member {
         };
         message.set_snapshot(snapshot_file::for_raft(meta));
         if let Err(error) = self.node.step(message) {
-            tracing::debug!(%error, "snapshot not taken");
+            tracing::debug!(%error, "failed to receive a snapshot");
         }
     }
 
@@ -184,7 +186,7 @@ impl Member {
             Stage::Begun(whole) => (whole.0, whole.1, true),
             Stage::Receiving(_) | Stage::Busy(_) => unreachable!("Raft gets only snapshots that are whole"),
         };
-        assert_eq!(meta.position.index, wanted.get_metadata().index, "Raft was given another snapshot");
+        assert_eq!(meta.position.index, wanted.get_metadata().index, "Raft restored a different snapshot");
         let log = self.node.mut_store();
         // From here on, opening the directory finds the log behind the received file, and completes this.
         let restarted = if begun { Ok(()) } else { log.restart(meta.position, state) };
@@ -203,7 +205,7 @@ impl Member {
     }
 
     fn jump_to(&mut self, meta: Meta, machine: Machine) {
-        tracing::info!(index = meta.position.index, revision = %machine.revision(), "a snapshot takes the place of the state");
+        tracing::info!(index = meta.position.index, revision = %machine.revision(), "installing a snapshot");
         self.machine = machine;
         self.applied = meta.position;
         self.conf_state = meta.conf_state.clone();

@@ -65,7 +65,7 @@ impl Member {
             (true, _) => {
                 let change = MembershipChange::AddLearner(member);
                 if self.risk_of(change).is_none() {
-                    tracing::warn!(%member, "a voter comes back without its data: it votes no longer until it is promoted");
+                    tracing::warn!(%member, "a voter returned without its data; demoting it until it is promoted again");
                     let origin = self.forwards.next_origin();
                     self.enter_change(origin, change);
                 }
@@ -104,7 +104,7 @@ impl Member {
     /// The leader lets this member in.
     pub(super) fn admitted(&mut self, leader: MemberId, run: u64, term: u64) {
         if self.is_mute() && run == self.joins_as() && term >= self.node.raft.term {
-            tracing::info!(%leader, term, "let in as a learner");
+            tracing::info!(%leader, term, "admitted as a learner");
             self.node.raft.become_follower(term, leader.0);
             // Whoever asks for its vote in this term or before comes too late.
             self.node.raft.vote = leader.0;

@@ -101,7 +101,7 @@ impl Member {
             return Ok(());
         }
         if let Err(error) = self.node.step(message) {
-            tracing::debug!(%from, %error, "message not taken");
+            tracing::debug!(%from, %error, "rejected a Raft message");
         }
         Ok(())
     }

@@ -166,7 +166,9 @@ impl Member {
         // What cannot be read here could be applied nowhere.
         match codec::decode(&data) {
             Some(txns) => self.peer_requests.push(ForwardedProposal { origin, txns, data }),
-            None => tracing::error!(from = %origin.member, "transactions of another member cannot be read"),
+            None => {
+                tracing::error!(from = %origin.member, "failed to decode transactions forwarded by another member")
+            }
         }
     }
 

@@ -74,7 +74,7 @@ impl Member {
         match opened {
             Ok((file, bytes)) => Some((SnapshotId { position, bytes }, file)),
             Err(error) => {
-                tracing::error!(error = &error as &dyn std::error::Error, "a snapshot cannot be sent");
+                tracing::error!(error = &error as &dyn std::error::Error, "failed to send a snapshot");
                 None
             }
         }
@@ -110,7 +110,7 @@ impl Member {
             Err(error) => {
                 tracing::warn!(
                     error = &error as &dyn std::error::Error,
-                    "a snapshot cannot be sent; another one is made"
+                    "failed to send a snapshot; creating a new one"
                 );
                 self.end_sending(to);
                 if snapshot.position.index == self.compaction.snapshot_index() {

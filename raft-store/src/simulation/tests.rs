@@ -66,14 +66,14 @@ fn the_same_seed_gives_the_same_run() {
 
 #[test]
 fn every_kind_of_fault_happens_and_clients_get_something_done() {
-    let mut hashes = std::collections::BTreeMap::new();
+    let mut sums = std::collections::BTreeMap::new();
     for seed in 0..80 {
         let report = run(seed, false).expect("it holds");
         for (name, count) in report.statistics.by_name() {
-            *hashes.entry(name).or_insert(0) += count;
+            *sums.entry(name).or_insert(0) += count;
         }
     }
-    println!("{hashes:?}");
-    assert!(hashes.values().all(|count| *count > 0), "{hashes:?}");
-    assert!(hashes["done"] > 10 * hashes["unknown"], "{hashes:?}");
+    println!("{sums:?}");
+    assert!(sums.values().all(|count| *count > 0), "{sums:?}");
+    assert!(sums["done"] > 10 * sums["unknown"], "{sums:?}");
 }

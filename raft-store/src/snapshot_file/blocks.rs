@@ -69,17 +69,17 @@ impl BlockReader {
         }
         let mut reader = Reader::new(&head[..read]);
         let (Some(length), Some(checksum)) = (reader.u32(), reader.u32()) else {
-            return Ok(Err("it is cut short"));
+            return Ok(Err("it is truncated"));
         };
         let content = self.offset + BLOCK_HEAD_BYTES as u64;
         if length == 0 || content + u64::from(length) > self.file_bytes {
-            return Ok(Err("the length of a block is impossible"));
+            return Ok(Err("invalid block length"));
         }
         let mut block = vec![0; length as usize];
         let read = self.file.read_at(content, &mut block)?;
         self.chain = crc32c::crc32c_append(self.chain, &block);
         if read < block.len() || self.chain != checksum {
-            return Ok(Err("the checksum of a block does not fit"));
+            return Ok(Err("block checksum mismatch"));
         }
         self.offset = content + u64::from(length);
         Ok(Ok(Some(block)))

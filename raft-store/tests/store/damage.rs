@@ -101,7 +101,7 @@ async fn a_format_of_a_later_release_is_left_alone() {
         let checksum = crc32c::crc32c(&bytes[..36]).to_le_bytes();
         bytes[36..40].copy_from_slice(&checksum);
     });
-    let expected = format!("{} has format 200, this release knows formats up to 1", segment.display());
+    let expected = format!("{} has format 200, but this release supports formats up to 1", segment.display());
     refused(dir.path(), &expected).await;
 }
 
@@ -109,8 +109,8 @@ async fn a_format_of_a_later_release_is_left_alone() {
 async fn a_format_that_no_checksum_proves_is_damage() {
     let (dir, segment, snapshot) = written().await;
     for (path, reason) in [
-        (segment, "the header's checksum does not fit"),
-        (snapshot, "its format is one of a later release, or its first checksum does not fit"),
+        (segment, "header checksum mismatch"),
+        (snapshot, "its format is from a later release, or its first checksum does not match"),
     ] {
         let whole = fs::read(&path).expect("readable");
         tamper(&path, |bytes| bytes[8] = 200);

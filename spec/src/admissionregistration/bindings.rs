@@ -32,7 +32,7 @@ fn columns() -> Vec<Column> {
     vec![
         Column::NAME,
         Column::text("PolicyName", "The policy."),
-        Column::text("ParamRef", "What it is given."),
+        Column::text("ParamRef", "The parameter resource."),
         Column::AGE,
     ]
 }

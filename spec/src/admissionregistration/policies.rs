@@ -17,7 +17,7 @@ use crate::{defaults, validation};
 
 /// What clients are told who write policies or their bindings.
 pub(super) const INERT: &str =
-    "admission policies have no effect yet: they are stored only, and no write is refused";
+    "admission policies have no effect yet: they are stored only, and reject no request";
 
 pub(super) fn declare(declaration: Declaration) -> Declaration {
     Declaration {
@@ -118,8 +118,8 @@ impl Resource for ValidatingAdmissionPolicy {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::integer("Validations", "How many rules there are."),
-            Column::text("ParamKind", "The kind of what the rules are given."),
+            Column::integer("Validations", "Number of validations."),
+            Column::text("ParamKind", "Kind of the parameter resource."),
             Column::AGE,
         ]
     }
@@ -175,8 +175,8 @@ impl Resource for MutatingAdmissionPolicy {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::integer("Mutations", "How many changes are made."),
-            Column::text("ParamKind", "The kind of what the changes are given."),
+            Column::integer("Mutations", "Number of mutations."),
+            Column::text("ParamKind", "Kind of the parameter resource."),
             Column::AGE,
         ]
     }

@@ -18,7 +18,7 @@ use crate::table::{Cell, Column, age};
 use crate::{defaults, meta, validation};
 
 const INERT: &str =
-    "admission webhooks have no effect yet: the configuration is stored only, and nobody is asked";
+    "admission webhooks have no effect yet: the configuration is stored only, and no webhook is called";
 const WEBHOOKS: Path<'_> = Path::new("webhooks");
 
 fn declare(declaration: Declaration) -> Declaration {
@@ -32,7 +32,7 @@ fn declare(declaration: Declaration) -> Declaration {
 }
 
 fn columns() -> Vec<Column> {
-    vec![Column::NAME, Column::integer("Webhooks", "How many are asked."), Column::AGE]
+    vec![Column::NAME, Column::integer("Webhooks", "Number of webhooks."), Column::AGE]
 }
 
 /// What both kinds of webhook are checked for.

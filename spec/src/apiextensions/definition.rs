@@ -126,7 +126,7 @@ impl Resource for CustomResourceDefinition {
             self.spec.versions.iter().flat_map(|own| own.additional_printer_columns.iter().flatten());
         warnings.extend(columns.filter(|own| JsonPath::parse(&own.json_path).is_none()).map(|own| {
             format!(
-                "additionalPrinterColumns: {:?} stays empty, since its jsonPath is not understood",
+                "additionalPrinterColumns: {:?} stays empty, since its jsonPath is not supported",
                 own.name
             )
         }));
@@ -134,7 +134,7 @@ impl Resource for CustomResourceDefinition {
             self.spec.versions.iter().filter_map(|own| own.schema.as_ref()?.open_api_v3_schema.as_ref());
         for (rule, function) in schemas.into_iter().flat_map(cel::not_evaluated) {
             warnings.push(format!(
-                "x-kubernetes-validations: a rule is not evaluated, since the function {function} is not known here: {rule}"
+                "x-kubernetes-validations: a rule is not evaluated, since the function {function} is not supported: {rule}"
             ));
         }
         warnings

@@ -15,7 +15,9 @@ impl Resource for APIService {
     fn declaration() -> Declaration {
         Declaration {
             unconditional_update: false,
-            inert: Some("APIService has no effect yet: it is stored only, and its service is not asked"),
+            inert: Some(
+                "APIService has no effect yet: it is stored only, and requests are not forwarded to its service",
+            ),
             categories: vec!["api-extensions".to_owned()],
             ..Declaration::of::<Self>("apiservice").subresources(&[Subresource::STATUS])
         }
@@ -68,8 +70,8 @@ impl Resource for APIService {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("Service", "Who serves it."),
-            Column::text("Available", "Whether it answers."),
+            Column::text("Service", "The Service that serves the API."),
+            Column::text("Available", "Whether the API is available."),
             Column::AGE,
         ]
     }

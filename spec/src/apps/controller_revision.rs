@@ -31,8 +31,8 @@ impl Resource for ControllerRevision {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("Controller", "Whose template it was."),
-            Column::integer("Revision", "The higher, the newer."),
+            Column::text("Controller", "The controller that owns the revision."),
+            Column::integer("Revision", "The revision number."),
             Column::AGE,
         ]
     }

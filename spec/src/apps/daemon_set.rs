@@ -75,12 +75,12 @@ impl Resource for DaemonSet {
     fn columns() -> Vec<Column> {
         workload::columns(vec![
             Column::NAME,
-            Column::integer("Desired", "How many nodes should run a pod."),
-            Column::integer("Current", "How many of them have one."),
-            Column::integer("Ready", "How many of those are ready."),
-            Column::integer("Up-to-date", "How many are of the newest version."),
-            Column::integer("Available", "How many serve."),
-            Column::text("Node Selector", "Labels of the nodes."),
+            Column::integer("Desired", "Number of nodes that should run the pod."),
+            Column::integer("Current", "Number of nodes that run the pod."),
+            Column::integer("Ready", "Number of nodes with a ready pod."),
+            Column::integer("Up-to-date", "Number of nodes with an up-to-date pod."),
+            Column::integer("Available", "Number of nodes with an available pod."),
+            Column::text("Node Selector", "The node selector."),
             Column::AGE,
         ])
     }

@@ -84,9 +84,9 @@ impl Resource for Deployment {
     fn columns() -> Vec<Column> {
         workload::columns(vec![
             Column::NAME,
-            Column::text("Ready", "Ready pods of all pods."),
-            Column::integer("Up-to-date", "How many pods are of the newest version."),
-            Column::integer("Available", "How many pods serve."),
+            Column::text("Ready", "Ready pods out of desired pods."),
+            Column::integer("Up-to-date", "Number of up-to-date pods."),
+            Column::integer("Available", "Number of available pods."),
             Column::AGE,
         ])
     }

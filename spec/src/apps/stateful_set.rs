@@ -103,7 +103,8 @@ impl Resource for StatefulSet {
     }
 
     fn columns() -> Vec<Column> {
-        let mut columns = vec![Column::NAME, Column::text("Ready", "Ready pods of all pods."), Column::AGE];
+        let mut columns =
+            vec![Column::NAME, Column::text("Ready", "Ready pods out of desired pods."), Column::AGE];
         columns.extend(workload::template_columns());
         columns
     }

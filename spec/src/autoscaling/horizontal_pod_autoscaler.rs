@@ -76,11 +76,11 @@ impl Resource for HorizontalPodAutoscaler {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("Reference", "What is scaled."),
-            Column::text("Targets", "What is measured, and what it should be."),
-            Column::text("MinPods", "How many there are at least."),
-            Column::integer("MaxPods", "How many there are at most."),
-            Column::integer("Replicas", "How many there are."),
+            Column::text("Reference", "The scale target."),
+            Column::text("Targets", "Current and target values of the metrics."),
+            Column::text("MinPods", "Minimum number of replicas."),
+            Column::integer("MaxPods", "Maximum number of replicas."),
+            Column::integer("Replicas", "Current number of pods."),
             Column::AGE,
         ]
     }

@@ -67,10 +67,10 @@ impl Resource for CronJob {
     fn columns() -> Vec<Column> {
         workload::columns(vec![
             Column::NAME,
-            Column::text("Schedule", "When Jobs are made, in the form of cron."),
-            Column::text("Timezone", "Whose clock the schedule goes by."),
-            Column::text("Suspend", "Whether no Jobs are made for now."),
-            Column::integer("Active", "How many of its Jobs are running."),
+            Column::text("Schedule", "The schedule, in cron format."),
+            Column::text("Timezone", "Time zone of the schedule."),
+            Column::text("Suspend", "Whether the schedule is suspended."),
+            Column::integer("Active", "Number of running Jobs."),
             Column::text("Last Schedule", "Time since the last Job was due."),
             Column::AGE,
         ])

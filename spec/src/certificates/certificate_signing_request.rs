@@ -122,10 +122,10 @@ impl Resource for CertificateSigningRequest {
         vec![
             Column::NAME,
             Column::AGE,
-            Column::text("SignerName", "Who is to sign."),
+            Column::text("SignerName", "The requested signer."),
             Column::text("Requestor", "Who asks."),
-            Column::text("RequestedDuration", "For how long."),
-            Column::text("Condition", "What became of it."),
+            Column::text("RequestedDuration", "The requested duration."),
+            Column::text("Condition", "Approval and issuance status."),
         ]
     }
 

@@ -84,10 +84,10 @@ pub fn inspect(bytes: &[u8]) -> Result<Outline, InspectError> {
             Payload::End(_) => depth = depth.saturating_sub(1),
             Payload::CodeSectionStart { count, .. } => {
                 functions += *count as usize;
-                within("number of functions is", functions, FUNCTIONS)?;
+                within("the number of functions is", functions, FUNCTIONS)?;
             }
             Payload::CodeSectionEntry(body) => {
-                within("bytes of one function are", body.range().len(), FUNCTION_BYTES)?;
+                within("the size of one function in bytes is", body.range().len(), FUNCTION_BYTES)?;
             }
             _ if depth == 0 => outline.read(payload).map_err(|error| corrupt(&error))?,
             _ => {}

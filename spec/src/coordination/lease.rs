@@ -34,7 +34,7 @@ impl Resource for Lease {
     }
 
     fn columns() -> Vec<Column> {
-        vec![Column::NAME, Column::text("Holder", "Who holds the lease."), Column::AGE]
+        vec![Column::NAME, Column::text("Holder", "Holder of the lease."), Column::AGE]
     }
 
     fn cells(&self, now: Timestamp) -> Vec<Cell> {

@@ -43,8 +43,8 @@ impl Resource for ComponentStatus {
         vec![
             Column::NAME,
             Column::text("Status", "Whether the component is healthy."),
-            Column::text("Message", "What it says of itself."),
-            Column::text("Error", "Why it is not healthy."),
+            Column::text("Message", "The component's status message."),
+            Column::text("Error", "The health check's error."),
         ]
     }
 

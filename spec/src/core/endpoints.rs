@@ -40,7 +40,7 @@ impl Resource for Endpoints {
     }
 
     fn columns() -> Vec<Column> {
-        vec![Column::NAME, Column::text("Endpoints", "Addresses that answer for the service."), Column::AGE]
+        vec![Column::NAME, Column::text("Endpoints", "Addresses of the service's endpoints."), Column::AGE]
     }
 
     fn cells(&self, now: Timestamp) -> Vec<Cell> {

@@ -84,15 +84,15 @@ impl Resource for Event {
 
     fn columns() -> Vec<Column> {
         vec![
-            Column::text("Last Seen", "Time since it last happened."),
+            Column::text("Last Seen", "Time since the last occurrence."),
             Column::text("Type", "Normal or Warning."),
-            Column::text("Reason", "Why, in one word."),
-            Column::text("Object", "What it happened to."),
-            Column::text("Subobject", "Which part of it.").wide(),
-            Column::text("Source", "Who says so.").wide(),
+            Column::text("Reason", "Short reason for the event."),
+            Column::text("Object", "The object that the event is about."),
+            Column::text("Subobject", "The part of that object.").wide(),
+            Column::text("Source", "The reporting component.").wide(),
             Column::text("Message", "What happened."),
-            Column::text("First Seen", "Time since it first happened.").wide(),
-            Column::integer("Count", "How often it happened.").wide(),
+            Column::text("First Seen", "Time since the first occurrence.").wide(),
+            Column::integer("Count", "Number of occurrences.").wide(),
             Column::NAME.wide(),
         ]
     }

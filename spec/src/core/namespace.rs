@@ -103,7 +103,7 @@ impl Resource for Namespace {
     }
 
     fn columns() -> Vec<Column> {
-        vec![Column::NAME, Column::text("Status", "The phase of the namespace's life."), Column::AGE]
+        vec![Column::NAME, Column::text("Status", "Phase of the namespace."), Column::AGE]
     }
 
     fn cells(&self, now: Timestamp) -> Vec<Cell> {

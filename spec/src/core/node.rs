@@ -86,15 +86,15 @@ impl Resource for Node {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("Status", "Whether the node takes pods."),
-            Column::text("Roles", "The roles its labels name."),
+            Column::text("Status", "Readiness and schedulability of the node."),
+            Column::text("Roles", "Roles from the node's labels."),
             Column::AGE,
             Column::text("Version", "Version of the node's agent."),
-            Column::text("Internal-IP", "Address inside the cluster.").wide(),
-            Column::text("External-IP", "Address from outside.").wide(),
+            Column::text("Internal-IP", "Internal IP address.").wide(),
+            Column::text("External-IP", "External IP address.").wide(),
             Column::text("OS-Image", "Operating system.").wide(),
             Column::text("Kernel-Version", "Kernel and architecture.").wide(),
-            Column::text("Container-Runtime", "What runs the containers.").wide(),
+            Column::text("Container-Runtime", "The container runtime.").wide(),
         ]
     }
 

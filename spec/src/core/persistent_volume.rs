@@ -93,16 +93,16 @@ impl Resource for PersistentVolume {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("Capacity", "How much fits."),
-            Column::text("Access Modes", "Who may use it at once."),
-            Column::text("Reclaim Policy", "What becomes of it after its claim."),
-            Column::text("Status", "How far it is."),
-            Column::text("Claim", "Whose it is."),
-            Column::text("StorageClass", "Which kind of storage."),
-            Column::text("VolumeAttributesClass", "Which kind of service."),
-            Column::text("Reason", "Why it is so."),
+            Column::text("Capacity", "Storage capacity."),
+            Column::text("Access Modes", "Access modes."),
+            Column::text("Reclaim Policy", "The reclaim policy."),
+            Column::text("Status", "Current phase."),
+            Column::text("Claim", "The bound claim."),
+            Column::text("StorageClass", "The StorageClass."),
+            Column::text("VolumeAttributesClass", "The VolumeAttributesClass."),
+            Column::text("Reason", "Reason for the phase."),
             Column::AGE,
-            Column::text("VolumeMode", "Files or blocks.").wide(),
+            Column::text("VolumeMode", "Filesystem or Block.").wide(),
         ]
     }
 

@@ -111,14 +111,14 @@ impl Resource for PersistentVolumeClaim {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("Status", "How far it is."),
-            Column::text("Volume", "What it got."),
-            Column::text("Capacity", "How much fits."),
-            Column::text("Access Modes", "Who may use it at once."),
-            Column::text("StorageClass", "Which kind of storage."),
-            Column::text("VolumeAttributesClass", "Which kind of service."),
+            Column::text("Status", "Current phase."),
+            Column::text("Volume", "Capacity of the bound volume."),
+            Column::text("Capacity", "Storage capacity."),
+            Column::text("Access Modes", "Access modes."),
+            Column::text("StorageClass", "The StorageClass."),
+            Column::text("VolumeAttributesClass", "The VolumeAttributesClass."),
             Column::AGE,
-            Column::text("VolumeMode", "Files or blocks.").wide(),
+            Column::text("VolumeMode", "Filesystem or Block.").wide(),
         ]
     }
 

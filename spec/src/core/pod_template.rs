@@ -46,7 +46,7 @@ impl Resource for PodTemplate {
             Column::NAME,
             Column::text("Containers", "Names of the containers."),
             Column::text("Images", "Images of the containers."),
-            Column::text("Pod Labels", "Labels of the pods."),
+            Column::text("Pod Labels", "The pod selector."),
         ]
     }
 

@@ -49,9 +49,7 @@ impl Resource for ResourceQuota {
     fn declaration() -> Declaration {
         Declaration {
             delete_returns_object: true,
-            inert: Some(
-                "ResourceQuota has no effect yet: it is stored only, and nothing is counted or refused",
-            ),
+            inert: Some("ResourceQuota has no effect yet: it is stored only, and not enforced"),
             ..Declaration::of::<Self>("resourcequota")
                 .short_names(&["quota"])
                 .subresources(&[Subresource::STATUS])
@@ -99,8 +97,8 @@ impl Resource for ResourceQuota {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("Request", "What is used of what may be asked for."),
-            Column::text("Limit", "What is used of what may be the limit."),
+            Column::text("Request", "Used and allowed requests."),
+            Column::text("Limit", "Used and allowed limits."),
             Column::AGE,
         ]
     }

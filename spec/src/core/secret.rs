@@ -70,7 +70,7 @@ impl Resource for Secret {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("Type", "What the secret is used for."),
+            Column::text("Type", "Type of the secret."),
             Column::text("Data", "The number of entries."),
             Column::AGE,
         ]

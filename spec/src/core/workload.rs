@@ -147,7 +147,7 @@ pub(crate) fn warnings(template: Option<&PodTemplateSpec>) -> Vec<String> {
 /// The columns, then those that tell of the template: [`template_columns`] and the selector.
 pub(crate) fn columns(mut own: Vec<Column>) -> Vec<Column> {
     own.extend(template_columns());
-    own.push(Column::text("Selector", "Labels of the pods.").wide());
+    own.push(Column::text("Selector", "The pod selector.").wide());
     own
 }
 
@@ -155,9 +155,9 @@ pub(crate) fn columns(mut own: Vec<Column>) -> Vec<Column> {
 pub(crate) fn replica_columns() -> Vec<Column> {
     columns(vec![
         Column::NAME,
-        Column::integer("Desired", "How many pods there should be."),
-        Column::integer("Current", "How many there are."),
-        Column::integer("Ready", "How many of them are ready."),
+        Column::integer("Desired", "Desired number of pods."),
+        Column::integer("Current", "Current number of pods."),
+        Column::integer("Ready", "Number of ready pods."),
         Column::AGE,
     ])
 }

@@ -67,8 +67,8 @@ impl Resource for EndpointSlice {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("AddressType", "What the addresses are."),
-            Column::text("Ports", "Ports that each of them answers on."),
+            Column::text("AddressType", "Type of the addresses."),
+            Column::text("Ports", "Ports of each endpoint."),
             Column::text("Endpoints", "The addresses."),
             Column::AGE,
         ]

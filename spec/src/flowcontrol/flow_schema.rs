@@ -25,7 +25,7 @@ impl Resource for FlowSchema {
     fn declaration() -> Declaration {
         Declaration {
             has_generation: true,
-            inert: Some("FlowSchema has no effect yet: requests are shared out by who sends them"),
+            inert: Some("FlowSchema has no effect yet: requests are queued by caller"),
             ..Declaration::of::<Self>("flowschema").subresources(&[Subresource::STATUS])
         }
     }
@@ -75,11 +75,11 @@ impl Resource for FlowSchema {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("PriorityLevel", "The level of its requests."),
-            Column::text("MatchingPrecedence", "The schema with the lowest number has the request."),
-            Column::text("DistinguisherMethod", "What tells its flows apart."),
+            Column::text("PriorityLevel", "The priority level of matching requests."),
+            Column::text("MatchingPrecedence", "Matching precedence; the lowest value wins."),
+            Column::text("DistinguisherMethod", "How flows are distinguished."),
             Column::AGE,
-            Column::text("MissingPL", "Whether the level is missing."),
+            Column::text("MissingPL", "Whether the priority level is missing."),
         ]
     }
 

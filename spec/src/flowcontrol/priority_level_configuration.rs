@@ -31,9 +31,7 @@ impl Resource for PriorityLevelConfiguration {
     fn declaration() -> Declaration {
         Declaration {
             has_generation: true,
-            inert: Some(
-                "PriorityLevelConfiguration has no effect yet: requests are shared out by who sends them",
-            ),
+            inert: Some("PriorityLevelConfiguration has no effect yet: requests are queued by caller"),
             ..Declaration::of::<Self>("prioritylevelconfiguration").subresources(&[Subresource::STATUS])
         }
     }
@@ -91,10 +89,10 @@ impl Resource for PriorityLevelConfiguration {
         vec![
             Column::NAME,
             Column::text("Type", "Whether its requests are limited."),
-            Column::text("NominalConcurrencyShares", "Its part of what is worked on at once."),
-            Column::text("Queues", "How many queues its requests wait in."),
-            Column::text("HandSize", "Among how many queues a flow's requests are spread."),
-            Column::text("QueueLengthLimit", "How many requests wait in a queue."),
+            Column::text("NominalConcurrencyShares", "Its share of the concurrency limit."),
+            Column::text("Queues", "Number of queues."),
+            Column::text("HandSize", "Number of queues that a flow may use."),
+            Column::text("QueueLengthLimit", "Maximum length of a queue."),
             Column::AGE,
         ]
     }

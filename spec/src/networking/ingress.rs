@@ -51,9 +51,9 @@ impl Resource for Ingress {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("Class", "Who serves it."),
-            Column::text("Hosts", "Names that requests ask for."),
-            Column::text("Address", "Where it is served."),
+            Column::text("Class", "The Service that serves the API."),
+            Column::text("Hosts", "Host names of the rules."),
+            Column::text("Address", "Address of the load balancer."),
             Column::text("Ports", "Ports of that address."),
             Column::AGE,
         ]

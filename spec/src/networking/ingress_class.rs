@@ -61,8 +61,8 @@ impl Resource for IngressClass {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("Controller", "Who serves Ingresses of this class."),
-            Column::text("Parameters", "What tells it how."),
+            Column::text("Controller", "The controller of this class."),
+            Column::text("Parameters", "The controller's parameters."),
             Column::AGE,
         ]
     }

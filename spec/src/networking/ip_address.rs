@@ -16,7 +16,7 @@ use crate::table::{Cell, Column, age};
 impl Resource for IPAddress {
     fn declaration() -> Declaration {
         Declaration {
-            inert: Some("IPAddress has no effect: addresses of Services are kept with the Services"),
+            inert: Some("IPAddress has no effect: Service addresses are allocated with the Services"),
             ..Declaration::of::<Self>("ipaddress").short_names(&["ip"])
         }
     }
@@ -41,7 +41,7 @@ impl Resource for IPAddress {
     }
 
     fn columns() -> Vec<Column> {
-        vec![Column::NAME, Column::text("ParentRef", "Who has it."), Column::AGE]
+        vec![Column::NAME, Column::text("ParentRef", "The object that owns the address."), Column::AGE]
     }
 
     fn cells(&self, now: Timestamp) -> Vec<Cell> {

@@ -20,7 +20,7 @@ impl Resource for NetworkPolicy {
     fn declaration() -> Declaration {
         Declaration {
             has_generation: true,
-            inert: Some("NetworkPolicy has no effect yet: it is stored only, and no traffic is kept away"),
+            inert: Some("NetworkPolicy has no effect yet: it is stored only, and no traffic is blocked"),
             ..Declaration::of::<Self>("networkpolicy").short_names(&["netpol"])
         }
     }
@@ -69,7 +69,7 @@ impl Resource for NetworkPolicy {
     }
 
     fn columns() -> Vec<Column> {
-        vec![Column::NAME, Column::text("Pod-Selector", "Pods that it is about."), Column::AGE]
+        vec![Column::NAME, Column::text("Pod-Selector", "The pod selector."), Column::AGE]
     }
 
     fn cells(&self, now: Timestamp) -> Vec<Cell> {

@@ -14,7 +14,9 @@ use crate::{meta, validation};
 impl Resource for ServiceCIDR {
     fn declaration() -> Declaration {
         Declaration {
-            inert: Some("ServiceCIDR has no effect yet: Services have addresses of the cluster's own range"),
+            inert: Some(
+                "ServiceCIDR has no effect yet: Service addresses come from the cluster's configured range",
+            ),
             ..Declaration::of::<Self>("servicecidr").subresources(&[Subresource::STATUS])
         }
     }

@@ -76,7 +76,7 @@ impl Resource for RuntimeClass {
     }
 
     fn columns() -> Vec<Column> {
-        vec![Column::NAME, Column::text("Handler", "What the node calls it."), Column::AGE]
+        vec![Column::NAME, Column::text("Handler", "The runtime handler on the node."), Column::AGE]
     }
 
     fn cells(&self, now: Timestamp) -> Vec<Cell> {

@@ -136,7 +136,7 @@ impl Costs {
         }
         if self.copied_bytes > MAX_COPIED_BYTES {
             return Err(too_large(format!(
-                "the copies in a JSON patch may have {MAX_COPIED_BYTES} bytes in all"
+                "the copy operations of a JSON patch may total at most {MAX_COPIED_BYTES} bytes"
             )));
         }
         if self.steps > MAX_STEPS {
@@ -164,7 +164,7 @@ impl Costs {
     fn deepen(&mut self, path: &Pointer, value: usize) -> Result<(), PatchError> {
         let there = path.tokens().count() + value;
         if there > MAX_DEPTH {
-            return Err(too_large("the JSON patch nests the object too deep".to_owned()));
+            return Err(too_large("the JSON patch nests the object too deeply".to_owned()));
         }
         self.depth = self.depth.max(there);
         Ok(())

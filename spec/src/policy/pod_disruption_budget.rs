@@ -83,9 +83,9 @@ impl Resource for PodDisruptionBudget {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("Min Available", "How many must stay."),
-            Column::text("Max Unavailable", "How many may be missing."),
-            Column::integer("Allowed Disruptions", "How many more may be evicted now."),
+            Column::text("Min Available", "Minimum number of available pods."),
+            Column::text("Max Unavailable", "Maximum number of unavailable pods."),
+            Column::integer("Allowed Disruptions", "Number of pods that may be evicted now."),
             Column::AGE,
         ]
     }

@@ -252,10 +252,7 @@ impl Kind {
     /// A body that is another kind, is not JSON or holds a wrong type is a BadRequest that says where.
     pub fn decode(&self, json: &[u8]) -> Result<Box<dyn Object>, Status> {
         if self.defined_by.is_none() && has_too_many_items(json) {
-            let why = format!(
-                "the lists of a {} may hold {ITEMS_MAX} objects together, and these hold more",
-                self.kind
-            );
+            let why = format!("the lists of a {} may hold at most {ITEMS_MAX} objects in total", self.kind);
             return Err(Status::bad_request(why));
         }
         let json = self.canonical(json);

@@ -67,13 +67,13 @@ impl Resource for PriorityClass {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::integer("Value", "The higher, the more it matters."),
+            Column::integer("Value", "The priority; higher is more important."),
             Column {
                 cell_type: ColumnType::Boolean,
-                ..Column::text("Global-Default", "Whether pods have it that name none.")
+                ..Column::text("Global-Default", "Whether this is the default class.")
             },
             Column::AGE,
-            Column::text("PreemptionPolicy", "Whether its pods take the place of others."),
+            Column::text("PreemptionPolicy", "Whether its pods may preempt others."),
         ]
     }
 

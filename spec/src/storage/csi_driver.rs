@@ -68,11 +68,11 @@ impl Resource for CSIDriver {
         vec![
             Column::NAME,
             flag("AttachRequired", "Whether volumes are attached before they are mounted."),
-            flag("PodInfoOnMount", "Whether the driver is told of the pod."),
-            flag("StorageCapacity", "Whether the driver says how much room there is."),
+            flag("PodInfoOnMount", "Whether the driver receives pod information on mount."),
+            flag("StorageCapacity", "Whether the driver reports storage capacity."),
             Column::text("TokenRequests", "Audiences of the tokens that the driver gets."),
-            flag("RequiresRepublish", "Whether volumes are published again and again."),
-            Column::text("Modes", "What volumes it has."),
+            flag("RequiresRepublish", "Whether volumes are republished periodically."),
+            Column::text("Modes", "Supported volume lifecycle modes."),
             Column::AGE,
         ]
     }

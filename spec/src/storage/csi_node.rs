@@ -39,7 +39,7 @@ impl Resource for CSINode {
     }
 
     fn columns() -> Vec<Column> {
-        vec![Column::NAME, Column::integer("Drivers", "How many there are."), Column::AGE]
+        vec![Column::NAME, Column::integer("Drivers", "Current number of pods."), Column::AGE]
     }
 
     fn cells(&self, now: Timestamp) -> Vec<Cell> {

@@ -55,7 +55,7 @@ impl Resource for CSIStorageCapacity {
         vec![
             Column::NAME,
             Column::text("StorageClassName", "The class of the volumes."),
-            Column::text("Capacity", "How much room there is."),
+            Column::text("Capacity", "Available capacity."),
         ]
     }
 

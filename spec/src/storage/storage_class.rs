@@ -61,12 +61,12 @@ impl Resource for StorageClass {
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,
-            Column::text("Provisioner", "Who makes the volumes."),
-            Column::text("ReclaimPolicy", "What becomes of them after their claims."),
-            Column::text("VolumeBindingMode", "When they are made."),
+            Column::text("Provisioner", "The provisioner."),
+            Column::text("ReclaimPolicy", "The reclaim policy."),
+            Column::text("VolumeBindingMode", "When volumes are provisioned and bound."),
             Column {
                 cell_type: ColumnType::Boolean,
-                ..Column::text("AllowVolumeExpansion", "Whether they may grow.")
+                ..Column::text("AllowVolumeExpansion", "Whether volumes may be expanded.")
             },
             Column::AGE,
         ]

@@ -35,7 +35,7 @@ impl Resource for VolumeAttributesClass {
     }
 
     fn columns() -> Vec<Column> {
-        vec![Column::NAME, Column::text("DriverName", "The driver that knows the qualities."), Column::AGE]
+        vec![Column::NAME, Column::text("DriverName", "The CSI driver."), Column::AGE]
     }
 
     fn cells(&self, now: Timestamp) -> Vec<Cell> {

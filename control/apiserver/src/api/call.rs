@@ -248,12 +248,12 @@ impl Call {
             Ok(Ok(bytes)) => bytes,
             Ok(Err(CollectError::TooLarge)) => return Err(Status::too_large(BODY_BYTES_MAX)),
             Ok(Err(CollectError::NoRoom)) => {
-                return Err(too_many_requests("the bodies of requests take as much memory as they may"));
+                return Err(too_many_requests("request bodies exceed the memory limit"));
             }
             Ok(Err(CollectError::Broken(error))) => {
-                return Err(Status::bad_request(format!("the body could not be read: {error}")));
+                return Err(Status::bad_request(format!("failed to read the request body: {error}")));
             }
-            Err(_) => return Err(Status::timeout("the request's body did not arrive in time", 1)),
+            Err(_) => return Err(Status::timeout("timed out reading the request body", 1)),
         };
         (self.held, self.body) = (held, Body::Here(bytes));
         Ok(())

@@ -63,9 +63,7 @@ impl Tunnels {
     /// A place for one more; 429 when there is none.
     pub(super) fn room(&self) -> Result<OwnedSemaphorePermit, Status> {
         let room = Arc::clone(&self.room).try_acquire_owned();
-        room.map_err(|_| {
-            Status::too_many_requests("this member hands through as many connections as it may", 1)
-        })
+        room.map_err(|_| Status::too_many_requests("too many streaming connections on this member", 1))
     }
 
     /// Carries bytes both ways until one side ends.
@@ -86,7 +84,7 @@ impl Tunnels {
                 Ok::<_, hyper::Error>(())
             };
             if let Some(Err(error)) = shutdown.run_until_cancelled(joined).await {
-                tracing::debug!(%error, "a connection was not handed through");
+                tracing::debug!(%error, "failed to relay a connection");
             }
             drop(room);
         });
@@ -208,7 +206,7 @@ fn to_container<'a>(
         return Err(Status::bad_request(format!("pod {} does not have a host assigned", on.name)));
     }
     if query.all("command").count() > WORDS_MAX {
-        return Err(Status::bad_request(format!("a command may have {WORDS_MAX} words")));
+        return Err(Status::bad_request(format!("a command may have at most {WORDS_MAX} arguments")));
     }
     let rest = passed_on(query, &PARAMETERS);
     Ok((node, format!("/{subresource}/{}/{}/{container}{rest}", on.namespace, on.name)))

@@ -78,7 +78,7 @@ async fn in_turn(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) ->
 }
 
 fn begin_lasting(quota: &Arc<Quota>) -> Result<LongRunning, Status> {
-    quota.long_running().ok_or_else(|| too_many_requests("as many watches and logs are open as may be"))
+    quota.long_running().ok_or_else(|| too_many_requests("too many open watches and log streams"))
 }
 
 /// What is served: never less than whoever asks has seen elsewhere.

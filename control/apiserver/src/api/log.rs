@@ -79,7 +79,7 @@ pub(super) async fn refused(code: StatusCode, body: ResponseBody) -> Status {
     match code {
         StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND => Status::bad_request(text),
         StatusCode::TOO_MANY_REQUESTS => Status::too_many_requests(text, 1),
-        code => Status::internal(format!("the node answered {code}: {text}")),
+        code => Status::internal(format!("the node responded with {code}: {text}")),
     }
 }
 
@@ -99,7 +99,7 @@ fn validate(query: &Query, pod: &str) -> Result<(), Status> {
     }
     let since = query.text("sinceTime");
     if since.is_some_and(|since| since.parse::<Timestamp>().is_err()) {
-        return Err(Status::bad_request("sinceTime must be a time as in RFC 3339".to_owned()));
+        return Err(Status::bad_request("sinceTime must be an RFC 3339 timestamp".to_owned()));
     }
     if since.is_some() && query.text("sinceSeconds").is_some() {
         errors.forbidden(&Path::new(""), "at most one of `sinceTime` or `sinceSeconds` may be specified");

@@ -122,41 +122,41 @@ impl Metrics {
         };
         registry.register(
             "apiserver_request",
-            "Requests by what they were about and how they ended",
+            "API requests by verb, resource and response code",
             metrics.requests.clone(),
         );
         registry.register(
             "apiserver_request_terminations",
-            "Requests that were turned away for load, or ran out of time",
+            "Requests rejected because of load or ended by a timeout",
             metrics.terminations.clone(),
         );
         registry.register(
             "apiserver_requested_deprecated_apis",
-            "Deprecated kinds that somebody has asked for",
+            "Deprecated APIs that have been requested",
             metrics.deprecated.clone(),
         );
         registry.register(
             "apiserver_request_duration_seconds",
-            "Time to answer requests, without watches and logs that are followed",
+            "Request latency in seconds, excluding watches and followed logs",
             metrics.durations.clone(),
         );
         registry.register(
             "apiserver_request_sli_duration_seconds",
-            "The same time, under the name that objectives are measured by",
+            "Request latency in seconds, under the name used for SLIs",
             metrics.durations.clone(),
         );
         registry.register(
             "apiserver_current_inflight_requests",
-            "Requests that are being answered",
+            "Requests in flight",
             metrics.inflight.clone(),
         );
         registry.register(
             "apiserver_longrunning_requests",
-            "Watches and followed logs that are open",
+            "Open watches and followed logs",
             metrics.longrunning.clone(),
         );
         registry.register("apiserver_watch_events", "Events sent to watchers", metrics.watch_events.clone());
-        registry.register("kubernetes_build", "What was built", Info::new(Vec::from(build)));
+        registry.register("kubernetes_build", "Build information", Info::new(Vec::from(build)));
         registry.register_collector(Box::new(StoredObjects { store, kinds }));
         registry.register_collector(Box::new(process::Process));
         Metrics { registry, ..metrics }
@@ -219,7 +219,7 @@ impl Metrics {
             Ok((kind, text)) => {
                 Reply::of(StatusCode::OK, http::HeaderValue::from_static(kind), Content::Whole(text.into()))
             }
-            Err(_) => Reply::text(StatusCode::INTERNAL_SERVER_ERROR, "metrics cannot be encoded\n"),
+            Err(_) => Reply::text(StatusCode::INTERNAL_SERVER_ERROR, "failed to encode metrics\n"),
         }
     }
 }

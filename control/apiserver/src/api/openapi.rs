@@ -125,7 +125,8 @@ async fn making<T: Send + 'static>(
 ) -> Result<T, Status> {
     let documents = Arc::clone(documents);
     let made = tokio::task::spawn_blocking(move || make(&documents)).await;
-    made.map_err(|_| Status::internal("the document could not be made"))?.ok_or_else(Status::no_such_resource)
+    made.map_err(|_| Status::internal("failed to generate the OpenAPI document"))?
+        .ok_or_else(Status::no_such_resource)
 }
 
 fn tagged(body: Bytes, tag: &str, call: &Call) -> Reply {

@@ -46,7 +46,7 @@ pub(crate) async fn node(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<R
     let answer = api.nodes.get(&node, &with_query(path, &call.uri), headers).await;
     let answer = answer.map_err(|error| Status::unavailable(error.to_string()))?;
     if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-        return Err(Status::bad_request("connections cannot be taken over through this path"));
+        return Err(Status::bad_request("connection upgrades are not supported on this path"));
     }
     Ok(passed_on(answer))
 }
@@ -77,7 +77,7 @@ pub(crate) async fn pod(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Resul
             Ok(switched(&answer))
         }
         (StatusCode::SWITCHING_PROTOCOLS, ..) => {
-            Err(Status::internal("the pod takes over a connection that it was not offered"))
+            Err(Status::internal("the pod switched protocols without an upgrade request"))
         }
         _ => {
             let hosts = [host.as_ref().and_then(|host| host.to_str().ok()), Some(place.authority.as_str())];
@@ -109,7 +109,7 @@ fn request(
     *request.method_mut() = call.method.clone();
     *request.headers_mut() = headers;
     let target = format!("{}{}", place.path, with_query(path, &call.uri));
-    *request.uri_mut() = target.parse().map_err(|_| Status::bad_request("the path cannot be handed on"))?;
+    *request.uri_mut() = target.parse().map_err(|_| Status::bad_request("the path cannot be forwarded"))?;
     Ok(request)
 }
 

@@ -49,7 +49,7 @@ pub(crate) async fn list(
         write(&view, &objects, snapshot.revision())
     });
     let written = written.await.map_err(Status::internal)??;
-    let warnings = missing.iter().map(|error| format!("{error}: what runs there is left out"));
+    let warnings = missing.iter().map(|error| format!("{error}: its metrics are omitted"));
     Ok(Reply::json(StatusCode::OK, written).warn(warnings.collect()))
 }
 

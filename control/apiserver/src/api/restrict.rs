@@ -251,7 +251,7 @@ fn keeps_marks(
         labels.filter(|(key, _)| is_reserved(key)).collect()
     };
     if before.map(restricted).unwrap_or_default() != restricted(after) {
-        return refused("labels of kubernetes.io and k8s.io, but for those that say what and where it is");
+        return refused("labels under kubernetes.io and k8s.io, except the well-known node labels");
     }
     // By an owner that is not there it would have itself collected, and come back without its marks.
     if before.and_then(|before| before.metadata.owner_references.as_ref())

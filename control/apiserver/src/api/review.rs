@@ -84,7 +84,7 @@ pub(crate) async fn answer(
 
 async fn read<T: Resource + DeserializeOwned>(call: &mut Call) -> Result<T, Status> {
     let found = body::other(call).await?;
-    found.ok_or_else(|| Status::bad_request(format!("the body must hold a {}", T::KIND)))
+    found.ok_or_else(|| Status::bad_request(format!("the body must be a {}", T::KIND)))
 }
 
 fn reply<T: Serialize>(review: &T) -> Result<Reply, Status> {
@@ -201,7 +201,8 @@ async fn rules(api: &Api, identity: &Identity, namespace: &str) -> SubjectRulesR
     }
     if identity.node().is_some() {
         status.incomplete = true;
-        status.evaluation_error = Some("what a node may do depends on its pods and is not listed".to_owned());
+        status.evaluation_error =
+            Some("a node's permissions depend on its pods and are not listed".to_owned());
     }
     status
 }

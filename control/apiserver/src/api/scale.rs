@@ -28,7 +28,7 @@ pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Re
 /// Sets the number of replicas to that of the body.
 pub(crate) async fn update(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Result<Reply, Status> {
     let scale: Option<Scale> = body::other(call).await?;
-    let scale = scale.ok_or_else(|| Status::bad_request("the body must hold a Scale"))?;
+    let scale = scale.ok_or_else(|| Status::bad_request("the body must be a Scale"))?;
     write(api, on, call, |_| Ok(scale.clone())).await
 }
 

@@ -61,7 +61,7 @@ impl Sockets {
         let (framing, protocol) = agree(&reply.content_type, &call.headers)?;
         let room = Arc::clone(&self.room).try_acquire_owned();
         let room =
-            room.map_err(|_| Status::too_many_requests("this member has as many WebSockets as it may", 1))?;
+            room.map_err(|_| Status::too_many_requests("too many WebSocket connections on this member", 1))?;
         if let Content::Live(stream) = reply.content {
             self.begin(upgrade, framing, stream, room);
         }
@@ -189,7 +189,9 @@ fn agree(content_type: &HeaderValue, headers: &HeaderMap) -> Result<(Framing, Op
         })
     };
     let (framing, protocol) = agreed.ok_or_else(|| {
-        Status::bad_request(format!("none of the protocols is known here, which are {BINARY} and {BASE64}"))
+        Status::bad_request(format!(
+            "no supported WebSocket subprotocol was offered: use {BINARY} or {BASE64}"
+        ))
     })?;
     Ok((framing, HeaderValue::from_str(protocol).ok().filter(|protocol| !protocol.is_empty())))
 }
@@ -214,7 +216,7 @@ pub(crate) fn take_token(headers: &mut HeaderMap) -> Result<(), Status> {
     let rest = HeaderValue::from_str(&others.join(", ")).ok().filter(|rest| !rest.is_empty());
     let (Some(mut value), Some(rest), 1) = (value, rest, tokens.len()) else {
         return Err(Status::bad_request(format!(
-            "a token among the protocols of a WebSocket must be one, {TOKEN}<base64url>, beside another protocol"
+            "a WebSocket token must be a single subprotocol {TOKEN}<base64url>, offered with another subprotocol"
         )));
     };
     value.set_sensitive(true);

@@ -51,7 +51,7 @@ pub(crate) async fn answer(
 /// Deletes a pod if its disruption budget allows.
 async fn evict(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Result<Reply, Status> {
     let eviction: Option<serde_json::Value> = body::other_as::<Eviction, _>(call).await?;
-    let mut eviction = eviction.ok_or_else(|| Status::bad_request("the body must hold an Eviction"))?;
+    let mut eviction = eviction.ok_or_else(|| Status::bad_request("the body must be an Eviction"))?;
     // Older drain tools send the same under its earlier name, and upstream takes it.
     if eviction["apiVersion"] == "policy/v1beta1" {
         eviction["apiVersion"] = "policy/v1".into();
@@ -77,7 +77,7 @@ pub(crate) async fn bind(
 ) -> Result<Reply, Status> {
     let commit = call.commit()?;
     let binding: Option<Binding> = body::other(call).await?;
-    let mut binding = binding.ok_or_else(|| Status::bad_request("the body must hold a Binding"))?;
+    let mut binding = binding.ok_or_else(|| Status::bad_request("the body must be a Binding"))?;
     let given = binding.metadata.name.get_or_insert_default();
     match name {
         Some(name) if given.is_empty() => name.clone_into(given),

@@ -73,7 +73,7 @@ pub(crate) async fn create(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Re
 }
 
 fn corrupt_time(error: &impl std::fmt::Display) -> Status {
-    Status::bad_request(format!("the token would end at no time that can be written: {error}"))
+    Status::bad_request(format!("the token's expiration is out of range: {error}"))
 }
 
 fn complete(spec: &mut TokenRequestSpec) {

@@ -45,7 +45,7 @@ fn too_large() -> Status {
     let mut status = Status::not_acceptable(&["application/json"]);
     let mib = JSON_BYTES_MAX >> 20;
     status.message = format!(
-        "answers of more than {mib} MiB are not written as YAML: ask for application/json, or for pages (limit=500)"
+        "responses larger than {mib} MiB are not available as YAML: request application/json, or paginate (limit=500)"
     );
     status
 }

@@ -50,30 +50,20 @@ impl Fairness {
 impl Collector for FlowControl {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let flows = self.0.flows();
-        gauges(
-            &mut encoder,
-            "nominal_limit_seats",
-            "Requests that may be worked on at once",
-            &flows,
-            |own| own.seats,
-        )?;
-        gauges(&mut encoder, "current_executing_requests", "Requests that are worked on", &flows, |own| {
+        gauges(&mut encoder, "nominal_limit_seats", "Concurrency limit", &flows, |own| own.seats)?;
+        gauges(&mut encoder, "current_executing_requests", "Requests being executed", &flows, |own| {
             own.taken
         })?;
-        gauges(
-            &mut encoder,
-            "current_inqueue_requests",
-            "Requests that wait for their turn",
-            &flows,
-            |own| own.waiting,
-        )?;
+        gauges(&mut encoder, "current_inqueue_requests", "Requests waiting in a queue", &flows, |own| {
+            own.waiting
+        })?;
         dispatched(&mut encoder, &flows)?;
         rejected(&mut encoder, &flows)?;
         waits(&mut encoder, &flows)?;
         let (bytes, long_running) = self.0.quotas.held();
         for (name, help, value) in [
-            ("isopod_api_held_bytes", "Bytes of bodies and of answers that were not taken yet", bytes),
-            ("isopod_api_lasting_requests", "Watches and other requests that last", long_running),
+            ("isopod_api_held_bytes", "Bytes of buffered request bodies and unread responses", bytes),
+            ("isopod_api_lasting_requests", "Open watches and other long-running requests", long_running),
         ] {
             let gauge = gauge(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
@@ -103,7 +93,7 @@ fn gauges(
 
 fn dispatched(encoder: &mut DescriptorEncoder<'_>, flows: &[Flow<'_>]) -> fmt::Result {
     let name = "apiserver_flowcontrol_dispatched_requests";
-    let help = "Requests that got a seat";
+    let help = "Requests dispatched";
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     for flow in flows {
         let counter = ConstCounter::new(flow.picture.counts.dispatched);
@@ -114,7 +104,7 @@ fn dispatched(encoder: &mut DescriptorEncoder<'_>, flows: &[Flow<'_>]) -> fmt::R
 
 fn rejected(encoder: &mut DescriptorEncoder<'_>, flows: &[Flow<'_>]) -> fmt::Result {
     let name = "apiserver_flowcontrol_rejected_requests";
-    let help = "Requests that were turned away";
+    let help = "Requests rejected";
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     for flow in flows {
         let counts = &flow.picture.counts;
@@ -131,7 +121,7 @@ fn rejected(encoder: &mut DescriptorEncoder<'_>, flows: &[Flow<'_>]) -> fmt::Res
 
 fn waits(encoder: &mut DescriptorEncoder<'_>, flows: &[Flow<'_>]) -> fmt::Result {
     let name = "apiserver_flowcontrol_request_wait_duration";
-    let help = "Time that requests waited which had to";
+    let help = "Time that queued requests waited, in seconds";
     let mut family = encoder.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Histogram)?;
     for flow in flows {
         flow.pool.waits().encode(family.encode_family(&flow.labels)?)?;

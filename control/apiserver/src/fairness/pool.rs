@@ -70,9 +70,9 @@ impl Rejected {
     /// The reason for whoever is turned away.
     pub(super) fn words(self) -> &'static str {
         match self {
-            Rejected::Full => "as many requests wait as may",
-            Rejected::TimedOut => "no turn came in time",
-            Rejected::Memory => "too much is held for you",
+            Rejected::Full => "the queue is full",
+            Rejected::TimedOut => "timed out waiting in the queue",
+            Rejected::Memory => "your memory quota is exhausted",
         }
     }
 }

@@ -48,7 +48,7 @@ impl Shared {
             };
             match end {
                 WatchEnd::Closed => return,
-                end => tracing::warn!(%end, "authorization lags behind the store and reads it again"),
+                end => tracing::warn!(%end, "authorization index fell behind the store; rebuilding it"),
             }
         }
     }
@@ -120,5 +120,5 @@ fn set(policy: &mut Policy, key: &[u8], entry: Option<&Entry>) {
 
 fn decoded<T: Resource>(key: &str, entry: Option<&Entry>) -> Option<T> {
     let read = try_decode::<T>(entry?);
-    read.inspect_err(|error| tracing::error!(kind = T::KIND, key, %error, "a stored object is damaged")).ok()
+    read.inspect_err(|error| tracing::error!(kind = T::KIND, key, %error, "stored object is damaged")).ok()
 }

@@ -42,7 +42,7 @@ impl Access {
         };
         let checked = self.check_token(token, &[ISSUER]).await;
         checked.map(|accepted| Arc::new(accepted.identity)).map_err(|why| {
-            tracing::debug!(%why, "a bearer token is refused");
+            tracing::debug!(%why, "rejected a bearer token");
             Status::unauthorized()
         })
     }
@@ -83,7 +83,7 @@ impl Access {
         if !wanted.is_in(AUTHENTICATED) && !wanted.is_in(UNAUTHENTICATED) {
             wanted.groups.push(own.to_owned());
         }
-        tracing::debug!(caller = caller.user, user = wanted.user, "request in another's name");
+        tracing::debug!(caller = caller.user, user = wanted.user, "impersonated request");
         Ok(wanted)
     }
 
@@ -137,7 +137,7 @@ fn wanted(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     }
     match wanted.user.is_empty() {
         true if wanted == Identity::default() => Ok(None),
-        true => Err(Status::bad_request("an Impersonate header is given without Impersonate-User")),
+        true => Err(Status::bad_request("an Impersonate header requires Impersonate-User")),
         false => Ok(Some(wanted)),
     }
 }

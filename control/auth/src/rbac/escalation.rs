@@ -37,7 +37,7 @@ pub(crate) fn may_hand_on(
     wanted: &[PolicyRule],
 ) -> Result<(), String> {
     let mut missing = smallest(wanted).ok_or_else(|| {
-        format!("its rules make more than {SMALLEST_MAX} single permissions, which cannot be checked; use fewer words or a *")
+        format!("its rules expand to more than {SMALLEST_MAX} permissions, too many to check; use fewer entries or a *")
     })?;
     policy.visit_rules(identity, namespace, |own| {
         missing.retain(|(verb, on)| !rules::covers(own, verb, *on));

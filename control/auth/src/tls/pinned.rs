@@ -17,10 +17,10 @@ use crate::ca::AuthorityHash;
 /// What is wrong with a server, for the person who wants to join.
 #[derive(Debug, thiserror::Error)]
 enum VerifyError {
-    #[error("it does not belong to the cluster that the token is for")]
+    #[error("its CA does not match the hash in the token")]
     OtherCluster,
     #[error(
-        "its certificate is not valid at the time that this machine's clock shows: set the clocks (for instance by NTP) and try again"
+        "its certificate is expired or not yet valid by this machine's clock: synchronize the clocks (for example with NTP) and try again"
     )]
     Clock,
 }
@@ -155,10 +155,10 @@ mod tests {
         verify(&ours, &ours, &[API_NAME], UnixTime::now()).expect("it is one of the cluster");
         // Sends our authority's certificate, and has a certificate of its own.
         let error = verify(&ours, &theirs, &[API_NAME], UnixTime::now()).expect_err("another cluster");
-        assert!(error.contains("does not belong to the cluster"), "{error}");
+        assert!(error.contains("does not match the hash"), "{error}");
         // A node of the cluster is no member.
         let error = verify(&ours, &ours, &["n1"], UnixTime::now()).expect_err("a node");
-        assert!(error.contains("does not belong to the cluster"), "{error}");
+        assert!(error.contains("does not match the hash"), "{error}");
     }
 
     #[test]

@@ -74,8 +74,8 @@ impl RenewingCertificate {
         let (now, made_at) = (SystemTime::now(), self.held.load().made_at);
         if now >= made_at + self.renew_after || now + SET_BACK < made_at {
             match self.renew() {
-                Ok(()) => tracing::info!("this process has renewed its certificate"),
-                Err(error) => tracing::error!(%error, "this process cannot renew its certificate"),
+                Ok(()) => tracing::info!("renewed this process's certificate"),
+                Err(error) => tracing::error!(%error, "failed to renew this process's certificate"),
             }
         }
         self.held.load().key.clone()

@@ -33,7 +33,7 @@ impl Membership {
         let state = self.newest().await?;
         let records = MemberStore::of(&self.store).all(&state);
         if let Some(member) = proof.as_deref().and_then(|proof| record::asked_by(&records, proof)) {
-            tracing::info!(%member, "a member that has joined asks again for its answer");
+            tracing::info!(%member, "a member repeated its join request");
             return self.welcome(member).await;
         }
         entry.check_token(&state)?;
@@ -55,11 +55,11 @@ impl Membership {
             txn.ops.push(Op::Delete(key.into()));
             let response = self.propose(txn).await?;
             if response.held() {
-                tracing::info!(%member, address = request.peer_address, "a member has joined");
+                tracing::info!(%member, address = request.peer_address, "member joined");
                 return self.welcome(member).await;
             }
         }
-        Err(Status::unavailable("many machines join at once: try again"))
+        Err(Status::unavailable("too many concurrent joins: try again"))
     }
 
     /// A machine that lost its whole directory comes back at its old address. The member that was there never will, and is taken
@@ -75,7 +75,7 @@ impl Membership {
                 tracing::warn!(
                     member = before.id,
                     address,
-                    "taken out for a machine that joins in its place"
+                    "removed a member that the joining machine replaces"
                 );
                 return self.remove(&before.id.to_string()).await.map(drop);
             }
@@ -89,7 +89,7 @@ impl Membership {
     async fn welcome(&self, member: MemberId) -> Result<JoinResponse, Status> {
         let records = MemberStore::of(&self.store).all(&self.newest().await?);
         let own = records.get(&member).ok_or_else(|| {
-            Status::unavailable(format!("member {member} was removed as soon as it had joined"))
+            Status::unavailable(format!("member {member} was removed right after it joined"))
         })?;
         Ok(JoinResponse {
             cluster: self.store.cluster().to_string(),
@@ -122,7 +122,7 @@ fn admission(
     let taken = records.iter().find(|(_, record)| record.peer_address == request.peer_address);
     if let Some((member, record)) = taken {
         return Err(Status::bad_request(format!(
-            "{} is the address of member {member} ({name}), which answers there: name an address of this machine with --advertise-address, or `isopod member remove {name}` first",
+            "{} is in use by the running member {member} ({name}): set --advertise-address to an address of this machine, or run `isopod member remove {name}` first",
             request.peer_address,
             name = record.name
         )));
@@ -134,7 +134,7 @@ fn admission(
         standing: DesiredState::Stays,
         asked_by,
     };
-    let starting = || Status::unavailable("the cluster is only just being founded: try again");
+    let starting = || Status::unavailable("the cluster is still initializing: try again");
     let (member, _) = member_store.admit(state, &record).ok_or_else(starting)?;
     if request.name.is_none() {
         record.name = data_dir::default_name(member.0);
@@ -146,11 +146,11 @@ fn admission(
 fn check_name(name: &str, records: &BTreeMap<MemberId, Record>) -> Result<(), String> {
     join_checks::check_name(name, "member")?;
     if name.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(format!("{name:?} cannot be the name of a member: members have numbers too"));
+        return Err(format!("invalid member name {name:?}: it could be mistaken for a member ID"));
     }
     match records.iter().find(|(_, record)| record.name == name) {
         Some((member, _)) => {
-            Err(format!("member {member} has the name {name:?} already: choose another with --name"))
+            Err(format!("member {member} already has the name {name:?}: choose another with --name"))
         }
         None => Ok(()),
     }
@@ -158,9 +158,9 @@ fn check_name(name: &str, records: &BTreeMap<MemberId, Record>) -> Result<(), St
 
 fn check_range(theirs: Option<&str>, ours: &str) -> Result<(), String> {
     match theirs {
-        Some(theirs) if theirs != ours => Err(format!(
-            "the cluster's range of Service addresses is {ours}, not {theirs}: leave --service-cidr out"
-        )),
+        Some(theirs) if theirs != ours => {
+            Err(format!("the cluster's Service range is {ours}, not {theirs}: omit --service-cidr"))
+        }
         _ => Ok(()),
     }
 }
@@ -169,7 +169,7 @@ fn check_range(theirs: Option<&str>, ours: &str) -> Result<(), String> {
 async fn reach(address: &str) -> Result<(), String> {
     let failed = |why: String| {
         format!(
-            "this member cannot reach {address}, where the joining machine says that it listens for other members ({why}): name an address that they reach with --advertise-address"
+            "this member cannot reach the joining machine's peer address {address} ({why}): set --advertise-address to an address that the members can reach"
         )
     };
     match tokio::time::timeout(REACH_TIMEOUT, TcpStream::connect(address)).await {
@@ -195,10 +195,10 @@ mod tests {
         let records = BTreeMap::from([(MemberId(7), record)]);
         for (name, expected) in [
             ("b-1.example", None),
-            ("", Some("cannot be")),
-            ("A", Some("cannot be")),
-            ("12", Some("numbers")),
-            ("a", Some("member 7 has the name")),
+            ("", Some("invalid member name")),
+            ("A", Some("invalid member name")),
+            ("12", Some("member ID")),
+            ("a", Some("member 7 already has the name")),
         ] {
             let error = check_name(name, &records).err();
             assert_eq!(error.is_some(), expected.is_some(), "{name:?}");

@@ -33,7 +33,7 @@ impl Membership {
         // Two removals at once must not leave nobody: both are decided on the records as they are.
         txn.compares.push(Compare::RangeUnchanged(member_store.range(), state.revision()));
         if !self.propose(txn).await?.held() {
-            return Err(conflict("the members changed at the same moment: try again".to_owned()));
+            return Err(conflict("membership changed concurrently: try again".to_owned()));
         }
         self.wait_until_gone(member).await?;
         let warning = protocol::advice(admit::staying(&member_store.all(&self.store.snapshot())));
@@ -69,7 +69,7 @@ impl Membership {
         };
         tokio::time::timeout(REMOVE_TIMEOUT, gone).await.map_err(|_| {
             conflict(format!(
-                "member {member} is to leave, and has not left yet: `isopod member list` shows how it goes on"
+                "member {member} is marked for removal but has not left yet: `isopod member list` shows the progress"
             ))
         })
     }
@@ -113,7 +113,7 @@ fn check_removal(list: &MemberList, member: u64) -> Result<(), String> {
     let staying: Vec<_> = voters.iter().filter(|voter| stays(voter)).collect();
     if staying.is_empty() {
         return Err(format!(
-            "member {member} is the last voter: the cluster would be gone. To end it, stop the process and delete its folder"
+            "member {member} is the last voter and cannot be removed. To delete the cluster, stop the process and delete its data directory"
         ));
     }
     let silent: Vec<_> = staying.iter().filter(|voter| voter.state == MemberState::Silent).collect();
@@ -122,7 +122,7 @@ fn check_removal(list: &MemberList, member: u64) -> Result<(), String> {
     }
     let names: Vec<&str> = silent.iter().map(|voter| voter.name.as_str()).collect();
     Err(format!(
-        "without member {member}, {} of {} voters would not answer ({}) and nothing could be written any more: bring them back or remove them first",
+        "without member {member}, {} of {} voters would be unreachable ({}) and the cluster would lose quorum: restore or remove them first",
         silent.len(),
         staying.len(),
         names.join(", ")
@@ -136,7 +136,7 @@ fn conflict(message: String) -> Status {
 
 fn no_member(word: &str) -> Status {
     Status::bad_request(format!(
-        "no member has the name or number {word:?}: `isopod member list` shows them all"
+        "no member has the name or ID {word:?}: `isopod member list` shows all members"
     ))
 }
 
@@ -176,7 +176,7 @@ mod tests {
         let one_is_silent = list(&[(1, Voter, Healthy), (2, Voter, Silent), (3, Voter, Healthy)]);
         assert_eq!(check_removal(&one_is_silent, 2), Ok(()));
         let error = check_removal(&one_is_silent, 3).unwrap_err();
-        assert!(error.contains("1 of 2 voters would not answer (member-2)"), "{error}");
+        assert!(error.contains("1 of 2 voters would be unreachable (member-2)"), "{error}");
         let last = list(&[(1, Voter, Healthy), (2, Voter, Leaving), (3, Learner, Healthy)]);
         assert!(check_removal(&last, 1).unwrap_err().contains("the last voter"));
         assert_eq!(check_removal(&last, 3), Ok(()));

@@ -36,7 +36,7 @@ pub struct DataDir {
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// There is a member in the directory already.
-    #[error("{} has a member already: name an empty folder", dir.display())]
+    #[error("{} already belongs to a member: use an empty directory", dir.display())]
     NotEmpty {
         /// The directory.
         dir: PathBuf,
@@ -77,7 +77,7 @@ pub enum Error {
         source: io::Error,
     },
     /// It is not what was written.
-    #[error("{path} is damaged: put it back from a backup")]
+    #[error("{path} is damaged: restore it from a backup")]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -86,7 +86,7 @@ pub enum Error {
         source: serde_json::Error,
     },
     /// A later release wrote it.
-    #[error("{path} has format {found}, this release knows formats up to {VERSION}")]
+    #[error("{path} has format {found}, but this release supports formats up to {VERSION}")]
     TooNew {
         /// The file.
         path: PathBuf,

@@ -106,7 +106,7 @@ impl Follower {
             written = self.store.propose(txn) => written,
         };
         if let Err(error) = written {
-            tracing::debug!(%error, "this member's record is not written yet");
+            tracing::debug!(%error, "failed to write this member's record; retrying");
             tokio::time::sleep(RETRY).await;
         }
     }
@@ -129,7 +129,7 @@ impl Follower {
         self.directory.introduced = addresses;
         if let Err(error) = self.directory.write(&self.data_dir) {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(error, "the data folder does not remember the other members");
+            tracing::warn!(error, "failed to save the peer addresses in the data directory");
         }
     }
 }

@@ -33,7 +33,7 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The name has no address.
-    #[error("cannot resolve {server}: host:port of the API of a member is wanted")]
+    #[error("cannot resolve {server}: expected the host:port of a member's API")]
     Resolve {
         /// What was given.
         server: String,
@@ -42,7 +42,7 @@ pub enum Error {
         source: io::Error,
     },
     /// Nobody answers there.
-    #[error("cannot connect to {server}: host:port of the API of a running member is wanted")]
+    #[error("cannot connect to {server}: expected the host:port of a running member's API")]
     Connect {
         /// What was given.
         server: String,
@@ -60,7 +60,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The connection broke.
-    #[error("{server} did not answer the request")]
+    #[error("the request to {server} failed")]
     Http {
         /// What was given.
         server: String,
@@ -69,7 +69,7 @@ pub enum Error {
         source: hyper::Error,
     },
     /// It took too long.
-    #[error("{server} did not answer in time")]
+    #[error("the request to {server} timed out")]
     TimedOut {
         /// What was given.
         server: String,
@@ -83,7 +83,7 @@ pub enum Error {
         message: String,
     },
     /// It said that it cannot now: it knows no leader, for instance.
-    #[error("{server} cannot let anybody in now: {message}")]
+    #[error("{server} cannot accept joins now: {message}")]
     Busy {
         /// What was given.
         server: String,
@@ -91,7 +91,9 @@ pub enum Error {
         message: String,
     },
     /// It said something else.
-    #[error("{server} gave an answer that is none: is it the API of an Isopod member of the same release?")]
+    #[error(
+        "invalid response from {server}: check that it is the API of an Isopod member of the same release"
+    )]
     Answer {
         /// What was given.
         server: String,
@@ -124,10 +126,7 @@ pub async fn join(
     loop {
         match ask(server, authority, JOIN, request).await {
             Err(error) if error.may_pass() && tries < TRIES_MAX => {
-                tracing::warn!(
-                    error = &error as &dyn std::error::Error,
-                    "no answer yet: the cluster is asked again"
-                );
+                tracing::warn!(error = &error as &dyn std::error::Error, "join request failed; retrying");
             }
             Err(Error::Connect { .. }) if (2..TRIES_MAX).contains(&tries) => {}
             answer => return answer,
@@ -172,7 +171,7 @@ async fn ask<A: DeserializeOwned>(
     if !code.is_success() {
         let message = match serde_json::from_slice(&body) {
             Ok(Refusal { message }) => message,
-            Err(_) => format!("it answered {code}"),
+            Err(_) => format!("it responded with {code}"),
         };
         let is_busy = code.is_server_error() || code == http::StatusCode::TOO_MANY_REQUESTS;
         let server = named();

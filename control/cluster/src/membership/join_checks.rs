@@ -26,7 +26,7 @@ impl Entry {
     pub(super) fn read(version: u32, token: &str, role: Role) -> Result<Entry, Status> {
         if version != protocol::VERSION {
             return Err(Status::bad_request(format!(
-                "the joining machine speaks version {version} of the join protocol, this cluster version {}: use the same release",
+                "the joining machine uses version {version} of the join protocol, but this cluster uses version {}: use the same release",
                 protocol::VERSION
             )));
         }
@@ -61,7 +61,7 @@ fn clock(theirs: i64, ours: i64) -> Result<(), String> {
     }
     let way = if difference > 0 { "ahead of" } else { "behind" };
     Err(format!(
-        "the joining machine's clock is {} seconds {way} this member's, {CLOCK_DIFFERENCE_MAX} are allowed: set the clocks (for instance by NTP) and try again",
+        "the joining machine's clock is {} seconds {way} this member's, and the limit is {CLOCK_DIFFERENCE_MAX}: synchronize the clocks (for example with NTP) and try again",
         difference.unsigned_abs()
     ))
 }
@@ -76,7 +76,7 @@ pub(super) fn check_name(name: &str, what: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{name:?} cannot be the name of a {what}: it must be a host name of lower-case letters, digits, - and . only; choose another with --name"
+        "invalid {what} name {name:?}: it must be a host name of lower-case letters, digits, - and . only; choose another with --name"
     ))
 }
 
@@ -97,7 +97,7 @@ mod tests {
     fn another_release_and_what_is_no_token_are_refused_unseen() {
         let error = |version, token| Entry::read(version, token, Role::Node).err().expect("refused").message;
         assert!(error(protocol::VERSION + 1, "").contains("use the same release"));
-        assert!(error(protocol::VERSION, "nonsense").contains("does not know the token"));
+        assert!(error(protocol::VERSION, "nonsense").contains("unknown token"));
     }
 
     #[test]

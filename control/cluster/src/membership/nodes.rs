@@ -42,7 +42,7 @@ impl Membership {
         join_checks::check_name(name, "node").map_err(Status::bad_request)?;
         ranges::parse(&self.service_cidr).map_err(|error| {
             Status::bad_request(format!(
-                "nodes cannot use the --service-cidr that this cluster was founded with: {error}"
+                "nodes cannot use the --service-cidr that this cluster was created with: {error}"
             ))
         })?;
         self.store_pod_range().await?;
@@ -52,7 +52,7 @@ impl Membership {
             if state.get(&registry::kind_of::<Node>().key("", name)).is_some() {
                 let flag = if token.is_some() { "--name" } else { "--node-name" };
                 return Err(Status::bad_request(format!(
-                    "there is a node {name} already: choose another name with {flag}, or delete it first (kubectl delete node {name}) when this machine takes its place"
+                    "node {name} already exists: choose another name with {flag}, or delete it first (kubectl delete node {name}) if this machine replaces it"
                 )));
             }
             let mut plan = self.address_plan(&state, name);
@@ -67,11 +67,11 @@ impl Membership {
             let mut txn = allocations::assign(&state, &plan, name, range);
             txn.compares.extend(token.map(|(key, at)| Compare::Modified(key.into(), at)));
             if self.propose(txn).await?.held() {
-                tracing::info!(node = name, %range, "a node has joined");
+                tracing::info!(node = name, %range, "node joined");
                 return Ok(range);
             }
         }
-        Err(Status::unavailable("many nodes join at once: try again"))
+        Err(Status::unavailable("too many concurrent node joins: try again"))
     }
 
     /// What is in use, other than by the node `except`.
@@ -103,12 +103,12 @@ impl Membership {
     pub async fn renew(&self, name: &str, _: &RenewalRequest) -> Result<RenewalResponse, Status> {
         if self.newest().await?.get(&registry::kind_of::<Node>().key("", name)).is_none() {
             return Err(Status::bad_request(format!(
-                "there is no node {name} any more: remove node.json from its data folder (keep the rest: claims/ has the data of its volumes), and join again with a new token"
+                "node {name} no longer exists: remove node.json from its data directory (keep the rest: claims/ holds its volumes' data), and join again with a new token"
             )));
         }
         let issued = self.authority.issue_node_by_name(name, self.node_certificate_life);
         let (client, server) = issued.map_err(Status::internal)?;
-        tracing::info!(node = name, "the certificates of a node are renewed");
+        tracing::info!(node = name, "renewed a node's certificates");
         Ok(RenewalResponse {
             client_certificate_pem: client.certificate_pem,
             client_key_pem: client.key_pem,

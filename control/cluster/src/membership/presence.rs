@@ -76,7 +76,7 @@ impl Drop for Connection {
         }
         let (node, number) = (std::mem::take(&mut self.node), std::mem::take(&mut self.number));
         if let Err(error) = self.ended.try_send(Ended { node, number }) {
-            tracing::warn!(%error, "the end of a node's connection is not looked at");
+            tracing::warn!(%error, "dropped a node disconnection event");
         }
     }
 }
@@ -191,7 +191,7 @@ async fn give_up(objects: Objects, Ended { node, number }: Ended) {
     for _ in 0..TRIES_MAX {
         match say_over(&objects, &node, &number).await {
             Ok(()) => return,
-            Err(error) => tracing::debug!(node, %error, "a node's end is not written yet"),
+            Err(error) => tracing::debug!(node, %error, "failed to record a node's disconnection; retrying"),
         }
         tokio::time::sleep(RETRY).await;
     }
@@ -207,7 +207,7 @@ async fn say_over(objects: &Objects, node: &str, number: &str) -> Result<(), Sta
         Err(status) if outcome::is_gone(&status) => Ok(()),
         written => {
             written?;
-            tracing::info!(node, "the connection of a node has ended");
+            tracing::info!(node, "node disconnected");
             Ok(())
         }
     }

@@ -250,7 +250,7 @@ pub struct Done {
 pub fn advice(voters: usize) -> Option<String> {
     (voters >= 2 && voters.is_multiple_of(2)).then(|| {
         format!(
-            "{voters} voting members survive the loss of {}, as {} would, and every write waits for one disk more: add or remove one",
+            "{voters} voting members tolerate the loss of {}, the same as {} would, and every write waits for one more disk: add or remove a member",
             voters / 2 - 1,
             voters - 1
         )
@@ -269,8 +269,8 @@ mod tests {
     fn even_numbers_of_voters_are_advised_against() {
         assert_eq!([1, 3, 5].map(advice), [None, None, None]);
         let two = advice(2).unwrap();
-        assert!(two.starts_with("2 voting members survive the loss of 0, as 1 would"), "{two}");
+        assert!(two.starts_with("2 voting members tolerate the loss of 0, the same as 1 would"), "{two}");
         let four = advice(4).unwrap();
-        assert!(four.starts_with("4 voting members survive the loss of 1, as 3 would"), "{four}");
+        assert!(four.starts_with("4 voting members tolerate the loss of 1, the same as 3 would"), "{four}");
     }
 }

@@ -159,7 +159,7 @@ impl AddressPlan {
         });
         conflict.map_or(Ok(()), |(range, users)| {
             Err(RangeError(format!(
-                "{address} is in {range}, where {users} have their addresses: use an address outside that range"
+                "{address} is in {range}, which is reserved for {users}: use an address outside that range"
             )))
         })
     }

@@ -71,10 +71,10 @@ pub async fn run(own: MemberId, term: u64, store: Store, shutdown: CancellationT
         let now = members.borrow_and_update().clone();
         let step = plan(own, &records, &now, &store.progress());
         if let Some(step) = step {
-            tracing::info!(?step, "changing the members");
+            tracing::info!(?step, "changing Raft membership");
             match carry_out(step, term, &store).await {
                 Ok(()) => continue,
-                Err(error) => tracing::warn!(?step, error, "the members were not changed; it is tried again"),
+                Err(error) => tracing::warn!(?step, error, "failed to change Raft membership; retrying"),
             }
         }
         let is_settled = step.is_none() && now.learners.is_empty();

@@ -67,7 +67,7 @@ impl MemberStore {
             match serde_json::from_slice(&entry.value) {
                 Ok(record) => Some((MemberId(number), record)),
                 Err(error) => {
-                    tracing::error!(member = number, %error, "the record of a member cannot be read");
+                    tracing::error!(member = number, %error, "failed to decode a member record");
                     None
                 }
             }

@@ -156,10 +156,10 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Json<T> {
 async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Status> {
     let collected = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await;
     let body = collected
-        .map_err(|_| Status::timeout("the body did not arrive", 1))?
-        .map_err(|error| Status::bad_request(format!("the body cannot be read: {error}")))?;
+        .map_err(|_| Status::timeout("timed out reading the request body", 1))?
+        .map_err(|error| Status::bad_request(format!("failed to read the request body: {error}")))?;
     serde_json::from_slice(&body.to_bytes())
-        .map_err(|error| Status::bad_request(format!("the body is not what was expected: {error}")))
+        .map_err(|error| Status::bad_request(format!("invalid request body: {error}")))
 }
 
 fn respond(result: Result<impl Serialize, Status>) -> Response<ResponseBody> {

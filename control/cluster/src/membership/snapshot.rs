@@ -46,7 +46,7 @@ pub(super) fn answer(store: Store) -> Response<ResponseBody> {
     let saving = async move {
         let into = ChunkWriter { gathered: BytesMut::new(), sender: sender.clone() };
         if let Err(error) = store.save(into).await {
-            tracing::warn!(error = &error as &dyn std::error::Error, "a snapshot was not sent whole");
+            tracing::warn!(error = &error as &dyn std::error::Error, "failed to send a snapshot");
             // Nobody may be there to be told.
             sender.send(Err(error.into())).await.ok();
         }

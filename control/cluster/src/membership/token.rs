@@ -88,17 +88,17 @@ pub struct NotAToken;
 pub enum TokenError {
     /// There is none of this id, or its secret is another.
     #[error(
-        "the cluster does not know the token: it was mistyped, used up or deleted; `isopod token create` on a machine of the cluster makes a new one"
+        "unknown token: it was mistyped, already used or deleted; `isopod token create` on a machine of the cluster creates a new one"
     )]
     Unknown,
     /// Its time is over.
-    #[error("the token expired at {at}; `isopod token create` on a machine of the cluster makes a new one")]
+    #[error("the token expired at {at}; `isopod token create` on a machine of the cluster creates a new one")]
     Expired {
         /// When it did.
         at: Timestamp,
     },
     /// It lets in something else.
-    #[error("the token is not for a {}; make one with `isopod token create --role {}`", .wanted.as_str(), .wanted.as_str())]
+    #[error("the token is not for a {}; create one with `isopod token create --role {}`", .wanted.as_str(), .wanted.as_str())]
     OtherRole {
         /// What was asked for.
         wanted: Role,

@@ -69,7 +69,7 @@ pub(super) struct Parser {
 
 /// The stream is not one of messages.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a message of {length} bytes was announced, more than a message can have")]
+#[error("a message of {length} bytes exceeds the size limit")]
 pub(super) struct TooLong {
     length: usize,
 }

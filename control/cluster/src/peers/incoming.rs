@@ -60,7 +60,7 @@ pub(super) async fn run(listener: TcpListener, peers: Peers, inbound: Arc<dyn In
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) if is_transient(&error) => {
-                tracing::warn!(%error, "cannot accept a member's connection");
+                tracing::warn!(%error, "failed to accept a peer connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
@@ -95,19 +95,19 @@ async fn connection(
         Ok(Err(error)) if blames_clock(&error) => {
             // Said once: it comes again every second until the clocks are set.
             if !clock_was_blamed.swap(true, Ordering::Relaxed) {
-                tracing::warn!(%from, %error, "a member's certificate is of another time than this machine's clock shows: set both clocks (for instance by NTP)");
+                tracing::warn!(%from, %error, "a peer's certificate is expired or not yet valid by this machine's clock: synchronize the clocks (for example with NTP)");
             }
             return;
         }
         Ok(Err(error)) => {
-            return tracing::warn!(%from, %error, "a connection that is no member's was refused");
+            return tracing::warn!(%from, %error, "rejected a peer connection");
         }
-        Err(_) => return tracing::debug!(%from, "TLS handshake took too long"),
+        Err(_) => return tracing::debug!(%from, "TLS handshake timed out"),
     };
     let certificates = tls.get_ref().1.peer_certificates();
     let identity = certificates.and_then(<[_]>::first).map(Identity::from_certificate);
     let Some(member) = identity.and_then(|identity| identity.member()).map(MemberId) else {
-        return tracing::warn!(%from, "the certificate shown is no member's: connection closed");
+        return tracing::warn!(%from, "closed a peer connection: the certificate does not identify a member");
     };
     let service = service_fn(move |request| {
         let answered = answer(&peers, &inbound, member, request);
@@ -133,7 +133,7 @@ fn answer(
     request: Request<Incoming>,
 ) -> Response<PeerResponseBody> {
     if request.method() != Method::POST || request.uri().path() != PATH {
-        return refusal(StatusCode::NOT_FOUND, "this release knows no such stream");
+        return refusal(StatusCode::NOT_FOUND, "unsupported peer stream");
     }
     if inbound.admit(member) == Admission::Removed {
         return refusal(StatusCode::GONE, "the member was removed from the cluster");
@@ -197,7 +197,7 @@ impl Inbox {
                 Ok(Some(message)) => message,
                 Ok(None) => break,
                 Err(error) => {
-                    tracing::warn!(%from, %error, "a member's stream cannot be read");
+                    tracing::warn!(%from, %error, "failed to read a peer's stream");
                     return Break(());
                 }
             };
@@ -206,7 +206,7 @@ impl Inbox {
                 Err(error @ MessageError::Overloaded) => tracing::debug!(%from, %error, "message dropped"),
                 Err(MessageError::Closed) => return Break(()),
                 Err(error) => {
-                    tracing::warn!(%from, %error, "a member's message was refused");
+                    tracing::warn!(%from, %error, "rejected a peer's message");
                     return Break(());
                 }
             }

@@ -21,14 +21,10 @@ impl std::fmt::Debug for PeerMetrics {
 type CounterOf = (&'static str, &'static str, fn(&PeerStatus) -> u64);
 
 const COUNTERS: [CounterOf; 4] = [
-    ("isopod_peer_sent_messages", "Messages handed to the connection to a member", |peer| peer.sent),
-    ("isopod_peer_sent_bytes", "Bytes of messages handed to the connection to a member", |peer| {
-        peer.sent_bytes
-    }),
-    ("isopod_peer_dropped_messages", "Messages for a member that were dropped", |peer| peer.dropped),
-    ("isopod_peer_dropped_bytes", "Bytes of messages for a member that were dropped", |peer| {
-        peer.dropped_bytes
-    }),
+    ("isopod_peer_sent_messages", "Messages sent to a peer", |peer| peer.sent),
+    ("isopod_peer_sent_bytes", "Bytes sent to a peer", |peer| peer.sent_bytes),
+    ("isopod_peer_dropped_messages", "Messages to a peer that were dropped", |peer| peer.dropped),
+    ("isopod_peer_dropped_bytes", "Bytes of messages to a peer that were dropped", |peer| peer.dropped_bytes),
 ];
 
 impl Collector for PeerMetrics {
@@ -44,7 +40,7 @@ impl Collector for PeerMetrics {
                 counter.encode(family.encode_family(&[("member", peer.member.0)])?)?;
             }
         }
-        let help = "Whether a member takes messages now";
+        let help = "Whether the peer is connected";
         let mut family = encoder.encode_descriptor("isopod_peer_connected", help, None, MetricType::Gauge)?;
         for peer in &peers {
             let gauge = ConstGauge::new(i64::from(peer.connected));

@@ -40,21 +40,21 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 enum Error {
     #[error("cannot connect")]
     Connect(#[source] io::Error),
-    #[error("the member was not reached or did not answer in time")]
+    #[error("timed out connecting to the member")]
     TimedOut,
-    #[error("the member's name cannot be used")]
+    #[error("invalid member name")]
     Name(#[from] InvalidDnsNameError),
     #[error(
-        "its certificate is not valid at the time that this machine's clock shows: set both clocks (for instance by NTP)"
+        "its certificate is expired or not yet valid by this machine's clock: synchronize the clocks (for example with NTP)"
     )]
     Clock,
     #[error("the TLS handshake failed")]
     Handshake(#[source] io::Error),
     #[error("the connection failed")]
     Http(#[from] hyper::Error),
-    #[error("the request cannot be made")]
+    #[error("failed to build the request")]
     Request(#[from] http::Error),
-    #[error("it answered {0}")]
+    #[error("it responded with {0}")]
     Refused(StatusCode),
     #[error("this member was removed from the cluster")]
     Removed,
@@ -100,9 +100,9 @@ fn report(peer: &Peer, address: &str, error: &Error, said: &mut HashSet<Discrimi
     let is_new = said.insert(discriminant(error));
     let (member, error) = (peer.member, error as &dyn std::error::Error);
     if is_new {
-        tracing::warn!(peer = %member, address, error, "no connection to the member; it is tried again");
+        tracing::warn!(peer = %member, address, error, "failed to connect to peer; retrying");
     } else {
-        tracing::debug!(peer = %member, address, error, "no connection to the member");
+        tracing::debug!(peer = %member, address, error, "failed to connect to peer");
     }
 }
 
@@ -146,7 +146,7 @@ async fn send(shared: &Shared, peer: &Peer, stream: TlsStream<TcpStream>) -> Res
             StatusCode::GONE => return Err(Error::Removed),
             other => return Err(Error::Refused(other)),
         }
-        tracing::info!(peer = %peer.member, "connected to the member");
+        tracing::info!(peer = %peer.member, "connected to peer");
         peer.connected.store(true, Ordering::Relaxed);
         // The other side says nothing more; the answer ends when it wants no more messages.
         let mut body = answer.into_body();

@@ -121,12 +121,13 @@ impl Task {
         let kind = kinds.by_group_kind(group, &target.kind).cloned();
         let kind = kind.filter(|kind| kind.subresource("scale").is_some()).ok_or_else(|| {
             let wanted = format!("{api_version}, Kind={}", target.kind);
-            failed(format!("no kind with a scale is registered as {wanted:?}"))
+            failed(format!("no scalable kind is registered as {wanted:?}"))
         })?;
         let entry = snapshot.get(&kind.key(helpers::namespace(&self.autoscaler.metadata), &target.name));
         let entry = entry.ok_or_else(|| failed(Status::not_found(&*kind, &target.name).to_string()))?;
         let object = decode_stored(&kind, entry).map_err(|error| failed(error.to_string()))?;
-        let scale = object.scale().ok_or_else(|| failed(format!("{} has no scale", target.name)))?;
+        let scale =
+            object.scale().ok_or_else(|| failed(format!("{} has no scale subresource", target.name)))?;
         let selector = scale.status.and_then(|status| status.selector).unwrap_or_default();
         let invalid = |message: String| ("InvalidSelector", message);
         if selector.is_empty() {
@@ -147,7 +148,7 @@ impl Task {
             pods.iter().map(|pod| (helpers::uid(&pod.metadata), helpers::name(&pod.metadata))).collect();
         let answers = context.usage.of_all(nodes).await;
         for error in &answers.missing {
-            tracing::warn!(%error, "pods are not measured for their autoscaler");
+            tracing::warn!(%error, "failed to get pod metrics for an autoscaler");
         }
         let measured = answers.summaries.iter().flat_map(|summary| &summary.pods);
         let own =

@@ -89,7 +89,7 @@ impl<'a> Measure<'a> {
                 };
                 let kind = &metric.type_;
                 let message =
-                    format!("metrics of type {kind} are not measured: only cpu and memory of pods are");
+                    format!("metrics of type {kind} are not supported: only the cpu and memory of pods are");
                 Err(Failure { reason, message, metric: kind.to_lowercase() })
             }
         }

@@ -227,9 +227,9 @@ fn other_metrics_and_missing_requests_are_told_of() {
         &observed(&[Some(1)], now),
         expect![[r#"
             AbleToScale=True SucceededGetScale: the HPA controller was able to get the target's current scale
-            ScalingActive=False FailedGetPodsMetric: the HPA was unable to compute the replica count: metrics of type Pods are not measured: only cpu and memory of pods are
-            FailedGetPodsMetric: metrics of type Pods are not measured: only cpu and memory of pods are
-            FailedComputeMetricsReplicas: invalid metrics (1 invalid out of 1), first error is: failed to get pods metric value: metrics of type Pods are not measured: only cpu and memory of pods are"#]],
+            ScalingActive=False FailedGetPodsMetric: the HPA was unable to compute the replica count: metrics of type Pods are not supported: only the cpu and memory of pods are
+            FailedGetPodsMetric: metrics of type Pods are not supported: only the cpu and memory of pods are
+            FailedComputeMetricsReplicas: invalid metrics (1 invalid out of 1), first error is: failed to get pods metric value: metrics of type Pods are not supported: only the cpu and memory of pods are"#]],
     );
     let target = json!({"type": "Utilization", "averageUtilization": 50});
     let own = json!({"name": "cpu", "container": "other", "target": target});

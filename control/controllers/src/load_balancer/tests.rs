@@ -53,13 +53,13 @@ fn the_addresses_are_those_of_ready_nodes_in_order_each_once_and_not_too_many() 
 fn a_port_goes_to_the_oldest_service_that_can_have_it() {
     let (older, younger) = ("b=127.0.0.1", "a=127.0.0.1");
     let taken =
-        "n/b has port 80/TCP of the nodes; choose another port. Its nodePort works all the same: 30001";
+        "n/b already uses port 80/TCP on the nodes; choose another port. Its nodePort still works: 30001";
     for (of_older, written, said) in [
         (json!({}), vec![older], taken),
         (json!({"ports": [{"port": 443}]}), vec![older, younger], ""),
         (json!({"ports": [{"port": 80, "protocol": "UDP"}]}), vec![older, younger], ""),
         (json!({"ports": [{"port": 30002, "nodePort": 30002}]}), vec![older, younger], ""),
-        (json!({"ports": [{"port": 80}, {"port": 30001}]}), vec![younger], "n/a has port 30001/TCP"),
+        (json!({"ports": [{"port": 80}, {"port": 30001}]}), vec![younger], "n/a already uses port 30001/TCP"),
         (json!({"type": "ClusterIP"}), vec![younger], ""),
         (json!({"loadBalancerClass": "example.com/other"}), vec![younger], ""),
         (json!({"loadBalancerSourceRanges": ["192.0.2.0/24"]}), vec![younger], "loadBalancerSourceRanges"),
@@ -97,7 +97,10 @@ fn a_port_of_the_machine_stays_with_a_pod_that_wants_it() {
         let Plan { changed, pending } =
             plan(&[&service], &[&node], &[&serde_json::from_value(pod).unwrap()], &[]);
         assert_eq!(changed.is_empty(), is_pending);
-        assert_eq!(pending.iter().any(|(_, why)| why.contains("the pod n/p has port 80/TCP")), is_pending);
+        assert_eq!(
+            pending.iter().any(|(_, why)| why.contains("the pod n/p already uses port 80/TCP")),
+            is_pending
+        );
     }
 }
 
@@ -106,11 +109,11 @@ fn ports_of_members_and_of_the_machine_s_own_programs_go_to_no_service() {
     let member = json!({"name": "m", "apiAddress": "m.example:6443", "peerAddress": "[::1]:6444"});
     let (members, node) = ([serde_json::from_value(member).unwrap()], node("127.0.0.1", "True"));
     for (port, protocol, said) in [
-        (6443, "TCP", Some("m has port 6443/TCP")),
-        (6444, "TCP", Some("m has port 6444/TCP")),
+        (6443, "TCP", Some("m already uses port 6443/TCP")),
+        (6444, "TCP", Some("m already uses port 6444/TCP")),
         (6444, "UDP", None),
-        (22, "TCP", Some("port 22 is left to the machines")),
-        (53, "UDP", Some("port 53 is left to the machines")),
+        (22, "TCP", Some("port 22 is reserved for the host")),
+        (53, "UDP", Some("port 53 is reserved for the host")),
         (443, "TCP", None),
         (1024, "TCP", None),
     ] {

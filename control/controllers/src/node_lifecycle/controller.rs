@@ -103,7 +103,7 @@ impl NodeLifecycle {
         let paused = self.worked.elapsed();
         self.worked = Instant::now();
         if paused >= HELD_UP && !self.heard.is_empty() {
-            tracing::warn!(?paused, "this member was held up: all nodes are given their time again");
+            tracing::warn!(?paused, "this member was stalled; restarting the grace period of all nodes");
             self.heard.values_mut().for_each(|sign| *sign = sign.now());
         }
     }
@@ -251,7 +251,7 @@ async fn give_up(context: &Context, node: &mut Node, status: NodeStatus) -> Resu
     node.status = Some(status);
     *node = context.objects.update_status(node).await?;
     let name = helpers::name(&node.metadata);
-    tracing::warn!(node = name, "a node has fallen silent");
+    tracing::warn!(node = name, "node stopped sending heartbeats");
     let message = format!("Node {name} status is now: NodeNotReady");
     tell(context, reference(node), Level::Warning, NOT_READY, message);
     Ok(())

@@ -122,7 +122,7 @@ fn a_claim_that_waits_says_what_for() {
             claim(fast.clone()),
             with(class(PROVISIONER, "Immediate"), None),
             "ProvisioningFailed: failed to provision volume with StorageClass \"fast\": volumeBindingMode must be \
-             WaitForFirstConsumer: a volume is a folder of the node of its first pod",
+             WaitForFirstConsumer: a volume is a directory on the node of its first pod",
         ),
         (
             claim(json!({"volumeName": "v", "storageClassName": "fast"})),
@@ -162,7 +162,7 @@ fn a_volume_is_made_on_the_node_of_the_first_pod_unless_one_is_there() {
     assert_eq!(claims::plan(&wanting, &by_hand), [claims::Action::PutClaim(free.clone())]);
     let shared = json!({"storageClassName": "fast", "accessModes": ["ReadWriteMany"]});
     let refused = told(&selected(claim(shared), "n1"), &with(vec![], node("n1")));
-    assert!(refused[0].contains("ReadWriteMany is not offered"), "{refused:?}");
+    assert!(refused[0].contains("ReadWriteMany is not supported"), "{refused:?}");
 }
 
 #[test]

@@ -23,10 +23,10 @@ const BATCHES_WAITING: usize = 16;
 #[derive(Debug, thiserror::Error)]
 pub enum FeedError {
     /// The first read was not answered.
-    #[error("cannot read the state of the store")]
+    #[error("failed to read the store")]
     Read(#[source] ReadError),
     /// The store was closed.
-    #[error("cannot follow the store")]
+    #[error("failed to watch the store")]
     Watch(#[source] WatchEnd),
 }
 
@@ -75,7 +75,7 @@ impl Feed {
             match end {
                 Ok(()) => {}
                 Err(end @ WatchEnd::Closed) => return Err(FeedError::Watch(end)),
-                Err(end) => tracing::warn!(%end, "controllers lag behind the store and read it again"),
+                Err(end) => tracing::warn!(%end, "controller cache fell behind the store; rebuilding it"),
             }
             snapshot = store.snapshot();
         }
@@ -249,7 +249,7 @@ fn resync<T: Cached>(
 fn decode<T: Cached>(key: &ObjectKey, entry: &Entry) -> Option<T> {
     let decoded = try_decode_part::<T>(entry, T::PART);
     let mut object =
-        decoded.inspect_err(|error| tracing::error!(%key, %error, "a stored object is damaged")).ok()?;
+        decoded.inspect_err(|error| tracing::error!(%key, %error, "stored object is damaged")).ok()?;
     object.slim();
     Some(object)
 }

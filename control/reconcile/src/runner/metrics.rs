@@ -49,11 +49,15 @@ impl WorkQueues {
     pub fn register(&self, registry: &mut Registry) {
         let WorkQueues { adds, depth, retries, waited, worked } = self.clone();
         let registry = registry.sub_registry_with_prefix("workqueue");
-        registry.register("adds", "Keys that joined the queue", adds);
-        registry.register("depth", "Keys that wait in the queue", depth);
-        registry.register("retries", "Work that failed and is tried again", retries);
-        registry.register("queue_duration_seconds", "Time that a key waited in the queue", waited);
-        registry.register("work_duration_seconds", "Time to plan for a key and apply the plan", worked);
+        registry.register("adds", "Keys added to the work queue", adds);
+        registry.register("depth", "Current depth of the work queue", depth);
+        registry.register("retries", "Retries after failed work", retries);
+        registry.register(
+            "queue_duration_seconds",
+            "Time that a key waited in the queue, in seconds",
+            waited,
+        );
+        registry.register("work_duration_seconds", "Time to reconcile a key, in seconds", worked);
     }
 
     /// The numbers of the controller with this name.

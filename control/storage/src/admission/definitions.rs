@@ -32,7 +32,7 @@ pub(super) fn unchanged(
         return Err(status);
     }
     if kind.defined_at.as_ref().is_some_and(|at| *at != (uid, generation)) {
-        let why = "its CustomResourceDefinition was changed meanwhile; please try again";
+        let why = "its CustomResourceDefinition was modified concurrently; please try again";
         return Err(Status::conflict(kind, object.name(), why));
     }
     Ok(Some(compare))

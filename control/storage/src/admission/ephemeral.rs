@@ -49,14 +49,13 @@ fn faults(pod: &Pod, old: &Pod, node: Option<&Node>) -> FieldErrors {
         if let Some(node) = node.filter(|node| is_elsewhere && !runs_docker(node)) {
             let node = quote(node.metadata.name.as_deref().unwrap_or_default());
             let detail = format!(
-                "the pod's node {node} has no Docker to run it: look at a copy of the pod on another node with \
-                 kubectl debug --copy-to, or at this one with kubectl logs and kubectl port-forward"
+                "the pod's node {node} has no Docker to run it: debug a copy of the pod on another node with kubectl debug --copy-to, or use kubectl logs and kubectl port-forward"
             );
             errors.forbidden(&path, &detail);
         }
         let target = container.target_container_name.as_deref().unwrap_or_default();
         if is_wasm(pod, target) {
-            let detail = "is WebAssembly, and has no processes to look at: leave the target out";
+            let detail = "is WebAssembly and has no processes to inspect: omit the target";
             errors.invalid(&path.child("targetContainerName"), target, detail);
         }
     }

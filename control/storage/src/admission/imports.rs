@@ -32,7 +32,7 @@ pub(super) fn refuse(
         let unmet = unmet_imports(snapshot, image);
         if !unmet.is_empty() {
             let why = format!(
-                "container {} imports what no node offers: {}; set the image to a build for what is offered",
+                "container {} has imports that no node provides: {}; use an image built for the provided interfaces",
                 quote(name),
                 listed(unmet.iter())
             );

@@ -122,7 +122,7 @@ impl Budget {
     fn take(&self, steps: u64) -> Result<(), ExecutionError> {
         let left = self.0.load(Ordering::Relaxed).saturating_sub(steps);
         self.0.store(left, Ordering::Relaxed);
-        if left == 0 { Err(ExecutionError::function_error("cost", "the budget is spent")) } else { Ok(()) }
+        if left == 0 { Err(ExecutionError::function_error("cost", "cost budget exceeded")) } else { Ok(()) }
     }
 
     /// Hands the last operand on, at its price.

@@ -42,7 +42,7 @@ pub(super) fn bound_depth(expression: &mut Expression) -> Result<(), String> {
     while let Some(mut part) = parts.pop() {
         parts.extend(inner_mut(&mut part).into_iter().map(std::mem::take));
     }
-    Err(format!("must not have more than {DEPTH_MAX} operations inside each other"))
+    Err(format!("must not nest more than {DEPTH_MAX} operations"))
 }
 
 /// Makes one name of `sets.contains` and of `google.protobuf.Duration`, and `namespace` of `__namespace__`.

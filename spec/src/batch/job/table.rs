@@ -10,9 +10,9 @@ use crate::table::{Cell, Column, age, human_duration};
 pub(super) fn columns() -> Vec<Column> {
     workload::columns(vec![
         Column::NAME,
-        Column::text("Status", "How far the Job is."),
-        Column::text("Completions", "Pods that have succeeded of those that must."),
-        Column::text("Duration", "How long it has been running, or ran."),
+        Column::text("Status", "Status of the Job."),
+        Column::text("Completions", "Succeeded pods out of required completions."),
+        Column::text("Duration", "Duration of the Job."),
         Column::AGE,
     ])
 }

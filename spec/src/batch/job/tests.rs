@@ -136,7 +136,7 @@ spec:
             spec.backoffLimitPerIndex: Required value: when maxFailedIndexes is specified
             spec.maxFailedIndexes: Invalid value: 6: must be less than or equal to completions
             spec.successPolicy.rules[0]: Required value: at least one of succeededCount or succeededIndexes must be specified
-            spec.successPolicy.rules[1].succeededCount: Invalid value: 5: must be less than or equal to 4, the number of indexes that it is about
+            spec.successPolicy.rules[1].succeededCount: Invalid value: 5: must be less than or equal to 4, the number of indexes that the rule covers
             spec.successPolicy.rules[2].succeededIndexes: Invalid value: "3,1": error parsing succeededIndexes: non-increasing order, previous: 3, current: 1
             spec.successPolicy.rules[3].succeededIndexes: Invalid value: "5": error parsing succeededIndexes: too large index: 5
             spec.successPolicy.rules[4].succeededIndexes: Invalid value: "x": error parsing succeededIndexes: cannot convert string to integer for index: "x"

@@ -108,8 +108,9 @@ fn success_policy(policy: &SuccessPolicy, completions: i32, path: &Path<'_>, err
             let at = path.child("succeededCount");
             validation::nonnegative(&at, Some(count.into()), errors);
             if count > known {
-                let detail =
-                    format!("must be less than or equal to {known}, the number of indexes that it is about");
+                let detail = format!(
+                    "must be less than or equal to {known}, the number of indexes that the rule covers"
+                );
                 errors.invalid(&at, count, &detail);
             }
         }

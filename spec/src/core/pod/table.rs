@@ -55,14 +55,14 @@ pub(super) const ROW: Part = {
 pub(super) fn columns() -> Vec<Column> {
     vec![
         Column::NAME,
-        Column::text("Ready", "Ready containers of all containers."),
+        Column::text("Ready", "Ready containers out of all containers."),
         Column::text("Status", "Phase, or what keeps the pod from running."),
-        Column::text("Restarts", "How often containers were restarted, and when last."),
+        Column::text("Restarts", "Number of container restarts, and time since the last."),
         Column::AGE,
         Column::text("IP", "Address of the pod.").wide(),
         Column::text("Node", "Node that runs the pod.").wide(),
-        Column::text("Nominated Node", "Node where room is being made for the pod.").wide(),
-        Column::text("Readiness Gates", "Conditions that must hold besides ready containers.").wide(),
+        Column::text("Nominated Node", "Node on which pods are being preempted for this pod.").wide(),
+        Column::text("Readiness Gates", "Additional conditions for readiness.").wide(),
     ]
 }
 

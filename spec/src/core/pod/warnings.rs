@@ -23,7 +23,7 @@ pub(crate) fn of(spec: &PodSpec, path: &Path<'_>) -> Vec<String> {
     if spec.resources.as_ref().is_some_and(|own| own.limits.is_some() || own.requests.is_some()) {
         let path = path.child("resources");
         warnings.push(format!(
-            "{path}: its requests count for where the pod fits; all else counts where containers name it"
+            "{path}: its requests affect scheduling only; limits are enforced only where containers set them"
         ));
     }
     if let Some(seconds) = spec.termination_grace_period_seconds.filter(|seconds| *seconds < 0) {
@@ -44,7 +44,7 @@ fn own_restarts(container: &Container, is_init: bool, path: &Path<'_>, warnings:
     {
         if is_set {
             warnings
-                .push(format!("{}: has no effect yet; the pod's restartPolicy counts", path.child(field)));
+                .push(format!("{}: has no effect yet; the pod's restartPolicy applies", path.child(field)));
         }
     }
 }

@@ -9,12 +9,12 @@ use crate::table::{Cell, Column, age};
 pub(super) fn columns() -> Vec<Column> {
     vec![
         Column::NAME,
-        Column::text("Type", "How the service is reached."),
-        Column::text("Cluster-IP", "Address inside the cluster."),
-        Column::text("External-IP", "Addresses from outside."),
-        Column::text("Port(s)", "Ports, with node ports behind the colon."),
+        Column::text("Type", "Type of the service."),
+        Column::text("Cluster-IP", "Internal IP address."),
+        Column::text("External-IP", "External IP addresses."),
+        Column::text("Port(s)", "Ports, with node ports after the colon."),
         Column::AGE,
-        Column::text("Selector", "Labels of the pods behind it.").wide(),
+        Column::text("Selector", "The pod selector.").wide(),
     ]
 }
 

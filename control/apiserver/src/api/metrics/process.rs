@@ -17,17 +17,17 @@ impl Collector for Process {
         if let Some(seconds) = cpu_seconds() {
             let out = encoder.encode_descriptor(
                 "process_cpu_seconds",
-                "Processor time spent",
+                "CPU time used, in seconds",
                 None,
                 MetricType::Counter,
             )?;
             ConstCounter::new(seconds).encode(out)?;
         }
         for (name, help, value) in [
-            ("process_resident_memory_bytes", "Memory in use", resident_bytes()),
+            ("process_resident_memory_bytes", "Resident memory, in bytes", resident_bytes()),
             ("process_open_fds", "Open descriptors", open_descriptors()),
             ("process_threads", "Threads", threads()),
-            ("isopod_tasks", "Tasks that share the threads", tasks()),
+            ("isopod_tasks", "Live tasks in the async runtime", tasks()),
         ] {
             if let Some(value) = value {
                 let out = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;

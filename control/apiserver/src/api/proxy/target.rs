@@ -54,7 +54,7 @@ pub(super) fn find(snapshot: &Snapshot, on: &ObjectRef<'_>, seed: usize) -> Resu
     let asked = TargetRef::parse(on.name).ok_or_else(|| {
         let what = &on.kind.singular;
         Status::bad_request(format!(
-            "invalid {what} request {:?}: it is {what}, {what}:port or https:{what}:port",
+            "invalid {what} request {:?}: expected {what}, {what}:port or https:{what}:port",
             on.name
         ))
     })?;
@@ -86,7 +86,7 @@ fn address(pod: &Pod) -> Result<&str, Status> {
     let own = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref());
     own.filter(|own| !own.is_empty() && !is_finished(pod)).ok_or_else(|| {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
-        Status::unavailable(format!("pod {name:?} does not run, and so has no address"))
+        Status::unavailable(format!("pod {name:?} is not running and has no address"))
     })
 }
 

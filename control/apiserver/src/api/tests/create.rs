@@ -173,10 +173,7 @@ async fn a_body_that_does_not_arrive_is_not_waited_for() {
     let request = Request::post(MAPS).header("content-type", "application/json").body(body);
     let identity = Arc::new(Identity::control_plane());
     let answer = handle(Arc::clone(&member.api), identity, request.expect("a request")).await;
-    assert_eq!(
-        read(answer).await.status(),
-        "504 Timeout: Timeout: the request's body did not arrive in time"
-    );
+    assert_eq!(read(answer).await.status(), "504 Timeout: Timeout: timed out reading the request body");
 }
 
 #[tokio::test]

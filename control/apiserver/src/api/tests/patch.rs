@@ -239,8 +239,7 @@ async fn every_patch_of_a_kind_without_effect_is_told_so() {
     let path = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies/closed?fieldManager=test";
     let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
         "metadata": {"name": "closed"}, "spec": {"policyTypes": ["Ingress"]}});
-    let warning =
-        r#"299 - "NetworkPolicy has no effect yet: it is stored only, and no traffic is kept away""#;
+    let warning = r#"299 - "NetworkPolicy has no effect yet: it is stored only, and no traffic is blocked""#;
     for (form, body, code) in [
         ("apply-patch+yaml", policy.clone(), 201),
         ("apply-patch+yaml", policy, 200),

@@ -175,7 +175,7 @@ async fn bodies_that_would_grow_without_measure_are_refused() {
     let member = Member::start().await;
     for item in [json!({}), Value::Null] {
         let refused = member.post(PODS, &pod(json!({"volumes": vec![item; 200_000]}))).await;
-        assert!(refused.status().contains("may hold 20000 objects together"), "{}", refused.text());
+        assert!(refused.status().contains("may hold at most 20000 objects in total"), "{}", refused.text());
     }
     let braces = json!({"metadata": {"name": "a"}, "data": {"a": ",{\\\"".repeat(50_000)}});
     member.created("/api/v1/namespaces/default/configmaps", &braces).await;

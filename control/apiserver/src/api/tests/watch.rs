@@ -225,7 +225,7 @@ async fn one_watch_too_many_is_turned_away_until_another_ends() {
     for path in [watch.as_str(), "/api/v1/namespaces/default/pods/p/proxy/"] {
         let refused = member.get(path).await;
         assert_eq!((refused.code, refused.header("retry-after").as_str()), (429, "1"), "{path}");
-        assert!(refused.status().ends_with("as many watches and logs are open as may be"), "{refused:?}");
+        assert!(refused.status().ends_with("too many open watches and log streams"), "{refused:?}");
     }
     assert_eq!(member.get(MAPS).await.code, 200, "what does not last is answered");
     drop(last);

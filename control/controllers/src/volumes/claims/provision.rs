@@ -73,7 +73,7 @@ fn ours(claim: &PersistentVolumeClaim, class: &StorageClass, observed: &Observed
     // The node may be gone.
     let Some(node) = &observed.node else { return elsewhere(claim) };
     let Some(directory) = helpers::annotation(&node.metadata, DIRECTORY) else {
-        return refuse(&format!("node {} makes no volumes", helpers::name(&node.metadata)));
+        return refuse(&format!("node {} does not provision volumes", helpers::name(&node.metadata)));
     };
     let volume = volume(claim, class, node, directory);
     let made = format!("Successfully provisioned volume {}", helpers::name(&volume.metadata));
@@ -96,12 +96,12 @@ fn unfit(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static
     let wanted = spec_of(claim);
     if class.volume_binding_mode.as_deref() != Some(DELAYED) {
         Some(
-            "volumeBindingMode must be WaitForFirstConsumer: a volume is a folder of the node of its first pod",
+            "volumeBindingMode must be WaitForFirstConsumer: a volume is a directory on the node of its first pod",
         )
     } else if wanted.volume_mode.as_deref() == Some("Block") {
-        Some("volumeMode Block is not offered: a volume is a folder")
+        Some("volumeMode Block is not supported: a volume is a directory")
     } else if wanted.access_modes.iter().flatten().any(|mode| mode == "ReadWriteMany") {
-        Some("accessMode ReadWriteMany is not offered: a volume is a folder of one node")
+        Some("accessMode ReadWriteMany is not supported: a volume is a directory on one node")
     } else if wanted.selector.is_some() {
         Some("claim.Spec.Selector is not supported for dynamic provisioning")
     } else if wanted.data_source.is_some() || wanted.data_source_ref.is_some() {

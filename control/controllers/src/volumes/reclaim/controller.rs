@@ -104,7 +104,7 @@ async fn remove_directory(
     let path = format!("/volumes/{}", helpers::name(&volume.metadata));
     match context.nodes.delete(node, &path).await {
         Ok(StatusCode::OK | StatusCode::NOT_FOUND) => Ok(()),
-        Ok(code) => Err(format!("node {} answered {code}", helpers::name(&node.metadata))),
+        Ok(code) => Err(format!("node {} responded with {code}", helpers::name(&node.metadata))),
         Err(error) => Err(error.to_string()),
     }
 }

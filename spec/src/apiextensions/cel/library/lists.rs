@@ -46,7 +46,7 @@ fn items<'a, 'v>(args: &'a [CowVal<'_, 'v>], position: usize) -> Vec<&'a (dyn Va
 fn compare(one: &dyn Val, other: &dyn Val) -> Result<Ordering, ExecutionError> {
     let comparer = one.as_comparer();
     let none =
-        || ExecutionError::function_error("compare", format!("{} has no order", one.get_type().name()));
+        || ExecutionError::function_error("compare", format!("{} is not comparable", one.get_type().name()));
     comparer.ok_or_else(none)?.compare(other)
 }
 
@@ -152,7 +152,7 @@ fn entries<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
         (_, Some(list)) => {
             (0..).zip(list.inner()).map(|(at, item)| pair(&CelInt::from(at), &**item)).collect()
         }
-        _ => return Err(ExecutionError::function_error("loop", "it must go over a list or a map")),
+        _ => return Err(ExecutionError::function_error("loop", "the range must be a list or a map")),
     };
     Ok(CowVal::owned(CelList::from(pairs)))
 }
@@ -166,7 +166,7 @@ fn merged<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
             item.downcast_ref::<CelMap>().ok_or_else(|| refusal("an entry must be a map"))?.inner()
         {
             if all.insert(key.clone(), value.clone_as_boxed()).is_some() {
-                return Err(refusal("a key is there twice"));
+                return Err(refusal("duplicate map key"));
             }
         }
     }
