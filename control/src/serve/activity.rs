@@ -188,7 +188,7 @@ mod tests {
         tokio::time::timeout(Duration::from_millis(50), activity.idle(LIMITS)).await.is_ok()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_connection_is_idle_when_no_request_is_open_for_long() {
         let activity = Activity::new();
         let (first, second) = (activity.begin(), activity.begin());
@@ -200,7 +200,7 @@ mod tests {
         assert!(!is_idle(&activity).await, "who is known has more time");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_stranger_may_leave_few_answers_untaken() {
         use http_body_util::{BodyExt as _, Full};
         let body = Full::new(Bytes::from(vec![0; UNTAKEN_BYTES_MAX / 2])).map_err(Into::into).boxed_unsync();

@@ -85,7 +85,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_peer_that_takes_nothing_is_given_up() {
         let (near, far) = tokio::io::duplex(16);
         let mut stream = WriteTimeout::new(near, Duration::from_millis(20));
@@ -95,7 +95,7 @@ mod tests {
         drop(far);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn each_write_that_is_taken_gives_the_peer_its_time_anew() {
         let (near, mut far) = tokio::io::duplex(16);
         let mut stream = WriteTimeout::new(near, Duration::from_secs(3600));

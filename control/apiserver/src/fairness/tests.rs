@@ -49,7 +49,7 @@ fn callers_have_the_level_of_what_they_are() {
     assert_eq!(Level::ALL.iter().map(|level| level.percent()).sum::<usize>(), 100);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn turns_go_round_so_that_a_flood_delays_others_by_one() {
     let pool = pool(1, 100);
     let first = pool.seat(1, TIMEOUT).await.expect("it is free");
@@ -73,7 +73,7 @@ async fn turns_go_round_so_that_a_flood_delays_others_by_one() {
     assert_eq!(picture.counts, Counts { dispatched: 22, ..Counts::default() });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_queues_turn_away_whoever_has_most_waiting() {
     let pool = pool(1, 4);
     let seat = pool.seat(1, TIMEOUT).await.expect("it is free");
@@ -94,7 +94,7 @@ async fn full_queues_turn_away_whoever_has_most_waiting() {
     assert_eq!(pool.picture().counts.full, 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn clients_who_have_gone_hold_no_place_and_no_seat() {
     let pool = pool(1, 3);
     let seat = pool.seat(1, TIMEOUT).await.expect("it is free");
@@ -124,7 +124,7 @@ async fn clients_who_have_gone_hold_no_place_and_no_seat() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn seats_are_never_more_than_there_are_whoever_comes_and_goes() {
     let pool = pool(4, 64);
     let mut workers = Vec::new();
@@ -198,7 +198,7 @@ fn one_caller_has_a_part_and_administrators_find_some_left() {
     assert_eq!(quotas.held(), (0, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_flood_of_writes_leaves_reads_and_other_levels_alone() {
     let fairness = Fairness { queue_timeout: Duration::from_millis(5), ..Fairness::new(Limits::default()) };
     let (user, node) = (
@@ -224,7 +224,7 @@ async fn a_flood_of_writes_leaves_reads_and_other_levels_alone() {
     assert_eq!(run(&user, RequestClass::Read).await, Ok(1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_finds_the_queues_full_is_not_told_at_once_and_holds_no_place_meanwhile() {
     let fairness = Fairness::new(Limits { reads: 1, writes: 1 });
     let user = fairness.quota(&Identity::named("jane", &[AUTHENTICATED]));

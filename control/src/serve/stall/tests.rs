@@ -45,7 +45,7 @@ async fn asked(body: fn() -> ResponseBody, window: u32) -> (Arc<Activity>, Incom
     (activity, sender.send_request(request).await.unwrap().into_body())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_whose_stream_has_no_room_is_found() {
     // With room for one byte HTTP/2 takes all of a chunk, and is done with the body or asks it for more.
     for (body, window) in [(whole as fn() -> ResponseBody, 0), (whole, 1), (watch, 0), (watch, 1)] {
@@ -55,7 +55,7 @@ async fn an_answer_whose_stream_has_no_room_is_found() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn neither_a_slow_reader_nor_a_watch_with_nothing_to_say_counts() {
     let (activity, mut body) = asked(watch, 1024).await;
     let mut read = 0;
