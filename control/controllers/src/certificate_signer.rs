@@ -26,7 +26,7 @@ const DECIDED_LIFE: Duration = Duration::from_secs(3600);
 /// What nobody decides goes after so long.
 const PENDING_LIFE: Duration = Duration::from_secs(24 * 3600);
 /// How often a request is looked at that nobody touches.
-const LOOK_AGAIN: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_secs(600);
 /// What a certificate of this signer may be for; the last must be among it.
 const USAGES: [&str; 3] = ["digital signature", "key encipherment", "client auth"];
 
@@ -77,7 +77,7 @@ impl Controller for CertificateSigner {
             return Planned { plan: None, again_after: None };
         }
         let check = Check { name: key.name().to_owned(), authority: Arc::clone(&self.authority) };
-        Planned { plan: Some(check), again_after: Some(LOOK_AGAIN) }
+        Planned { plan: Some(check), again_after: Some(POLL_INTERVAL) }
     }
 
     async fn apply(context: Context, check: Check) -> Result<(), Status> {

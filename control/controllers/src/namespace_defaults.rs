@@ -66,7 +66,7 @@ impl Controller for NamespaceDefaults {
 
     async fn apply(context: Context, check: Check) -> Result<(), Status> {
         let checked = async {
-            keep_account(&context, &check.namespace).await?;
+            keep_managed_fields(&context, &check.namespace).await?;
             keep_root_ca(&context, &check).await
         };
         match checked.await {
@@ -80,7 +80,7 @@ fn metadata(namespace: &str, name: &str) -> ObjectMeta {
     ObjectMeta { namespace: Some(namespace.to_owned()), name: Some(name.to_owned()), ..ObjectMeta::default() }
 }
 
-async fn keep_account(context: &Context, namespace: &str) -> Result<(), Status> {
+async fn keep_managed_fields(context: &Context, namespace: &str) -> Result<(), Status> {
     if context.objects.get::<ServiceAccount>(namespace, ACCOUNT).await?.is_some() {
         return Ok(());
     }

@@ -47,7 +47,7 @@ const PRESSURES: [(&str, &str); 4] = [
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
 ];
 /// How often a silent node is looked at again while no other one is heard.
-const REFUGE_AGAIN: Duration = Duration::from_secs(2);
+const FALLBACK_RECHECK: Duration = Duration::from_secs(2);
 /// Conditions of which nothing is known any more when a node is silent.
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
@@ -99,7 +99,7 @@ pub(crate) fn plan(node: &Node, heartbeat: Heartbeat, pods: &[Arc<Pod>], now: Ti
                 plan.status = Some(status.clone());
             }
             plan.unready = pods.iter().filter(|pod| helpers::is_ready(pod)).cloned().collect();
-            plan.again_after = (fallback == Fallback::Nowhere).then_some(REFUGE_AGAIN);
+            plan.again_after = (fallback == Fallback::Nowhere).then_some(FALLBACK_RECHECK);
         }
     }
     let taints = taints(node, &status, heartbeat, now);

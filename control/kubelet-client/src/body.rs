@@ -14,7 +14,7 @@ pub type ResponseBody = UnsyncBoxBody<Bytes, BoxError>;
 pub type RequestBody = BoxBody<Bytes, BoxError>;
 
 /// So much of a body that is too large is read and thrown away.
-pub(crate) const DISCARDED_BYTES_MAX: usize = 16 << 20;
+const DISCARDED_BYTES_MAX: usize = 16 << 20;
 
 /// Why a body is not there as a whole.
 #[derive(Debug)]

@@ -12,8 +12,9 @@ use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use http_body::Frame;
-use http_body_util::{BodyExt as _, BodyExt, StreamBody};
+use http_body_util::{BodyExt as _, StreamBody};
 use sha2::{Digest as _, Sha256};
 use tokio::fs;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
@@ -240,9 +241,9 @@ pub(crate) fn touch(path: &Path) -> bool {
 
 /// The content of a blob that is here.
 pub(crate) async fn file_body(blobs: &Blobs, digest: &Digest) -> Result<Body, Error> {
-    let file = tokio::fs::File::open(blobs.path(digest)).await;
+    let file = File::open(blobs.path(digest)).await;
     let file = file.map_err(|e| Error::internal("open a blob", &e))?;
     let frames = ReaderStream::with_capacity(file, 64 << 10);
     let frames = frames.map(|chunk| chunk.map(Frame::data).map_err(Into::into));
-    Ok(BodyExt::boxed_unsync(StreamBody::new(frames)))
+    Ok(StreamBody::new(frames).boxed_unsync())
 }

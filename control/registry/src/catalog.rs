@@ -70,7 +70,7 @@ impl Catalog {
             ops.push(Op::Put(platform_key(name, &manifest.digest), platform.into()));
         }
         if !wants.is_empty() {
-            ops.push(Op::Put(wants_key(name, &manifest.digest), wants.join("\n").into()));
+            ops.push(Op::Put(requirements_key(name, &manifest.digest), wants.join("\n").into()));
         }
         if let Some(tag) = tag {
             ops.push(Op::Put(
@@ -164,7 +164,8 @@ fn deletion(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> Opti
     let manifest = manifest_key(name, digest);
     // A push that gives it another tag writes it anew.
     let mut compares = vec![Compare::Modified(manifest.clone(), snapshot.get(&manifest)?.modified)];
-    let mut ops = [manifest, platform_key(name, digest), wants_key(name, digest)].map(Op::Delete).to_vec();
+    let mut ops =
+        [manifest, platform_key(name, digest), requirements_key(name, digest)].map(Op::Delete).to_vec();
     for (tag, entry) in snapshot.range(&KeyRange::prefix(tag_prefix(name))) {
         if entry.value == digest.as_str().as_bytes() {
             compares.push(Compare::Modified(tag.clone(), entry.modified));
@@ -217,12 +218,12 @@ const WANTS: &str = "/artifacts/wants/";
 
 /// The imports of a component, as its config listed them.
 pub(super) fn wants(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> Vec<String> {
-    let entry = snapshot.get(&wants_key(name, digest));
+    let entry = snapshot.get(&requirements_key(name, digest));
     let names = entry.map(|entry| String::from_utf8_lossy(&entry.value).into_owned()).unwrap_or_default();
     names.lines().map(str::to_owned).collect()
 }
 
-fn wants_key(name: &RepositoryName, digest: &Digest) -> Bytes {
+fn requirements_key(name: &RepositoryName, digest: &Digest) -> Bytes {
     format!("{WANTS}{}@{digest}", name.as_str()).into()
 }
 

@@ -26,7 +26,7 @@ use crate::{Body, BoxError};
 /// What the query of a request between members holds.
 pub(super) const FROM_MEMBER: (&str, &str) = ("from", "member");
 /// How long a member may take to begin an answer. One that was stopped takes connections and never does.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Once a majority has responded, how long the other members are waited for.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 /// A blob under way may take this, and a second more for each [`BYTES_PER_SECOND`].
@@ -131,7 +131,7 @@ async fn by_responsiveness(
         let probe = others.ask(address.clone(), request(Method::HEAD, &blob_path(name, digest), empty()));
         probes.push(async move { probe.await.is_ok().then_some(address) });
     }
-    let mut deadline = Instant::now() + ANSWER_TIMEOUT;
+    let mut deadline = Instant::now() + RESPONSE_TIMEOUT;
     while let Ok(Some(address)) = tokio::time::timeout_at(deadline, probes.next()).await {
         responsive.extend(address);
         if responsive.len() >= needed {
@@ -175,7 +175,7 @@ async fn fetch(
     digest: &Digest,
 ) -> Result<bool, BoxError> {
     let request = request(Method::GET, &blob_path(name, digest), empty());
-    let response = tokio::time::timeout(ANSWER_TIMEOUT, others.ask(address.to_owned(), request)).await??;
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, others.ask(address.to_owned(), request)).await??;
     match response.status() {
         StatusCode::OK => {}
         StatusCode::NOT_FOUND => return Ok(false),
@@ -249,7 +249,7 @@ pub(super) async fn give(
 ) -> Result<(), BoxError> {
     for digest in digests {
         let head = request(Method::HEAD, &blob_path(name, digest), empty());
-        let head = tokio::time::timeout(ANSWER_TIMEOUT, others.ask(address.to_owned(), head)).await??;
+        let head = tokio::time::timeout(RESPONSE_TIMEOUT, others.ask(address.to_owned(), head)).await??;
         if head.status() == StatusCode::OK {
             continue;
         }

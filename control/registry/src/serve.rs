@@ -1,10 +1,9 @@
 //! Handlers for the operations of the distribution API.
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use http_body_util::Limited;
+use http_body_util::{BodyExt as _, Limited};
 use isopod_spec::component::is_offered;
 
 use crate::blobs::{Blobs, file_body, touch};
@@ -83,11 +82,11 @@ where
         Operation::StartUpload { name } => start_upload(registry, &name, query, body).await,
         Operation::UploadStatus { name, id } => {
             let length = registry.blobs.progress(&id)?;
-            Ok(upload_answer(StatusCode::NO_CONTENT, &name, &id, length))
+            Ok(upload_response(StatusCode::NO_CONTENT, &name, &id, length))
         }
         Operation::AppendUpload { name, id } => {
             let length = registry.blobs.append(&id, content_range(&parts.headers)?, body).await?;
-            Ok(upload_answer(StatusCode::ACCEPTED, &name, &id, length))
+            Ok(upload_response(StatusCode::ACCEPTED, &name, &id, length))
         }
         Operation::FinishUpload { name, id } => {
             let digest =
@@ -248,7 +247,7 @@ where
     let digest = query.digest()?;
     let id = registry.blobs.start().await?;
     let Some(digest) = digest else {
-        return Ok(upload_answer(StatusCode::ACCEPTED, name, &id, 0));
+        return Ok(upload_response(StatusCode::ACCEPTED, name, &id, 0));
     };
     if let Err(error) = registry.blobs.append(&id, None, body).await {
         registry.blobs.cancel(&id).await?;
@@ -275,7 +274,7 @@ fn page(list: &serde_json::Value, next: Option<String>) -> Response<Body> {
     response
 }
 
-fn upload_answer(status: StatusCode, name: &RepositoryName, id: &str, length: u64) -> Response<Body> {
+fn upload_response(status: StatusCode, name: &RepositoryName, id: &str, length: u64) -> Response<Body> {
     let mut response = empty(status);
     let headers = response.headers_mut();
     headers.insert(header::LOCATION, text(&format!("/v2/{}/blobs/uploads/{id}", name.as_str())));

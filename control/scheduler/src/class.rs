@@ -186,7 +186,7 @@ impl Class {
     }
 
     /// What the last pod was told, if nothing has moved since.
-    pub(super) fn known_refusal(&self, moves: usize) -> Option<FitError> {
+    pub(super) fn cached_fit_error(&self, moves: usize) -> Option<FitError> {
         self.refused.as_ref().filter(|(then, _)| *then == moves).map(|(_, fit_error)| fit_error.clone())
     }
 

@@ -182,7 +182,7 @@ impl Scheduler {
         }
         let told = self.reporter.take(Instant::now(), |key| self.pending.refused_pod(key));
         if !told.is_empty() {
-            self.tellers.spawn(write::tell_refused(self.context.clone(), told));
+            self.tellers.spawn(write::report_unschedulable(self.context.clone(), told));
         }
     }
 

@@ -53,7 +53,7 @@ impl Pass<'_> {
         let mut class = self.class(pod);
         let decision = if let Some(slot) = find(&class) {
             self.bind(pod, &class, slot)
-        } else if let Some(fit_error) = class.known_refusal(self.moves.len()) {
+        } else if let Some(fit_error) = class.cached_fit_error(self.moves.len()) {
             Decision::Refuse { fit_error, kept: None }
         } else {
             let decision = self.insist(pod, &mut class, kept, find);

@@ -121,7 +121,7 @@ async fn have_claims(context: &Context, candidate: &Candidate, node: &str) -> Re
 }
 
 /// Tells pods why they have no node; returns how long that took.
-pub(super) async fn tell_refused(context: Context, told: Vec<(Arc<Pod>, Reason)>) -> Duration {
+pub(super) async fn report_unschedulable(context: Context, told: Vec<(Arc<Pod>, Reason)>) -> Duration {
     let (context, began) = (&context, Instant::now());
     let told = told.into_iter().map(|(pod, (fit_error, kept))| async move {
         refuse(context, &pod, &fit_error, kept.as_deref()).await;

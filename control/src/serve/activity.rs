@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use super::stall::{Chunk, Progress, Responses};
 
 /// What a stranger may leave untaken on one connection, and what the shortest answer counts as.
-const UNTAKEN_BYTES_MAX: usize = 256 << 10;
-const ANSWER_BYTES_MIN: usize = 1 << 10;
+const UNSENT_BYTES_MAX: usize = 256 << 10;
+const RESPONSE_BYTES_MIN: usize = 1 << 10;
 
 /// How long connections may have no request open.
 #[derive(Debug, Clone, Copy)]
@@ -26,7 +26,7 @@ pub(super) struct Idle {
     /// One on which somebody is known.
     pub(super) known: Duration,
     /// One of a stranger.
-    pub(super) slot: Duration,
+    pub(super) unauthenticated: Duration,
 }
 
 /// What a connection is doing.
@@ -62,14 +62,15 @@ impl Activity {
     }
 
     /// Somebody on this connection has shown who they are; whether that is news.
-    pub(super) fn is_known_now(&self) -> bool {
+    pub(super) fn mark_authenticated(&self) -> bool {
         !self.is_known.swap(true, Ordering::Relaxed)
     }
 
     /// Returns when no request was open for too long.
     pub(super) async fn idle(&self, limits: Idle) {
         loop {
-            let limit = if self.is_known.load(Ordering::Relaxed) { limits.known } else { limits.slot };
+            let limit =
+                if self.is_known.load(Ordering::Relaxed) { limits.known } else { limits.unauthenticated };
             let last = self.began + Duration::from_millis(self.last.load(Ordering::Relaxed));
             let is_busy = self.open.load(Ordering::Relaxed) > 0;
             let since = if is_busy { Instant::now() } else { last };
@@ -115,9 +116,9 @@ impl Open {
             return true;
         }
         let bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        let bytes = bytes.clamp(ANSWER_BYTES_MIN, UNTAKEN_BYTES_MAX);
+        let bytes = bytes.clamp(RESPONSE_BYTES_MIN, UNSENT_BYTES_MAX);
         self.untaken = Some(UnsentBytes(Arc::clone(&self.activity), bytes));
-        self.activity.untaken.fetch_add(bytes, Ordering::Relaxed) < UNTAKEN_BYTES_MAX
+        self.activity.untaken.fetch_add(bytes, Ordering::Relaxed) < UNSENT_BYTES_MAX
     }
 }
 
@@ -182,7 +183,7 @@ impl Body for TrackedBody {
 mod tests {
     use super::*;
 
-    const LIMITS: Idle = Idle { known: Duration::from_secs(3600), slot: Duration::from_millis(2) };
+    const LIMITS: Idle = Idle { known: Duration::from_secs(3600), unauthenticated: Duration::from_millis(2) };
 
     async fn is_idle(activity: &Activity) -> bool {
         tokio::time::timeout(Duration::from_millis(50), activity.idle(LIMITS)).await.is_ok()
@@ -196,14 +197,14 @@ mod tests {
         assert!(!is_idle(&activity).await, "one is open");
         drop(second);
         assert!(is_idle(&activity).await);
-        assert!(activity.is_known_now() && !activity.is_known_now());
+        assert!(activity.mark_authenticated() && !activity.mark_authenticated());
         assert!(!is_idle(&activity).await, "who is known has more time");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_stranger_may_leave_few_answers_untaken() {
         use http_body_util::{BodyExt as _, Full};
-        let body = Full::new(Bytes::from(vec![0; UNTAKEN_BYTES_MAX / 2])).map_err(Into::into).boxed_unsync();
+        let body = Full::new(Bytes::from(vec![0; UNSENT_BYTES_MAX / 2])).map_err(Into::into).boxed_unsync();
         let activity = Activity::new();
         let mut open = [(); 3].map(|()| activity.begin());
         assert_eq!(open.each_mut().map(|open| open.is_answered(&body)), [true, true, false]);

@@ -36,7 +36,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for a request's header over HTTP/1, and between two requests there: upstream's.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(32);
 /// How long a connection may have no request open: upstream's for those who are known.
-const IDLE: Idle = Idle { known: Duration::from_secs(90), slot: Duration::from_secs(10) };
+const IDLE: Idle = Idle { known: Duration::from_secs(90), unauthenticated: Duration::from_secs(10) };
 /// What is left of a connection that has nothing to do, or whose place is needed, gets so long to end in good order.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A client that takes nothing of what it is sent, or of one answer, for so long is cut off.
@@ -161,7 +161,7 @@ impl Client {
     }
 
     fn is_known(&self) {
-        if self.activity.is_known_now() {
+        if self.activity.mark_authenticated() {
             drop(self.slot.lock().unwrap_or_else(PoisonError::into_inner).take());
         }
     }

@@ -98,7 +98,7 @@ impl Host {
         TlsConnector::from(tls).connect(name, stream).await.expect("TLS works")
     }
 
-    async fn slot(&self, protocol: &[u8]) -> TlsStream<TcpStream> {
+    async fn connect_anonymously(&self, protocol: &[u8]) -> TlsStream<TcpStream> {
         self.connect(self.tls(None, protocol)).await
     }
 
@@ -161,15 +161,15 @@ async fn clients_that_say_nothing_or_half_of_it_are_closed() {
     };
     let after_tls = join_all([b"http/1.1".as_slice(), b"h2"].map(|protocol| {
         let host = &host;
-        async move { closed(&mut host.slot(protocol).await).await }
+        async move { closed(&mut host.connect_anonymously(protocol).await).await }
     }));
     let half_a_header = async {
-        let mut stream = host.slot(b"http/1.1").await;
+        let mut stream = host.connect_anonymously(b"http/1.1").await;
         stream.write_all(b"GET /version HTTP/1.1\r\nhost: a\r\nx-").await.expect("taken");
         closed(&mut stream).await;
     };
     let only_settings = async {
-        let mut stream = host.slot(b"h2").await;
+        let mut stream = host.connect_anonymously(b"h2").await;
         stream.write_all(&[PREFACE, &Frame::settings().bytes()].concat()).await.expect("taken");
         closed(&mut stream).await;
     };
@@ -208,7 +208,7 @@ async fn floods_of_headers_are_refused() {
     let many: String = (0..200).map(|number| format!("x-{number}: a\r\n")).collect();
     let long = format!("x-long: {}\r\n", "a".repeat(128 << 10));
     for header in [many, long] {
-        let mut stream = host.slot(b"http/1.1").await;
+        let mut stream = host.connect_anonymously(b"http/1.1").await;
         let request = format!("GET /version HTTP/1.1\r\nhost: a\r\n{header}\r\n");
         // The member may close before it has taken everything.
         drop(stream.write_all(request.as_bytes()).await);
@@ -252,7 +252,7 @@ async fn floods_of_frames_keep_nobody_from_being_served() {
     let floods = join_all(floods.map(|frame| {
         let host = &host;
         async move {
-            let mut stream = host.slot(b"h2").await;
+            let mut stream = host.connect_anonymously(b"h2").await;
             // It never pauses and reads nothing: the member must stop taking what it cannot answer, and cut it off.
             let flood = async {
                 let (mut next, mut numbers, mut taken) =
@@ -278,7 +278,7 @@ async fn floods_of_frames_keep_nobody_from_being_served() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_oldest_of_too_many_strangers_are_pushed_out_and_others_come_in() {
     let host = Host::start().await;
-    let stream = TokioIo::new(host.slot(b"http/1.1").await);
+    let stream = TokioIo::new(host.connect_anonymously(b"http/1.1").await);
     let (mut oldest, connection) = http1::handshake(stream).await.expect("HTTP/1 works");
     tokio::spawn(connection);
     // The oldest keeps asking, so that it is never closed for having nothing to do.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use isopod_spec::helpers;
 use isopod_spec::resource::{Kind, Target};
 use isopod_storage::objects::{Change, Commit};
 use k8s_openapi::api::core::v1::Pod;
@@ -10,7 +11,6 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
-use super::facts;
 
 /// A kind whose objects say in `spec.size` how many pods they want.
 fn squads() -> Value {
@@ -45,7 +45,7 @@ async fn a_custom_resource_says_how_many_pods_there_should_be() {
     let (kind, objects) = (declare_squads(&cluster).await, cluster.objects());
     let squad = kind.decode_value(&json!({"metadata": {"name": "red"}, "spec": {"size": 3}})).unwrap();
     let squad = objects.create_object(&kind, "default", squad, Commit::Write).await.unwrap().object;
-    let owner = facts::controller_reference("example.com/v1", "Squad", squad.meta());
+    let owner = helpers::controller_reference("example.com/v1", "Squad", squad.meta());
     let labels = json!({"squad": "red"});
     for name in ["one", "two"] {
         let owners = json!([owner]);

@@ -1,5 +1,6 @@
 //! Tests of controllers while a CRD changes.
 
+use isopod_spec::helpers;
 use isopod_storage::objects::{Commit, Propagation};
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -7,14 +8,14 @@ use serde_json::json;
 
 use super::budgets::declare_squads;
 use super::cluster::Cluster;
-use super::{facts, named, propagating};
+use super::{named, propagating};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_object_that_is_older_than_its_definition_is_orphaned() {
     let cluster = Cluster::start(1).await;
     let (kind, objects) = (declare_squads(&cluster).await, cluster.objects());
     let owner = objects.create(ConfigMap { metadata: named("owner"), ..ConfigMap::default() }).await.unwrap();
-    let owners = [facts::controller_reference("v1", "ConfigMap", &owner.metadata)];
+    let owners = [helpers::controller_reference("v1", "ConfigMap", &owner.metadata)];
     let squad = kind.decode_value(&json!({"metadata": {"name": "red", "ownerReferences": owners}})).unwrap();
     objects.create_object(&kind, "default", squad, Commit::Write).await.unwrap();
     cluster

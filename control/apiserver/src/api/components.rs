@@ -37,7 +37,7 @@ pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Re
 async fn components(api: &Api) -> Vec<Box<dyn Object>> {
     let mut components: Vec<Box<dyn Object>> = Vec::new();
     for check in Check::of(Probe::Readyz) {
-        components.push(Box::new(Typed(component_status::of(check.name(), check.is_sound(api).await))));
+        components.push(Box::new(Typed(component_status::of(check.name(), check.is_healthy(api).await))));
     }
     components
 }

@@ -56,7 +56,7 @@ async fn in_turn(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) ->
     call.quota = Some(Arc::clone(&quota));
     if path.subresource.as_deref() == Some("proxy") {
         // How long it takes is up to a pod, and so it takes nobody's seat; the body is for the pod alone.
-        let long_running = begin_lasting(&quota)?;
+        let long_running = begin_long_running(&quota)?;
         return Ok(resource(api, path, verb, call).await?.during(long_running));
     }
     let share = verb.share();
@@ -65,19 +65,19 @@ async fn in_turn(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) ->
         call.fetch_body().await?;
     }
     let long_running = match verb {
-        Verb::Watch => Some(begin_lasting(&quota)?),
+        Verb::Watch => Some(begin_long_running(&quota)?),
         _ => None,
     };
     let allowed = timeout::time_allowed(&call.query);
     let reply = api.fairness.run(&quota, share, allowed, pin!(resource(api, path, verb, call))).await?;
     match (long_running, &reply.content) {
-        (None, Content::Live(_)) => Ok(reply.during(begin_lasting(&quota)?)),
+        (None, Content::Live(_)) => Ok(reply.during(begin_long_running(&quota)?)),
         (Some(long_running), _) => Ok(reply.during(long_running)),
         (None, _) => Ok(reply),
     }
 }
 
-fn begin_lasting(quota: &Arc<Quota>) -> Result<LongRunning, Status> {
+fn begin_long_running(quota: &Arc<Quota>) -> Result<LongRunning, Status> {
     quota.long_running().ok_or_else(|| too_many_requests("too many open watches and log streams"))
 }
 

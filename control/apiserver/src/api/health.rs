@@ -88,7 +88,7 @@ impl Check {
     }
 
     /// Whether there is nothing wrong. Waits a second at most.
-    pub(crate) async fn is_sound(self, api: &Api) -> bool {
+    pub(crate) async fn is_healthy(self, api: &Api) -> bool {
         let store = api.objects.store();
         let has_leader = || store.leadership().borrow().leader.is_some();
         match self {
@@ -134,7 +134,7 @@ fn has_default_namespace(api: &Api) -> bool {
 /// How a check came out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Result {
-    Sound,
+    Healthy,
     Excluded,
     Failed,
 }
@@ -157,7 +157,7 @@ impl fmt::Display for Report<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (name, result) in &self.results {
             match result {
-                Result::Sound => writeln!(f, "[+]{name} ok")?,
+                Result::Healthy => writeln!(f, "[+]{name} ok")?,
                 Result::Excluded => writeln!(f, "[+]{name} excluded: ok")?,
                 // Strangers may ask, so they learn no reason.
                 Result::Failed => writeln!(f, "[-]{name} failed: reason withheld")?,
@@ -181,7 +181,7 @@ pub(crate) async fn answer(api: &Api, probe: Probe, only: Option<&str>, query: &
     for check in checks.iter().filter(|check| only.is_none_or(|only| only == check.name())) {
         let result = match () {
             () if excluded.contains(&check.name()) => Result::Excluded,
-            () if check.is_sound(api).await => Result::Sound,
+            () if check.is_healthy(api).await => Result::Healthy,
             () => Result::Failed,
         };
         results.push((check.name(), result));

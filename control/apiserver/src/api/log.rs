@@ -1,6 +1,6 @@
 //! `pods/log`: streams a container's log from its node.
 
-use futures::{FutureExt as _, StreamExt as _};
+use futures::StreamExt as _;
 use http::{HeaderMap, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use isopod_kubelet_client::body::{ResponseBody, collect};

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::Level;
 
 /// Accounts that are kept although nothing is held on them, so that a caller who comes again costs no allocation.
-const IDLE_ACCOUNTS_MAX: usize = 4096;
+const IDLE_QUOTAS_MAX: usize = 4096;
 
 /// Answers below this are not counted one by one: they are as small as what a connection costs anyway.
 const COUNTED_BYTES_MIN: usize = 512;
@@ -72,7 +72,7 @@ impl Quotas {
         if let Some(known) = all.get(&key) {
             return Arc::clone(known);
         }
-        if all.len() >= IDLE_ACCOUNTS_MAX {
+        if all.len() >= IDLE_QUOTAS_MAX {
             all.retain(|_, quota| Arc::strong_count(quota) > 1);
         }
         let quota = Arc::new(Quota {

@@ -22,7 +22,7 @@ use super::{Membership, data_dir};
 const REACH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long after its end a member may still be taken for one that answers.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Tries of the transaction: each means that another machine joined at the same moment.
 const TRIES_MAX: usize = 8;
 impl Membership {
@@ -82,7 +82,7 @@ impl Membership {
             if Instant::now() >= deadline {
                 return Ok(());
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

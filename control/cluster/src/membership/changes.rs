@@ -14,7 +14,7 @@ use super::{Membership, admit};
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a new leader may take to know who answers.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Membership {
     /// Takes a member out, and waits until it is.
@@ -49,7 +49,7 @@ impl Membership {
             if is_settled || Instant::now() >= deadline {
                 return list;
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -63,7 +63,7 @@ impl Membership {
                 }
                 match self.store.watch(member_store.range(), state.revision()) {
                     Ok(mut changes) => drop(changes.next().await),
-                    Err(_) => tokio::time::sleep(LOOK_AGAIN).await,
+                    Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 }
             }
         };

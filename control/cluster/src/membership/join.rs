@@ -22,7 +22,7 @@ use super::protocol::{JOIN, JoinRequest, JoinResponse, NODES, NodeRequest, NodeR
 /// Time for each part: to connect, to shake hands, to be answered.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The member that is asked tries to reach this one, and waits for a majority.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a machine asks that got no answer, or was told that none can be given now; and the wait between.
 const TRIES_MAX: usize = 5;
 const RETRY: Duration = Duration::from_secs(1);
@@ -166,8 +166,9 @@ async fn ask<A: DeserializeOwned>(
     let handshake =
         tokio::time::timeout(CONNECT_TIMEOUT, connector.connect(name, stream)).await.map_err(late)?;
     let stream = handshake.map_err(|source| Error::Handshake { server: named(), source })?;
-    let (code, body) =
-        tokio::time::timeout(ANSWER_TIMEOUT, exchange(server, stream, path, body)).await.map_err(late)??;
+    let (code, body) = tokio::time::timeout(RESPONSE_TIMEOUT, exchange(server, stream, path, body))
+        .await
+        .map_err(late)??;
     if !code.is_success() {
         let message = match serde_json::from_slice(&body) {
             Ok(Refusal { message }) => message,

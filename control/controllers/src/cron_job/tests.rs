@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_spec::helpers;
 use isopod_storage::time_zones::Zones;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -12,7 +13,7 @@ use k8s_openapi::api::batch::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use proptest::prelude::*;
 
-use super::{Action, INSTANTIATED, Level, Plan, SCHEDULED, facts, is_finished, plan};
+use super::{Action, INSTANTIATED, Level, Plan, SCHEDULED, is_finished, plan};
 
 /// 2026-01-01T00:00:30Z.
 const CREATED: i64 = 1_767_225_630;
@@ -98,7 +99,7 @@ impl World {
     }
 
     fn names(&self) -> Vec<&str> {
-        self.jobs.iter().map(|job| facts::name(&job.metadata)).collect()
+        self.jobs.iter().map(|job| helpers::name(&job.metadata)).collect()
     }
 
     fn active(&self) -> usize {
@@ -114,9 +115,9 @@ fn a_job_is_made_at_each_time_and_named_after_its_minute() {
     assert_eq!(world.pass(31), Some(Duration::from_secs(59)));
     assert_eq!(world.names(), ["report-29453761"]);
     let job = &world.jobs[0];
-    let scheduled = facts::annotation(&job.metadata, "batch.kubernetes.io/cronjob-scheduled-timestamp");
+    let scheduled = helpers::annotation(&job.metadata, "batch.kubernetes.io/cronjob-scheduled-timestamp");
     assert_eq!(scheduled, Some("2026-01-01T00:01:00Z"));
-    assert_eq!(facts::controller_of(&job.metadata).unwrap().kind, "CronJob");
+    assert_eq!(helpers::controller_of(&job.metadata).unwrap().kind, "CronJob");
     assert_eq!(world.active(), 1);
     world.pass(60);
     assert_eq!((world.names().len(), world.active()), (2, 2));
@@ -181,7 +182,7 @@ fn jobs_are_due_by_the_clock_of_the_zone() {
         let world = every_minute(|spec| spec.schedule = schedule.into());
         let plan = plan(&world.cron_job, &[], Some(&zone), None, now.parse().unwrap());
         let [Action::Create { job }] = plan.actions.as_slice() else { panic!("{now}: {plan:?}") };
-        assert_eq!(facts::annotation(&job.metadata, SCHEDULED), Some(due), "{now}");
+        assert_eq!(helpers::annotation(&job.metadata, SCHEDULED), Some(due), "{now}");
         assert_eq!(plan.again_after, Some(Duration::from_secs(wait_hours * 3600)), "{now}");
     }
 }

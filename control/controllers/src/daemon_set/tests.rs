@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use isopod_spec::helpers;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{
     ControllerRevision, DaemonSet, DaemonSetSpec, DaemonSetUpdateStrategy, RollingUpdateDaemonSet,
@@ -14,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use proptest::prelude::*;
 use serde_json::json;
 
-use super::{Action, Observed, Plan, facts, placement, plan, revisions};
+use super::{Action, Observed, Plan, placement, plan, revisions};
 
 /// A set, its pods and the nodes, in a cluster that carries out plans.
 struct World {
@@ -148,7 +149,7 @@ impl World {
 
     /// Nodes with a pod, one for each pod.
     fn places(&self) -> Vec<&str> {
-        let mut places: Vec<&str> = self.pods.iter().filter_map(|pod| facts::node_name(pod)).collect();
+        let mut places: Vec<&str> = self.pods.iter().filter_map(|pod| helpers::node_name(pod)).collect();
         places.sort_unstable();
         places
     }
@@ -344,9 +345,9 @@ proptest! {
         }
         world.settle();
         let suiting: Vec<&str> = world.nodes.iter().filter(|node| node.spec.is_none())
-            .map(|node| facts::name(&node.metadata)).collect();
+            .map(|node| helpers::name(&node.metadata)).collect();
         prop_assert_eq!(world.places(), suiting.clone());
-        let count = facts::count(suiting.len());
+        let count = helpers::count(suiting.len());
         prop_assert_eq!(world.status(), [count, count, 0, count, count]);
     }
 }

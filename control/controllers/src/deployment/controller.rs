@@ -116,7 +116,7 @@ async fn carry_out(context: &Context, deployment: &mut Deployment, action: Actio
         Action::Update { replica_set, resize } => {
             context.objects.update(&*replica_set).await?;
             if let Some(resize) = resize {
-                tell_resize(context, deployment, &replica_set, resize);
+                report_resize(context, deployment, &replica_set, resize);
             }
         }
         Action::Delete { replica_set } => {
@@ -145,7 +145,7 @@ async fn create(context: &Context, deployment: &mut Deployment, set: ReplicaSet)
     match context.objects.create(set.clone()).await {
         Ok(created) => {
             if to > 0 {
-                tell_resize(context, deployment, &created, Resize { from: 0, to });
+                report_resize(context, deployment, &created, Resize { from: 0, to });
             }
             Ok(())
         }
@@ -184,7 +184,7 @@ async fn count_collision(context: &Context, deployment: &mut Deployment) -> Resu
     Ok(())
 }
 
-fn tell_resize(context: &Context, deployment: &Deployment, set: &ReplicaSet, Resize { from, to }: Resize) {
+fn report_resize(context: &Context, deployment: &Deployment, set: &ReplicaSet, Resize { from, to }: Resize) {
     let direction = if to > from { "up" } else { "down" };
     let name = helpers::name(&set.metadata);
     let message = format!("Scaled {direction} replica set {name} from {from} to {to}");

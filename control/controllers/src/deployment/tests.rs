@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use expect_test::{Expect, expect};
+use isopod_spec::helpers;
 use k8s_openapi::api::apps::v1::{DeploymentStrategy, ReplicaSetCondition};
 use proptest::prelude::*;
 use world::{World, world};
 
 use super::rollout::wanted;
-use super::{Action, facts, revision};
+use super::{Action, revision};
 
 fn check(world: &mut World, expected: Expect) {
     expected.assert_eq(&world.story());
@@ -377,9 +378,9 @@ fn orphans_are_adopted_and_strangers_released() {
     let mut world = world(1);
     world.settle();
     let set = Arc::make_mut(&mut world.replica_sets[0]);
-    facts::release(set, "d-uid");
+    helpers::release(set, "d-uid");
     check(&mut world, expect!["adopt v1"]);
-    assert!(facts::is_controlled_by(&world.replica_sets[0].metadata, "d-uid"));
+    assert!(helpers::is_controlled_by(&world.replica_sets[0].metadata, "d-uid"));
     let set = Arc::make_mut(&mut world.replica_sets[0]);
     set.metadata.labels = Some([("app".to_owned(), "other".to_owned())].into());
     let plan = world.plan();
@@ -399,7 +400,7 @@ fn a_deployment_that_is_being_deleted_changes_nothing() {
 fn names_are_stable_between_releases() {
     let plan = world(1).plan();
     let Some(Action::Create { replica_set }) = plan.actions.first() else { panic!("{plan:?}") };
-    expect!["web-78887498c7"].assert_eq(facts::name(&replica_set.metadata));
+    expect!["web-78887498c7"].assert_eq(helpers::name(&replica_set.metadata));
 }
 
 proptest! {

@@ -110,7 +110,7 @@ impl Controller for GarbageCollector {
 
     async fn apply(context: Context, job: Job) -> Result<(), Status> {
         if let Some(message) = &job.misplaced {
-            tell_misplaced(&context, &job.target, message.clone());
+            report_misplaced(&context, &job.target, message.clone());
         }
         let done = match job.verdict {
             Verdict::Stays => Ok(()),
@@ -199,7 +199,7 @@ async fn change(
     changed.await.map(drop).map_err(again)
 }
 
-fn tell_misplaced(context: &Context, target: &Identity, message: String) {
+fn report_misplaced(context: &Context, target: &Identity, message: String) {
     let about = ObjectReference {
         api_version: Some(target.kind.api_version().to_owned()),
         kind: Some(target.kind.kind.clone()),

@@ -6,6 +6,7 @@ mod policy;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_spec::helpers;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{
     Job, JobSpec, JobStatus, PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement,
@@ -18,7 +19,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, Time};
 use proptest::prelude::*;
 
-use super::{Action, Plan, Streak, TRACKING, facts, is_finished, is_tracked, plan};
+use super::{Action, Plan, Streak, TRACKING, is_finished, is_tracked, plan};
 
 /// What a Job's pods find out over time: a cluster that carries out plans, and lets pods end as told.
 struct World {
@@ -121,7 +122,7 @@ impl World {
     fn reap(&mut self) {
         let time = Time(self.time());
         for pod in &mut self.pods {
-            if facts::is_terminating(&pod.metadata) {
+            if helpers::is_terminating(&pod.metadata) {
                 pod.metadata.deletion_timestamp = Some(time.clone());
                 pod.metadata.deletion_grace_period_seconds = Some(0);
             }
@@ -132,7 +133,7 @@ impl World {
     /// The first pod that runs ends with this code.
     fn end(&mut self, code: i32) {
         let time = Time(self.time());
-        let pod = self.pods.iter_mut().find(|pod| facts::is_active(pod)).expect("a pod runs");
+        let pod = self.pods.iter_mut().find(|pod| helpers::is_active(pod)).expect("a pod runs");
         let ended =
             ContainerStateTerminated { exit_code: code, finished_at: Some(time), ..Default::default() };
         let status = pod.status.get_or_insert_default();
@@ -145,7 +146,7 @@ impl World {
     }
 
     fn active(&self) -> usize {
-        self.pods.iter().filter(|pod| facts::is_active(pod)).count()
+        self.pods.iter().filter(|pod| helpers::is_active(pod)).count()
     }
 
     fn status(&self) -> JobStatus {
@@ -166,7 +167,7 @@ impl World {
 }
 
 fn is_gone(pod: &Pod) -> bool {
-    facts::is_terminating(&pod.metadata) && pod.metadata.deletion_grace_period_seconds == Some(0)
+    helpers::is_terminating(&pod.metadata) && pod.metadata.deletion_grace_period_seconds == Some(0)
 }
 
 #[test]
@@ -269,7 +270,7 @@ fn pods_of_an_indexed_job_have_numbers_that_each_succeed_once() {
     });
     world.settle();
     let names = |world: &World| -> Vec<String> {
-        let active = world.pods.iter().filter(|pod| facts::is_active(pod));
+        let active = world.pods.iter().filter(|pod| helpers::is_active(pod));
         active.map(|pod| pod.metadata.generate_name.clone().unwrap()).collect()
     };
     assert_eq!(names(&world), ["pi-0-", "pi-1-"]);
@@ -300,10 +301,10 @@ fn numbers_with_a_limit_of_their_own_are_given_up_one_by_one() {
         (spec.completion_mode, spec.backoff_limit_per_index) = (Some("Indexed".into()), Some(1));
     });
     let failures = |world: &World| -> Vec<String> {
-        let active = world.pods.iter().filter(|pod| facts::is_active(pod));
+        let active = world.pods.iter().filter(|pod| helpers::is_active(pod));
         active
             .map(|pod| {
-                facts::annotation(&pod.metadata, "batch.kubernetes.io/job-index-failure-count")
+                helpers::annotation(&pod.metadata, "batch.kubernetes.io/job-index-failure-count")
                     .unwrap()
                     .to_owned()
             })
@@ -484,7 +485,7 @@ proptest! {
                 0..=2 => { world.end(0); succeeded += 1; }
                 3 => { world.end(1); failed += 1; }
                 _ => {
-                    let pod = world.pods.iter().find(|pod| facts::is_active(pod)).unwrap().clone();
+                    let pod = world.pods.iter().find(|pod| helpers::is_active(pod)).unwrap().clone();
                     world.delete(&pod);
                     world.settle();
                     world.reap();

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
     Node, NodeCondition, NodeSpec, NodeStatus, Pod, PodCondition, PodStatus, Taint,
 };
 
-use super::{Fallback, Heartbeat, REFUGE_AGAIN, plan};
+use super::{FALLBACK_RECHECK, Fallback, Heartbeat, plan};
 
 const HEARD: Heartbeat = Heartbeat::Heard(Duration::from_secs(50));
 const SILENT: Heartbeat = Heartbeat::Silent(Fallback::Somewhere);
@@ -121,5 +121,5 @@ fn pods_stay_on_silent_nodes_while_no_other_node_is_heard() {
     let node = node(&[("Ready", "True")], &[], false);
     let alone = plan(&node, Heartbeat::Silent(Fallback::Nowhere), &[], now());
     let taints: Vec<_> = alone.taints.unwrap().into_iter().map(|taint| taint.effect).collect();
-    assert_eq!((taints, alone.again_after), (vec!["NoSchedule".to_owned()], Some(REFUGE_AGAIN)));
+    assert_eq!((taints, alone.again_after), (vec!["NoSchedule".to_owned()], Some(FALLBACK_RECHECK)));
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use isopod_reconcile::cache::{Change, Delta, ObjectKey};
 use isopod_reconcile::runner::Controller;
+use isopod_spec::helpers;
 use isopod_storage::objects::DeleteOptions;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetSpec, ReplicaSetStatus};
@@ -17,7 +18,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::controller::ReplicaSetController;
-use super::{Action, Observed, facts, new_pod, plan, pods, status};
+use super::{Action, Observed, new_pod, plan, pods, status};
 use crate::tests::Fixture;
 
 const NOW: i64 = 10_000;
@@ -89,7 +90,7 @@ fn actions(replicas: i32, pods: &[Arc<Pod>]) -> Vec<Action> {
 
 fn deleted(replicas: i32, pods: &[Arc<Pod>]) -> Vec<String> {
     let names = actions(replicas, pods).into_iter().map(|action| match action {
-        Action::Delete { pod } => facts::name(&pod.metadata).to_owned(),
+        Action::Delete { pod } => helpers::name(&pod.metadata).to_owned(),
         other => panic!("only deletions expected, not {other:?}"),
     });
     names.collect()
@@ -244,8 +245,8 @@ fn a_failure_is_noted_once_and_taken_back_when_the_pods_are_there() {
 fn a_new_pod_carries_the_template_and_its_owner() {
     let pod = new_pod(&replica_set(1), &replica_set(1));
     assert_eq!(pod.metadata.generate_name.as_deref(), Some("web-abc-"));
-    assert_eq!(facts::label(&pod.metadata, "app"), Some("web"));
-    let owner = facts::controller_of(&pod.metadata).unwrap();
+    assert_eq!(helpers::label(&pod.metadata, "app"), Some("web"));
+    let owner = helpers::controller_of(&pod.metadata).unwrap();
     assert_eq!((owner.kind.as_str(), owner.uid.as_str()), ("ReplicaSet", "rs-uid"));
 }
 
@@ -267,7 +268,7 @@ async fn the_status_of_a_replication_controller_comes_to_rest() {
         pod.metadata.finalizers = Some(vec!["example.com/hold".into()]);
         let pod = stage.objects.create(pod).await.unwrap();
         if leaves {
-            let (name, options) = (facts::name(&pod.metadata), DeleteOptions::default());
+            let (name, options) = (helpers::name(&pod.metadata), DeleteOptions::default());
             stage.objects.delete::<Pod>("default", name, &options).await.unwrap();
         }
     }
@@ -317,14 +318,14 @@ proptest! {
                     Action::Delete { pod } => pods.retain(|other| other.metadata.uid != pod.metadata.uid),
                     Action::Adopt { pod } => {
                         let position = pods.iter().position(|other| other.metadata.uid == pod.metadata.uid).unwrap();
-                        let owner = facts::controller_reference("apps/v1", "ReplicaSet", &set.metadata);
-                        facts::adopt(Arc::make_mut(&mut pods[position]), owner);
+                        let owner = helpers::controller_reference("apps/v1", "ReplicaSet", &set.metadata);
+                        helpers::adopt(Arc::make_mut(&mut pods[position]), owner);
                     }
                     Action::Release { .. } => unreachable!("all pods match"),
                 }
             }
         }
-        let active = pods.iter().filter(|pod| facts::is_active(pod)).count();
+        let active = pods.iter().filter(|pod| helpers::is_active(pod)).count();
         prop_assert_eq!(active, usize::try_from(replicas).unwrap());
     }
 }

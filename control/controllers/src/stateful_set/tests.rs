@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use isopod_spec::helpers;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{
     ControllerRevision, RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetOrdinals,
@@ -13,7 +14,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, Time};
 use proptest::prelude::*;
 
-use super::{Action, Observed, Plan, facts, plan, revisions};
+use super::{Action, Observed, Plan, plan, revisions};
 
 /// A set and its pods, in a cluster that carries out plans.
 struct World {
@@ -104,13 +105,16 @@ impl World {
     }
 
     fn change(&mut self, name: &str, change: impl FnOnce(Pod) -> Pod) {
-        let pod =
-            self.pods.iter_mut().find(|pod| facts::name(&pod.metadata) == name).expect("there is such a pod");
+        let pod = self
+            .pods
+            .iter_mut()
+            .find(|pod| helpers::name(&pod.metadata) == name)
+            .expect("there is such a pod");
         *pod = Arc::new(change((**pod).clone()));
     }
 
     fn names(&self) -> Vec<&str> {
-        let mut names: Vec<&str> = self.pods.iter().map(|pod| facts::name(&pod.metadata)).collect();
+        let mut names: Vec<&str> = self.pods.iter().map(|pod| helpers::name(&pod.metadata)).collect();
         names.sort_unstable();
         names
     }
@@ -124,7 +128,7 @@ impl World {
     fn with_image(&self, image: &str) -> Vec<&str> {
         let has = |pod: &&Arc<Pod>| pod.spec.as_ref().unwrap().containers[0].image.as_deref() == Some(image);
         let mut names: Vec<&str> =
-            self.pods.iter().filter(has).map(|pod| facts::name(&pod.metadata)).collect();
+            self.pods.iter().filter(has).map(|pod| helpers::name(&pod.metadata)).collect();
         names.sort_unstable();
         names
     }
@@ -172,8 +176,8 @@ fn pods_come_one_after_the_other_and_each_waits_for_the_one_before() {
     let pod = &world.pods[2];
     let spec = pod.spec.as_ref().unwrap();
     assert_eq!((spec.hostname.as_deref(), spec.subdomain.as_deref()), (Some("db-2"), Some("db")));
-    assert_eq!(facts::label(&pod.metadata, "statefulset.kubernetes.io/pod-name"), Some("db-2"));
-    assert_eq!(facts::label(&pod.metadata, "apps.kubernetes.io/pod-index"), Some("2"));
+    assert_eq!(helpers::label(&pod.metadata, "statefulset.kubernetes.io/pod-name"), Some("db-2"));
+    assert_eq!(helpers::label(&pod.metadata, "apps.kubernetes.io/pod-index"), Some("2"));
 }
 
 #[test]
@@ -237,7 +241,7 @@ fn a_partition_keeps_the_low_numbers_as_they_are_even_when_they_come_again() {
     world.set_image("v2");
     world.settle();
     assert_eq!((world.with_image("v2"), world.status()), (vec!["db-2"], (3, 3, 1, false)));
-    world.pods.retain(|pod| facts::name(&pod.metadata) != "db-0");
+    world.pods.retain(|pod| helpers::name(&pod.metadata) != "db-0");
     world.settle();
     assert_eq!(world.with_image("v1"), ["db-0", "db-1"]);
     world.set.spec.as_mut().unwrap().update_strategy = Some(rolling(0));
@@ -255,7 +259,7 @@ fn on_delete_waits_for_whoever_deletes() {
     world.set_image("v2");
     world.settle();
     assert_eq!(world.with_image("v2"), [""; 0]);
-    world.pods.retain(|pod| facts::name(&pod.metadata) != "db-1");
+    world.pods.retain(|pod| helpers::name(&pod.metadata) != "db-1");
     world.settle();
     assert_eq!(world.with_image("v2"), ["db-1"]);
 }
@@ -296,7 +300,7 @@ impl World {
         let shown = self.claims.iter().map(|claim| {
             let owners = claim.metadata.owner_references.iter().flatten();
             let owners: Vec<String> = owners.map(|own| format!("{} {}", own.kind, own.name)).collect();
-            format!("{}: {}", facts::name(&claim.metadata), owners.join(", "))
+            format!("{}: {}", helpers::name(&claim.metadata), owners.join(", "))
         });
         let mut shown: Vec<String> = shown.collect();
         shown.sort();
@@ -384,8 +388,8 @@ proptest! {
             match step {
                 0 => world.set.spec.as_mut().unwrap().replicas = Some(number),
                 1 => world.set_image(&format!("v{number}")),
-                2 => world.pods.retain(|pod| facts::name(&pod.metadata) != format!("db-{number}")),
-                3 => if let Some(name) = world.pods.first().map(|pod| facts::name(&pod.metadata).to_owned()) {
+                2 => world.pods.retain(|pod| helpers::name(&pod.metadata) != format!("db-{number}")),
+                3 => if let Some(name) = world.pods.first().map(|pod| helpers::name(&pod.metadata).to_owned()) {
                     world.change(&name, |mut pod| {
                         pod.status.get_or_insert_default().phase = Some("Failed".into());
                         pod

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use isopod_reconcile::volumes::{PROVISIONER, SELECTED_NODE};
+use isopod_spec::helpers;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::claims::{self, User};
-use super::{facts, reclaim};
+use super::reclaim;
 
 fn claim(spec: Value) -> PersistentVolumeClaim {
     let mut wanted = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
@@ -53,8 +54,8 @@ fn on(host: &str) -> Value {
 /// The plan in words.
 fn told(claim: &PersistentVolumeClaim, observed: &claims::Observed) -> Vec<String> {
     let actions = claims::plan(claim, observed).into_iter().map(|action| match action {
-        claims::Action::PutVolume(volume) => format!("reserve {}", facts::name(&volume.metadata)),
-        claims::Action::CreateVolume(volume) => format!("create {}", facts::name(&volume.metadata)),
+        claims::Action::PutVolume(volume) => format!("reserve {}", helpers::name(&volume.metadata)),
+        claims::Action::CreateVolume(volume) => format!("create {}", helpers::name(&volume.metadata)),
         claims::Action::PutClaim(claim) => {
             format!("claim {}", isopod_reconcile::volumes::volume_name(&claim).unwrap_or("-"))
         }
@@ -153,7 +154,7 @@ fn a_volume_is_made_on_the_node_of_the_first_pod_unless_one_is_there() {
     assert_eq!(super::home_of(made), Some("n1"));
     // The node is gone meanwhile: another one is to be chosen.
     let claims::Action::PutClaim(free) = &claims::plan(&wanting, &with(vec![], None))[0] else { panic!() };
-    assert_eq!(facts::annotation(&free.metadata, SELECTED_NODE), None);
+    assert_eq!(helpers::annotation(&free.metadata, SELECTED_NODE), None);
     // And so where the node's volumes are made by hand, and none is left.
     let by_hand = claims::Observed {
         class: class("kubernetes.io/no-provisioner", "WaitForFirstConsumer"),
@@ -168,7 +169,7 @@ fn a_volume_is_made_on_the_node_of_the_first_pod_unless_one_is_there() {
 #[test]
 fn a_claim_that_pods_use_is_not_removed() {
     let mut claim = claim(json!({}));
-    claim.metadata.deletion_timestamp = Some(facts::stamp(jiff::Timestamp::UNIX_EPOCH));
+    claim.metadata.deletion_timestamp = Some(helpers::stamp(jiff::Timestamp::UNIX_EPOCH));
     let user = Some(User { name: "web".into(), has_node: true });
     let used = claims::Observed { user, ..claims::Observed::default() };
     assert_eq!(claims::plan(&claim, &used), []);
@@ -213,7 +214,7 @@ fn a_volume_tells_how_it_stands_and_goes_as_its_policy_says() {
         spec["persistentVolumeReclaimPolicy"] = json!(policy);
         let mut volume = (*volume("v", spec)).clone();
         volume.metadata.annotations = Some([(super::PROVISIONED_BY.into(), PROVISIONER.into())].into());
-        let leaves = facts::stamp(jiff::Timestamp::UNIX_EPOCH);
+        let leaves = helpers::stamp(jiff::Timestamp::UNIX_EPOCH);
         volume.metadata.deletion_timestamp = is_leaving.then_some(leaves);
         volume
     };
@@ -304,7 +305,7 @@ proptest! {
         if phase == "Bound" {
             prop_assert_eq!(mine, 1);
             let named = isopod_reconcile::volumes::volume_name(&claim).unwrap();
-            let holds = volumes.iter().any(|own| facts::name(&own.metadata) == named
+            let holds = volumes.iter().any(|own| helpers::name(&own.metadata) == named
                 && isopod_reconcile::volumes::holder(own, &claim) == isopod_reconcile::volumes::Holder::This);
             prop_assert!(holds);
         } else {

@@ -90,10 +90,10 @@ impl Queue {
         }
         item.since = Some(now);
         self.metrics.adds.inc();
-        self.tell_depth();
+        self.report_depth();
     }
 
-    fn tell_depth(&self) {
+    fn report_depth(&self) {
         self.metrics.depth.set(i64::try_from(self.ready.len() + self.held.len()).unwrap_or(i64::MAX));
     }
 
@@ -143,7 +143,7 @@ impl Queue {
         item.place = Place::Working;
         item.again = false;
         self.metrics.waited.observe(item.lap(now));
-        self.tell_depth();
+        self.report_depth();
         Some(key)
     }
 

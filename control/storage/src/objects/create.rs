@@ -114,8 +114,9 @@ impl Objects {
         let mut account = None;
         let ready = write::begin_create(kind, object.as_mut(), new)
             .map(|()| {
-                account =
-                    kept.get_or_init(|| self.account_of_new(kind, object.as_ref(), ownership)).as_deref();
+                account = kept
+                    .get_or_init(|| self.managed_fields_of_new(kind, object.as_ref(), ownership))
+                    .as_deref();
                 object.prepare_create();
             })
             .and_then(|()| admission::create(&self.policy, snapshot, kind, object.as_mut(), rand::random()))

@@ -42,7 +42,7 @@ impl Objects {
     }
 
     /// The account of a new object, from the object as its maker wanted it: what the server adds is nobody's.
-    pub(super) fn account_of_new(
+    pub(super) fn managed_fields_of_new(
         &self,
         kind: &Kind,
         object: &dyn Object,
@@ -88,7 +88,7 @@ impl Sent {
 }
 
 /// The account of a changed object, which is given with its stored form.
-pub(super) fn account_of_changed(
+pub(super) fn managed_fields_of_changed(
     writer: &Writer<'_>,
     kind: &Kind,
     mut sent: Sent,

@@ -8,7 +8,7 @@ use isopod_spec::resource::{self, Kind, Object, Target, write};
 use isopod_spec::status::Status;
 
 use super::delete::may_vanish;
-use super::managed_fields::{Sent, Stored, account_of_changed, put_together};
+use super::managed_fields::{Sent, Stored, managed_fields_of_changed, put_together};
 use super::{Commit, Objects, Ownership, TRIES_MAX, Written, at_revision};
 use crate::admission::{self, Additions};
 use crate::stored::corrupt;
@@ -169,7 +169,8 @@ impl Objects {
     ) -> Result<Bytes, Status> {
         let plain = object.to_stored();
         let writer = self.writer(change.kind, change.target);
-        let account = account_of_changed(&writer, change.kind, sent, ownership, stored, (object, &plain));
+        let account =
+            managed_fields_of_changed(&writer, change.kind, sent, ownership, stored, (object, &plain));
         put_together(plain, account.as_deref())
     }
 

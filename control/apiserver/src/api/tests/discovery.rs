@@ -188,7 +188,7 @@ async fn metrics_count_requests_by_what_they_were_about() {
 #[tokio::test]
 async fn metrics_tell_what_was_turned_away_and_what_is_deprecated() {
     let member = Member::start().await;
-    let _taken = member.take_all_lasting();
+    let _taken = member.take_all_long_running();
     assert_eq!(member.get("/api/v1/pods?watch=1").await.code, 429);
     assert_eq!(member.get("/api/v1/namespaces/default/pods/absent").await.code, 404);
     assert_eq!(member.get("/api/v1/endpoints").await.code, 200);

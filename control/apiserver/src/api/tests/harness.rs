@@ -230,7 +230,7 @@ impl Member {
     }
 
     /// As if the caller had as many watches and logs open as may be.
-    pub(super) fn take_all_lasting(&self) -> Vec<LongRunning> {
+    pub(super) fn take_all_long_running(&self) -> Vec<LongRunning> {
         let quota = self.api.fairness.quota(&Identity::control_plane());
         std::iter::from_fn(|| quota.long_running()).collect()
     }

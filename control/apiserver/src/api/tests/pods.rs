@@ -112,7 +112,7 @@ async fn logs_come_from_the_pods_node() {
     assert_eq!(log.text(), "n1 /containerLogs/default/p/a?follow=true&tailLines=2&run=0\n");
     assert_eq!(log.header("content-type"), "text/plain; charset=utf-8");
     assert_eq!(member.get(&format!("{PODS}/p/log?previous=true")).await.code, 400);
-    let taken = member.take_all_lasting();
+    let taken = member.take_all_long_running();
     assert_eq!(member.get(&format!("{PODS}/p/log?follow=true&container=a")).await.code, 429);
     drop(taken);
     let exec = member.post(&format!("{PODS}/p/exec"), &json!({})).await;

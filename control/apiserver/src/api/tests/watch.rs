@@ -219,7 +219,7 @@ async fn an_offer_to_upgrade_does_not_take_the_body_of_a_request() {
 async fn one_watch_too_many_is_turned_away_until_another_ends() {
     let member = Member::start().await;
     let watch = format!("{MAPS}?watch=1");
-    let mut taken = member.take_all_lasting();
+    let mut taken = member.take_all_long_running();
     taken.pop();
     let last = member.watch(&watch).await;
     for path in [watch.as_str(), "/api/v1/namespaces/default/pods/p/proxy/"] {

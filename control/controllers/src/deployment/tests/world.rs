@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use isopod_spec::helpers;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{
     Deployment, DeploymentSpec, DeploymentStrategy, ReplicaSet, ReplicaSetStatus, RollingUpdateDeployment,
@@ -11,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::deployment::rollout::wanted;
-use crate::deployment::{Action, Observed, Plan, facts, plan, revision};
+use crate::deployment::{Action, Observed, Plan, plan, revision};
 
 /// A Deployment and its ReplicaSets, as a store would hold them, with a clock.
 #[derive(Clone)]
@@ -94,7 +95,7 @@ impl World {
                     self.replica_sets.push(Arc::new(*replica_set));
                 }
                 Action::Update { replica_set, .. } => {
-                    let name = facts::name(&replica_set.metadata).to_owned();
+                    let name = helpers::name(&replica_set.metadata).to_owned();
                     *self.set_mut(&name) = *replica_set;
                 }
                 Action::Delete { replica_set } => {
@@ -102,11 +103,11 @@ impl World {
                 }
                 Action::Adopt { replica_set } => {
                     let owner =
-                        facts::controller_reference("apps/v1", "Deployment", &self.deployment.metadata);
-                    facts::adopt(self.set_mut(facts::name(&replica_set.metadata)), owner);
+                        helpers::controller_reference("apps/v1", "Deployment", &self.deployment.metadata);
+                    helpers::adopt(self.set_mut(helpers::name(&replica_set.metadata)), owner);
                 }
                 Action::Release { replica_set } => {
-                    facts::release(self.set_mut(facts::name(&replica_set.metadata)), "d-uid");
+                    helpers::release(self.set_mut(helpers::name(&replica_set.metadata)), "d-uid");
                 }
                 Action::SetRevision { revision } => {
                     revision::annotate(&mut self.deployment.metadata, revision::REVISION, revision);
