@@ -285,9 +285,9 @@ impl Member {
         let mut parts = JoinSet::new();
         parts.spawn(part("authorization", self.handlers.access.clone().run(serving.clone())));
         let (registry, members) = (self.handlers.registry.clone(), store.members());
-        parts.spawn(part("the registry's copies", registry.keep_complete(members, serving.clone())));
+        parts.spawn(part("registry replication", registry.keep_complete(members, serving.clone())));
         parts.spawn(part(
-            "the registry's sweeper",
+            "registry garbage collection",
             self.handlers.registry.clone().keep_clean(serving.clone()),
         ));
         let listener = serve::run(self.listener, self.tls, self.handlers, serving.clone());

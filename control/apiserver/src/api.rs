@@ -228,7 +228,7 @@ async fn answer(api: &Arc<Api>, mut call: Call) -> Response<ResponseBody> {
         path = call.path,
         code = reply.code.as_u16(),
         ?took,
-        "request answered"
+        "request completed"
     );
     api.metrics.answered(subject(api, &route, &call), call.commit() == Ok(Commit::DryRun), reply.code, took);
     let mut response = reply::respond(reply, response_options, &audit_id, call.quota.as_ref());

@@ -241,7 +241,7 @@ pub(crate) fn touch(path: &Path) -> bool {
 
 /// The content of a blob that is here.
 pub(crate) async fn file_body(blobs: &Blobs, digest: &Digest) -> Result<Body, Error> {
-    let file = File::open(blobs.path(digest)).await;
+    let file = fs::File::open(blobs.path(digest)).await;
     let file = file.map_err(|e| Error::internal("open a blob", &e))?;
     let frames = ReaderStream::with_capacity(file, 64 << 10);
     let frames = frames.map(|chunk| chunk.map(Frame::data).map_err(Into::into));

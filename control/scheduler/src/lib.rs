@@ -41,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::cache::SchedulerCache;
 use self::fit_error::ClusterEvents;
-use self::pass::Decision;
+use self::pass::{Decision, pass};
 use self::pending::Pending;
 use self::reporting::FailureReporter;
 use self::write::{Outcome, Resolution};
@@ -56,7 +56,7 @@ const PODS_PER_WRITE: usize = 64;
 /// Tasks that write at the same time; with that many under way, waiting pods wait.
 const WRITES_MAX: usize = 32;
 /// Tasks that tell refused pods why at the same time.
-const TELLERS_MAX: usize = 2;
+const REPORTS_MAX: usize = 2;
 
 /// Decides and binds.
 pub struct Scheduler {
@@ -66,7 +66,7 @@ pub struct Scheduler {
     pending: Pending,
     writing: JoinSet<Vec<Outcome>>,
     reporter: FailureReporter,
-    tellers: JoinSet<Duration>,
+    reports: JoinSet<Duration>,
     /// Passes over equally good nodes begin at another one each time.
     decided: usize,
     /// Pods of the next pass.
@@ -83,7 +83,7 @@ impl Scheduler {
             pending: Pending::default(),
             writing: JoinSet::new(),
             reporter: FailureReporter::new(Instant::now()),
-            tellers: JoinSet::new(),
+            reports: JoinSet::new(),
             decided: 0,
             per_pass: FIRST_PASS,
         }
@@ -98,7 +98,7 @@ impl Scheduler {
             let has_more = self.decide();
             self.tell();
             let due = if self.writing.len() < WRITES_MAX { self.pending.next_due() } else { None };
-            let tell = if self.tellers.len() < TELLERS_MAX { self.reporter.due() } else { None };
+            let tell = if self.reports.len() < REPORTS_MAX { self.reporter.due() } else { None };
             // Every branch is cancel-safe: channels, the set and the timer keep what they hold.
             tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -107,7 +107,7 @@ impl Scheduler {
                     None => return,
                 },
                 Some(written) = self.writing.join_next() => self.finish(written),
-                Some(told) = self.tellers.join_next() => match told {
+                Some(told) = self.reports.join_next() => match told {
                     Ok(took) => self.reporter.rest(took, Instant::now()),
                     Err(error) => tracing::error!(%error, "scheduler panicked while reporting unschedulable pods"),
                 },
@@ -177,12 +177,12 @@ impl Scheduler {
 
     /// Lets some refused pods know why.
     fn tell(&mut self) {
-        if self.tellers.len() >= TELLERS_MAX {
+        if self.reports.len() >= REPORTS_MAX {
             return;
         }
         let told = self.reporter.take(Instant::now(), |key| self.pending.refused_pod(key));
         if !told.is_empty() {
-            self.tellers.spawn(write::report_unschedulable(self.context.clone(), told));
+            self.reports.spawn(write::report_unschedulable(self.context.clone(), told));
         }
     }
 

@@ -41,7 +41,7 @@ pub(super) struct PodRequirements {
     pub(super) runtime_class: Option<String>,
     /// Not in the pod: [`ask_for_runtimes`] finds it out.
     pub(super) runtime: Option<Runtime>,
-    /// Not in the pod either: [`super::imports::compare`] finds them.
+    /// Not in the pod either: [`crate::imports::compare`] finds them.
     pub(super) shortfalls: Vec<Shortfall>,
     pub(super) claims: Vec<ClaimName>,
     pub(super) spread: Vec<Spread>,

@@ -123,7 +123,7 @@ impl Resource for CertificateSigningRequest {
             Column::NAME,
             Column::AGE,
             Column::text("SignerName", "The requested signer."),
-            Column::text("Requestor", "Who asks."),
+            Column::text("Requestor", "The requesting user."),
             Column::text("RequestedDuration", "The requested duration."),
             Column::text("Condition", "Approval and issuance status."),
         ]

@@ -90,7 +90,7 @@ impl Resource for Event {
             Column::text("Object", "The object that the event is about."),
             Column::text("Subobject", "The part of that object.").wide(),
             Column::text("Source", "The reporting component.").wide(),
-            Column::text("Message", "What happened."),
+            Column::text("Message", "Description of the event."),
             Column::text("First Seen", "Time since the first occurrence.").wide(),
             Column::integer("Count", "Number of occurrences.").wide(),
             Column::NAME.wide(),

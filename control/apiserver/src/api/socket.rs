@@ -88,7 +88,7 @@ impl Sockets {
                 send(socket, framing, stream).await
             };
             if let Some(Err(error)) = shutdown.run_until_cancelled(sent).await {
-                tracing::debug!(error, "a WebSocket ended");
+                tracing::debug!(error, "WebSocket closed");
             }
             drop(room);
         });

@@ -175,7 +175,7 @@ async fn reach(address: &str) -> Result<(), String> {
     match tokio::time::timeout(REACH_TIMEOUT, TcpStream::connect(address)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(failed(error.to_string())),
-        Err(_) => Err(failed("no answer".to_owned())),
+        Err(_) => Err(failed("no response".to_owned())),
     }
 }
 

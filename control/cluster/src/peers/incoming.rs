@@ -122,7 +122,7 @@ async fn connection(
         .max_frame_size(FRAME_BYTES)
         .keep_alive_interval(KEEP_ALIVE);
     if let Err(error) = builder.serve_connection(TokioIo::new(tls), service).await {
-        tracing::debug!(%from, %member, %error, "a member's connection ended");
+        tracing::debug!(%from, %member, %error, "peer connection closed");
     }
 }
 

@@ -25,7 +25,7 @@ impl Collector for Process {
         }
         for (name, help, value) in [
             ("process_resident_memory_bytes", "Resident memory, in bytes", resident_bytes()),
-            ("process_open_fds", "Open descriptors", open_descriptors()),
+            ("process_open_fds", "Open file descriptors", open_descriptors()),
             ("process_threads", "Threads", threads()),
             ("isopod_tasks", "Live tasks in the async runtime", tasks()),
         ] {
