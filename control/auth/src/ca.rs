@@ -424,16 +424,6 @@ impl fmt::Debug for AuthorityHash {
 mod tests {
     use super::*;
 
-    /// A signing request with a key of its own.
-    fn request_pem(common_name: &str, groups: &[&str]) -> String {
-        let subject = Subject {
-            user: common_name.to_owned(),
-            groups: groups.iter().map(|group| (*group).to_owned()).collect(),
-        };
-        let key = KeyPair::generate().expect("a key");
-        client(&subject, LIFE).serialize_request(&key).expect("a request").pem().expect("PEM")
-    }
-
     #[test]
     fn the_authority_survives_a_restart_and_a_damaged_key_is_named() {
         let directory = tempfile::tempdir().expect("a temporary folder");

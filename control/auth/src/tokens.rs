@@ -34,16 +34,22 @@ const REMEMBERED_MAX: usize = 8192;
 /// Why a token is not accepted. Callers learn no more than that; a TokenReview tells whoever may ask.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum Refused {
+    /// It is not a JWT of this cluster.
     #[error("the token is not a signed token of this cluster")]
     Malformed,
+    /// Its signature is invalid.
     #[error("the token's signature is invalid")]
     Signature,
+    /// It was issued for these other audiences.
     #[error("the token is for other audiences: {0:?}")]
     Audience(Vec<String>),
+    /// It has expired.
     #[error("the token has expired")]
     Expired,
+    /// It is not valid yet.
     #[error("the token is not valid yet")]
     Early,
+    /// This object, to which it is bound, no longer exists.
     #[error("{0} that the token is bound to no longer exists")]
     Gone(String),
 }

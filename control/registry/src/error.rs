@@ -111,7 +111,7 @@ impl Error {
     }
 
     /// Something on our side; logged here, where the cause is still at hand.
-    pub fn internal(doing: &str, cause: &(dyn std::error::Error + 'static)) -> Error {
+    pub(crate) fn internal(doing: &str, cause: &(dyn std::error::Error + 'static)) -> Error {
         tracing::error!(error = cause, "registry: cannot {doing}");
         Error::new(StatusCode::INTERNAL_SERVER_ERROR, "UNKNOWN", format!("cannot {doing}: {cause}"))
     }

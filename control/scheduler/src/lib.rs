@@ -232,4 +232,4 @@ async fn sleep_until(due: Option<Instant>) {
 }
 
 /// What a pass decided, with the pod it is about.
-type Decided = (crate::requirements::Candidate, Decision);
+type Decided = (requirements::Candidate, Decision);

@@ -36,9 +36,9 @@ pub struct Claims {
     #[serde(rename = "kubernetes.io")]
     pub bound: Bound,
     /// From when it holds.
-    pub(crate) nbf: i64,
+    pub nbf: i64,
     /// The user.
-    pub(crate) sub: String,
+    pub sub: String,
 }
 
 /// The objects that a token is bound to.

@@ -18,7 +18,7 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// A handle of a member. Its async methods need that member to be running, and wait for a quorum.
 #[derive(Clone)]
-pub struct LocalNodes(pub(crate) Arc<Membership>);
+pub struct LocalNodes(pub Arc<Membership>);
 
 impl LocalNodes {
     /// The cluster's range of Service addresses.

@@ -9,7 +9,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use super::{PeerStatus, Peers};
 
 /// Reads the counts when asked.
-pub struct PeerMetrics(pub(crate) Peers);
+pub struct PeerMetrics(pub Peers);
 
 impl std::fmt::Debug for PeerMetrics {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

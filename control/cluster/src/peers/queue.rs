@@ -70,7 +70,7 @@ impl Queue {
     /// The next message, when there is one of at most so many bytes.
     pub(super) fn pop_small(&self, bytes_max: usize) -> Option<Bytes> {
         let mut state = self.lock();
-        if state.messages.handlers()?.len() > bytes_max {
+        if state.messages.front()?.len() > bytes_max {
             return None;
         }
         state.pop()

@@ -53,7 +53,7 @@ impl<T: Replicated> ReplicaSetController<T> {
         let Some(old) = delta.old.as_deref().filter(|_| !new.is_some_and(helpers::is_active)) else { return };
         let Some(owner) = helpers::controller_of(&old.metadata) else { return };
         let key = ObjectKey::new(delta.key.namespace(), &owner.name);
-        let set = T::shelf(view).get(&key).filter(|set| helpers::uid(set.metadata()) == owner.uid);
+        let set = T::store(view).get(&key).filter(|set| helpers::uid(set.metadata()) == owner.uid);
         let now = Timestamp::now();
         if set.is_some_and(|set| is_early_loss(&T::as_replica_set(set), old, new, now)) {
             self.backoffs.entry(key).or_default().lose(now);
@@ -88,7 +88,7 @@ impl<T: Replicated> Controller for ReplicaSetController<T> {
     }
 
     fn plan(&mut self, key: &ObjectKey, view: &View, now: Timestamp) -> Planned<Job<T>> {
-        let Some(object) = T::shelf(view).get(key) else { return Planned::nothing() };
+        let Some(object) = T::store(view).get(key) else { return Planned::nothing() };
         let replica_set = T::as_replica_set(object);
         let controlled = view.pods.controlled_by(helpers::uid(&replica_set.metadata));
         let pods: Vec<Arc<Pod>> = controlled.chain(view.pods.orphans(key.namespace())).cloned().collect();
@@ -137,7 +137,7 @@ fn wake_owners<T: Replicated>(pod: &Pod, view: &View, wake: &mut dyn FnMut(Objec
         Some(owner) if owner.kind == T::KIND => wake(ObjectKey::new(namespace, &owner.name)),
         Some(_) => {}
         None => {
-            let sets = T::shelf(view).in_namespace(namespace).map(T::as_replica_set);
+            let sets = T::store(view).in_namespace(namespace).map(T::as_replica_set);
             let matching = sets.filter(|set| {
                 let selector = set.spec.as_ref().map(|spec| &spec.selector);
                 Selector::of(selector).matches(pod.metadata.labels.as_ref())

@@ -40,7 +40,7 @@ pub struct Current<'a> {
 }
 
 /// What a try wants to be stored.
-pub(crate) struct Made {
+pub struct Made {
     /// The object.
     pub(crate) object: Box<dyn Object>,
     /// How it changes who owns what.

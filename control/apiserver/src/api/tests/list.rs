@@ -106,7 +106,7 @@ async fn an_object_is_read_as_it_is_now_whatever_older_version_is_named() {
 async fn whoever_is_turned_away_is_told_when_to_come_again() {
     let member = Member::start().await;
     // As if answers of more than may be held for one caller were not taken.
-    let held = member.api.fairness.account(&Identity::control_plane()).hold(1 << 30);
+    let held = member.api.fairness.quota(&Identity::control_plane()).hold(1 << 30);
     let refused = member.get(MAPS).await;
     assert_eq!((refused.code, refused.header("retry-after").as_str()), (429, "1"), "{}", refused.text());
     assert_eq!(refused.json()["details"]["retryAfterSeconds"], 1);
