@@ -47,7 +47,7 @@ pub enum WatchEnd {
         oldest: Revision,
     },
     /// Changes were forgotten before this watcher took them: read again, as after `Compacted`.
-    #[error("the watcher was too slow and was cut off after revision {after}")]
+    #[error("the watcher was too slow and was disconnected after revision {after}")]
     TooSlow {
         /// The last revision of which everything was handed out.
         after: Revision,

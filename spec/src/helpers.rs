@@ -9,6 +9,8 @@ use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
+pub use crate::meta::controller_of;
+
 /// Labels, annotations and node selectors have this form in all upstream types.
 pub type StringMap = BTreeMap<String, String>;
 
@@ -34,11 +36,6 @@ pub fn suffixed(name: &str, suffix: &str) -> String {
 /// The namespace, or `""` for a cluster-scoped object.
 pub fn namespace(meta: &ObjectMeta) -> &str {
     meta.namespace.as_deref().unwrap_or_default()
-}
-
-/// The one owner that controls the object.
-pub fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
-    meta.owner_references.as_deref()?.iter().find(|owner| owner.controller == Some(true))
 }
 
 /// True when the object with this uid controls the object.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use isopod_spec::batch::job::is_indexed;
 use isopod_spec::core::pod::stores::CRON_JOB;
-use isopod_spec::meta::controller_of;
 use isopod_spec::helpers;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
@@ -103,7 +102,7 @@ fn split_by_index(spec: &JobSpec, tally: &Tally) -> (Vec<Arc<Pod>>, Vec<Arc<Pod>
 fn new_pod(job: &Job, spec: &JobSpec) -> Pod {
     let mut pod = pods::from_template(spec.template.clone(), job);
     pod.metadata.finalizers.get_or_insert_default().push(TRACKING.to_owned());
-    if let Some(owner) = controller_of(&job.metadata).filter(|owner| owner.kind == "CronJob") {
+    if let Some(owner) = helpers::controller_of(&job.metadata).filter(|owner| owner.kind == "CronJob") {
         pod.metadata.annotations.get_or_insert_default().insert(CRON_JOB.to_owned(), owner.name.clone());
     }
     pod
