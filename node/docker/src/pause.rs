@@ -1,17 +1,24 @@
-//! The image of the container that holds a pod's network: one program of some hundred bytes that does nothing,
-//! written here, so that no image has to be pulled or shipped.
+//! Builds the sandbox image from a pause program of a few hundred bytes, so that no image is pulled or shipped.
 //!
-//! Given an argument, it makes the pod's network itself, which takes a third of the time that the daemon needs for
-//! that: it leaves the machine's network for a new one, raises the loopback interface there, and gives up all rights.
-//! Then it ignores `SIGCHLD`, so that the kernel forgets processes that end below it where containers share its process
-//! namespace, and waits for signals. As the first process of its namespace it is ended by `SIGKILL` only.
+//! Given an argument, the program creates the pod's network namespace, which takes a third of the time that the daemon
+//! needs. It brings up loopback there and drops its privileges. If a step fails it exits: with 1 for `unshare`, 2 for
+//! loopback, 3 for `setgroups`, 4 for `setresgid` and 5 for `setresuid`.
+//!
+//! It then ignores `SIGCHLD`, so that the kernel reaps orphans where containers share its process namespace, and waits.
+//! As the first process of that namespace it ends only by `SIGKILL`.
+//!
+//! The sources are in `pause/`. After a change, raise the tag in [`IMAGE`] and rebuild for each `$cpu`:
+//!
+//! ```sh
+//! $cpu-linux-gnu-as -o pause.o $cpu.s && $cpu-linux-gnu-objcopy -O binary -j .text pause.o $cpu.bin
+//! ```
 
 use std::io;
 
 use isopod_images::archive;
 
 /// The image's name in the Docker daemon.
-pub(crate) const IMAGE: &str = "isopod.local/pause:2";
+pub(crate) const IMAGE: &str = "isopod.local/pause:3";
 /// The argument with which the program makes a network of its own.
 pub(crate) const OWN_NETWORK: &str = "own-network";
 /// The user and group as which it waits.
@@ -19,121 +26,31 @@ pub(crate) const NOBODY: u32 = 65_535;
 
 const BASE: u64 = 0x40_0000;
 const HEADERS: usize = 64 + 56;
-/// What the code refers to: `IGNORE`, a `sigaction` of `SIG_IGN`, no flags, no restorer and an empty mask; then
-/// `LOOPBACK`, an `ifreq` that says `IFF_UP | IFF_RUNNING` of `lo`.
-const DATA: [u64; 9] = [1, 0, 0, 0, 0x6f6c, 0, 0x41, 0, 0];
 
-#[rustfmt::skip]
-const X86_64: [u8; 152] = [
-    0x48, 0x83, 0x3c, 0x24, 0x01, // cmp qword ptr [rsp], 1
-    0x74, 0x5e, // je to rt_sigaction: without an argument it keeps its network
-    0xb8, 0x10, 0x01, 0x00, 0x00, // mov eax, 272: unshare(CLONE_NEWNET)
-    0xbf, 0x00, 0x00, 0x00, 0x40, // mov edi, 1073741824
-    0x0f, 0x05, // syscall
-    0x85, 0xc0, // test eax, eax
-    0x75, 0x72, // jne to exit
-    0xb8, 0x29, 0x00, 0x00, 0x00, // mov eax, 41: socket(AF_INET, SOCK_DGRAM, 0)
-    0xbf, 0x02, 0x00, 0x00, 0x00, // mov edi, 2
-    0xbe, 0x02, 0x00, 0x00, 0x00, // mov esi, 2
-    0x31, 0xd2, // xor edx, edx
-    0x0f, 0x05, // syscall
-    0x89, 0xc7, // mov edi, eax
-    0xb8, 0x10, 0x00, 0x00, 0x00, // mov eax, 16: ioctl(socket, SIOCSIFFLAGS, &LOOPBACK)
-    0xbe, 0x14, 0x89, 0x00, 0x00, // mov esi, 35092
-    0x48, 0x8d, 0x15, 0x7b, 0x00, 0x00, 0x00, // lea rdx, LOOPBACK
-    0x0f, 0x05, // syscall
-    0x85, 0xc0, // test eax, eax
-    0x75, 0x46, // jne to exit
-    0xb8, 0x74, 0x00, 0x00, 0x00, // mov eax, 116: setgroups(0, NULL)
-    0x31, 0xff, // xor edi, edi
-    0x31, 0xf6, // xor esi, esi
-    0x0f, 0x05, // syscall
-    0xbf, 0xff, 0xff, 0x00, 0x00, // mov edi, 65535
-    0x89, 0xfe, // mov esi, edi
-    0x89, 0xfa, // mov edx, edi
-    0xb8, 0x77, 0x00, 0x00, 0x00, // mov eax, 119: setresgid(65535, …)
-    0x0f, 0x05, // syscall
-    0xb8, 0x75, 0x00, 0x00, 0x00, // mov eax, 117: setresuid(65535, …)
-    0x0f, 0x05, // syscall
-    0xb8, 0x0d, 0x00, 0x00, 0x00, // mov eax, 13: rt_sigaction(SIGCHLD, &IGNORE, NULL, 8)
-    0xbf, 0x11, 0x00, 0x00, 0x00, // mov edi, 17
-    0x48, 0x8d, 0x35, 0x22, 0x00, 0x00, 0x00, // lea rsi, IGNORE
-    0x31, 0xd2, // xor edx, edx
-    0x41, 0xba, 0x08, 0x00, 0x00, 0x00, // mov r10d, 8
-    0x0f, 0x05, // syscall
-    0xb8, 0x22, 0x00, 0x00, 0x00, // mov eax, 34: pause()
-    0x0f, 0x05, // syscall
-    0xeb, 0xf7, // jmp to pause
-    0xb8, 0x3c, 0x00, 0x00, 0x00, // mov eax, 60: exit(1)
-    0xbf, 0x01, 0x00, 0x00, 0x00, // mov edi, 1
-    0x0f, 0x05, // syscall
-    0x0f, 0x1f, 0x00, // to a multiple of 8
-];
+/// The program for one CPU.
+struct Pause {
+    /// The architecture as Go and Docker name it.
+    architecture: &'static str,
+    /// Its number in an ELF header.
+    machine: u16,
+    /// Position-independent code, followed by its data.
+    code: &'static [u8],
+}
 
-#[rustfmt::skip]
-const AARCH64: [u32; 46] = [
-    0xf940_03e9, // ldr x9, [sp]
-    0xf100_053f, // cmp x9, #1
-    0x5400_0360, // b.eq to rt_sigaction: without an argument it keeps its network
-    0xd280_0c28, // mov x8, #97: unshare(CLONE_NEWNET)
-    0xd2a8_0000, // mov x0, #1073741824
-    0xd400_0001, // svc #0
-    0xb500_04a0, // cbnz x0 to exit
-    0xd280_18c8, // mov x8, #198: socket(AF_INET, SOCK_DGRAM, 0)
-    0xd280_0040, // mov x0, #2
-    0xd280_0041, // mov x1, #2
-    0xd280_0002, // mov x2, #0
-    0xd400_0001, // svc #0
-    0xd280_03a8, // mov x8, #29: ioctl(socket, SIOCSIFFLAGS, &LOOPBACK)
-    0xd291_2281, // mov x1, #35092
-    0x1000_0502, // adr x2, LOOPBACK
-    0xd400_0001, // svc #0
-    0xb500_0360, // cbnz x0 to exit
-    0xd280_13e8, // mov x8, #159: setgroups(0, NULL)
-    0xd280_0000, // mov x0, #0
-    0xd280_0001, // mov x1, #0
-    0xd400_0001, // svc #0
-    0xd280_12a8, // mov x8, #149: setresgid(65535, …)
-    0xd29f_ffe0, // mov x0, #65535
-    0xd29f_ffe1, // mov x1, #65535
-    0xd29f_ffe2, // mov x2, #65535
-    0xd400_0001, // svc #0
-    0xd280_1268, // mov x8, #147: setresuid(65535, …)
-    0xd29f_ffe0, // mov x0, #65535
-    0xd400_0001, // svc #0
-    0xd280_10c8, // mov x8, #134: rt_sigaction(SIGCHLD, &IGNORE, NULL, 8)
-    0xd280_0220, // mov x0, #17
-    0x1000_01e1, // adr x1, IGNORE
-    0xd280_0002, // mov x2, #0
-    0xd280_0103, // mov x3, #8
-    0xd400_0001, // svc #0
-    0xd280_0928, // mov x8, #73: ppoll(NULL, 0, NULL, NULL, 0)
-    0xd280_0000, // mov x0, #0
-    0xd280_0001, // mov x1, #0
-    0xd280_0002, // mov x2, #0
-    0xd280_0003, // mov x3, #0
-    0xd280_0004, // mov x4, #0
-    0xd400_0001, // svc #0
-    0x17ff_fff9, // b to ppoll
-    0xd280_0ba8, // mov x8, #93: exit(1)
-    0xd280_0020, // mov x0, #1
-    0xd400_0001, // svc #0
-];
+const X86_64: Pause = Pause { architecture: "amd64", machine: 62, code: include_bytes!("pause/x86_64.bin") };
+const AARCH64: Pause =
+    Pause { architecture: "arm64", machine: 183, code: include_bytes!("pause/aarch64.bin") };
 
-/// The image as `docker load` takes it. `architecture` is in Go's words; `None` for one that is not known here.
+/// The image as `docker load` takes it. `None` for an unsupported architecture.
 pub(crate) fn image(architecture: &str) -> Option<io::Result<Vec<u8>>> {
-    let (machine, code) = match architecture {
-        "amd64" => (62, X86_64.to_vec()),
-        "arm64" => (183, AARCH64.iter().flat_map(|word| word.to_le_bytes()).collect()),
-        _ => return None,
-    };
-    Some(archive::of_program(IMAGE, architecture, "pause", &program(machine, &code)))
+    let pause = [X86_64, AARCH64].into_iter().find(|pause| pause.architecture == architecture)?;
+    Some(archive::of_program(IMAGE, architecture, "pause", &program(&pause)))
 }
 
 /// An ELF file of one segment that holds all of it.
-fn program(machine: u16, code: &[u8]) -> Vec<u8> {
-    let size = (HEADERS + code.len() + size_of_val(&DATA)) as u64;
-    let mut file = Vec::with_capacity(HEADERS + code.len() + size_of_val(&DATA));
+fn program(&Pause { machine, code, .. }: &Pause) -> Vec<u8> {
+    let size = (HEADERS + code.len()) as u64;
+    let mut file = Vec::with_capacity(HEADERS + code.len());
     file.extend_from_slice(b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0");
     for half in [2, machine] {
         file.extend_from_slice(&half.to_le_bytes());
@@ -154,70 +71,132 @@ fn program(machine: u16, code: &[u8]) -> Vec<u8> {
         file.extend_from_slice(&word.to_le_bytes());
     }
     file.extend_from_slice(code);
-    file.extend(DATA.iter().flat_map(|word| word.to_le_bytes()));
     file
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::io::{Read as _, Write as _};
+    use std::os::unix::fs::PermissionsExt as _;
+    use std::path::{Path, PathBuf};
+    use std::process::{Child, Command, Stdio};
+    use std::time::{Duration, Instant};
+
     use super::*;
 
-    /// Starts the program and waits until it waits.
-    fn start(folder: &std::path::Path, args: &[&str]) -> Option<std::process::Child> {
-        let path = folder.join("pause");
-        let (machine, code) = match std::env::consts::ARCH {
-            "x86_64" => (62, X86_64.to_vec()),
-            _ => return None,
-        };
-        std::fs::write(&path, program(machine, &code)).unwrap();
-        std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-        let child = std::process::Command::new(&path).args(args).spawn().unwrap();
-        let until = std::time::Instant::now() + std::time::Duration::from_secs(10);
-        // Signal 17 is ignored once the program has done its last step.
-        while status(child.id(), "SigIgn:", 16) & (1 << 16) == 0 && std::time::Instant::now() < until {
-            std::thread::yield_now();
+    const CPUS: [(&str, Pause); 2] = [("x86_64", X86_64), ("aarch64", AARCH64)];
+
+    /// Kills the process when dropped.
+    struct Running(Child);
+
+    impl Drop for Running {
+        fn drop(&mut self) {
+            self.0.kill().ok();
+            self.0.wait().ok();
         }
-        Some(child)
+    }
+
+    fn install(directory: &Path, pause: &Pause) -> PathBuf {
+        let path = directory.join(pause.architecture);
+        fs::write(&path, program(pause)).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        path
+    }
+
+    fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while !is_done() {
+            assert!(Instant::now() < deadline, "timed out waiting until {what}");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Starts the program for this CPU, and waits for its last step: ignoring signal 17.
+    fn start(directory: &Path, args: &[&str]) -> Running {
+        let (_, pause) = CPUS.into_iter().find(|(cpu, _)| *cpu == std::env::consts::ARCH).unwrap();
+        let running = Running(Command::new(install(directory, &pause)).args(args).spawn().unwrap());
+        wait_until("it ignores SIGCHLD", || status(running.0.id(), "SigIgn:", 16) & (1 << 16) != 0);
+        running
     }
 
     /// The first number of a line of the process's status.
     fn status(pid: u32, line: &str, radix: u32) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         let line = status.lines().find_map(|known| known.strip_prefix(line)).unwrap();
         u64::from_str_radix(line.split_whitespace().next().unwrap(), radix).unwrap()
     }
 
     #[test]
     fn the_program_runs_until_it_is_killed() {
-        let folder = tempfile::tempdir().unwrap();
-        let Some(mut child) = start(folder.path(), &[]) else { return };
-        assert_ne!(status(child.id(), "SigIgn:", 16) & (1 << 16), 0);
-        assert!(child.try_wait().unwrap().is_none(), "it waits");
-        child.kill().unwrap();
-        child.wait().unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let mut running = start(directory.path(), &[]);
+        assert!(running.0.try_wait().unwrap().is_none(), "it waits");
     }
 
     #[test]
-    fn the_program_makes_a_network_and_gives_up_its_rights() {
-        if !rustix::process::geteuid().is_root() {
-            return;
-        }
-        let folder = tempfile::tempdir().unwrap();
-        let Some(mut child) = start(folder.path(), &[OWN_NETWORK]) else { return };
-        let network = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/net")).unwrap();
-        assert_ne!(network(&child.id().to_string()), network("self"));
-        let routes = std::fs::read_to_string(format!("/proc/{}/net/fib_trie", child.id())).unwrap();
+    #[ignore = "needs root"]
+    fn the_program_creates_a_network_and_drops_its_privileges() {
+        let directory = tempfile::tempdir().unwrap();
+        let running = start(directory.path(), &[OWN_NETWORK]);
+        let pid = running.0.id();
+        let network = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/net")).unwrap();
+        assert_ne!(network(&pid.to_string()), network("self"));
+        let routes = fs::read_to_string(format!("/proc/{pid}/net/fib_trie")).unwrap();
         assert!(routes.contains("127.0.0.1"), "loopback is up: {routes}");
-        assert_eq!(status(child.id(), "Uid:", 10), u64::from(NOBODY));
-        assert_eq!(status(child.id(), "CapEff:", 16), 0);
-        child.kill().unwrap();
-        child.wait().unwrap();
+        assert_eq!(["Uid:", "Gid:"].map(|line| status(pid, line, 10)), [u64::from(NOBODY); 2]);
+        assert_eq!(status(pid, "CapEff:", 16), 0);
+    }
+
+    /// Runs the program as root of a user namespace that has only so many group and user ids.
+    fn start_confined(cpu: &str, path: &Path, setgroups: &str, gids: u32, uids: u32) -> Running {
+        let mut command = Command::new("unshare");
+        command.args(["--user", "sh", "-c", r#"echo && read -r _ && exec "$@""#, "sh"]);
+        if cpu != std::env::consts::ARCH {
+            command.arg(format!("qemu-{cpu}"));
+        }
+        command.arg(path).arg(OWN_NETWORK).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut running = Running(command.spawn().unwrap());
+        running.0.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        let set = |file, text: &str| fs::write(format!("/proc/{}/{file}", running.0.id()), text).unwrap();
+        set("setgroups", setgroups);
+        set("gid_map", &format!("0 0 {gids}"));
+        set("uid_map", &format!("0 0 {uids}"));
+        running.0.stdin.take().unwrap().write_all(b"\n").unwrap();
+        running
     }
 
     #[test]
-    fn the_code_ends_where_its_data_begins() {
-        // Both programs find it by its distance.
-        assert_eq!((X86_64.len(), AARCH64.len() * 4), (0x98, 0xb8));
+    #[ignore = "needs root"]
+    fn the_program_exits_if_it_cannot_drop_its_privileges() {
+        let (directory, all) = (tempfile::tempdir().unwrap(), NOBODY + 1);
+        for (cpu, pause) in CPUS {
+            let path = install(directory.path(), &pause);
+            for (setgroups, gids, uids, code) in
+                [("deny", all, all, 3), ("allow", 1, all, 4), ("allow", all, 1, 5)]
+            {
+                let mut running = start_confined(cpu, &path, setgroups, gids, uids);
+                wait_until("it exits", || running.0.try_wait().unwrap().is_some());
+                assert_eq!(running.0.wait().unwrap().code(), Some(code), "{cpu}");
+            }
+            let running = start_confined(cpu, &path, "allow", all, all);
+            wait_until("it drops root", || status(running.0.id(), "Uid:", 10) == u64::from(NOBODY));
+        }
+    }
+
+    #[test]
+    fn the_pause_binaries_match_their_assembly_sources() {
+        let directory = tempfile::tempdir().unwrap();
+        for (cpu, pause) in CPUS {
+            let run = |tool: &str, args: &[&str]| {
+                let tool = format!("{cpu}-linux-gnu-{tool}");
+                let status = Command::new(&tool).args(args).current_dir(&directory).status();
+                assert!(status.unwrap_or_else(|error| panic!("{tool}: {error}")).success(), "{tool}");
+            };
+            run("as", &["-o", "pause.o", &format!("{}/src/pause/{cpu}.s", env!("CARGO_MANIFEST_DIR"))]);
+            run("objcopy", &["-O", "binary", "-j", ".text", "pause.o", "pause.bin"]);
+            assert_eq!(fs::read(directory.path().join("pause.bin")).unwrap(), pause.code, "{cpu}");
+        }
     }
 
     #[test]
