@@ -41,10 +41,15 @@ pub struct Steering {
 
 impl Steering {
     /// In the network of the pod with the address `own`. Fails where the kernel cannot do it, or this process may not ask for it.
+    #[expect(unsafe_code, reason = "calls bpf(2)")]
     pub fn new(network: &File, own: Ipv4Addr) -> io::Result<Self> {
         let (key_bytes, value_bytes) = (size_of::<Key>() as u32, size_of::<RawFd>() as u32);
-        let listeners = open(MAP_CREATE, &[MAP_TYPE_SOCKHASH, key_bytes, value_bytes, LISTENERS_MAX, 0])?;
-        let refused = open(MAP_CREATE, &[MAP_TYPE_HASH, key_bytes, value_bytes, REFUSED_MAX, NO_PREALLOC])?;
+        // SAFETY: these are the first five fields for MAP_CREATE. None is a pointer, and it returns a descriptor.
+        let map = |kind, entries, flags| unsafe {
+            open(MAP_CREATE, &[kind, key_bytes, value_bytes, entries, flags])
+        };
+        let listeners = map(MAP_TYPE_SOCKHASH, LISTENERS_MAX, 0)?;
+        let refused = map(MAP_TYPE_HASH, REFUSED_MAX, NO_PREALLOC)?;
         let code = program(listeners.as_raw_fd(), refused.as_raw_fd(), own);
         let load = Load {
             kind: PROG_TYPE_SK_LOOKUP,
@@ -58,9 +63,12 @@ impl Steering {
             interface: 0,
             attach: ATTACH_SK_LOOKUP,
         };
-        let program = open(PROG_LOAD, &load)?;
-        let link =
-            open(LINK_CREATE, &[program.as_raw_fd(), network.as_raw_fd(), ATTACH_SK_LOOKUP as i32, 0])?;
+        // SAFETY: `Load` has the layout for PROG_LOAD, which returns a descriptor. `code` holds `count` instructions and
+        // outlives the call, the licence is a C string, and there is no log buffer to write to.
+        let program = unsafe { open(PROG_LOAD, &load) }?;
+        let attach = [program.as_raw_fd(), network.as_raw_fd(), ATTACH_SK_LOOKUP as i32, 0];
+        // SAFETY: these are the first four fields for LINK_CREATE. None is a pointer, and it returns a descriptor.
+        let link = unsafe { open(LINK_CREATE, &attach) }?;
         Ok(Self { listeners, refused, _link: link })
     }
 
@@ -76,9 +84,7 @@ impl Steering {
 
     /// Ends that.
     pub fn forget(&self, address: Ipv4Addr) {
-        let (map, key) = (self.listeners.as_raw_fd(), Key::of(SocketAddrV4::new(address, 0)));
-        // It fails for what was not led.
-        call(MAP_DELETE_ELEM, &Delete { map, key: &key }).ok();
+        self.delete(&self.listeners, &Key::of(SocketAddrV4::new(address, 0)));
     }
 
     /// Leads datagrams to `at` to `socket`, until that is closed.
@@ -111,13 +117,21 @@ impl Steering {
 
     /// Ends that.
     pub fn admit(&self, at: SocketAddrV4) {
-        let (map, key) = (self.refused.as_raw_fd(), Key::of(at));
-        // It fails for what was not refused.
-        call(MAP_DELETE_ELEM, &Delete { map, key: &key }).ok();
+        self.delete(&self.refused, &Key::of(at));
     }
 
+    #[expect(unsafe_code, reason = "calls bpf(2)")]
     fn set(&self, map: &OwnedFd, key: &Key, value: RawFd) -> io::Result<()> {
-        call(MAP_UPDATE_ELEM, &Update { map: map.as_raw_fd(), key, value: &value, flags: 0 }).map(drop)
+        let update = Update { map: map.as_raw_fd(), key, value: &value, flags: 0 };
+        // SAFETY: `Update` has the layout for this command, and both maps have keys of `Key` and values of `RawFd`.
+        unsafe { call(MAP_UPDATE_ELEM, &update) }.map(drop)
+    }
+
+    /// Removes an entry if there is one.
+    #[expect(unsafe_code, reason = "calls bpf(2)")]
+    fn delete(&self, map: &OwnedFd, key: &Key) {
+        // SAFETY: `Delete` has the layout for this command, and both maps have keys of `Key`.
+        unsafe { call(MAP_DELETE_ELEM, &Delete { map: map.as_raw_fd(), key }) }.ok();
     }
 }
 
@@ -317,18 +331,24 @@ fn program(listeners: RawFd, refused: RawFd, own: Ipv4Addr) -> Vec<u64> {
     code.finish()
 }
 
-/// A call that makes something.
-#[expect(unsafe_code, reason = "the kernel gives a bare descriptor")]
-fn open<T>(command: i32, attributes: &T) -> io::Result<OwnedFd> {
-    let made = call(command, attributes)?;
-    // SAFETY: these commands return a new descriptor, which nobody else knows.
-    Ok(unsafe { OwnedFd::from_raw_fd(made) })
+/// Runs a `bpf(2)` command that creates an object, and returns its descriptor.
+///
+/// # Safety
+/// The conditions of [`call`] must hold, and on success `command` must return a new descriptor.
+#[expect(unsafe_code, reason = "the kernel returns a raw descriptor")]
+unsafe fn open<T>(command: i32, attributes: &T) -> io::Result<OwnedFd> {
+    // SAFETY: the caller meets the conditions of `call`, and guarantees that nothing else owns the descriptor.
+    unsafe { Ok(OwnedFd::from_raw_fd(call(command, attributes)?)) }
 }
 
-#[expect(unsafe_code, reason = "the libraries that have this system call bring a loader and a compiler")]
-fn call<T>(command: i32, attributes: &T) -> io::Result<i32> {
-    // SAFETY: the kernel reads `size_of::<T>()` bytes of the attributes and what they point to, all of which the callers hold
-    // until this returns; it writes nothing there, and keeps no pointer.
+/// Runs a `bpf(2)` command.
+///
+/// # Safety
+/// `T` must have the layout of a prefix of the `bpf_attr` member that `command` takes. Every pointer in it must be
+/// valid for as many bytes as the kernel reads there. The command must not write to the attributes or through them.
+#[expect(unsafe_code, reason = "the libraries that wrap this system call bring a loader and a compiler")]
+unsafe fn call<T>(command: i32, attributes: &T) -> io::Result<i32> {
+    // SAFETY: the reference is valid for `size_of::<T>()` bytes, and the caller vouches for what they contain.
     let result =
         unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), size_of::<T>()) };
     // Descriptors are small.
