@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use http::header::{self, HeaderValue};
+use axum::Router;
+use axum::extract::State;
+use axum::response::IntoResponse;
+use axum::routing::get;
+use http::header::{self, HeaderMap, HeaderValue};
 use http::{Response, StatusCode};
 use isopod_agent::metrics::containers::{CadvisorCollector, ResourceCollector};
 use isopod_agent::metrics::{PodCollector, summary};
@@ -37,65 +41,84 @@ pub struct MetricSources {
     pub api: kube::Client,
 }
 
-/// Answers a path below `/`, if it is one of these.
-pub(super) async fn answer(
-    numbers: &Arc<MetricSources>,
-    path: &[&str],
-    accept: &str,
-) -> Option<Response<Body>> {
-    let answer = match path {
-        ["metrics"] => counted(numbers, accept).await,
-        ["metrics", "probes"] => Ok(exposed(&[&numbers.probes.registry()], accept)),
-        ["metrics", "cadvisor"] => detailed(numbers, accept).await,
-        ["metrics", "resource"] => brief(numbers, accept).await,
-        ["stats", "summary"] => summarized(numbers).await,
-        ["pods"] => Ok(pods(numbers).await),
-        _ => return None,
-    };
-    Some(answer.unwrap_or_else(|ended| text(StatusCode::SERVICE_UNAVAILABLE, ended.to_string())))
+type Sources = State<Arc<MetricSources>>;
+
+pub(super) fn router(sources: MetricSources) -> Router {
+    Router::new()
+        .route("/metrics", get(node))
+        .route("/metrics/probes", get(probes))
+        .route("/metrics/cadvisor", get(cadvisor))
+        .route("/metrics/resource", get(resource))
+        .route("/stats/summary", get(stats_summary))
+        .route("/pods", get(pods))
+        .with_state(Arc::new(sources))
 }
 
-async fn counted(numbers: &MetricSources, accept: &str) -> Result<Response<Body>, ShuttingDown> {
+/// The node is shutting down, and no longer knows its pods.
+struct Unavailable;
+
+impl From<ShuttingDown> for Unavailable {
+    fn from(_: ShuttingDown) -> Self {
+        Self
+    }
+}
+
+impl IntoResponse for Unavailable {
+    fn into_response(self) -> axum::response::Response {
+        text(StatusCode::SERVICE_UNAVAILABLE, ShuttingDown.to_string()).into_response()
+    }
+}
+
+fn accept(headers: &HeaderMap) -> &str {
+    headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default()
+}
+
+async fn probes(State(sources): Sources, headers: HeaderMap) -> Response<Body> {
+    exposed(&[&sources.probes.registry()], accept(&headers))
+}
+
+async fn node(State(sources): Sources, headers: HeaderMap) -> Result<Response<Body>, Unavailable> {
     let mut now = Registry::default();
-    let node_name = numbers.usage.node_name().to_owned();
-    now.register_collector(Box::new(PodCollector { node_name, known: numbers.usage.pods().await? }));
-    now.register_collector(Box::new(VolumeCollector(numbers.volumes.measured().await)));
-    Ok(exposed(&[&numbers.registry, &now], accept))
+    let node_name = sources.usage.node_name().to_owned();
+    now.register_collector(Box::new(PodCollector { node_name, known: sources.usage.pods().await? }));
+    now.register_collector(Box::new(VolumeCollector(sources.volumes.measured().await)));
+    Ok(exposed(&[&sources.registry, &now], accept(&headers)))
 }
 
-async fn detailed(numbers: &MetricSources, accept: &str) -> Result<Response<Body>, ShuttingDown> {
+async fn cadvisor(State(sources): Sources, headers: HeaderMap) -> Result<Response<Body>, Unavailable> {
     let mut containers = Registry::default();
-    let round = numbers.usage.latest().await?;
-    containers.register_collector(Box::new(CadvisorCollector { round, machine: numbers.machine.clone() }));
-    let accept = accept.to_owned();
+    let round = sources.usage.latest().await?;
+    containers.register_collector(Box::new(CadvisorCollector { round, machine: sources.machine.clone() }));
     // Files of the kernel are read.
-    tokio::task::spawn_blocking(move || exposed(&[&containers], &accept)).await.map_err(|_| ShuttingDown)
+    tokio::task::spawn_blocking(move || exposed(&[&containers], accept(&headers)))
+        .await
+        .map_err(|_| Unavailable)
 }
 
-async fn brief(numbers: &MetricSources, accept: &str) -> Result<Response<Body>, ShuttingDown> {
+async fn resource(State(sources): Sources, headers: HeaderMap) -> Result<Response<Body>, Unavailable> {
     let mut containers = Registry::default();
-    let round = numbers.usage.latest().await?;
-    let at = round.at;
+    let round = sources.usage.latest().await?;
+    let (at, accept) = (round.at, accept(&headers));
     containers.register_collector(Box::new(ResourceCollector(round)));
     // metrics-server drops a sample that does not say when it was taken.
     Ok(encoded(encode(&[&containers]).map(|text| metrics::stamped(&text, at, accept)), accept))
 }
 
-async fn summarized(numbers: &MetricSources) -> Result<Response<Body>, ShuttingDown> {
-    let round = numbers.usage.latest().await?;
-    let storage = Storage::read(&numbers.data_dir);
-    Ok(json(&summary::summary(numbers.usage.node_name(), &round, storage)))
+async fn stats_summary(State(sources): Sources) -> Result<Response<Body>, Unavailable> {
+    let round = sources.usage.latest().await?;
+    let storage = Storage::read(&sources.data_dir);
+    Ok(json(&summary::summary(sources.usage.node_name(), &round, storage)))
 }
 
 /// A `v1.PodList`, by which collectors put labels to numbers.
-async fn pods(numbers: &MetricSources) -> Response<Body> {
-    let node = numbers.usage.node_name();
+async fn pods(State(sources): Sources) -> Response<Body> {
+    let node = sources.usage.node_name();
     let asked =
         http::Request::get(format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}")).body(Vec::new());
     let Ok(asked) = asked else {
         return text(StatusCode::INTERNAL_SERVER_ERROR, "the node has no proper name");
     };
-    match numbers.api.request_text(asked).await {
+    match sources.api.request_text(asked).await {
         Ok(pods) => with_type(text(StatusCode::OK, pods), "application/json"),
         Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("the API does not tell: {error}")),
     }

@@ -1,5 +1,6 @@
 //! Tests of the node's server over TLS.
 
+use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt;
 use isopod_agent::handle::{AgentRequest, PodSummary, channel};
 use isopod_agent::metrics::AgentMetrics;
@@ -192,6 +193,37 @@ async fn members_read_logs_and_metrics() {
     let (status, counted) = get("/metrics").await;
     assert_eq!(status, StatusCode::OK);
     assert!(counted.contains("kubelet_evictions{eviction_signal=\"memory.available\"} 1\n"), "{counted}");
+}
+
+#[tokio::test]
+async fn methods_and_paths_are_checked_after_the_caller() {
+    let fixture = Fixture::new().await;
+    let client = |group| {
+        let server = format!("https://{}", fixture.address).parse().unwrap();
+        let identity = fixture.authority.issue(group);
+        api_client(&[server], None, &fixture.authority.0.pem(), &identity).unwrap().client
+    };
+    let (member, other_node) = (client("system:masters"), client("system:nodes"));
+    for (method, path, status) in [
+        (Method::GET, "/metrics/probes", 200),
+        (Method::DELETE, "/volumes/pvc-1", 200),
+        (Method::DELETE, "/volumes/a/b", 400),
+        (Method::DELETE, "/volumes/..%2Flogs", 404),
+        (Method::GET, "/containerLogs/ns/p/..%2Fc", 404),
+        (Method::GET, "/volumes/pvc-1", 404),
+        (Method::DELETE, "/metrics", 404),
+        (Method::HEAD, "/healthz", 405),
+        (Method::POST, "/exec/ns/p/c", 405),
+        (Method::POST, "/other", 405),
+        (Method::PUT, "/podProxy/http/127.42.0.1/80/a%2Fb", 502),
+        (Method::GET, "/podProxy/", 502),
+    ] {
+        for (client, status) in [(&member, status), (&other_node, 403)] {
+            let request = Request::builder().method(&method).uri(path).body(kube::client::Body::empty());
+            let response = client.send(request.unwrap()).await.unwrap();
+            assert_eq!(response.status().as_u16(), status, "{method} {path}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -9,7 +9,6 @@ mod web_socket;
 mod wire;
 
 use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use isopod_node_pod::console::StreamOptions;
@@ -51,11 +50,11 @@ impl Streams {
     }
 
     /// Takes over the connection of a request for `/exec/<namespace>/<pod>/<container>` or `/attach/…`.
-    pub fn answer(
+    pub fn answer<B>(
         &self,
         verb: Verb,
         (namespace, pod, container): (&str, &str, &str),
-        request: &mut Request<Incoming>,
+        request: &mut Request<B>,
     ) -> Response<Body> {
         let Some(console) = self.consoles.find(namespace, pod, container) else {
             return text(StatusCode::NOT_FOUND, format!("container not found (\"{container}\")"));

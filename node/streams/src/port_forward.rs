@@ -18,7 +18,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::HeaderMap;
 use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
 use isopod_node_net::local::LocalPods;
 use isopod_node_net::netns::LOCALHOST;
 use isopod_node_net::range::Range;
@@ -140,11 +139,11 @@ impl PortForwarder {
     }
 
     /// Takes over the connection of a request for `/portForward/<namespace>/<pod>/<uid>/<address>`.
-    pub fn answer(
+    pub fn answer<B>(
         &self,
         (namespace, pod, uid): (&str, &str, &str),
         address: &str,
-        request: &mut Request<Incoming>,
+        request: &mut Request<B>,
     ) -> Response<Body> {
         let Some(address) = self.pods.find(address) else {
             return text(StatusCode::NOT_FOUND, format!("{address} is no address of a pod of this node"));

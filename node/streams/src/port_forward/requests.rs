@@ -6,12 +6,13 @@
 use std::io;
 use std::net::SocketAddr;
 
+use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Request, Response, StatusCode, Uri, Version};
 use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use isopod_node_net::body::BoxError;
 use isopod_node_net::hop_headers::strip_connection;
 use isopod_node_net::insecure_tls;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -24,6 +25,11 @@ const PREFIX: &str = "/podProxy/";
 /// Marks what is said here, where the pod could not be asked, so that nobody takes it for the pod's answer.
 const NOT_REACHED: HeaderName = HeaderName::from_static("isopod-not-reached");
 
+/// A body that can be sent on to a pod.
+pub trait RequestBody: hyper::body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static {}
+
+impl<B: hyper::body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static> RequestBody for B {}
+
 /// What a request is for.
 #[derive(Debug, PartialEq, Eq)]
 struct ProxyTarget {
@@ -33,13 +39,8 @@ struct ProxyTarget {
 }
 
 impl PortForwarder {
-    /// Whether the request is one for a pod.
-    pub fn is_for_pod<B>(request: &Request<B>) -> bool {
-        request.uri().path().starts_with(PREFIX)
-    }
-
     /// Has the pod answer.
-    pub async fn hand_on(&self, request: Request<Incoming>) -> Response<Body> {
+    pub async fn hand_on(&self, request: Request<impl RequestBody>) -> Response<Body> {
         self.exchange(request).await.unwrap_or_else(|error| {
             let mut response = text(StatusCode::BAD_GATEWAY, error.to_string());
             response.headers_mut().insert(NOT_REACHED, HeaderValue::from_static("true"));
@@ -47,7 +48,7 @@ impl PortForwarder {
         })
     }
 
-    async fn exchange(&self, request: Request<Incoming>) -> io::Result<Response<Body>> {
+    async fn exchange(&self, request: Request<impl RequestBody>) -> io::Result<Response<Body>> {
         let asked = self.asked(request.uri()).ok_or_else(|| {
             io::Error::other(format!("{} names no port of a pod of this node", request.uri().path()))
         })?;
@@ -74,7 +75,12 @@ impl PortForwarder {
         Some(ProxyTarget { is_tls, at: SocketAddr::new(address, port), path })
     }
 
-    async fn over<T>(&self, stream: T, path: Uri, request: Request<Incoming>) -> io::Result<Response<Body>>
+    async fn over<T>(
+        &self,
+        stream: T,
+        path: Uri,
+        request: Request<impl RequestBody>,
+    ) -> io::Result<Response<Body>>
     where
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
