@@ -59,7 +59,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn only_the_body_of_a_stream_may_stall() {
         let limit = Duration::from_millis(5);
         for (path, may_stall) in [

@@ -215,12 +215,8 @@ mod tests {
         }
     }
 
-    /// `None` without the right to make one.
-    async fn inside() -> Option<(Inside, Arc<NetNs>)> {
-        if NetNs::may_enter().await.is_err() {
-            eprintln!("not tested here: needs root");
-            return None;
-        }
+    async fn inside() -> (Inside, Arc<NetNs>) {
+        NetNs::may_enter().await.expect("needs root");
         // Loopback is down at first.
         let script = "ip link set lo up && echo ready && exec sleep 300";
         let mut command = Command::new("unshare");
@@ -229,7 +225,7 @@ mod tests {
         let said = io::read_to_string(io::Read::take(inside.0.stdout.take().unwrap(), 6)).unwrap();
         assert_eq!(said, "ready\n");
         let network = NetNs::of_process(inside.0.id()).unwrap();
-        Some((inside, Arc::new(network)))
+        (inside, Arc::new(network))
     }
 
     /// What the listener is told by who connects to `to` in there.
@@ -249,13 +245,11 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn connections_are_led_to_who_is_meant() {
-        let Some((_inside, network)) = inside().await else { return };
+        let (_inside, network) = inside().await;
         let own = Ipv4Addr::new(127, 42, 0, 7);
-        let Ok(steering) = network.steering(own) else {
-            eprintln!("not tested here: needs Linux 5.9 and the right to load BPF programs");
-            return;
-        };
+        let steering = network.steering(own).expect("needs Linux 5.9 and the right to load BPF programs");
         let any = SocketAddr::new(LOCALHOST, 0);
         let program = Arc::new(network.listen("0.0.0.0:80".parse().unwrap()).await.unwrap());
         let service = Arc::new(network.listen(any).await.unwrap());
@@ -316,8 +310,9 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn a_program_on_all_addresses_answers_datagrams_from_the_one_that_was_asked() {
-        let Some((_inside, network)) = inside().await else { return };
+        let (_inside, network) = inside().await;
         let own = Ipv4Addr::new(127, 42, 0, 7);
         network.route_all_locally(own).await.unwrap();
         let program = network.datagrams("0.0.0.0:53".parse().unwrap()).await.unwrap();

@@ -216,11 +216,9 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn datagrams_are_carried_into_the_network_of_the_pod_and_back() {
-        if NetNs::may_enter().await.is_err() {
-            eprintln!("not tested here: needs root");
-            return;
-        }
+        NetNs::may_enter().await.expect("needs root");
         // This process's own network stands for the pod's.
         let network = Arc::new(NetNs::of_process(std::process::id()).unwrap());
         let inside = UdpSocket::bind("127.0.0.1:0").await.unwrap();

@@ -74,10 +74,9 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_part_has_a_name_for_a_while_and_keeps_its_content() {
-        if !rustix::process::geteuid().is_root() {
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let folder = tempfile::tempdir().unwrap();
         let (home, volume) = (folder.path().join("home"), folder.path().join("volume"));
         fs::create_dir(&volume).unwrap();

@@ -91,10 +91,9 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn the_kernel_refuses_to_write_what_is_read_only() {
-        if !rustix::process::geteuid().is_root() {
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "needs root");
         let (root, elsewhere) = (TempDir::new().unwrap(), TempDir::new().unwrap());
         let folder = root.path().join("pod/volume");
         fs::create_dir_all(&folder).unwrap();

@@ -129,6 +129,19 @@ impl Fixture {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
+async fn the_kernel_refuses_writes_to_read_only_mounts() {
+    let fixture = Fixture::new();
+    let volumes = json!([{"name": "e", "emptyDir": {}}, {"name": "d", "downwardAPI": {}}]);
+    let mounts = json!([{"name": "e", "mountPath": "/a"}, {"name": "e", "mountPath": "/b", "readOnly": true},
+                        {"name": "d", "mountPath": "/c"}]);
+    let mounts = fixture.mounts(volumes, mounts).await.unwrap();
+    let write = |mount: &Mount| fs::write(mount.host_path.join("new"), "").err().map(|error| error.kind());
+    let refused = Some(io::ErrorKind::ReadOnlyFilesystem);
+    assert_eq!(mounts.iter().map(write).collect::<Vec<_>>(), [None, refused, refused]);
+}
+
+#[tokio::test]
 async fn containers_see_what_they_mount() {
     let fixture = Fixture::new();
     let volumes = json!([{"name": "e", "emptyDir": {}}, {"name": "d", "downwardAPI": {"items": [
@@ -140,14 +153,6 @@ async fn containers_see_what_they_mount() {
     let seen: Vec<_> = mounts.iter().map(|mount| (mount.guest_path.as_str(), mount.access)).collect();
     let want = [("/data", Access::ReadWrite), ("/data/inner", Access::ReadOnly), ("/info", Access::ReadOnly)];
     assert_eq!(seen, want);
-    // The kernel refuses what the runtime would let through. That needs root.
-    if rustix::process::geteuid().is_root() {
-        for mount in &mounts {
-            let refused = fs::write(mount.host_path.join("new"), "").err().map(|error| error.kind());
-            let want = (mount.access == Access::ReadOnly).then_some(io::ErrorKind::ReadOnlyFilesystem);
-            assert_eq!(refused, want, "{}", mount.guest_path);
-        }
-    }
     let info = &mounts[2].host_path;
     assert_eq!(fs::read_to_string(info.join("labels")).unwrap(), "a=\"b\"");
     assert_eq!(fs::read_to_string(info.join("in/ip")).unwrap(), "127.42.0.7");

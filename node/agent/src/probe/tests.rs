@@ -1,4 +1,4 @@
-//! Tests of probes against in-process handlers and sockets, with shorter periods than a pod can declare.
+//! Tests of probes against in-process handlers and sockets.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -75,16 +75,11 @@ fn register(local: &LocalPods, handler: Arc<dyn HttpHandler>) -> Registration {
     local.register(pod, 8080, handler)
 }
 
-/// As declared, but a thousand times faster.
 fn prober(local: &LocalPods, probes: Value) -> Prober {
     let mut container = json!({"name": "c"});
     container.as_object_mut().unwrap().extend(probes.as_object().unwrap().clone());
     let container = serde_json::from_value(container).unwrap();
-    let mut prober = Prober::new(&container, target(local), |_| Results::default()).unwrap();
-    for active in &mut prober.active {
-        active.probe.period /= 1000;
-    }
-    prober
+    Prober::new(&container, target(local), |_| Results::default()).unwrap()
 }
 
 fn failed(purpose: Purpose, message: &str) -> Finding {
@@ -93,7 +88,7 @@ fn failed(purpose: Purpose, message: &str) -> Finding {
 
 const HTTP_500: &str = "HTTP probe failed with statuscode: 500";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_ready_container_is_found_at_once() {
     let local = LocalPods::default();
     let (answers, _registration) = serve(&local, &[204]);
@@ -102,7 +97,7 @@ async fn a_ready_container_is_found_at_once() {
     assert_eq!(*answers.requests.lock().unwrap(), ["http://127.42.250.1:8080/ok kube-probe/1.36"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn liveness_fails_after_enough_failures_in_a_row() {
     let local = LocalPods::default();
     let (_answers, _registration) = serve(&local, &[500, 200, 500, 500]);
@@ -116,7 +111,7 @@ async fn liveness_fails_after_enough_failures_in_a_row() {
     assert_eq!(prober.next().await, Finding::Unhealthy { purpose: Purpose::Liveness, grace });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_startup_probe_holds_back_the_others() {
     let local = LocalPods::default();
     let (answers, _registration) = serve(&local, &[500, 200]);
@@ -200,7 +195,7 @@ async fn a_container_that_listens_itself_is_asked_over_tls() {
     assert_eq!(finding, Finding::Ready);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_component_that_speaks_grpc_is_asked_for_its_health() {
     let local = LocalPods::default();
     let _registration = register(&local, Arc::new(Serving));
@@ -208,7 +203,7 @@ async fn a_component_that_speaks_grpc_is_asked_for_its_health() {
     assert_eq!(prober.next().await, Finding::Ready);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_exec_probe_fails_with_what_to_do_instead() {
     let local = LocalPods::default();
     let mut prober = prober(&local, json!({"livenessProbe": {"exec": {"command": ["true"]}}}));
@@ -216,7 +211,7 @@ async fn an_exec_probe_fails_with_what_to_do_instead() {
     assert!(message.ends_with("use httpGet or tcpSocket"), "{message}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_container_that_was_found_again_is_not_waited_for_again() {
     let local = LocalPods::default();
     let (_answers, _registration) = serve(&local, &[200]);

@@ -125,7 +125,7 @@ mod tests {
         kube::Client::new(service, "default")
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_connection_is_made_again_until_there_is_one_and_when_it_is_lost() {
         let (cut, stop) = (CancellationToken::new(), CancellationToken::new());
         let (told, mut number) = watch::channel(None);
