@@ -41,12 +41,12 @@ impl fmt::Debug for RuntimeCollector {
 impl Collector for RuntimeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         for (name, help, count) in [
+            ("isopod_runtime_live_instances", "Live component instances", self.0.instances_in_use()),
             (
-                "isopod_runtime_live_instances",
-                "Instances of components that live now",
-                self.0.instances_in_use(),
+                "isopod_runtime_live_instances_max",
+                "Maximum number of live component instances",
+                self.0.live_instances(),
             ),
-            ("isopod_runtime_live_instances_max", "Instances that can live at once", self.0.live_instances()),
         ] {
             let out = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             ConstGauge::new(i64::from(count)).encode(out)?;
@@ -54,7 +54,7 @@ impl Collector for RuntimeCollector {
         let (trapped, out_of_memory) = self.0.failed_requests();
         let mut failed = encoder.encode_descriptor(
             "isopod_runtime_failed_requests",
-            "Requests that failed in their component",
+            "Requests that failed in a component, by reason",
             None,
             MetricType::Counter,
         )?;

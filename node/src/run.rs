@@ -61,13 +61,13 @@ const PODS: u32 = 10_000;
 const WORK: [&str; 9] = [
     "agent",
     "measurer",
-    "watch of what is left",
-    "watch of Services",
-    "refresher of volumes",
+    "pressure monitor",
+    "Service watch",
+    "volume refresher",
     "registration",
-    "watch of members",
-    "renewal of certificates",
-    "memory of the cluster",
+    "member watch",
+    "certificate renewal",
+    "state persister",
 ];
 
 /// What a node needs to be told.
@@ -333,17 +333,17 @@ impl Node {
         parts.spawn("server", self.server.run(traffic.clone()));
         parts.spawn("agent", self.agent.run(leave.clone(), work.clone()));
         parts.spawn("measurer", self.usage.run(work.clone()));
-        parts.spawn("watch of what is left", self.monitor.run(work.clone()));
-        parts.spawn("watch of Services", self.service_watch.run_cached(self.cache.clone(), work.clone()));
-        parts.spawn("refresher of volumes", self.refresher.run(work.clone()));
+        parts.spawn("pressure monitor", self.monitor.run(work.clone()));
+        parts.spawn("Service watch", self.service_watch.run_cached(self.cache.clone(), work.clone()));
+        parts.spawn("volume refresher", self.refresher.run(work.clone()));
         parts.spawn("registration", self.registration.run(work.clone()));
-        parts.spawn("watch of members", self.ties.members.run(work.clone()));
-        parts.spawn("renewal of certificates", self.ties.renewal.run(work.clone()));
-        parts.spawn("memory of the cluster", self.ties.keeper.run(work.clone()));
+        parts.spawn("member watch", self.ties.members.run(work.clone()));
+        parts.spawn("certificate renewal", self.ties.renewal.run(work.clone()));
+        parts.spawn("state persister", self.ties.keeper.run(work.clone()));
         parts.spawn("cache writer", self.cache.run(rest.clone()));
         parts.spawn("log writer", self.flusher.run(rest.clone()));
         parts.spawn("event writer", self.event_writer.run(rest.clone()));
-        tracing::info!(node = self.name, "node runs");
+        tracing::info!(node = self.name, "node started");
         let ended = shutdown.run_until_cancelled(parts.first()).await;
         if ended.is_none() && self.leave != ShutdownMode::AtOnce {
             self.health.change(|health| health.leaving = matches!(self.leave, ShutdownMode::EndPods { .. }));
@@ -448,12 +448,15 @@ async fn docker(config: &Config, local: &LocalPods) -> Result<Option<Docker>, Er
     let docker = match Docker::connect(socket, config.data_dir.join("docker"), local.clone()).await {
         Ok(docker) => docker,
         Err(error) if matches!(config.docker, Choice::IfThere(_)) => {
-            tracing::warn!(error = &error as &dyn std::error::Error, "only WebAssembly runs on this node");
+            tracing::warn!(
+                error = &error as &dyn std::error::Error,
+                "Docker is unavailable; this node runs only WebAssembly"
+            );
             return Ok(None);
         }
         Err(error) => return Err(error.into()),
     };
-    tracing::info!(version = docker.version(), socket = %socket.display(), "Docker runs other images");
+    tracing::info!(version = docker.version(), socket = %socket.display(), "connected to Docker");
     Ok(Some(docker))
 }
 

@@ -83,10 +83,10 @@ pub struct Server {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Its certificates.
-    #[error("the node's server cannot use its certificates")]
+    #[error("failed to load the node server's certificates")]
     Tls(#[from] TlsError),
     /// Its address.
-    #[error("the node's server cannot listen on {address}")]
+    #[error("failed to listen on {address}")]
     Listen {
         /// As configured.
         address: SocketAddr,
@@ -162,7 +162,7 @@ impl Server {
                 }
                 Err(error) => {
                     // Out of file descriptors, most likely: others must close theirs first.
-                    tracing::warn!(%error, "the node's server cannot accept");
+                    tracing::warn!(%error, "node server failed to accept connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             }

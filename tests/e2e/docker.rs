@@ -476,7 +476,7 @@ fn a_port_of_the_machine_leads_to_containers_of_both_kinds() {
             if asked.success { Ok(()) } else { Err(asked.stderr) }
         });
     }
-    cluster.await_event("wasm", "HostPortNotOpened: hostPort 53 is kept for the pod, but not opened");
+    cluster.await_event("wasm", "HostPortNotOpened: hostPort 53 is reserved for the pod, but not opened");
 }
 
 /// A port that nobody had a moment ago.

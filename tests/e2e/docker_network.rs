@@ -176,6 +176,6 @@ fn a_pod_on_the_machines_network_is_told_that_it_does_not_get_the_clusters_names
     let cluster = cluster(&docker);
     let spec = "  restartPolicy: Never\n  hostNetwork: true\n  dnsPolicy: ClusterFirstWithHostNet";
     run_script(&cluster, "host", "true", "", spec);
-    cluster.await_event("host", "MissingClusterDNS: dnsPolicy ClusterFirstWithHostNet works as Default");
+    cluster.await_event("host", "MissingClusterDNS: dnsPolicy ClusterFirstWithHostNet is treated as Default");
     cluster.await_event("host", "Started: ");
 }

@@ -96,7 +96,7 @@ fn a_registry_that_lies_to_docker_is_found_out() {
     let before = docker.disk_bytes();
     for (name, manner, words) in [
         ("forged", Manner::Forged, "verification failed for digest sha256:"),
-        ("endless", Manner::Endless, "does not end: the registry gave more than"),
+        ("endless", Manner::Endless, "is too large: the registry sent more than"),
         ("truncated", Manner::Truncated, registry.image("v1").as_str()),
     ] {
         registry.answer(manner);

@@ -392,7 +392,7 @@ fn a_node_that_joined_again_misses_the_folder_of_a_claim_until_it_is_back() {
     std::fs::rename(&folder, &aside).expect("the folder was made");
     let _node = fixture.join("n1", 0);
     apply();
-    await_told("events", "{.items[*].message}", "is missing since this node joined again");
+    await_told("events", "{.items[*].message}", "is missing since this node rejoined");
     std::fs::rename(&aside, &folder).expect("the folder can be put back");
     delete();
     apply();

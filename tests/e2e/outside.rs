@@ -52,8 +52,10 @@ fn a_pod_reaches_the_hosts_that_its_annotation_names() {
     assert!(answer.contains("outside"), "{answer}");
     let answer = cluster.await_answer("plain", &format!("/fetch?{at}/"));
     assert!(answer.contains("HttpRequestDenied"), "{answer}");
-    cluster
-        .await_event("plain", &format!("{at} is no host of the cluster, and no rule lets the pod reach it"));
+    cluster.await_event(
+        "plain",
+        &format!("egress to {at} is denied: it is not in the cluster, and no rule allows it"),
+    );
 
     let wrong = cluster.kubectl(&["annotate", "pod", "plain", "isopod.dev/egress=https://example.com"]);
     assert!(wrong.stderr.contains("is not an egress rule like api.example.com:443"), "{}", wrong.stderr);

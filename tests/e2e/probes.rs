@@ -195,7 +195,7 @@ fn grpc_probes_ask_a_grpc_server_how_it_is() {
     cluster.await_ready("health");
     // A component that answers HTTP but does not speak gRPC is asked in process.
     serve(&cluster, "other", "any", "    readinessProbe: {grpc: {port: 8080}, periodSeconds: 1}");
-    cluster.await_event("other", "error: health rpc probe failed: the server does not speak gRPC");
+    cluster.await_event("other", "error: health rpc probe failed: the server does not support gRPC");
 }
 
 #[test]
@@ -298,8 +298,10 @@ fn a_request_beyond_the_memory_limit_fails_alone_and_is_told() {
     cluster.await_answer("hungry", "/");
     assert_eq!(cluster.curl("hungry", "default", "/hog").0, 500);
     assert_eq!(cluster.curl("hungry", "default", "/").0, 200);
-    cluster
-        .await_event("hungry", "OOMKilled: Failed a request because of memory beyond the container's limit");
+    cluster.await_event(
+        "hungry",
+        "OOMKilled: A request failed because it exceeded the container's memory limit",
+    );
     assert_eq!(cluster.field("pod/hungry", RESTARTS), "0");
 }
 

@@ -139,7 +139,7 @@ fn waiting(node: &str) -> Vec<Case> {
             "class",
             with(one(tool(&[], json!({}))), json!({"runtimeClassName": "kata", "nodeName": node})),
             &["waiting CreateContainerError"],
-            "Failed: Error: runtimeClassName \"kata\" is not offered by this node",
+            "Failed: Error: runtimeClassName \"kata\" is not supported by this node",
         ),
         case(
             "hook",
@@ -148,7 +148,7 @@ fn waiting(node: &str) -> Vec<Case> {
                 always.clone(),
             ),
             &["waiting PostStartHookError"],
-            "FailedPostStartHook: PostStartHook failed: the container declares no port of that name",
+            "FailedPostStartHook: PostStartHook failed: the container declares no port with that name",
         ),
         case(
             "crash",
@@ -177,7 +177,7 @@ fn ended() -> Vec<Case> {
             "serves",
             with(image("registry.local/unruly:v1", little()), always),
             &["last OOMKilled"],
-            "OOMKilled: Failed a request",
+            "OOMKilled: A request failed",
         ),
         case(
             "late",

@@ -76,25 +76,33 @@ impl Default for AgentMetrics {
 impl AgentMetrics {
     /// Adds these metrics to `registry`.
     pub fn register(&self, registry: &mut Registry) {
-        let starts = "Time from when a pod was first seen until all its containers ran";
+        let starts = "Time from first seeing a pod until all its containers are running";
         registry.register("kubelet_pod_start_duration_seconds", starts, self.pod_starts.clone());
-        let starts = "Time from when a pod was made until all its containers ran, without pulling images and init \
-                      containers";
+        let starts = "Time from pod creation until all its containers are running, excluding image pulls and init \
+         containers";
         registry.register("kubelet_pod_start_sli_duration_seconds", starts, self.promised_starts.clone());
-        let passes = "Time until a new pod ran (create), and of each look at a pod (sync)";
+        let passes = "Time to start a new pod (create) or to reconcile a pod once (sync)";
         registry.register("kubelet_pod_worker_duration_seconds", passes, self.passes.clone());
-        registry.register("kubelet_runtime_operations", "Things asked of a runtime", self.operations.clone());
-        registry.register("kubelet_runtime_operations_errors", "Those that failed", self.failed.clone());
-        let durations = "Time that they took, images included";
+        registry.register(
+            "kubelet_runtime_operations",
+            "Runtime operations by type",
+            self.operations.clone(),
+        );
+        registry.register(
+            "kubelet_runtime_operations_errors",
+            "Failed runtime operations by type",
+            self.failed.clone(),
+        );
+        let durations = "Duration of runtime operations, including image pulls";
         registry.register("kubelet_runtime_operations_duration_seconds", durations, self.durations.clone());
-        let evictions = "Pods that had to go, by what was short";
+        let evictions = "Pod evictions by eviction signal";
         registry.register("kubelet_evictions", evictions, self.evictions.clone());
         // One request renews both.
         for name in [
             "kubelet_certificate_manager_client_expiration_renew_errors",
             "kubelet_server_expiration_renew_errors",
         ] {
-            registry.register(name, "Failed tries to renew the certificate", self.renewals_failed.clone());
+            registry.register(name, "Failed certificate renewals", self.renewals_failed.clone());
         }
     }
 
@@ -178,9 +186,9 @@ impl Collector for PodCollector {
         let mut name = gauge(&mut encoder, "kubelet_node_name", "The node's name")?;
         ConstGauge::new(1_i64).encode(name.encode_family(&[("node", self.node_name.as_str())])?)?;
         let running = self.count(|known| usize::from(!known.running.is_empty()));
-        let pods = gauge(&mut encoder, "kubelet_running_pods", "Pods of which something runs")?;
+        let pods = gauge(&mut encoder, "kubelet_running_pods", "Pods with at least one running container")?;
         ConstGauge::new(running).encode(pods)?;
-        let mut containers = gauge(&mut encoder, "kubelet_running_containers", "Containers by what they do")?;
+        let mut containers = gauge(&mut encoder, "kubelet_running_containers", "Containers by state")?;
         for (state, count) in [
             ("running", self.count(|known| known.running.len())),
             ("exited", self.count(|known| known.exited)),

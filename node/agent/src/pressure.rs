@@ -163,11 +163,11 @@ impl Monitor {
         match removed.map_err(io::Error::other).flatten() {
             Ok(0) => false,
             Ok(bytes) => {
-                tracing::info!(bytes, "images that no container uses were deleted: the disk is nearly full");
+                tracing::info!(bytes, "deleted unused images to relieve disk pressure");
                 true
             }
             Err(error) => {
-                tracing::warn!(%error, "unused images cannot be deleted");
+                tracing::warn!(%error, "failed to delete unused images");
                 false
             }
         }
@@ -203,10 +203,17 @@ impl Monitor {
         });
         let candidates = candidates.await.unwrap_or_default();
         let Some(victim) = plan::victim(signal, &candidates) else {
-            tracing::debug!(resource = signal.resource(), "the node is short, and no pod can help it");
+            tracing::debug!(
+                resource = signal.resource(),
+                "node is under resource pressure, but no pod can be evicted"
+            );
             return;
         };
-        tracing::warn!(resource = signal.resource(), pod = victim.uid, "a pod goes, for the node is short");
+        tracing::warn!(
+            resource = signal.resource(),
+            pod = victim.uid,
+            "evicting pod: node is under resource pressure"
+        );
         let message = plan::message(shortage, victim);
         let freed = self.ask.evict(victim.uid.clone(), shortage.signal.name(), message).await;
         self.ending = Some((freed, Instant::now()));

@@ -168,7 +168,7 @@ impl Registration {
             }
             None => api.create(&PostParams::default(), &object::node(facts, self.link_port)).await?,
         };
-        let starting = "Starting the node agent of isopod.".to_owned();
+        let starting = "Starting the Isopod node agent.".to_owned();
         self.events.node(&facts.name, Kind::Normal, "Starting", starting);
         if object::was_rebooted(&known, &facts.machine) {
             let message =
@@ -182,7 +182,7 @@ impl Registration {
     /// Keeps Lease and object up to date, and a connection, until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         while let Some(Err(error)) = shutdown.run_until_cancelled(self.complete()).await {
-            tracing::error!(error = chain(&*error), "the API refuses to register the node; retrying");
+            tracing::error!(error = chain(&*error), "the API rejected the node's registration; retrying");
             shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await;
         }
         let (client, name, uid) = (self.client.clone(), self.facts.name.clone(), self.uid.clone());
@@ -215,7 +215,7 @@ impl Registration {
             let mut retry = Retry::default();
             while let Err(error) = self.report_again().await {
                 if retry.should_log() {
-                    tracing::warn!(error = chain(&error), "the node's status is not written");
+                    tracing::warn!(error = chain(&error), "failed to update node status; retrying");
                 }
                 retry.wait().await;
             }
@@ -284,7 +284,7 @@ async fn keep_lease(
         match &renewed {
             Ok(()) => retry = Retry::default(),
             Err(error) if retry.should_log() => {
-                tracing::warn!(error = chain(error), "the node's lease is not renewed")
+                tracing::warn!(error = chain(error), "failed to renew node lease; retrying")
             }
             Err(_) => {}
         }

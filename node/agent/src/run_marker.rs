@@ -33,7 +33,7 @@ impl RunMarker {
     pub(crate) async fn clear(self) {
         let cleared = tokio::task::spawn_blocking(move || std::fs::remove_file(self.0)).await;
         if let Err(error) = cleared.map_err(io::Error::other).flatten() {
-            tracing::warn!(%error, "a container that did not start stays marked as run");
+            tracing::warn!(%error, "failed to remove the run marker of a container that did not start");
         }
     }
 }

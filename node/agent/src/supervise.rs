@@ -190,11 +190,11 @@ impl Supervised {
         let (more, last, out_of_memory) = told.take();
         let failed = match more {
             _ if self.registrations.is_empty() => "Ended".to_owned(),
-            1 => "Failed a request".to_owned(),
-            _ => format!("Failed {more} requests, the last"),
+            1 => "A request failed".to_owned(),
+            _ => format!("{more} requests failed, the last one"),
         };
         let (reason, what) = if out_of_memory {
-            ("OOMKilled", "of memory beyond the container's limit")
+            ("OOMKilled", "it exceeded the container's memory limit")
         } else {
             ("Trapped", "of a trap")
         };
@@ -288,7 +288,7 @@ impl Supervised {
                 id,
                 exit_code: 137,
                 reason: Reason::Error.as_str().to_owned(),
-                message: "the runtime no longer knows the container".to_owned(),
+                message: "the runtime lost track of the container".to_owned(),
                 started_at: None,
                 finished_at: Timestamp::now(),
             },

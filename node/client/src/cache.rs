@@ -98,7 +98,7 @@ impl Cache {
             if (is_last || swept_at.elapsed() >= SWEEP_INTERVAL) && inner.pods_changed.swap(false, Relaxed) {
                 swept_at = Instant::now();
                 if let Err(error) = inner.with_log(|_, log| pods::sweep(log)).await {
-                    tracing::warn!(%error, "cannot remove unused objects from the node's cache");
+                    tracing::warn!(%error, "failed to remove unused objects from the node's cache");
                 }
             }
             if is_last {
@@ -124,7 +124,7 @@ impl Inner {
             let pending = lock(&inner.pending).get(&key).cloned();
             pending.unwrap_or_else(|| {
                 log.get(&key)
-                    .inspect_err(|error| tracing::warn!(key, %error, "cannot read the node's cache"))
+                    .inspect_err(|error| tracing::warn!(key, %error, "failed to read the node's cache"))
                     .ok()?
             })
         })

@@ -91,10 +91,10 @@ pub enum TlsError {
         source: rustls::Error,
     },
     /// Client certificates cannot be checked with this authority.
-    #[error("client certificates cannot be checked with the cluster's authority")]
+    #[error("failed to set up client certificate verification with the cluster's CA")]
     Verifier(#[source] rustls::server::VerifierBuilderError),
     /// No API server was named.
-    #[error("no API server is given")]
+    #[error("no API server is configured")]
     NoServer,
 }
 
@@ -118,7 +118,7 @@ impl std::fmt::Debug for Identity {
 
 /// The cluster's authority as the only one to trust.
 pub fn roots(authority_pem: &str) -> Result<RootCertStore, TlsError> {
-    const WHAT: &str = "the cluster's authority";
+    const WHAT: &str = "the cluster's CA certificate";
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(authority_pem.as_bytes()) {
         let certificate = certificate.map_err(|source| TlsError::Certificate { what: WHAT, source })?;
@@ -220,7 +220,7 @@ mod tests {
         let identity = Identity { certificate_pem: String::new(), key_pem: "x".into() };
         let server: Uri = "https://127.0.0.1:6443".parse().unwrap();
         let error = |servers: &[Uri]| api_client(servers, None, "", &identity).err().unwrap().to_string();
-        assert_eq!(error(&[]), "no API server is given");
+        assert_eq!(error(&[]), "no API server is configured");
         assert_eq!(error(&[server]), "the node's client certificate is not a PEM private key");
     }
 }

@@ -49,7 +49,7 @@ impl Members {
         if urls.is_empty() || self.known.borrow().servers == urls {
             return;
         }
-        tracing::info!(?urls, "the members are");
+        tracing::info!(?urls, "updated the list of members");
         let mut all: Vec<Uri> = urls.iter().filter_map(|url| url.parse().ok()).collect();
         all.extend(self.told.iter().filter(|told| !all.contains(told)).cloned().collect::<Vec<_>>());
         self.servers.set(all);

@@ -47,7 +47,7 @@ impl Persister {
             let (keep, known) = (keep.clone(), self.known.borrow_and_update().clone());
             let kept = tokio::task::spawn_blocking(move || keep(&known)).await;
             if let Err(error) = kept.map_err(io::Error::other).flatten() {
-                tracing::warn!(%error, "the node does not keep what it learned of its cluster");
+                tracing::warn!(%error, "failed to persist node state");
             }
         }
     }

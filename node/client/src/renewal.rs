@@ -63,9 +63,9 @@ struct RenewalResponse {
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
-    #[error("the API did not give new certificates")]
+    #[error("the API did not issue new certificates")]
     Asked(#[source] kube::Error),
-    #[error("the certificates that the API gave cannot be used")]
+    #[error("the certificates that the API issued are unusable")]
     Unusable(#[from] TlsError),
 }
 
@@ -88,7 +88,7 @@ impl Renewal {
                             tracing::warn!(
                                 error,
                                 left_seconds = life.end - now,
-                                "the node's certificates are not renewed"
+                                "failed to renew the node's certificates"
                             );
                             life.retry(now)
                         }
@@ -142,7 +142,7 @@ impl Renewal {
         self.to_members.set(&server)?;
         self.to_api.set(&client)?;
         self.known.send_modify(|known| (known.client, known.server) = (client, server));
-        tracing::info!("the node's certificates are renewed");
+        tracing::info!("renewed the node's certificates");
         Ok(())
     }
 }

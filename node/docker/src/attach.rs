@@ -148,7 +148,7 @@ impl Control for Controls {
                 };
                 match resized {
                     Ok(()) => return,
-                    Err(error) => tracing::trace!(%error, "a terminal is not resized yet"),
+                    Err(error) => tracing::trace!(%error, "failed to resize terminal; retrying"),
                 }
                 moment(attempt).await;
             }
@@ -169,7 +169,7 @@ impl Control for Controls {
                     },
                 }
             }
-            Outcome::Failed("the Docker daemon does not say how the command ended".to_owned())
+            Outcome::Failed("the Docker daemon did not report the command's exit code".to_owned())
         }
         .boxed()
     }

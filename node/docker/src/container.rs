@@ -159,7 +159,7 @@ impl Docker {
         let ended = State::Exited {
             code: 137,
             reason: Reason::Error,
-            message: "The container was removed while the node agent was away".to_owned(),
+            message: "The container was removed while the node agent was not running".to_owned(),
             started_at: now,
             finished_at: now,
         };
@@ -229,7 +229,7 @@ impl Container {
         }
         let options = KillContainerOptionsBuilder::default().signal(signal).build();
         if let Err(error) = self.docker.inner.client.kill_container(raw(&self.id), Some(options)).await {
-            tracing::debug!(container = self.id, signal, %error, "signal not sent");
+            tracing::debug!(container = self.id, signal, %error, "failed to signal container");
         }
     }
 }
@@ -311,7 +311,7 @@ impl Follower {
 /// Waits for a copy of the log of a container that has ended, but not for ever.
 async fn finish_log(id: &str, copy: impl Future<Output = ()>) {
     if tokio::time::timeout(FINAL_LOG_TIMEOUT, copy).await.is_err() {
-        tracing::warn!(container = id, "the last lines of the log did not arrive");
+        tracing::warn!(container = id, "timed out reading the end of the container's log");
     }
 }
 
@@ -338,7 +338,7 @@ pub(crate) async fn end(docker: &Docker, id: &str) -> Option<ContainerState> {
                 _ => {}
             },
             Err(error) if is_missing(&error) => return None,
-            Err(error) => tracing::debug!(container = id, %error, "the Docker daemon does not answer"),
+            Err(error) => tracing::debug!(container = id, %error, "failed to inspect container; retrying"),
         }
         tokio::time::sleep(RETRY).await;
     }

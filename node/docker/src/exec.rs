@@ -37,7 +37,7 @@ impl ExecClient {
         if let Some(id) = made
             && !matches!(tokio::time::timeout(KILL_TIMEOUT, self.kill(&id)).await, Ok(Some(())))
         {
-            tracing::debug!(container = self.container, "a program that timed out was not killed");
+            tracing::debug!(container = self.container, "failed to kill a command that timed out");
         }
         Err(format!("command {:?} timed out", command.join(" ")))
     }
@@ -74,7 +74,7 @@ impl ExecClient {
         *made = Some(id.clone());
         let started = client.start_exec(&id, None::<StartExecOptions>).await.map_err(|error| told(&error))?;
         let StartExecResults::Attached { mut output, .. } = started else {
-            return Err("the Docker daemon did not attach to the program".to_owned());
+            return Err("the Docker daemon did not attach to the command".to_owned());
         };
         let mut said = Vec::new();
         while let Some(piece) = output.next().await {

@@ -28,7 +28,8 @@ pub(crate) fn check_hostname(pod: &Pod) -> Result<(), String> {
     let name = hostname(pod);
     if name.len() > HOSTNAME_BYTES && spec(pod).host_network != Some(true) {
         return Err(format!(
-            "the host name {name} is longer than {HOSTNAME_BYTES} bytes: shorten it, or do without setHostnameAsFQDN"
+            "the host name {name} is longer than {HOSTNAME_BYTES} bytes: shorten it, or remove \
+             setHostnameAsFQDN"
         ));
     }
     Ok(())

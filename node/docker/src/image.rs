@@ -95,7 +95,7 @@ impl Docker {
         loop {
             let Ok(step) = tokio::time::timeout(SILENCE, progress.next()).await else {
                 let silence = SILENCE.as_secs();
-                return Err(PullError::Unavailable(format!("it gave no answer for {silence} seconds")));
+                return Err(PullError::Unavailable(format!("no response for {silence} seconds")));
             };
             let Some(step) = step else { break };
             let now = Instant::now();
@@ -129,7 +129,7 @@ impl Docker {
     async fn pulled(&self, name: &str) -> Result<Image, PullError> {
         let image = self.image(name).await.map_err(|error| PullError::Refused(error.to_string()))?;
         image.ok_or_else(|| {
-            PullError::Refused(format!("{name} is not there although the daemon has pulled it"))
+            PullError::Refused(format!("the Docker daemon pulled {name}, but does not have it"))
         })
     }
 

@@ -78,7 +78,7 @@ impl Choice {
             Some(elsewhere) if elsewhere.contains("://") && !elsewhere.starts_with("unix://") => {
                 tracing::warn!(
                     docker = elsewhere,
-                    "only a Docker daemon on this machine can be used: give its socket"
+                    "remote Docker daemons are not supported: give the path of a local socket"
                 );
                 Self::Never
             }
@@ -118,7 +118,7 @@ struct Inner {
 #[derive(Debug, Error)]
 pub enum DockerError {
     /// Nothing listens there, or no Docker daemon.
-    #[error("no Docker daemon answers at {socket}: {reason}")]
+    #[error("failed to connect to the Docker daemon at {socket}: {reason}")]
     Unreachable {
         /// The socket.
         socket: PathBuf,
@@ -127,7 +127,8 @@ pub enum DockerError {
     },
     /// This process lacks a right.
     #[error(
-        "containers' networks cannot be entered ({reason}): the node must run as root to run Docker containers"
+        "failed to enter a network namespace ({reason}): the node must run as root to run Docker \
+         containers"
     )]
     NotAllowed {
         /// The kernel's reason.
@@ -161,7 +162,7 @@ fn told(error: &ApiError) -> String {
         ApiError::DockerResponseServerError { message, .. } => message.clone(),
         other => {
             let causes = std::iter::successors(std::error::Error::source(other), |cause| cause.source());
-            causes.fold(format!("the Docker daemon cannot be asked: {other}"), |line, cause| {
+            causes.fold(format!("request to the Docker daemon failed: {other}"), |line, cause| {
                 format!("{line}: {cause}")
             })
         }

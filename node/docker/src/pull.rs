@@ -52,18 +52,20 @@ impl PullMonitor {
             (bytes(progress.and_then(|some| some.current)), bytes(progress.and_then(|some| some.total)));
         let known = self.layers.insert(layer.clone(), (here, all));
         if known.is_none() && all > free {
-            return Err(format!("layer {layer} has {all} bytes, and the Docker daemon's disk {free} left"));
+            return Err(format!(
+                "layer {layer} needs {all} bytes, but the Docker daemon's disk has {free} free"
+            ));
         }
         let limit = if all == 0 { UNSIZED_BYTES } else { all };
         if here > limit {
-            return Err(format!("layer {layer} does not end: the registry gave more than {limit} bytes"));
+            return Err(format!("layer {layer} is too large: the registry sent more than {limit} bytes"));
         }
         let (since, before) = self.window;
         if now - since >= WINDOW {
             let there = self.downloaded();
             if there.saturating_sub(before) < LEAST_BYTES {
                 let least = LEAST_BYTES / WINDOW.as_secs();
-                return Err(format!("the registry gives less than {least} bytes a second"));
+                return Err(format!("the registry is sending less than {least} bytes per second"));
             }
             self.window = (now, there);
         }
@@ -136,10 +138,10 @@ mod tests {
             seen.find_map(Result::err).unwrap_or_default()
         };
         let long = said(&[(0, step("Downloading", "a", 9, 10)), (1, step("Downloading", "a", 11, 10))]);
-        assert_eq!(long, "layer a does not end: the registry gave more than 10 bytes");
-        assert!(said(&[(0, step("Downloading", "a", 513 * MIB, 0))]).contains("does not end"));
+        assert_eq!(long, "layer a is too large: the registry sent more than 10 bytes");
+        assert!(said(&[(0, step("Downloading", "a", 513 * MIB, 0))]).contains("is too large"));
         assert!(said(&[(0, step("Downloading", "a", 0, 2048 * MIB))]).contains("disk 1073741824 left"));
         let drip: Vec<_> = (0..99).map(|n| (n, step("Downloading", "a", n as i64, MIB))).collect();
-        assert_eq!(said(&drip), "the registry gives less than 8738 bytes a second");
+        assert_eq!(said(&drip), "the registry is sending less than 8738 bytes per second");
     }
 }

@@ -129,7 +129,9 @@ impl Docker {
             match self.end_containers(&uid).await {
                 Ok(true) => return has_killed(),
                 Ok(false) => return,
-                Err(error) => tracing::warn!(sandbox = id, %error, "containers outlive their sandbox"),
+                Err(error) => {
+                    tracing::warn!(sandbox = id, %error, "failed to stop the containers of an exited sandbox")
+                }
             }
             drop(place);
             tokio::time::sleep(container::RETRY).await;
@@ -195,7 +197,8 @@ impl Docker {
             Err(error) if !is_known => {
                 self.remove(name).await?;
                 let made = self.run_sandbox(pod, name, Network::ByDaemon, None).await?;
-                tracing::info!(%error, "sandboxes make no networks here: the Docker daemon does, which takes longer");
+                tracing::info!(%error, "the sandbox cannot create its own network namespace; using Docker's, which starts \
+                 more slowly");
                 // Another one may have found out.
                 by_sandbox.set(false).ok();
                 Ok(made)
@@ -227,14 +230,14 @@ impl Docker {
         self.inner.client.start_container(&id, None::<StartContainerOptions>).await?;
         let pid = self.pid(&id).await?;
         let pid = pid.ok_or_else(|| {
-            DockerError::Call("the pod's sandbox ended as soon as it was started".to_owned())
+            DockerError::Call("the pod's sandbox exited immediately after starting".to_owned())
         })?;
         settled(pid).await?;
         if network == Network::BySandbox {
             let opened = async { Arc::new(NetNs::of_process(pid)?).open_to_all_users().await };
             // Most pods do without.
             if let Err(error) = opened.await {
-                tracing::warn!(sandbox = name, %error, "low ports or pings stay closed to users other than root");
+                tracing::warn!(sandbox = name, %error, "failed to allow privileged ports and ping for non-root users in the pod");
             }
         }
         Ok((id, pid))
@@ -242,8 +245,9 @@ impl Docker {
 
     async fn load_pause(&self) -> Result<(), DockerError> {
         let architecture = &self.inner.architecture;
-        let unknown =
-            || DockerError::Call(format!("there is no sandbox for the architecture {architecture}"));
+        let unknown = || {
+            DockerError::Call(format!("no sandbox image is available for the architecture {architecture}"))
+        };
         let archive = pause::image(architecture).ok_or_else(unknown)?;
         let archive = archive.map_err(|error| DockerError::Call(error.to_string()))?;
         let loaded = self.load(pause::IMAGE, stream::iter([archive.into()])).await;
@@ -284,5 +288,5 @@ async fn settled(pid: u32) -> Result<(), DockerError> {
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    Err(DockerError::Call("the pod's sandbox did not make a network".to_owned()))
+    Err(DockerError::Call("the pod's sandbox did not create its network namespace".to_owned()))
 }

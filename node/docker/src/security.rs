@@ -17,10 +17,14 @@ pub(crate) fn check(pod: &Pod, declared: &Declared) -> Result<(), String> {
         );
     }
     if spec(pod).host_users == Some(false) {
-        return Err("hostUsers: false is not supported by this node: it makes no user namespaces".to_owned());
+        return Err(
+            "hostUsers: false is not supported by this node: it does not create user namespaces".to_owned()
+        );
     }
     if declared.volume_devices.as_ref().is_some_and(|devices| !devices.is_empty()) {
-        return Err("volumeDevices are not supported by this node: it mounts volumes as folders".to_owned());
+        return Err(
+            "volumeDevices are not supported by this node: it mounts volumes as directories".to_owned()
+        );
     }
     let mut mounts = declared.volume_mounts.iter().flatten();
     if mounts.any(|mount| mount.recursive_read_only.as_deref() == Some("Enabled")) {

@@ -22,15 +22,15 @@ pub(crate) struct Blobs {
 /// Why a blob was not kept.
 #[derive(Debug, Error)]
 pub(crate) enum WriteError {
-    #[error("the blob does not have the digest {expected} but {found}")]
+    #[error("digest mismatch for blob: expected {expected}, got {found}")]
     Digest { expected: String, found: String },
     #[error("the digest {0:?} is not a sha256 digest")]
     Unknown(String),
     #[error("larger than {0} bytes")]
     TooLarge(u64),
-    #[error("the transfer broke off")]
+    #[error("the transfer was interrupted")]
     Transfer(#[source] io::Error),
-    #[error("cannot write the blob")]
+    #[error("failed to write the blob")]
     Disk(#[source] io::Error),
 }
 
@@ -151,7 +151,7 @@ fn read_checked(path: &Path, expected: &str) -> io::Result<Option<Bytes>> {
         other => other?,
     };
     if digest_of(&bytes) != expected {
-        tracing::warn!(path = %path.display(), "a blob on the disk is damaged; it is removed");
+        tracing::warn!(path = %path.display(), "removing corrupt blob from disk");
         fs::remove_file(path)?;
         return Ok(None);
     }

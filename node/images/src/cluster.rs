@@ -47,7 +47,9 @@ impl ClusterRegistry {
             StatusCode::OK => Ok(response),
             StatusCode::NOT_FOUND => Err(RegistryError::NotFound),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(RegistryError::Denied),
-            status => Err(RegistryError::Other(format!("the cluster's registry answered {status}").into())),
+            status => {
+                Err(RegistryError::Other(format!("the cluster's registry responded with {status}").into()))
+            }
         }
     }
 }

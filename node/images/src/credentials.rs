@@ -46,7 +46,7 @@ pub enum CredentialsError {
     #[error("the pull secret is not a Docker configuration")]
     Malformed(#[source] serde_json::Error),
     /// `auth` is not `user:password` in base64.
-    #[error("the pull secret's entry for {host} has an unreadable auth field")]
+    #[error("the pull secret's entry for {host} has an invalid auth field")]
     Auth {
         /// The registry.
         host: String,
@@ -256,7 +256,7 @@ mod tests {
         let mut credentials = Credentials::default();
         let json = br#"{"auths": {"x": {"auth": "c2VjcmV0"}}}"#;
         let error = credentials.add_docker_config("s", json).unwrap_err();
-        assert_eq!(error.to_string(), "the pull secret's entry for x has an unreadable auth field");
+        assert_eq!(error.to_string(), "the pull secret's entry for x has an invalid auth field");
         assert!(credentials.add_docker_config("s", b"secret").is_err());
     }
 }

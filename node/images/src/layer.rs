@@ -28,7 +28,7 @@ impl Read for BoundedReader<'_> {
         let room = self.fence.get().saturating_sub(self.position);
         if room == 0 {
             return Err(io::Error::other(format!(
-                "a file's name and attributes take more than {HEADERS_BYTES_MAX} bytes"
+                "a file's name and attributes exceed {HEADERS_BYTES_MAX} bytes"
             )));
         }
         let read = self.plain.by_ref().take(room).read(buffer)?;

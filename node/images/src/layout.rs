@@ -143,9 +143,9 @@ pub(crate) fn file_of<'a>(
     let mut modules = files.iter().filter(|file| file.ends_with(".wasm"));
     match (modules.next(), modules.next()) {
         (Some(only), None) => Ok(only),
-        (None, _) => Err(LayoutError::Unclear("it holds no .wasm file".to_owned())),
+        (None, _) => Err(LayoutError::Unclear("it contains no .wasm file".to_owned())),
         (Some(_), Some(_)) => Err(LayoutError::Unclear(
-            "it holds several .wasm files, and its entrypoint names none of them".to_owned(),
+            "it contains several .wasm files, and its entrypoint names none of them".to_owned(),
         )),
     }
 }

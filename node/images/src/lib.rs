@@ -266,7 +266,7 @@ pub enum ImageError {
         reason: String,
     },
     /// The disk of this node failed.
-    #[error("{image} cannot be kept on this node: {}", chain(source))]
+    #[error("failed to store {image} on this node: {}", chain(source))]
     Disk {
         /// As written.
         image: String,
@@ -351,7 +351,7 @@ impl Images {
                 // Damaged or removed behind our back: to be pulled again next time.
                 lock(&self.inner.known).remove(&image.reference);
                 let what = format!(
-                    "the copy of {} on this node is missing or damaged; it is pulled again",
+                    "the copy of {} on this node is missing or corrupt; it will be pulled again",
                     image.digest
                 );
                 Err(ImageError::Untrue { image: name(), what })

@@ -98,7 +98,7 @@ impl Images {
     ) -> Result<T, ImageError> {
         let patience = self.inner.patience.all;
         tokio::time::timeout(patience, pulled).await.unwrap_or_else(|_| {
-            let what = format!("it did not arrive within {} seconds", patience.as_secs());
+            let what = format!("the pull did not finish within {} seconds", patience.as_secs());
             Err(refused(name, RegistryError::Other(what.into())))
         })
     }
@@ -164,7 +164,9 @@ impl Pull<'_> {
         let bytes = self.registry.manifest(reference).await.map_err(|error| self.refused(error))?;
         let digest = digest_of(&bytes);
         if let Some(expected) = reference.digest().filter(|expected| *expected != digest) {
-            return Err(self.untrue(format!("the manifest does not have the digest {expected} but {digest}")));
+            return Err(
+                self.untrue(format!("digest mismatch for manifest: expected {expected}, got {digest}"))
+            );
         }
         let manifest = serde_json::from_slice(&bytes)
             .map_err(|error| self.untrue(format!("its manifest is malformed: {error}")))?;
@@ -244,7 +246,7 @@ impl Pull<'_> {
     fn too_long(&self, error: ImageError, digest: &str, size: u64) -> ImageError {
         match error {
             ImageError::TooLarge { .. } => {
-                self.untrue(format!("{digest} is longer than the {size} bytes that the manifest promises"))
+                self.untrue(format!("{digest} is longer than the {size} bytes that the manifest declares"))
             }
             other => other,
         }
@@ -299,7 +301,7 @@ impl Pull<'_> {
         }
         let found = digest_of(&bytes);
         if found != digest {
-            return Err(self.untrue(format!("the blob does not have the digest {digest} but {found}")));
+            return Err(self.untrue(format!("digest mismatch for blob: expected {digest}, got {found}")));
         }
         Ok(bytes)
     }
@@ -310,7 +312,7 @@ impl Pull<'_> {
             return Err(self.problem(LayoutError::Unclear(format!("it has more than {LAYERS_MAX} layers"))));
         }
         if sizes.iter().copied().fold(0, u64::saturating_add) > limit {
-            let what = "the sum of its layers".to_owned();
+            let what = "the total size of its layers".to_owned();
             return Err(ImageError::TooLarge { image: self.name.to_owned(), what, limit });
         }
         Ok(())
@@ -335,7 +337,7 @@ impl Pull<'_> {
         let find = move || unpack(&archives, &entrypoint, &cmd, limit).map(|found| (found.into(), room));
         let found = tokio::task::spawn_blocking(find).await;
         let found = found
-            .unwrap_or_else(|error| Err(LayoutError::Unclear(format!("its layers cannot be read: {error}"))));
+            .unwrap_or_else(|error| Err(LayoutError::Unclear(format!("failed to read its layers: {error}"))));
         found.map_err(|problem| self.problem(problem))
     }
 
@@ -376,14 +378,14 @@ fn unpack(
     cmd: &[String],
     limit: u64,
 ) -> Result<Vec<u8>, LayoutError> {
-    let unreadable = |error: io::Error| LayoutError::Unclear(format!("its layers cannot be read: {error}"));
+    let unreadable = |error: io::Error| LayoutError::Unclear(format!("failed to read its layers: {error}"));
     let (mut names, mut names_bytes) = (Vec::new(), 0);
     for (archive, compression) in archives {
         each_file(archive, *compression, limit, |name, _| {
             names_bytes += name.len() + size_of::<String>();
             if names_bytes > NAMES_BYTES_MAX {
                 return Err(io::Error::other(format!(
-                    "the names of their files take more than {NAMES_BYTES_MAX} bytes"
+                    "the file names exceed {NAMES_BYTES_MAX} bytes in total"
                 )));
             }
             names.push(name.to_owned());

@@ -74,7 +74,8 @@ impl RedirectPolicy {
         let there = place(address);
         if there == AddressScope::Nowhere || there > own {
             return Err(format!(
-                "the registry sends this node to {address}, which is closer to it than the registry itself"
+                "the registry refers to {address}, which is on a more private network than the \
+                 registry itself"
             ));
         }
         Ok(())
@@ -129,7 +130,7 @@ struct ForbiddenAddress(String);
 
 /// A registry on this machine that took no request without TLS.
 #[derive(Debug, thiserror::Error)]
-#[error("it wants TLS, and the node asks a registry on its own machine without")]
+#[error("it requires TLS, but the node uses plain HTTP for registries on its own machine")]
 pub(crate) struct TlsRequired;
 
 impl ImageError {
@@ -196,7 +197,7 @@ mod tests {
             let error = ImageError::Unavailable { image: String::new(), source: Box::new(failed) };
             assert_eq!(error.is_unreached(), is_unreached, "{error}");
         }
-        let source = "the registry answered 503".into();
+        let source = "the registry responded with 503".into();
         assert!(!ImageError::Unavailable { image: String::new(), source }.is_unreached());
     }
 }

@@ -152,7 +152,7 @@ impl RemoteRegistry {
                     return Err(RegistryError::Unavailable(Box::new(TlsRequired)));
                 }
                 let said = explanation(&said).map(|why| format!(": {why}")).unwrap_or_default();
-                let what = format!("the registry answered {status}{said}");
+                let what = format!("the registry responded with {status}{said}");
                 if status.is_server_error() {
                     return Err(RegistryError::Unavailable(what.into()));
                 }
@@ -178,9 +178,9 @@ impl RemoteRegistry {
         let unusable =
             |why: String| RegistryError::Other(format!("the registry's token service {why}").into());
         let mut url: Url =
-            challenge.realm.parse().map_err(|error| unusable(format!("has no address: {error}")))?;
+            challenge.realm.parse().map_err(|error| unusable(format!("has an invalid URL: {error}")))?;
         if self.base.scheme() == "https" && url.scheme() != "https" {
-            return Err(unusable(format!("at {url} would see passwords without TLS")));
+            return Err(unusable(format!("at {url} would receive credentials without TLS")));
         }
         self.reach.check(&url).map_err(|why| RegistryError::Other(why.into()))?;
         url.query_pairs_mut()
@@ -194,12 +194,12 @@ impl RemoteRegistry {
         match answer.status() {
             StatusCode::OK => {}
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Err(RegistryError::Denied),
-            status => return Err(unusable(format!("answered {status}"))),
+            status => return Err(unusable(format!("responded with {status}"))),
         }
         let text = collected(self.paced(answer), TEXT_BYTES).await?;
         let given = text.and_then(|text| serde_json::from_slice::<TokenResponse>(&text).ok());
         let token = given.and_then(|given| given.token.or(given.access_token));
-        header("Bearer", &token.ok_or_else(|| unusable("gave no token".to_owned()))?)
+        header("Bearer", &token.ok_or_else(|| unusable("returned no token".to_owned()))?)
     }
 
     /// The body, which ends in an error when it hardly moves.
@@ -213,7 +213,7 @@ impl RemoteRegistry {
                 (*since, *brought) = (Instant::now(), 0);
             }
             let least = patience.least_bytes / patience.window.as_secs().max(1);
-            let what = || format!("the registry gives less than {least} bytes a second");
+            let what = || format!("the registry is sending less than {least} bytes per second");
             let given_up = || io::Error::new(io::ErrorKind::TimedOut, what());
             std::future::ready(Some(if slow { Err(given_up()) } else { piece }))
         });

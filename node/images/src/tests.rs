@@ -213,7 +213,7 @@ async fn a_registry_that_lies_is_found_out() {
     let error = fixture.ensure(&fixture.name(":v1"), PullPolicy::IfNotPresent).await.unwrap_err();
     assert!(error.contains("digest"), "{error}");
     let error = fixture.ensure(&format!("registry.local/app@{wrong}"), PullPolicy::Always).await.unwrap_err();
-    assert!(error.contains("the manifest does not have the digest"), "{error}");
+    assert!(error.contains("digest mismatch for manifest"), "{error}");
     assert!(fixture.images.all().is_empty());
 }
 
@@ -315,7 +315,7 @@ async fn images_that_nobody_uses_make_room() {
     assert_eq!(fixture.images.remove_unused(&in_use).unwrap(), 6);
     let again =
         fixture.images.tree(&unused.reference, PullPolicy::IfNotPresent, Credentials::default()).await;
-    assert_eq!(again.unwrap(), *unused_tree, "it is pulled again");
+    assert_eq!(again.unwrap(), *unused_tree, "it will be pulled again");
 }
 
 #[tokio::test]

@@ -149,7 +149,7 @@ fn unpacked(pull: &Pull<'_>, source: io::Error) -> ImageError {
     let image = pull.name.to_owned();
     match source.raw_os_error() {
         Some(_) => ImageError::Disk { image, source },
-        None => ImageError::Layout { image, reason: format!("its layers cannot be unpacked: {source}") },
+        None => ImageError::Layout { image, reason: format!("failed to unpack its layers: {source}") },
     }
 }
 
@@ -161,7 +161,7 @@ fn add(root: &Path, layer: &OciDescriptor, mut file: File, left: u64) -> io::Res
         let title = layer.annotations.as_ref().and_then(|annotations| annotations.get(TITLE));
         let name = title.map_or_else(|| file_name(&layer.digest).into(), |title| inside(Path::new(title)));
         if name.as_os_str().is_empty() {
-            return Err(io::Error::other(format!("the layer {} has no name for its file", layer.digest)));
+            return Err(io::Error::other(format!("the layer {} has no file name", layer.digest)));
         }
         io::Seek::rewind(&mut file)?;
         let size = io::copy(&mut file, &mut create_over(root, &name)?)?;

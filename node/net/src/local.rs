@@ -71,7 +71,7 @@ pub trait HttpHandler: Send + Sync {
 pub enum CallError {
     /// Nothing of the request was read, and it may be tried on another pod: the container is stopping, or has
     /// all the requests it may have. 503 when there is no other pod.
-    #[error("the container takes no more requests")]
+    #[error("the container is not accepting requests")]
     Refused(Box<Request<Body>>),
     /// The container cannot answer, and may have read some of the request: 503.
     #[error("the container is unavailable")]
@@ -149,7 +149,8 @@ pub enum OutboundError {
     },
     /// No egress rule allows the host.
     #[error(
-        "egress to {host} is denied: it is no name or address of the cluster, and no egress rule allows it"
+        "egress to {host} is denied: it is not a name or address in the cluster, and no egress rule \
+         allows it"
     )]
     Denied {
         /// Host and port as the guest gave them.

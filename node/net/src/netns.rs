@@ -105,7 +105,7 @@ impl NetNs {
 
     fn refuse_host(&self) -> io::Result<()> {
         if self.file.metadata()?.ino() == std::fs::metadata("/proc/self/ns/net")?.ino() {
-            return Err(io::Error::other("it is the machine's own network"));
+            return Err(io::Error::other("it is the host's network namespace"));
         }
         Ok(())
     }
@@ -157,7 +157,7 @@ impl NetNs {
             answer.send(entered.map_err(io::Error::from).and_then(|()| open())).ok();
         });
         // A full queue is worked off in microseconds.
-        let gone = |_| io::Error::other("the thread that enters networks has ended");
+        let gone = |_| io::Error::other("the network namespace thread has exited");
         doorman()?.send(job).map_err(gone)?;
         opened.await.map_err(io::Error::other)?
     }

@@ -131,7 +131,7 @@ async fn accept(listener: TcpListener, to: SocketAddr, way: PodNetwork, traffic:
                 connections.spawn(carry(stream, peer.ip(), to, way.clone(), traffic.clone()));
             }
             Err(error) => {
-                tracing::debug!(%to, %error, "a connection was not accepted");
+                tracing::debug!(%to, %error, "failed to accept connection");
                 tokio::time::sleep(REST).await;
             }
         }
@@ -145,7 +145,7 @@ async fn carry(client: TcpStream, from: IpAddr, to: SocketAddr, way: PodNetwork,
         tcp_relay::pass(client.into(), pod).await
     };
     if let Err(error) = carried.await {
-        tracing::debug!(%from, %to, %error, "a connection into a pod ended early");
+        tracing::debug!(%from, %to, %error, "connection to pod failed");
     }
 }
 

@@ -134,7 +134,7 @@ pub async fn carry_on<F: Into<Upstream>>(
             received = receive(&near) => match received {
                 Ok(received) => received,
                 Err(error) => {
-                    tracing::debug!(%error, "datagrams are not received for a moment");
+                    tracing::debug!(%error, "failed to receive datagram; retrying");
                     tokio::time::sleep(REST).await;
                     continue;
                 }
@@ -151,7 +151,7 @@ pub async fn carry_on<F: Into<Upstream>>(
             match begin(&near, client, start, open(client)).await {
                 Ok(session) => sessions.insert(client, session),
                 Err(error) => {
-                    tracing::debug!(%client, %error, "a datagram goes nowhere");
+                    tracing::debug!(%client, %error, "dropping datagram: failed to open UDP session");
                     continue;
                 }
             };
@@ -161,7 +161,7 @@ pub async fn carry_on<F: Into<Upstream>>(
         carried();
         // Whoever was there may have gone: the next datagram looks again.
         if let Err(error) = session.far.send(&datagram).await {
-            tracing::debug!(%client, %error, "a datagram was not taken");
+            tracing::debug!(%client, %error, "failed to send datagram");
             sessions.remove(&client);
         }
     }

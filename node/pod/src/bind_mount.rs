@@ -42,7 +42,7 @@ impl BindMount {
 impl Drop for BindMount {
     fn drop(&mut self) {
         if let Err(error) = forget(&self.name) {
-            tracing::warn!(path = %self.name.display(), %error, "a part of a volume keeps its name until the node starts again");
+            tracing::warn!(path = %self.name.display(), %error, "failed to remove temporary bind mount; it remains until the node restarts");
         }
     }
 }

@@ -97,7 +97,10 @@ pub enum EnvError {
         key: String,
     },
     /// A secret value that is not text.
-    #[error("the value of key {key} in Secret {namespace}/{name} is not UTF-8 text, as a variable must be")]
+    #[error(
+        "the value of key {key} in Secret {namespace}/{name} is not valid UTF-8, which environment \
+     variables require"
+    )]
     NotText {
         /// The pod's namespace.
         namespace: String,
@@ -108,7 +111,8 @@ pub enum EnvError {
     },
     /// Variables, or the command line, are beyond all measure.
     #[error(
-        "the variables or the command line take more than {} MiB, or than this container's part of the pod's {} MiB, once all $(NAME) are replaced",
+        "after expanding $(NAME), the variables or the command line exceed {} MiB, or this \
+         container's share of the pod's {} MiB",
         expand::BYTES_MAX >> 20,
         expand::POD_BYTES_MAX >> 20
     )]
@@ -261,7 +265,7 @@ impl Inputs<'_> {
         if let Some(key) = &source.secret_key_ref {
             return self.secret_key(key);
         }
-        let known = "valueFrom names none of fieldRef, resourceFieldRef, configMapKeyRef and secretKeyRef";
+        let known = "valueFrom must set one of fieldRef, resourceFieldRef, configMapKeyRef and secretKeyRef";
         Err(EnvError::Field(known.to_owned()))
     }
 

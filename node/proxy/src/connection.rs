@@ -187,7 +187,7 @@ async fn serve_http(connection: Arc<Connection>, server: &Server, stream: Stream
             biased;
             ended = serving.as_mut() => {
                 if let Err(error) = ended {
-                    tracing::debug!(peer = %connection.peer, error, "connection ended early");
+                    tracing::debug!(peer = %connection.peer, error, "client connection failed");
                 }
                 return;
             }
@@ -237,7 +237,7 @@ impl Connection {
     async fn dispatch(&self, mut request: Request<Body>) -> Response<ResponseBody> {
         let may_be_proxy = request.version() != Version::HTTP_2 && !matches!(self.target, Target::Ingress);
         if request.method() == Method::CONNECT && !may_be_proxy {
-            let line = "CONNECT is passed on only over HTTP/1 at the address of a Service";
+            let line = "CONNECT is forwarded only over HTTP/1 at the address of a Service";
             return text(StatusCode::NOT_IMPLEMENTED, line.to_owned());
         }
         if may_be_proxy && request.uri().authority().is_some() {

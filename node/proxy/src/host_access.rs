@@ -41,7 +41,7 @@ impl HostAccess {
         if let IpAddr::V4(pod) = pod
             && let Err(error) = self.steering.lead_all(pod, &self.listener)
         {
-            tracing::debug!(%pod, %error, "the pod is reached at the ports that it declares");
+            tracing::debug!(%pod, %error, "failed to set up steering; the host reaches only the pod's declared ports");
         }
     }
 
@@ -64,7 +64,7 @@ async fn accept(path: Arc<DataPath>, listener: Arc<TcpListener>, stop: Cancellat
         let on = Arc::clone(&path);
         path.tasks.spawn(async move {
             if let Err(error) = enter(&on, near, peer.ip()).await {
-                tracing::debug!(%peer, %error, "a connection to a pod ended early");
+                tracing::debug!(%peer, %error, "connection from the host to a pod failed");
             }
             drop(permit);
         });

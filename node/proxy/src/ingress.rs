@@ -79,10 +79,10 @@ fn find(routes: &Routes, host: Option<&str>, version: Version, caller: Caller) -
     let Some(host) = host.filter(|host| !host.is_empty()) else {
         let status =
             if version == Version::HTTP_10 { StatusCode::NOT_FOUND } else { StatusCode::BAD_REQUEST };
-        return Found::Nothing(status, format!("the request names no host. {}", hosts(routes)));
+        return Found::Nothing(status, format!("the request has no host. {}", hosts(routes)));
     };
     let Ok(authority) = host.parse::<Authority>() else {
-        return Found::Nothing(StatusCode::BAD_REQUEST, format!("{host:?} is no host name"));
+        return Found::Nothing(StatusCode::BAD_REQUEST, format!("{host:?} is not a valid host name"));
     };
     let name = authority.host().trim_end_matches('.').to_ascii_lowercase();
     let labels: Vec<&str> = name.split('.').collect();
@@ -102,7 +102,10 @@ fn find(routes: &Routes, host: Option<&str>, version: Version, caller: Caller) -
 
 fn port_of(service: &ServiceRoute, wanted: Option<&str>) -> Found {
     if let Addressing::Alias(target) = &service.reach {
-        let line = format!("service {} stands for {target}, which is not reached from here", service.name);
+        let line = format!(
+            "service {} is an alias for {target}, which the ingress does not forward to",
+            service.name
+        );
         return Found::Nothing(StatusCode::NOT_FOUND, line);
     }
     let port = match wanted {
@@ -139,5 +142,5 @@ fn hosts(routes: &Routes) -> String {
     let more = hosts.len().saturating_sub(MAX_LISTED);
     hosts.truncate(MAX_LISTED);
     let more = if more == 0 { String::new() } else { format!("\nand {more} more") };
-    format!("There are:\n{}{more}", hosts.join("\n"))
+    format!("Available services:\n{}{more}", hosts.join("\n"))
 }

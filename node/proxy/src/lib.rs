@@ -117,7 +117,7 @@ pub struct Network {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The ingress address is taken or not ours.
-    #[error("cannot listen on {address}, where Services are to answer by name")]
+    #[error("cannot listen on {address}, the ingress address")]
     Ingress {
         /// The address asked for.
         address: SocketAddr,
@@ -284,7 +284,7 @@ impl Proxy {
         stop.cancel();
         path.tasks.close();
         if tokio::time::timeout(DRAIN, path.tasks.wait()).await.is_err() {
-            tracing::warn!(open = path.tasks.len(), "connections cut off at shutdown");
+            tracing::warn!(open = path.tasks.len(), "closing connections that did not drain before shutdown");
         }
         path.endpoints.close_idle(|_| true);
         if let Some(dialer) = path.peers.dialer.get() {

@@ -208,7 +208,7 @@ impl Listeners {
         match ListenerPermit::take().and_then(|seat| Ok((seat, bind(addr, sharing)?))) {
             Ok((seat, listener)) => {
                 if let Some(Listener::Failed { .. }) = before {
-                    tracing::info!(%addr, %subject, "address opened at last");
+                    tracing::info!(%addr, %subject, "listening after earlier failures");
                 }
                 let stop = self.stop.child_token();
                 self.spawn_accept(listener, target, stop.clone());
@@ -233,7 +233,7 @@ impl Listeners {
 
     fn report(&self, addr: SocketAddr, subject: &Subject, error: &io::Error) {
         let message = explain(addr, error);
-        tracing::warn!(%addr, %subject, %error, "cannot listen");
+        tracing::warn!(%addr, %subject, %error, "failed to listen");
         self.reporter.report(Report { subject: subject.clone(), reason: "ListenFailed", message });
     }
 
@@ -272,18 +272,20 @@ async fn rest(count: usize) {
 pub(crate) fn explain(addr: SocketAddr, error: &io::Error) -> String {
     let advice = match error.kind() {
         io::ErrorKind::PermissionDenied => format!(
-            "ports below 1024 need a right that this process lacks. Pods and the ingress address reach it all \
-             the same; to open the address: sysctl net.ipv4.ip_unprivileged_port_start={}",
+            "this process may not bind ports below 1024. It is still reachable from pods and through \
+             the ingress address; to open the address, run: sysctl \
+             net.ipv4.ip_unprivileged_port_start={}",
             addr.port()
         ),
         io::ErrorKind::AddrInUse => format!(
-            "another program has the port, on this address or on all (see: ss -ltun sport = :{}). Pods and the \
-             ingress address reach it all the same; it is tried again every {} seconds",
+            "the port is in use by another program, on this address or on all (see: ss -ltun sport = \
+             :{}). It is still reachable from pods and through the ingress address; retrying every {} \
+             seconds",
             addr.port(),
             RETRY.as_secs()
         ),
-        io::ErrorKind::AddrNotAvailable => "the address is not one of this host".to_owned(),
-        _ => format!("{error}; it is tried again every {} seconds", RETRY.as_secs()),
+        io::ErrorKind::AddrNotAvailable => "the address does not belong to this host".to_owned(),
+        _ => format!("{error}; retrying every {} seconds", RETRY.as_secs()),
     };
     format!("Cannot listen on {addr}: {advice}")
 }
@@ -316,7 +318,7 @@ impl Accept {
                 Ok(accepted) => accepted,
                 Err(error) if is_of_the_connection(&error) => continue,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept connections for a moment");
+                    tracing::warn!(%error, "failed to accept connection; retrying");
                     Box::pin(tokio::time::sleep(ACCEPT_REST)).await;
                     continue;
                 }

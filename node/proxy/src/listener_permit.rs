@@ -21,8 +21,8 @@ impl ListenerPermit {
             return Ok(seat);
         }
         let why = format!(
-            "the addresses of pods and Services have taken their two thirds of the {files} files that this process may open; \
-             raise that limit (ulimit -Hn, LimitNOFILE)"
+            "listeners for pods and Services have reached their limit, two thirds of the {files} \
+             files that this process may open; raise that limit (ulimit -Hn, LimitNOFILE)"
         );
         Err(io::Error::new(io::ErrorKind::QuotaExceeded, why))
     }

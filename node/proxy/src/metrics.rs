@@ -52,18 +52,14 @@ impl Metrics {
         let metrics = Metrics::default();
         let Metrics { requests, retries, ejections, connections, listeners, listeners_failed, peers_down } =
             metrics.clone();
-        registry.register(
-            "requests",
-            "HTTP requests answered, by service and status code",
-            requests.family.clone(),
-        );
-        registry.register("retries", "Requests and connections tried on another endpoint", retries);
-        registry.register("ejections", "Endpoints left alone for a while after a failure", ejections);
-        registry.register("connections", "Connections that clients have to the proxy", connections);
-        registry.register("listeners", "Addresses that are listened on", listeners);
+        registry.register("requests", "HTTP requests by service and status code", requests.family.clone());
+        registry.register("retries", "Requests and connections retried on another endpoint", retries);
+        registry.register("ejections", "Endpoints temporarily ejected after a failure", ejections);
+        registry.register("connections", "Open client connections", connections);
+        registry.register("listeners", "Addresses with an open listener", listeners);
         registry.register(
             "listeners_failed",
-            "Addresses that should be listened on and cannot be",
+            "Addresses whose listener could not be opened",
             listeners_failed,
         );
         registry.register("peers_down", "Other nodes whose link is down", peers_down);

@@ -142,10 +142,10 @@ impl OutboundProxy {
 
     fn destination(&self, from: &PodIdentity, request: &Request<Body>) -> Result<Destination, OutboundError> {
         if request.method() == Method::CONNECT {
-            return Err(OutboundError::BadRequest("CONNECT is not carried"));
+            return Err(OutboundError::BadRequest("CONNECT is not supported"));
         }
         let uri = request.uri();
-        let authority = uri.authority().ok_or(OutboundError::BadRequest("its URI names no host"))?;
+        let authority = uri.authority().ok_or(OutboundError::BadRequest("its URI has no host"))?;
         let host = bare_host(authority);
         let port = port_of(authority, uri.scheme());
         let destination = match host.parse::<IpAddr>() {
@@ -159,7 +159,7 @@ impl OutboundProxy {
         }
         let is_unknown = matches!(destination, Err(OutboundError::UnknownName { .. }));
         if uri.scheme() == Some(&Scheme::HTTPS) && !is_unknown {
-            return Err(OutboundError::BadRequest("names of the cluster are reached by http, not https"));
+            return Err(OutboundError::BadRequest("cluster names must be requested with http, not https"));
         }
         destination
     }

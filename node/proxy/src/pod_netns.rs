@@ -101,7 +101,8 @@ struct PodNetwork {
 impl PodNetwork {
     fn new(pod: Arc<PodIdentity>, network: Arc<NetNs>) -> Self {
         let unsteered = |error: &io::Error| {
-            tracing::debug!(%error, "Services and programs of a pod cannot have the same port, and it reaches no other pod");
+            tracing::debug!(%error, "failed to set up BPF steering: the pod cannot use the port of a Service, and cannot \
+             reach other pods");
         };
         let steering = match pod.addr {
             IpAddr::V4(own) => network.steering(own).inspect_err(unsteered).ok().map(Arc::new),
@@ -151,7 +152,7 @@ impl PodNetwork {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 tracing::warn!(
                     pod = self.pod.name,
-                    "the pod reaches only Services by UDP: give the node CAP_NET_RAW"
+                    "UDP from the pod reaches only Services: grant the node CAP_NET_RAW"
                 );
             }
             Err(error) => return Err(error),
@@ -225,7 +226,7 @@ impl PodListeners {
             return;
         }
         let front = front.get_or_insert_with(|| {
-            let unled = |error: &io::Error| tracing::debug!(%error, "pods answer at the ports they declare");
+            let unled = |error: &io::Error| tracing::debug!(%error, "failed to set up steering; the host reaches only the declared ports of pods");
             HostAccess::open(&self.out.path, &self.stop).inspect_err(unled).ok()
         });
         houses.retain(|addr, house| {
@@ -275,7 +276,9 @@ impl PodListeners {
                     house.open.insert(addr, (guard, seat));
                 }
                 // The pod has the port itself, perhaps on all addresses.
-                Err(error) => tracing::debug!(pod = house.pod.name, %addr, %error, "not open inside the pod"),
+                Err(error) => {
+                    tracing::debug!(pod = house.pod.name, %addr, %error, "failed to listen in the pod's network namespace")
+                }
             }
         }
         self.lead_to_guests(house).await;
@@ -297,7 +300,9 @@ impl PodListeners {
                     let carry = carry(socket, to_service(path, addr, Some(house.pod.addr)));
                     house.datagrams.insert(addr, (AbortOnDropHandle::new(tokio::spawn(carry)), seat));
                 }
-                Err(error) => tracing::debug!(pod = house.pod.name, %addr, %error, "not open inside the pod"),
+                Err(error) => {
+                    tracing::debug!(pod = house.pod.name, %addr, %error, "failed to listen in the pod's network namespace")
+                }
             }
         }
     }
@@ -323,7 +328,7 @@ impl PodListeners {
             Ok(Some(opened)) => opened,
             Ok(None) => return,
             Err(error) => {
-                tracing::debug!(pod = house.pod.name, %error, "the pod reaches no other yet");
+                tracing::debug!(pod = house.pod.name, %error, "failed to open the pod's outbound listener; retrying");
                 return;
             }
         };
@@ -338,7 +343,7 @@ impl PodListeners {
                     if let Some(to) = stream.local_addr().ok().filter(is_service) {
                         serve(path, &server, stream, peer, Target::Service(to), stop).await;
                     } else if let Err(error) = pass(&out, &pod, stream).await {
-                        tracing::debug!(pod = pod.name, %error, "a connection of the pod leads nowhere");
+                        tracing::debug!(pod = pod.name, %error, "failed to route a connection from the pod");
                     }
                 }
             });
@@ -382,7 +387,7 @@ impl PodListeners {
                 let (stream, peer) = match accepted {
                     Ok(accepted) => accepted,
                     Err(error) => {
-                        tracing::debug!(%error, "a connection inside a pod was not accepted");
+                        tracing::debug!(%error, "failed to accept connection in the pod's network namespace");
                         tokio::time::sleep(REST).await;
                         continue;
                     }

@@ -94,7 +94,7 @@ impl EventWriter {
             let event = event(&report, &self.node, Timestamp::now());
             let events: Api<Event> = Api::namespaced(self.client.clone(), &report.subject.namespace);
             if let Err(error) = events.create(&PostParams::default(), &event).await {
-                tracing::debug!(subject = %report.subject, %error, "event not written");
+                tracing::debug!(subject = %report.subject, %error, "failed to write event");
             }
         }
     }

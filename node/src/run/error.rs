@@ -14,22 +14,22 @@ use crate::server;
 #[derive(Debug, Error)]
 pub enum Error {
     /// The API server is not given as a URL.
-    #[error("{text:?} is not the URL of an API server like https://127.0.0.1:6443")]
+    #[error("invalid API server URL {text:?}: expected a form like https://127.0.0.1:6443")]
     Server {
         /// As configured.
         text: String,
     },
     /// The range of pod addresses cannot be used.
-    #[error("{text:?} is not a range of IPv4 addresses with room for pods, like 127.42.0.0/16")]
+    #[error("invalid pod range {text:?}: expected an IPv4 range with room for pods, like 127.42.0.0/16")]
     PodRange {
         /// As configured.
         text: String,
     },
     /// Certificates.
-    #[error("the node cannot use its certificates")]
+    #[error("failed to load the node's certificates")]
     Tls(#[from] TlsError),
     /// The data folder.
-    #[error("the node cannot use its data folder {path}")]
+    #[error("failed to open the node's data directory {path}")]
     Data {
         /// Where.
         path: PathBuf,
@@ -38,19 +38,19 @@ pub enum Error {
         source: io::Error,
     },
     /// The proxy.
-    #[error("the service proxy does not start")]
+    #[error("failed to start the service proxy")]
     Proxy(#[from] isopod_proxy::Error),
     /// The Docker daemon.
     #[error(transparent)]
     Docker(#[from] DockerError),
     /// The node's server.
-    #[error("the node's server does not start")]
+    #[error("failed to start the node's server")]
     NodeServer(#[from] server::Error),
     /// The API did not take the Node object.
-    #[error("the node cannot register at the API")]
+    #[error("failed to register the node with the API")]
     Register(#[from] Box<kube::Error>),
     /// A part ended although nobody asked it to.
-    #[error("the node's {part} ended by itself")]
+    #[error("the node's {part} exited unexpectedly")]
     Ended {
         /// Which.
         part: &'static str,

@@ -32,7 +32,7 @@ impl Tasks {
         let name = match self.tasks.join_next().await {
             Some(Ok(name)) => name,
             Some(Err(error)) => {
-                tracing::error!(%error, "a part of the node panicked");
+                tracing::error!(%error, "node task panicked");
                 self.ids.get(&error.id()).copied().unwrap_or("task")
             }
             None => std::future::pending().await,
@@ -51,7 +51,7 @@ impl Tasks {
             let left = format!("{left:?}");
             // Cancel-safe: what has ended stays in the set.
             if tokio::time::timeout(SLOW_SHUTDOWN, self.first()).await.is_err() {
-                tracing::warn!(left, "the node ends, and waits for its parts");
+                tracing::warn!(left, "shutting down: still waiting for tasks");
             }
         }
     }

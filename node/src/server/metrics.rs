@@ -116,11 +116,13 @@ async fn pods(State(sources): Sources) -> Response<Body> {
     let asked =
         http::Request::get(format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}")).body(Vec::new());
     let Ok(asked) = asked else {
-        return text(StatusCode::INTERNAL_SERVER_ERROR, "the node has no proper name");
+        return text(StatusCode::INTERNAL_SERVER_ERROR, "the node's name is invalid");
     };
     match sources.api.request_text(asked).await {
         Ok(pods) => with_type(text(StatusCode::OK, pods), "application/json"),
-        Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("the API does not tell: {error}")),
+        Err(error) => {
+            text(StatusCode::SERVICE_UNAVAILABLE, format!("failed to list the node's pods: {error}"))
+        }
     }
 }
 
@@ -131,7 +133,7 @@ fn exposed(registries: &[&Registry], accept: &str) -> Response<Body> {
 fn encoded(counted: Result<String, std::fmt::Error>, accept: &str) -> Response<Body> {
     match counted.map(|counted| as_accepted(counted, accept)) {
         Ok((kind, counted)) => with_type(text(StatusCode::OK, counted), kind),
-        Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "metrics cannot be encoded"),
+        Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "failed to encode metrics"),
     }
 }
 

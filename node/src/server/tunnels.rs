@@ -89,7 +89,7 @@ impl Tunnels {
                     }
                 }
                 Err(error) if retry.should_log() => {
-                    tracing::warn!(%member, error = chain(&*error), "cannot open a tunnel to this member; retrying");
+                    tracing::warn!(%member, error = chain(&*error), "failed to open a tunnel to this member; retrying");
                 }
                 Err(_) => {}
             }

@@ -81,8 +81,8 @@ impl Streams {
 fn allowed(verb: Verb, console: &Console, asked: &StreamOptions, container: &str) -> Result<(), String> {
     match (verb, &console.exec) {
         (Verb::Exec, None) => Err(format!(
-            "container {container} is WebAssembly: it has no shell and no other programs that could be run in it. \
-             See what it says with kubectl logs, and what it answers with kubectl port-forward"
+            "container {container} is WebAssembly: it has no shell and no other programs to run. Use \
+             kubectl logs to see its output, and kubectl port-forward to send it requests"
         )),
         (Verb::Exec, Some(_)) if asked.command.is_empty() => {
             Err("you must specify at least one command for the container".to_owned())
@@ -103,11 +103,9 @@ fn agreed(wanted: &UpgradeRequest<'_>) -> Result<Transport, String> {
         UpgradeRequest::WebSocket(offered) => Protocol::agreed(offered).map(Transport::WebSocket),
         UpgradeRequest::Spdy(offered) if offered.contains(&spdy::PROTOCOL) => Ok(Transport::Spdy),
         UpgradeRequest::Spdy(_) => {
-            Err(format!("the client does not offer {}, which is spoken over {SPDY}", spdy::PROTOCOL))
+            Err(format!("the client does not offer {}, which is required over {SPDY}", spdy::PROTOCOL))
         }
-        UpgradeRequest::Other => {
-            Err(format!("this needs a connection that is upgraded to WebSocket or {SPDY}"))
-        }
+        UpgradeRequest::Other => Err(format!("this request requires an upgrade to WebSocket or {SPDY}")),
     }
 }
 
@@ -129,7 +127,7 @@ async fn serve(
         Transport::Spdy => spdy::serve(connection, &asked, program).await,
     };
     if let Err(error) = served {
-        tracing::debug!(error = &error as &dyn std::error::Error, "a session broke off");
+        tracing::debug!(error = &error as &dyn std::error::Error, "exec or attach session failed");
     }
 }
 

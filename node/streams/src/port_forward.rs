@@ -146,7 +146,10 @@ impl PortForwarder {
         request: &mut Request<B>,
     ) -> Response<Body> {
         let Some(address) = self.pods.find(address) else {
-            return text(StatusCode::NOT_FOUND, format!("{address} is no address of a pod of this node"));
+            return text(
+                StatusCode::NOT_FOUND,
+                format!("{address} is not the address of a pod on this node"),
+            );
         };
         let Some(lease) = self.pods.local.lease_of(address, uid) else {
             return text(StatusCode::NOT_FOUND, format!("pod {namespace}/{pod} is not at {address}"));
@@ -172,9 +175,7 @@ fn agreed(headers: &HeaderMap, query: &str) -> Result<Protocol, String> {
         UpgradeRequest::Spdy(_) => return Ok(Protocol::Spdy),
         UpgradeRequest::WebSocket(offered) => offered,
         UpgradeRequest::Other => {
-            return Err(format!(
-                "port forwarding needs a connection that is upgraded to WebSocket or {SPDY}"
-            ));
+            return Err(format!("port forwarding requires an upgrade to WebSocket or {SPDY}"));
         }
     };
     if offered.is_empty() {
@@ -189,7 +190,7 @@ fn agreed(headers: &HeaderMap, query: &str) -> Result<Protocol, String> {
         }
     }
     let seen = offered.join(", ");
-    Err(format!("the WebSocket protocol {seen} is not spoken: {SPDY_IN_WEBSOCKET} and {CHANNELS} are"))
+    Err(format!("unsupported WebSocket protocol {seen}: supported are {SPDY_IN_WEBSOCKET} and {CHANNELS}"))
 }
 
 /// The ports of `?ports=80&ports=81,82`.
@@ -199,11 +200,11 @@ fn ports(query: &str) -> Result<Vec<u16>, String> {
     let ports: Result<Vec<u16>, String> = given
         .map(|text| {
             let port = text.parse().ok().filter(|port| *port > 0);
-            port.ok_or_else(|| format!("{text:?} is no port"))
+            port.ok_or_else(|| format!("{text:?} is not a valid port"))
         })
         .collect();
     match ports? {
-        ports if ports.is_empty() => Err("the ports are missing: ?ports=80".to_owned()),
+        ports if ports.is_empty() => Err("no ports given: add ?ports=80".to_owned()),
         ports if ports.len() > CONNECTIONS_MAX => Err(format!("more than {CONNECTIONS_MAX} ports")),
         ports => Ok(ports),
     }
@@ -231,8 +232,10 @@ where
         }
     };
     match lease.run_until_cancelled(served).await.unwrap_or(Err(SessionError::Gone)) {
-        Ok(()) => tracing::debug!(pod, "forwarding ended"),
-        Err(error) => tracing::debug!(pod, error = &error as &dyn std::error::Error, "forwarding broke off"),
+        Ok(()) => tracing::debug!(pod, "port forwarding ended"),
+        Err(error) => {
+            tracing::debug!(pod, error = &error as &dyn std::error::Error, "port forwarding failed")
+        }
     }
 }
 
@@ -243,13 +246,13 @@ enum SessionError {
     #[error("the client's connection failed")]
     Connection(#[from] io::Error),
     /// What the client said.
-    #[error("the client breaks the protocol")]
+    #[error("the client violated the protocol")]
     Protocol(#[from] spdy::ProtocolError),
     /// Nothing came for too long.
-    #[error("the client said nothing for four hours")]
+    #[error("the session was idle for four hours")]
     Idle,
     /// The node has given up the pod's address.
-    #[error("the pod is gone")]
+    #[error("the pod no longer exists")]
     Gone,
 }
 

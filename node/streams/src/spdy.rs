@@ -49,16 +49,16 @@ pub enum Frame {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// The frame is larger than 1 MiB.
-    #[error("a frame of {0} bytes, more than the {FRAME_BYTES_MAX} that are read")]
+    #[error("frame of {0} bytes exceeds the limit of {FRAME_BYTES_MAX}")]
     TooLarge(usize),
     /// Not SPDY/3.
-    #[error("a frame of version {0:#06x}, where SPDY/3.1 was agreed on")]
+    #[error("frame has version {0:#06x}, expected SPDY/3.1")]
     Version(u16),
     /// The frame ends before its fields do.
-    #[error("a frame that is too short for its type {0}")]
+    #[error("frame is too short for its type {0}")]
     Short(u16),
     /// A block of headers that cannot be read.
-    #[error("headers that cannot be read: {0}")]
+    #[error("invalid headers: {0}")]
     Headers(&'static str),
 }
 

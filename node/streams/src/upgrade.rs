@@ -47,7 +47,7 @@ impl Upgrades {
         let shutdown = self.shutdown.clone();
         self.tasks.spawn(async move {
             if let Some(Err(error)) = shutdown.run_until_cancelled(connection).await {
-                tracing::debug!(%error, "a connection into a pod ended");
+                tracing::debug!(%error, "connection to pod failed");
             }
             drop(place);
         });
@@ -65,10 +65,7 @@ impl Upgrades {
         F: Future<Output = ()> + Send,
     {
         let Ok(place) = Arc::clone(&self.room).try_acquire_owned() else {
-            return text(
-                StatusCode::TOO_MANY_REQUESTS,
-                "the node serves as many connections of this kind as it may",
-            );
+            return text(StatusCode::TOO_MANY_REQUESTS, "too many sessions of this kind on this node");
         };
         let upgraded = hyper::upgrade::on(request);
         let shutdown = self.shutdown.clone();
@@ -76,7 +73,7 @@ impl Upgrades {
             let served = async {
                 match upgraded.await {
                     Ok(upgraded) => serve(TokioIo::new(upgraded)).await,
-                    Err(error) => tracing::debug!(%error, "a connection was not upgraded"),
+                    Err(error) => tracing::debug!(%error, "connection upgrade failed"),
                 }
             };
             shutdown.run_until_cancelled(served).await;

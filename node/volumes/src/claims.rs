@@ -63,7 +63,7 @@ impl Claims {
         let volume = volume.ok_or_else(|| format!("persistentvolume \"{bound}\" not found"))?;
         let holder = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_ref());
         if holder != claim.metadata.uid.as_ref() {
-            return Err(format!("PersistentVolume \"{bound}\" is bound to another claim than \"{name}\""));
+            return Err(format!("PersistentVolume \"{bound}\" is bound to a claim other than \"{name}\""));
         }
         self.check_not_lost(&volume).await?;
         let folder = self.place(&volume)?;
@@ -88,7 +88,8 @@ impl Claims {
             return Ok(());
         }
         Err(format!(
-            "the data of PersistentVolume \"{name}\" is missing since this node joined again: put it back, or start empty with `mkdir -m 777 {}`",
+            "the data of PersistentVolume \"{name}\" is missing since this node rejoined: restore it, \
+             or start empty with `mkdir -m 777 {}`",
             path.display()
         ))
     }
@@ -98,14 +99,15 @@ impl Claims {
         let name = volume.metadata.name.as_deref().unwrap_or_default();
         let spec = volume.spec.as_ref();
         if !is_here(volume, &self.node) {
-            return Err(format!("PersistentVolume \"{name}\" is not on this node, by its node affinity"));
+            return Err(format!("the node affinity of PersistentVolume \"{name}\" does not match this node"));
         }
         if let Some(source) = spec.and_then(|spec| spec.host_path.as_ref()) {
             return host_path::ready(source, MountSupport::Folders);
         }
         let Some(local) = spec.and_then(|spec| spec.local.as_ref()) else {
             return Err(format!(
-                "PersistentVolume \"{name}\" is neither local nor hostPath, which is all this node mounts"
+                "PersistentVolume \"{name}\" is neither local nor hostPath, the only types that this \
+                 node mounts"
             ));
         };
         let path = PathBuf::from(&local.path);
@@ -121,7 +123,7 @@ impl Claims {
     pub fn remove(&self, name: &str) -> io::Result<()> {
         let mut parts = Path::new(name).components();
         let (Some(Component::Normal(_)), None) = (parts.next(), parts.next()) else {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not the name of a volume"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid volume name"));
         };
         isopod_node_pod::dirs::remove(&self.root.join(name))
     }
@@ -176,7 +178,7 @@ mod tests {
         let made = claims.place(&volume(json!({"local": {"path": own}}), "n1")).unwrap();
         assert!(made == own && own.is_dir());
         for (source, host, why) in [
-            (json!({"local": {"path": own}}), "n2", "is not on this node"),
+            (json!({"local": {"path": own}}), "n2", "does not match this node"),
             (json!({"local": {"path": other.path().join("x")}}), "n1", "does not exist"),
             (json!({"local": {"path": folder.path().join("pvc-2")}}), "n1", "does not exist"),
             (json!({"nfs": {"server": "a", "path": "/"}}), "n1", "neither local nor hostPath"),

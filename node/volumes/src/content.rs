@@ -48,7 +48,7 @@ impl<'a> Part<'a> {
     fn add(&mut self, path: &str, content: Vec<u8>, mode: i32) -> Result<(), String> {
         let bytes = content.len() + path.len() + FILE_BYTES;
         if self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > BYTES_MAX {
-            return Err(format!("its files take more than {} MiB", BYTES_MAX >> 20));
+            return Err(format!("its files exceed {} MiB", BYTES_MAX >> 20));
         }
         self.files
             .insert(inside(path)?, FileContent { content, mode: u32::try_from(mode & 0o777).unwrap_or(0) });
@@ -216,7 +216,7 @@ fn add_downward<'a>(
         let text = match (&item.field_ref, &item.resource_field_ref) {
             (Some(field), _) => downward_field(field, inputs)?,
             (None, Some(resource)) => env::resource(inputs, resource)?,
-            (None, None) => return Err(format!("{} names no field", item.path)),
+            (None, None) => return Err(format!("{} references no field", item.path)),
         };
         files.add(&item.path, text.into_bytes(), item.mode.unwrap_or(default_mode))?;
     }
@@ -240,7 +240,7 @@ fn inside(path: &str) -> Result<String, String> {
     let stays = clean.components().all(|part| matches!(part, Component::Normal(_)));
     let clean = clean.to_string_lossy().into_owned();
     if clean.is_empty() || !stays || clean.starts_with("..") {
-        return Err(format!("path {path:?} must be relative and without \"..\""));
+        return Err(format!("path {path:?} must be relative and must not contain \"..\""));
     }
     Ok(clean)
 }

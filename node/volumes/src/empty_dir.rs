@@ -66,7 +66,7 @@ fn mount_memory(folder: &Path, limit: Option<u64>) -> io::Result<bool> {
     match mount("tmpfs", folder, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, size.as_c_str()) {
         Ok(()) => Ok(true),
         Err(rustix::io::Errno::PERM) => {
-            tracing::warn!(folder = %folder.display(), "a volume of medium Memory lies on the disk: mounting needs root");
+            tracing::warn!(folder = %folder.display(), "emptyDir with medium Memory is stored on disk: mounting tmpfs needs root");
             Ok(false)
         }
         Err(error) => Err(error.into()),

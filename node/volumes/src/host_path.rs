@@ -15,7 +15,8 @@ pub(crate) fn ready(source: &HostPathVolumeSource, takes: MountSupport) -> Resul
     let kind = source.type_.as_deref().unwrap_or_default();
     if takes == MountSupport::Folders && !matches!(kind, "" | "Directory" | "DirectoryOrCreate") {
         return Err(format!(
-            "hostPath type {kind} cannot be mounted by a WebAssembly container: only folders"
+            "hostPath type {kind} cannot be mounted by a WebAssembly container, which supports only \
+             directories"
         ));
     }
     let made = match kind {
@@ -73,7 +74,7 @@ mod tests {
             ("file", "", MountSupport::Folders, "is not a directory"),
             ("file", "Socket", MountSupport::Files, "is not a socket file"),
             ("absent", "Directory", MountSupport::Files, "is not a directory"),
-            ("file", "File", MountSupport::Folders, "only folders"),
+            ("file", "File", MountSupport::Folders, "only directories"),
         ] {
             let error = ready(name, kind, takes).unwrap_err();
             assert!(error.contains(why), "{error}");

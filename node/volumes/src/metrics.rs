@@ -46,9 +46,9 @@ impl Default for Operations {
 
 impl Operations {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let durations = "Time for which containers waited for their volumes";
+        let durations = "Time that containers waited for their volumes";
         registry.register("storage_operation_duration_seconds", durations, self.durations.clone());
-        let failed = "Volumes that could not be made ready";
+        let failed = "Failed volume operations";
         registry.register("storage_operation_errors", failed, self.failed.clone());
     }
 
@@ -68,8 +68,7 @@ pub struct VolumeCollector(pub VolumeStats);
 
 impl Collector for VolumeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (name, help) =
-            ("volume_manager_total_volumes", "Volumes that containers want (desired) and have (actual)");
+        let (name, help) = ("volume_manager_total_volumes", "Volumes in the desired and the actual state");
         let mut out = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         for (plugin, total) in &self.0.totals {
             for (state, count) in
@@ -80,22 +79,26 @@ impl Collector for VolumeCollector {
             }
         }
         let numbers = [
-            gauge::<ClaimUsage>("kubelet_volume_stats_capacity_bytes", "Size of its file system", |claim| {
-                Some(claim.storage.capacity_bytes as f64)
-            }),
-            gauge("kubelet_volume_stats_available_bytes", "Room that is left for its pods", |claim| {
-                Some(claim.storage.available_bytes as f64)
-            }),
-            gauge("kubelet_volume_stats_used_bytes", "What is in use, by whomever", |claim| {
+            gauge::<ClaimUsage>(
+                "kubelet_volume_stats_capacity_bytes",
+                "Capacity of the volume's file system",
+                |claim| Some(claim.storage.capacity_bytes as f64),
+            ),
+            gauge(
+                "kubelet_volume_stats_available_bytes",
+                "Bytes available on the volume's file system",
+                |claim| Some(claim.storage.available_bytes as f64),
+            ),
+            gauge("kubelet_volume_stats_used_bytes", "Bytes used on the volume's file system", |claim| {
                 Some(claim.storage.used_bytes() as f64)
             }),
-            gauge("kubelet_volume_stats_inodes", "Files that there can be", |claim| {
+            gauge("kubelet_volume_stats_inodes", "Total inodes of the volume's file system", |claim| {
                 Some(claim.storage.inodes as f64)
             }),
-            gauge("kubelet_volume_stats_inodes_free", "Files that can still be made", |claim| {
+            gauge("kubelet_volume_stats_inodes_free", "Free inodes of the volume's file system", |claim| {
                 Some(claim.storage.inodes_free as f64)
             }),
-            gauge("kubelet_volume_stats_inodes_used", "Files that there are", |claim| {
+            gauge("kubelet_volume_stats_inodes_used", "Used inodes of the volume's file system", |claim| {
                 Some(claim.storage.inodes_used() as f64)
             }),
         ];

@@ -45,7 +45,11 @@ pub(crate) fn make_nested(mounts: &[(Mount, Plugin)], takes: MountSupport) {
         if is_wanted
             && let Err(error) = sub_path::part(&outer.host_path, way, Missing::Made, MountSupport::Files)
         {
-            tracing::debug!(path = inner.guest_path, error, "no folder is made for a mount inside another");
+            tracing::debug!(
+                path = inner.guest_path,
+                error,
+                "failed to create the mount point of a nested mount"
+            );
         }
     }
 }

@@ -178,7 +178,7 @@ impl Mounted {
             tokio::task::spawn_blocking(ask).await.unwrap_or_default()
         };
         tokio::time::timeout(STATFS_TIMEOUT, used).await.unwrap_or_else(|_| {
-            tracing::warn!("the file system of a claim does not answer: how full claims are is not told");
+            tracing::warn!("volume file system is unresponsive; skipping PVC usage metrics");
             Vec::new()
         })
     }

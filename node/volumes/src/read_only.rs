@@ -55,7 +55,7 @@ impl ReadOnly {
         }
         let ready = fs::create_dir_all(&*self.root).and_then(|()| bind_mount::forget_all(&self.root));
         if let Err(error) = ready {
-            tracing::warn!(%error, "what an earlier run left among the volumes is not removed");
+            tracing::warn!(%error, "failed to remove bind mounts of an earlier run");
         }
         self.mount(&self.root)
     }
@@ -64,7 +64,7 @@ impl ReadOnly {
         let mounted = read_only(&self.root, folder);
         let folder = folder.display();
         let told = |error: &io::Error| {
-            tracing::warn!(%folder, %error, "not read-only for the kernel: the runtime alone protects it");
+            tracing::warn!(%folder, %error, "failed to create read-only mount; only the runtime enforces read-only access");
         };
         mounted.inspect_err(told).ok()
     }

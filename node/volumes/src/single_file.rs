@@ -33,8 +33,8 @@ impl Volumes {
         // The new folder would hide what the container has there.
         if has_message || all().any(|other| parent.starts_with(other)) {
             return Err(format!(
-                "subPath {part:?} is a file, which a WebAssembly container cannot mount inside another mount: \
-                 give it another folder than {parent:?}"
+                "subPath {part:?} is a file, which a WebAssembly container cannot mount inside \
+                 another mount: use a directory other than {parent:?}"
             ));
         }
         let first = all().take_while(|other| other.parent() != Some(parent)).count();

@@ -133,7 +133,7 @@ impl Sources {
                 Ok(Some(secret)) => secret,
                 Ok(None) => continue,
                 Err(error) => {
-                    tracing::warn!(namespace, name = reference.name, %error, "pull secret not readable");
+                    tracing::warn!(namespace, name = reference.name, %error, "failed to read pull secret");
                     continue;
                 }
             };
@@ -144,7 +144,7 @@ impl Sources {
                 (None, None) => continue,
             };
             if let Err(error) = added {
-                tracing::warn!(namespace, name = reference.name, %error, "pull secret not usable");
+                tracing::warn!(namespace, name = reference.name, %error, "invalid pull secret");
             }
         }
         credentials

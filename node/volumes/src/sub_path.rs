@@ -20,9 +20,9 @@ pub(crate) fn part(
 ) -> Result<PinnedPath, String> {
     let told = |error: Errno| match error {
         Errno::NOTDIR if takes == MountSupport::Folders => {
-            format!("subPath {sub_path:?} is not a folder, as a WebAssembly container needs it")
+            format!("subPath {sub_path:?} is not a directory, which a WebAssembly container requires")
         }
-        Errno::XDEV | Errno::LOOP => format!("subPath {sub_path:?} leads out of the volume"),
+        Errno::XDEV | Errno::LOOP => format!("subPath {sub_path:?} resolves outside the volume"),
         error => format!("subPath {sub_path:?}: {}", io::Error::from(error)),
     };
     let stays = |part: Component<'_>| matches!(part, Component::Normal(_) | Component::CurDir);

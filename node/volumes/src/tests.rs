@@ -174,7 +174,7 @@ async fn what_cannot_be_mounted_is_named() {
         ),
         (
             json!([{"name": "v", "hostPath": {"path": "/proc/version", "type": "File"}}]),
-            r#"MountVolume.SetUp failed for volume "v" : hostPath type File cannot be mounted by a WebAssembly container: only folders"#,
+            r#"MountVolume.SetUp failed for volume "v" : hostPath type File cannot be mounted by a WebAssembly container, which supports only directories"#,
         ),
     ] {
         assert_eq!(fixture.mounts(volumes, mount()).await.unwrap_err(), want);

@@ -138,7 +138,7 @@ impl Agent {
         self.tasks.spawn(async move {
             let node = tokio::time::timeout(PATIENCE, api.get(&name)).await.ok().and_then(Result::ok);
             if node.is_none() {
-                tracing::warn!("the node's own object is not read: pods that name it are taken as they are");
+                tracing::warn!("failed to read the Node; admitting pending pods without checks");
             }
             Outcome::NodeRead(pods, node.map(Box::new))
         });

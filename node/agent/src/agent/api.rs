@@ -22,10 +22,10 @@ pub(super) struct PodName {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriteError {
     /// The pod is gone, or another has its name.
-    #[error("the pod is gone")]
+    #[error("the pod no longer exists")]
     Gone,
     /// To be tried again.
-    #[error("the API did not take the write")]
+    #[error("API write failed")]
     Failed(#[source] kube::Error),
 }
 

@@ -72,11 +72,11 @@ impl Agent {
         self.clear(async move {
             let removed = removal.run(&starter).await;
             if let Err(error) = &removed {
-                tracing::warn!(%error, "containers of a pod that has ended are left for now");
+                tracing::warn!(%error, "failed to remove containers of terminated pod; retrying");
             }
             let cleaned = tokio::task::spawn_blocking(move || starter.volumes.remove_pod(&uid)).await;
             if let Err(error) = cleaned.map_err(io::Error::other).flatten() {
-                tracing::warn!(%error, "volumes of a pod that has ended are left");
+                tracing::warn!(%error, "failed to remove volumes of terminated pod");
             }
             drop(freed);
             removed.is_err().then_some(removal)
@@ -100,14 +100,14 @@ impl Agent {
             let _turn = turns.acquire().await.expect("the semaphore is never closed");
             let removed = removal.run(&starter).await;
             if let Err(error) = &removed {
-                tracing::warn!(pod = pod.name, namespace = pod.namespace, %error, "containers of the pod are left for now");
+                tracing::warn!(pod = pod.name, namespace = pod.namespace, %error, "failed to remove containers of deleted pod; retrying");
             }
             let of = pod.clone();
             let cleaned =
                 move || starter.logs.remove_pod(&of).and_then(|()| starter.volumes.remove_pod(&of.uid));
             let cleaned = tokio::task::spawn_blocking(cleaned).await.map_err(io::Error::other).flatten();
             if let Err(error) = cleaned {
-                tracing::warn!(pod = pod.name, namespace = pod.namespace, %error, "files of the pod are left");
+                tracing::warn!(pod = pod.name, namespace = pod.namespace, %error, "failed to remove files of deleted pod");
             }
             drop(freed);
             removed.is_err().then_some(removal)
@@ -130,7 +130,7 @@ impl Agent {
                 tokio::time::sleep(RETRY).await;
                 match removal.run(&starter).await {
                     Ok(()) => return Outcome::CaughtUp,
-                    Err(error) => tracing::debug!(%error, "containers of a pod are still left"),
+                    Err(error) => tracing::debug!(%error, "failed to remove containers of pod; retrying"),
                 }
             }
         });

@@ -41,7 +41,7 @@ impl Agent {
         if !self.clock.was_set(now, Instant::now()) {
             return;
         }
-        tracing::warn!("the clock was set: all pods are looked at now");
+        tracing::warn!("system clock changed; reconciling all pods");
         self.timers = Timers::default();
         for (uid, entry) in self.pods.iter_mut() {
             entry.clock_was_set(now);

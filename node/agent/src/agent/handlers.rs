@@ -220,7 +220,7 @@ impl Agent {
                 uid
             }
             Err(error) => {
-                tracing::error!(%error, "a task of the agent panicked");
+                tracing::error!(%error, "agent task panicked");
                 return;
             }
         };
@@ -383,7 +383,7 @@ impl Agent {
                 entry.state.removed = true;
             }
             Err(WriteError::Failed(error)) => {
-                tracing::warn!(pod = entry.name.name, namespace = entry.name.namespace, %error, "status not written");
+                tracing::warn!(pod = entry.name.name, namespace = entry.name.namespace, %error, "failed to update pod status");
                 entry.write_failed(Timestamp::now());
             }
         }
@@ -398,7 +398,7 @@ impl Agent {
             Ok(()) => {}
             Err(WriteError::Gone) => entry.state.removed = true,
             Err(WriteError::Failed(error)) => {
-                tracing::warn!(pod = entry.name.name, namespace = entry.name.namespace, %error, "pod not removed");
+                tracing::warn!(pod = entry.name.name, namespace = entry.name.namespace, %error, "failed to delete pod");
             }
         }
     }

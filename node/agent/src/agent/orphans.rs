@@ -40,7 +40,7 @@ impl Orphans {
             if let Some(docker) = docker
                 && let Err(error) = docker.remove_pod(uid).await
             {
-                tracing::warn!(%error, "containers of pods that are gone are left");
+                tracing::warn!(%error, "failed to remove orphaned containers");
                 break;
             }
         }
@@ -55,7 +55,7 @@ impl Orphans {
 }
 
 fn files_are_left(error: &io::Error) {
-    tracing::warn!(%error, "files of pods that are gone cannot be removed");
+    tracing::warn!(%error, "failed to remove orphaned pod files");
 }
 
 #[cfg(test)]

@@ -92,10 +92,10 @@ pub struct CadvisorCollector {
 impl Collector for CadvisorCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let machine = [
-            gauge::<Machine>("machine_cpu_cores", "Cores of the machine", |machine| {
+            gauge::<Machine>("machine_cpu_cores", "Number of logical CPU cores", |machine| {
                 Some(machine.cpus as f64)
             }),
-            gauge("machine_memory_bytes", "Memory of the machine", |machine| {
+            gauge("machine_memory_bytes", "Total memory of the machine", |machine| {
                 Some(machine.memory_bytes as f64)
             }),
         ];
@@ -119,22 +119,26 @@ impl Collector for CadvisorCollector {
 
 fn processor<'a>() -> [Metric<Running<'a>>; 6] {
     [
-        counter("container_cpu_usage_seconds", "Processor time used", |one| {
+        counter("container_cpu_usage_seconds", "Cumulative CPU time", |one| {
             Some(one.counts().cpu.as_secs_f64())
         }),
-        counter("container_cpu_cfs_periods", "Periods in which a container with a limit ran", |one| {
+        counter("container_cpu_cfs_periods", "Elapsed CPU enforcement periods", |one| {
             Some(one.counts().periods as f64).filter(|_| one.has_periods())
         }),
-        counter("container_cpu_cfs_throttled_periods", "Periods in which it used up its limit", |one| {
-            Some(one.counts().throttled_periods as f64).filter(|_| one.has_periods())
-        }),
-        counter("container_cpu_cfs_throttled_seconds", "Time spent waiting for more of the limit", |one| {
-            one.declared.cpu_limit.map(|_| one.counts().throttled.as_secs_f64())
-        }),
-        gauge("container_spec_cpu_period", "Period of the limit in microseconds", |one| {
+        counter(
+            "container_cpu_cfs_throttled_periods",
+            "CPU enforcement periods in which the container was throttled",
+            |one| Some(one.counts().throttled_periods as f64).filter(|_| one.has_periods()),
+        ),
+        counter(
+            "container_cpu_cfs_throttled_seconds",
+            "Total time for which the container was throttled",
+            |one| one.declared.cpu_limit.map(|_| one.counts().throttled.as_secs_f64()),
+        ),
+        gauge("container_spec_cpu_period", "CPU enforcement period in microseconds", |one| {
             one.declared.cpu_limit.map(|_| PERIOD_US)
         }),
-        gauge("container_spec_cpu_quota", "Processor time in each period in microseconds", |one| {
+        gauge("container_spec_cpu_quota", "CPU quota per period in microseconds", |one| {
             one.declared.cpu_limit.map(|limit| limit.milli_value() as f64 / 1000.0 * PERIOD_US)
         }),
     ]
@@ -142,20 +146,20 @@ fn processor<'a>() -> [Metric<Running<'a>>; 6] {
 
 fn memory<'a>() -> [Metric<Running<'a>>; 6] {
     [
-        gauge("container_memory_usage_bytes", "Memory in use, with copies of files", |one| {
+        gauge("container_memory_usage_bytes", "Memory usage, including the page cache", |one| {
             Some(one.counts().used_bytes() as f64)
         }),
-        gauge("container_memory_working_set_bytes", "Memory that cannot be taken back", |one| {
+        gauge("container_memory_working_set_bytes", "Working set: memory that cannot be reclaimed", |one| {
             Some(one.counts().working_set_bytes as f64)
         }),
-        gauge("container_memory_rss", "Memory in use, without copies of files", |one| {
+        gauge("container_memory_rss", "Resident memory, excluding the page cache", |one| {
             Some(one.counts().resident_bytes as f64)
         }),
-        gauge("container_memory_cache", "Copies of files", |one| Some(one.counts().cache_bytes as f64)),
-        gauge("container_memory_swap", "Memory that lies in swap space", |one| {
+        gauge("container_memory_cache", "Page cache memory", |one| Some(one.counts().cache_bytes as f64)),
+        gauge("container_memory_swap", "Swap usage", |one| {
             one.container.stats().swap_bytes().map(|bytes| bytes as f64)
         }),
-        gauge("container_spec_memory_limit_bytes", "The limit, 0 for none", |one| {
+        gauge("container_spec_memory_limit_bytes", "Memory limit, or 0 if there is none", |one| {
             Some(one.declared.memory_limit.map_or(0.0, |limit| limit.value() as f64))
         }),
     ]
@@ -163,12 +167,10 @@ fn memory<'a>() -> [Metric<Running<'a>>; 6] {
 
 fn storage<'a>() -> [Metric<Disk<'a>>; 4] {
     [
-        counter("container_fs_reads", "Reads from a disk", |disk| Some(disk.used.reads as f64)),
-        counter("container_fs_reads_bytes", "Bytes read from a disk", |disk| {
-            Some(disk.used.read_bytes as f64)
-        }),
-        counter("container_fs_writes", "Writes to a disk", |disk| Some(disk.used.writes as f64)),
-        counter("container_fs_writes_bytes", "Bytes written to a disk", |disk| {
+        counter("container_fs_reads", "Completed disk reads", |disk| Some(disk.used.reads as f64)),
+        counter("container_fs_reads_bytes", "Bytes read from disk", |disk| Some(disk.used.read_bytes as f64)),
+        counter("container_fs_writes", "Completed disk writes", |disk| Some(disk.used.writes as f64)),
+        counter("container_fs_writes_bytes", "Bytes written to disk", |disk| {
             Some(disk.used.written_bytes as f64)
         }),
     ]
@@ -176,10 +178,10 @@ fn storage<'a>() -> [Metric<Disk<'a>>; 4] {
 
 fn network() -> [Metric<PodUsage>; 2] {
     [
-        counter("container_network_receive_bytes", "Bytes that came to the pod", |pod| {
+        counter("container_network_receive_bytes", "Bytes received by the pod", |pod| {
             Some(pod.carried.received_bytes as f64)
         }),
-        counter("container_network_transmit_bytes", "Bytes that came from the pod", |pod| {
+        counter("container_network_transmit_bytes", "Bytes sent by the pod", |pod| {
             Some(pod.carried.sent_bytes as f64)
         }),
     ]
@@ -187,14 +189,18 @@ fn network() -> [Metric<PodUsage>; 2] {
 
 fn life<'a>() -> [Metric<Running<'a>>; 4] {
     [
-        gauge("container_start_time_seconds", "When it was started", |one| {
-            Some(seconds(one.container.watched.started_at))
+        gauge(
+            "container_start_time_seconds",
+            "Start time of the container in seconds since the Unix epoch",
+            |one| Some(seconds(one.container.watched.started_at)),
+        ),
+        gauge("container_last_seen", "Time of the last sample in seconds since the Unix epoch", |one| {
+            Some(seconds(one.seen_at))
         }),
-        gauge("container_last_seen", "When it was measured", |one| Some(seconds(one.seen_at))),
-        counter("container_oom_events", "Failures for want of memory that it outlived", |one| {
+        counter("container_oom_events", "Out-of-memory failures of the container's instances", |one| {
             one.container.stats().traps().map(|traps| traps.out_of_memory as f64)
         }),
-        counter("isopod_container_traps", "Requests that failed in the component", |one| {
+        counter("isopod_container_traps", "Requests that trapped in the component", |one| {
             one.container.stats().traps().map(|traps| traps.total as f64)
         }),
     ]
@@ -208,7 +214,7 @@ fn encode_requests(encoder: &mut DescriptorEncoder<'_>, running: &[Running<'_>])
         return Ok(());
     }
     let (name, help) =
-        ("isopod_container_request_duration_seconds", "Time until responses of components began");
+        ("isopod_container_request_duration_seconds", "Time until the component began its response");
     let mut out = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
     for (one, taken) in asked {
         let labels = one.labels();
@@ -224,20 +230,22 @@ pub struct ResourceCollector(pub Arc<Snapshot>);
 impl Collector for ResourceCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let node = [
-            counter::<Sample>("node_cpu_usage_seconds", "Processor time used", |now| {
+            counter::<Sample>("node_cpu_usage_seconds", "Cumulative CPU time of the node", |now| {
                 Some(now.counts.cpu.as_secs_f64())
             }),
-            gauge("node_memory_working_set_bytes", "Memory in use", |now| {
+            gauge("node_memory_working_set_bytes", "Working set of the node", |now| {
                 Some(now.counts.working_set_bytes as f64)
             }),
         ];
         encode_metrics(&mut encoder, &node, std::slice::from_ref(&self.0.machine), |_| None::<NoLabelSet>)?;
         let pods: Vec<(&PodUsage, Sample)> = self.0.pods.iter().map(|pod| (pod, pod.total())).collect();
         let pod = [
-            counter::<(&PodUsage, Sample)>("pod_cpu_usage_seconds", "Processor time used", |(_, now)| {
-                Some(now.counts.cpu.as_secs_f64())
-            }),
-            gauge("pod_memory_working_set_bytes", "Memory in use", |(_, now)| {
+            counter::<(&PodUsage, Sample)>(
+                "pod_cpu_usage_seconds",
+                "Cumulative CPU time of the pod",
+                |(_, now)| Some(now.counts.cpu.as_secs_f64()),
+            ),
+            gauge("pod_memory_working_set_bytes", "Working set of the pod", |(_, now)| {
                 Some(now.counts.working_set_bytes as f64)
             }),
         ];
@@ -253,7 +261,9 @@ impl Collector for ResourceCollector {
             Some([("container", &*one.declared.name), ("namespace", namespace), ("pod", pod)])
         })?;
         let errors =
-            [gauge::<()>("resource_scrape_error", "1 if something could not be measured", |()| Some(0.0))];
+            [gauge::<()>("resource_scrape_error", "1 if collecting the metrics failed, otherwise 0", |()| {
+                Some(0.0)
+            })];
         encode_metrics(&mut encoder, &errors, &[()], |()| None::<NoLabelSet>)
     }
 }

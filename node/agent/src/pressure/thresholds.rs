@@ -59,13 +59,13 @@ enum Minimum {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     /// There is no `<` in one of them.
-    #[error("{text:?} is not a threshold like memory.available<100Mi")]
+    #[error("invalid threshold {text:?}: expected a form like memory.available<100Mi")]
     Form {
         /// The part in question.
         text: String,
     },
     /// The signal does not exist.
-    #[error("there is no signal {name:?}; known are {}", names().join(", "))]
+    #[error("unknown eviction signal {name:?}: expected one of {}", names().join(", "))]
     Signal {
         /// As written.
         name: String,
@@ -77,7 +77,7 @@ pub enum ParseError {
         name: &'static str,
     },
     /// The amount is none.
-    #[error("{text:?} is neither an amount like 100Mi nor a share from 0% to 100%")]
+    #[error("invalid value {text:?}: expected a quantity like 100Mi or a percentage from 0% to 100%")]
     Amount {
         /// As written.
         text: String,
@@ -176,20 +176,25 @@ mod tests {
                 Ok(vec![(Signal::Storage, 25), (Signal::Storage, 100)]),
             ),
             ("", Ok(vec![])),
-            ("memory.available", Err("\"memory.available\" is not a threshold like memory.available<100Mi")),
+            (
+                "memory.available",
+                Err("invalid threshold \"memory.available\": expected a form like memory.available<100Mi"),
+            ),
             (
                 "memory<1Gi",
-                Err("there is no signal \"memory\"; known are memory.available, nodefs.available, \
-                     nodefs.inodesFree, imagefs.available, imagefs.inodesFree, pid.available"),
+                Err(
+                    "unknown eviction signal \"memory\": expected one of memory.available, nodefs.available, \
+                     nodefs.inodesFree, imagefs.available, imagefs.inodesFree, pid.available",
+                ),
             ),
             ("pid.available<1,pid.available<2", Err("pid.available has two thresholds")),
             (
                 "memory.available<101%",
-                Err("\"101%\" is neither an amount like 100Mi nor a share from 0% to 100%"),
+                Err("invalid value \"101%\": expected a quantity like 100Mi or a percentage from 0% to 100%"),
             ),
             (
                 "memory.available<-1",
-                Err("\"-1\" is neither an amount like 100Mi nor a share from 0% to 100%"),
+                Err("invalid value \"-1\": expected a quantity like 100Mi or a percentage from 0% to 100%"),
             ),
         ] {
             let found: Result<Thresholds, _> = text.parse();

@@ -157,7 +157,7 @@ async fn http(check: HttpCheck, target: Target) -> Result<(), Failure> {
     let handler = here.and_then(|address| target.local.lookup(address));
     let status = match handler {
         Some(_) if check.tls => {
-            let why = "a WebAssembly container answers plain HTTP: use scheme HTTP";
+            let why = "a WebAssembly container serves plain HTTP: use scheme HTTP";
             return Err(Failure::NoAnswer(why.to_owned()));
         }
         Some(handler) => in_process(handler, &check, &target).await?,

@@ -78,22 +78,22 @@ fn check(declared: &Declared, container: &Container) -> Check {
     if let Some(TCPSocketAction { host, port }) = &declared.tcp_socket {
         return match number(port, container) {
             Some(port) => Check::Tcp { host: given(host), port },
-            None => Check::Impossible("the container declares no port of that name"),
+            None => Check::Impossible("the container declares no port with that name"),
         };
     }
     if let Some(grpc) = &declared.grpc {
         return match u16::try_from(grpc.port) {
             Ok(port) => Check::Grpc { port, service: grpc.service.clone().unwrap_or_default() },
-            Err(_) => Check::Impossible("the probe names no port"),
+            Err(_) => Check::Impossible("the probe specifies no port"),
         };
     }
     let command = declared.exec.as_ref().and_then(|exec| exec.command.clone());
-    command.map_or(Check::Impossible("the probe says nothing to ask"), Check::Exec)
+    command.map_or(Check::Impossible("the probe specifies no handler"), Check::Exec)
 }
 
 pub(super) fn http_check(http: &HTTPGetAction, container: &Container) -> Check {
     let Some(port) = number(&http.port, container) else {
-        return Check::Impossible("the container declares no port of that name");
+        return Check::Impossible("the container declares no port with that name");
     };
     let path = http.path.clone().filter(|path| !path.is_empty()).unwrap_or_else(|| "/".to_owned());
     let path = if path.starts_with('/') { path } else { format!("/{path}") };

@@ -19,7 +19,7 @@ const STATUSES: [&str; 4] = ["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNO
 const SERVING: u64 = 1;
 /// The gRPC status of a method that a server does not have.
 const UNIMPLEMENTED: &str = "12";
-const NO_STATUS: &str = "error: health rpc probe failed: the answer is not a health status";
+const NO_STATUS: &str = "error: health rpc probe failed: the response is not a health status";
 
 /// Asks the server at `address` for `service`; an empty name asks for the server as a whole.
 pub(super) fn request(address: SocketAddr, service: &str) -> http::Result<Request<Body>> {
@@ -61,7 +61,7 @@ where
                 "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {message}"
             ));
         }
-        "" => return Err("error: health rpc probe failed: the server does not speak gRPC".to_owned()),
+        "" => return Err("error: health rpc probe failed: the server does not support gRPC".to_owned()),
         _ => return Err(format!("error: health rpc probe failed: code {code}: {message}")),
     }
     match status(&answer) {
@@ -145,7 +145,7 @@ mod tests {
             (answer("0", "", &[0, 0, 0, 0, 2, 8, 2]), "service unhealthy (responded with \"NOT_SERVING\")"),
             (answer("12", "unknown service", &[]), "(grpc.health.v1.Health): unknown service"),
             (answer("5", "unknown service", &[]), "error: health rpc probe failed: code 5: unknown service"),
-            (Response::new(full_body("hello")), "the server does not speak gRPC"),
+            (Response::new(full_body("hello")), "the server does not support gRPC"),
         ] {
             let told = judge(response).await.unwrap_err();
             assert!(told.contains(want), "{told}");

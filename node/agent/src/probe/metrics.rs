@@ -38,7 +38,7 @@ impl ProbeMetrics {
     /// With what is counted now.
     pub fn registry(&self) -> Registry {
         let mut registry = Registry::default();
-        registry.register("prober_probe", "Probes that were made, by what came of them", self.0.clone());
+        registry.register("prober_probe", "Probe attempts by result", self.0.clone());
         registry
     }
 

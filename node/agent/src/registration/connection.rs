@@ -58,11 +58,11 @@ async fn connect(client: &kube::Client, node: &str, told: &watch::Sender<Option<
         Ok(answer) if answer.status() == StatusCode::NOT_FOUND => return End::Unknown,
         Ok(answer) if answer.status().is_success() => answer,
         Ok(answer) => {
-            tracing::debug!(status = %answer.status(), "the node's connection is refused");
+            tracing::debug!(status = %answer.status(), "the API rejected the node's presence connection");
             return End::Refused;
         }
         Err(error) => {
-            tracing::debug!(%error, "the node has no connection");
+            tracing::debug!(%error, "the node's presence connection failed");
             return End::Refused;
         }
     };

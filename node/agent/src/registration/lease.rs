@@ -39,7 +39,7 @@ pub(super) async fn renew(
 }
 
 fn refused(status: StatusCode) -> kube::Error {
-    kube::Error::Service(format!("the API answered {status}").into())
+    kube::Error::Service(format!("the API responded with {status}").into())
 }
 
 fn spec(node: &str, now: Timestamp) -> Value {

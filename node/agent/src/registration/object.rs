@@ -142,7 +142,7 @@ const CONDITIONS: [ConditionText; 4] = [
     ConditionText {
         kind: "Ready",
         well: "True",
-        when_well: ["KubeletReady", "the node agent takes pods", "NodeReady"],
+        when_well: ["KubeletReady", "the node agent is ready", "NodeReady"],
         when_not: ["KubeletNotReady", "node is shutting down", "NodeNotReady"],
     },
 ];

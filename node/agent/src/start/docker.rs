@@ -97,9 +97,10 @@ impl Starter {
         let docker = self.docker.as_ref().ok_or_else(no_docker)?;
         let pulled = self.pull(request, docker, name, credentials).await;
         let image = pulled.map_err(|refused| match unreached {
-            Some(StartError { reason, message }) => {
-                StartError { reason, message: format!("{message}; Docker tried, too: {}", refused.message) }
-            }
+            Some(StartError { reason, message }) => StartError {
+                reason,
+                message: format!("{message}; pulling with Docker also failed: {}", refused.message),
+            },
             None => refused,
         })?;
         Ok(Source::Docker(Box::new(image)))
@@ -113,17 +114,18 @@ impl Starter {
         let found = match self.sources.runtime_class(name).await {
             Ok(Some(class)) => ours(&class.handler).ok_or_else(|| {
                 format!(
-                    "its handler is {:?}, and the node has {WASM:?} and, with Docker, {DOCKER:?}",
+                    "its handler is {:?}, but the node supports only {WASM:?} and, with Docker, \
+                     {DOCKER:?}",
                     class.handler
                 )
             }),
             // Classes that are named after their handler start also while the API is away.
-            Ok(None) => ours(name).ok_or_else(|| "there is no such RuntimeClass any more".to_owned()),
-            Err(error) => ours(name).ok_or_else(|| format!("its RuntimeClass cannot be read: {error}")),
+            Ok(None) => ours(name).ok_or_else(|| "the RuntimeClass no longer exists".to_owned()),
+            Err(error) => ours(name).ok_or_else(|| format!("failed to read the RuntimeClass: {error}")),
         };
         found.map(Some).map_err(|why| StartError {
             reason: WaitingReason::CreateContainerError,
-            message: format!("runtimeClassName {name:?} is not offered by this node: {why}"),
+            message: format!("runtimeClassName {name:?} is not supported by this node: {why}"),
         })
     }
 
@@ -282,8 +284,7 @@ impl Starter {
     /// Says why containers that were well have ended.
     fn tells_killed(&self, request: &Request) -> impl Fn() + Send + use<> {
         let (events, about) = (self.events.clone(), Events::about(&request.pod, None));
-        let message =
-            "Pod sandbox changed: it had ended, so the containers that still ran in it were killed.";
+        let message = "Pod sandbox changed: it exited, so its remaining containers were killed.";
         move || events.tell(about.clone(), Kind::Normal, "SandboxChanged", message.to_owned())
     }
 
@@ -293,7 +294,8 @@ impl Starter {
         if image.platform != own {
             let name = request.declared.image.as_deref().unwrap_or_default();
             let message = format!(
-                "Image \"{name}\" is for {}, and this node is {own}: without emulation it ends with \"exec format error\"",
+                "Image \"{name}\" is for {}, but this node is {own}: without emulation it fails with \
+                 \"exec format error\"",
                 image.platform
             );
             self.tell(request, Kind::Warning, "WrongPlatform", message);
@@ -304,8 +306,8 @@ impl Starter {
     fn tell_missing_names(&self, request: &Request) {
         let spec = spec(&request.pod);
         if spec.host_network == Some(true) && spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet") {
-            let message = "dnsPolicy ClusterFirstWithHostNet works as Default here: with hostNetwork the names of \
-                           Services and pods are not known. Do without hostNetwork if the pod needs them";
+            let message = "dnsPolicy ClusterFirstWithHostNet is treated as Default: names of Services and pods do \
+             not resolve with hostNetwork. Remove hostNetwork if the pod needs them";
             self.events.pod(&request.pod, None, Kind::Warning, "MissingClusterDNS", message.to_owned());
         }
     }
@@ -337,12 +339,11 @@ async fn present(docker: &Docker, name: &str) -> Result<Option<Image>, StartErro
 /// The daemon's name for a container whose processes another one is to see.
 fn process_of(beside: &TargetContainer) -> Result<&str, String> {
     let TargetContainer { name, id } = beside;
-    let id =
-        id.as_deref().ok_or_else(|| format!("unable to find target container {name:?}: it does not run"))?;
+    let id = id
+        .as_deref()
+        .ok_or_else(|| format!("unable to find target container {name:?}: it is not running"))?;
     id.strip_prefix("docker://").ok_or_else(|| {
-        format!(
-            "target container {name:?} is WebAssembly, and has no processes to look at: leave the target out"
-        )
+        format!("target container {name:?} is WebAssembly and has no process namespace: omit the target")
     })
 }
 

@@ -89,7 +89,8 @@ impl Starter {
         let traffic = self.local.traffic(request.address);
         let failed = |at: SocketAddr, port: u16, error: &io::Error| {
             let message = format!(
-                "Cannot listen on {at} of this machine: {error}. The cluster reaches port {port} of the pod all the same"
+                "Cannot listen on {at} on this machine: {error}. Port {port} of the pod is still \
+                 reachable within the cluster"
             );
             self.tell(request, Kind::Warning, "ListenFailed", message);
         };
@@ -117,13 +118,15 @@ impl Starter {
             let Some(number) = port.host_port.filter(|port| *port != 0) else { continue };
             let why = if is_unopened(port) {
                 let protocol = port.protocol.as_deref().unwrap_or("TCP");
-                format!("the container takes nothing of protocol {protocol} there")
+                format!("protocol {protocol} is not supported for this container")
             } else if let Err(asked) = host_address(port, self.host.address) {
-                format!("hostIP {asked} is no address of this machine, or is kept for pods and Services")
+                format!(
+                    "hostIP {asked} is not an address of this machine, or is reserved for pods and Services"
+                )
             } else {
                 continue;
             };
-            let message = format!("hostPort {number} is kept for the pod, but not opened: {why}");
+            let message = format!("hostPort {number} is reserved for the pod, but not opened: {why}");
             self.tell(request, Kind::Warning, "HostPortNotOpened", message);
         }
     }

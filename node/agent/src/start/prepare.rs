@@ -74,8 +74,9 @@ impl Starter {
         let links = self.services.links(namespace, at_most, names);
         if links.left_out > 0 {
             let message = format!(
-                "The {} Services of this namespace have more than {at_most} variables, so the component gets only those that it \
-                 names as $(NAME). Reach Services by their names, and set enableServiceLinks: false",
+                "The {} Services in this namespace have more than {at_most} variables, so the \
+                 component gets only those that it references as $(NAME). Use DNS names for Services, \
+                 and set enableServiceLinks: false",
                 links.left_out
             );
             self.events.pod(

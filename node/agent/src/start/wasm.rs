@@ -57,7 +57,7 @@ impl Starter {
         if let Some(mark) = &mark {
             mark.set().await.map_err(|error| StartError {
                 reason: WaitingReason::CreateContainerConfigError,
-                message: format!("its run cannot be noted on the disk: {error}"),
+                message: format!("failed to write the container's run marker: {error}"),
             })?;
         }
         let started = self.run_wasm(request, spec, image);
@@ -135,7 +135,7 @@ impl Starter {
         let (volumes, pod, declared) = (self.volumes.clone(), request.pod.clone(), request.declared.clone());
         let made = tokio::task::spawn_blocking(move || volumes.message_folder(&pod, &declared)).await;
         let made = made.map_err(std::io::Error::other).flatten();
-        made.map_err(|error| format!("no folder can be made for the termination message: {error}"))
+        made.map_err(|error| format!("failed to create the directory for the termination message: {error}"))
     }
 }
 

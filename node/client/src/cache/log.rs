@@ -118,7 +118,7 @@ impl Log {
         if let Err(error) = &written
             && !std::mem::replace(&mut self.unlinked, true)
         {
-            tracing::warn!(%error, "cannot write the node's cache; until that works, a restart needs the API");
+            tracing::warn!(%error, "failed to write the node's cache; until this is fixed, a restart needs the API");
             let path = self.directory.join(FILE);
             if let Err(error) = fs::remove_file(&path).and_then(|()| File::open(&self.directory)?.sync_all())
             {
@@ -197,5 +197,5 @@ fn parse(line: &[u8]) -> io::Result<(u64, &str, &str)> {
         let sum = u64::from_str_radix(sum, 16).ok().filter(|sum| *sum == checksum(content))?;
         content.split_once(' ').map(|(key, value)| (sum, key, value))
     };
-    fields().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a record is damaged"))
+    fields().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a record is corrupt"))
 }

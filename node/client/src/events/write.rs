@@ -130,7 +130,7 @@ impl Writer {
             let event = event(&note, &written, namespace, node_name);
             let sent = timeout(PATIENCE, send(client, namespace, &written, event)).await;
             if !matches!(sent, Ok(Ok(()))) {
-                tracing::debug!(?sent, reason = note.reason, "event not written");
+                tracing::debug!(?sent, reason = note.reason, "failed to write event");
             }
         });
         join_all(writes).await.len()

@@ -19,12 +19,12 @@ impl Collector for ExpiryCollector {
         let numbers = [
             gauge::<PersistedState>(
                 "kubelet_certificate_manager_client_ttl_seconds",
-                "Time until what the node shows to the API ends; negative if it has",
+                "Time until the node's client certificate expires; negative if it has expired",
                 |known| seconds_left(&known.client, Timestamp::now()),
             ),
             gauge(
                 "kubelet_certificate_manager_server_ttl_seconds",
-                "Time until what the node's own server shows ends; negative if it has",
+                "Time until the node's server certificate expires; negative if it has expired",
                 |known| seconds_left(&known.server, Timestamp::now()),
             ),
         ];

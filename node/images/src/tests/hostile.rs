@@ -99,18 +99,18 @@ async fn transfers_without_end_are_given_up() {
     for (rule, why) in [
         (
             with_blob(8, || endless(1000, Duration::ZERO)),
-            "is longer than the 8 bytes that the manifest promises",
+            "is longer than the 8 bytes that the manifest declares",
         ),
         (with_blob(1 << 30, || ok("")), "is larger than the limit of 1048576 bytes"),
         (
             with_blob(1 << 20, || endless(1, Duration::from_millis(20))),
-            "the registry gives less than 1000 bytes a second",
+            "the registry is sending less than 1000 bytes per second",
         ),
         (
             Arc::new(|_: &str, _: &str| endless(1 << 20, Duration::ZERO)) as Rule,
             "the manifest is larger than 4194304 bytes",
         ),
-        (with_blob(8, || plain(200, "content-length", "9", "")), "the blob does not have the digest"),
+        (with_blob(8, || plain(200, "content-length", "9", "")), "digest mismatch for blob"),
     ] {
         let error = pull(rule).await.unwrap_err();
         assert!(error.contains(why), "{error}");
@@ -156,7 +156,7 @@ async fn nobody_is_sent_to_where_no_registry_is() {
     let asks: Rule = Arc::new(move |_, _| plain(401, "www-authenticate", &realm, ""));
     for rule in [redirects, asks] {
         let error = pull(rule).await.unwrap_err();
-        assert!(error.contains("the registry sends this node to 0.0.0.0"), "{error}");
+        assert!(error.contains("the registry refers to 0.0.0.0"), "{error}");
     }
     let circle: Rule = Arc::new(|path, _| plain(307, "location", path, ""));
     let error = pull(circle).await.unwrap_err();

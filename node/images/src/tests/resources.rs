@@ -83,14 +83,14 @@ async fn layers_come_without_room_in_memory_and_are_unpacked_with_it() {
         drop(all);
     };
     let (pulled, ()) = tokio::join!(fixture.ensure("registry.local/app:v1", PullPolicy::Always), make_room);
-    assert!(pulled.unwrap_err().ends_with("it holds no .wasm file"));
+    assert!(pulled.unwrap_err().ends_with("it contains no .wasm file"));
     assert_eq!(fixture.images.inner.in_memory.available_permits(), IN_MEMORY);
 }
 
 #[tokio::test]
 async fn too_much_in_layers_is_refused_before_one_is_fetched() {
     for (count, size, why) in
-        [(2, 600, "the sum of its layers is larger than"), (129, 1, "it has more than 128 layers")]
+        [(2, 600, "the total size of its layers is larger than"), (129, 1, "it has more than 128 layers")]
     {
         let mut content = Content::default();
         let config = json!({"mediaType": CONFIG, "digest": content.add(FOR_WASM), "size": FOR_WASM.len()});
@@ -112,5 +112,8 @@ async fn too_much_for_docker_is_refused_before_a_layer_is_fetched() {
     let fixture = Fixture::new(content).await;
     let error = fixture.images.load("registry.local/app:v1", FakeDaemon::default()).await.err().unwrap();
     let error = error.to_string();
-    assert!(error.ends_with("the sum of its layers is larger than the limit of 16000 bytes"), "{error}");
+    assert!(
+        error.ends_with("the total size of its layers is larger than the limit of 16000 bytes"),
+        "{error}"
+    );
 }

@@ -64,7 +64,7 @@ impl HostRoutes {
 impl Drop for HostRoutes {
     fn drop(&mut self) {
         for error in self.0.iter().rev().filter_map(|entry| entry.delete().err()) {
-            tracing::warn!(%error, "cannot remove a route or rule of a cluster range");
+            tracing::warn!(%error, "failed to remove a route or rule for a cluster range");
         }
     }
 }

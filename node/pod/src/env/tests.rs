@@ -142,7 +142,7 @@ fn what_is_missing_is_named_as_upstream_does() {
         assert_eq!(build(container, &objects()).unwrap_err(), want);
     }
     let binary = variable(json!({"secretKeyRef": {"name": "se", "key": "BIN"}}));
-    assert!(build(binary, &objects()).unwrap_err().contains("not UTF-8"));
+    assert!(build(binary, &objects()).unwrap_err().contains("not valid UTF-8"));
 }
 
 #[test]

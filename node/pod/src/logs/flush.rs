@@ -32,7 +32,7 @@ impl Flusher {
             let written =
                 tokio::task::spawn_blocking(move || waiting.iter().for_each(|log| flush(log))).await;
             if let Err(error) = written {
-                tracing::error!(%error, "writing container logs panicked");
+                tracing::error!(%error, "container log writer panicked");
             }
             if last {
                 return;
@@ -51,7 +51,7 @@ fn flush(log: &ContainerLog) {
     if !lines.is_empty()
         && let Err(error) = append(log, &lines)
     {
-        tracing::warn!(path = %log.path.display(), bytes = lines.len(), %error, "container log lines lost");
+        tracing::warn!(path = %log.path.display(), bytes = lines.len(), %error, "failed to write container log; lines were lost");
     }
     if closed {
         log.ended.store(true, Ordering::Release);

@@ -106,7 +106,7 @@ fn boolean(parameter: &'static str, value: &str) -> Result<bool, OptionsError> {
 }
 
 fn number<T: FromStr>(parameter: &'static str, value: &str) -> Result<T, OptionsError> {
-    value.parse().map_err(|_| invalid(parameter, value, "not a whole number"))
+    value.parse().map_err(|_| invalid(parameter, value, "not an integer"))
 }
 
 fn invalid(parameter: &'static str, value: &str, reason: &'static str) -> OptionsError {

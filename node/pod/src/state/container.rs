@@ -269,7 +269,7 @@ impl Termination {
             id,
             exit_code: 137,
             reason: "ContainerStatusUnknown".to_owned(),
-            message: "The container ran in an earlier life of the node agent and ended with it".to_owned(),
+            message: "The container was terminated when the node agent last stopped".to_owned(),
             started_at,
             finished_at: now,
         }

@@ -139,7 +139,7 @@ impl DataPath {
         let mut response = match outcome {
             Outcome::Answered(response) => response,
             Outcome::Unsent(_, AttemptError::Refused) => {
-                text(StatusCode::SERVICE_UNAVAILABLE, format!("{about} takes no requests now"))
+                text(StatusCode::SERVICE_UNAVAILABLE, format!("{about} is not accepting requests"))
             }
             Outcome::Unsent(_, AttemptError::Connect(error)) => no_connection(&format!("{about}"), &error),
         };
@@ -216,7 +216,7 @@ impl DataPath {
             }
             Err(Failed::Lost(error)) => {
                 tracing::debug!(endpoint = %endpoint.addr, error, "connection lost before a response");
-                let line = format!("{about} closed the connection before it answered");
+                let line = format!("{about} closed the connection before responding");
                 Outcome::Answered(text(StatusCode::BAD_GATEWAY, line))
             }
         }
@@ -284,9 +284,9 @@ impl fmt::Display for ErrorSubject<'_> {
 fn failed_call(about: ErrorSubject<'_>, error: &CallError) -> Response<ResponseBody> {
     let (status, what) = match error {
         CallError::Refused(_) | CallError::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "is unavailable"),
-        CallError::Trap(_) => (StatusCode::INTERNAL_SERVER_ERROR, "trapped; its log says where"),
+        CallError::Trap(_) => (StatusCode::INTERNAL_SERVER_ERROR, "trapped; see its log for the stack trace"),
         CallError::NoResponse => (StatusCode::BAD_GATEWAY, "ended without a response"),
-        CallError::BodyTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "does not take a body this large"),
+        CallError::BodyTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "rejected the request body as too large"),
         CallError::Timeout => (StatusCode::GATEWAY_TIMEOUT, "took too long to respond"),
     };
     text(status, format!("{about} {what}"))
@@ -294,7 +294,8 @@ fn failed_call(about: ErrorSubject<'_>, error: &CallError) -> Response<ResponseB
 
 fn no_upgrade(about: ErrorSubject<'_>) -> Response<ResponseBody> {
     let line = format!(
-        "{about} is a wasi:http handler, which cannot take CONNECT or upgrades; serve them from a pod that listens on a socket"
+        "{about} is a wasi:http handler, which does not support CONNECT or upgrades; serve them from \
+         a pod that listens on a socket"
     );
     text(StatusCode::NOT_IMPLEMENTED, line)
 }
@@ -321,7 +322,7 @@ fn no_endpoint(route: &Route, setback: &AttemptError) -> Response<ResponseBody> 
         (0, 0, _) => "it has no endpoints".to_owned(),
         (0, of, Policy::Cluster) => format!("none of its {of} endpoints is ready"),
         (0, of, Policy::Local) => format!("none of its {of} endpoints is ready on this node"),
-        (count, ..) => format!("none of its {count} endpoints takes requests now"),
+        (count, ..) => format!("none of its {count} endpoints is accepting requests"),
     };
     text(StatusCode::SERVICE_UNAVAILABLE, format!("service {service}: {why}"))
 }

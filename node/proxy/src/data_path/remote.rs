@@ -70,14 +70,14 @@ pub(crate) enum ConnectError {
     Timeout,
     #[error("cannot connect")]
     Io(#[from] io::Error),
-    #[error("the connection failed at once")]
+    #[error("the connection failed immediately")]
     Handshake(#[from] hyper::Error),
     /// The endpoint's node cannot be reached.
     #[error("{0}")]
     Link(Arc<str>),
-    #[error("the pod does not listen there")]
+    #[error("the pod is not listening on that port")]
     Unavailable,
-    #[error("the pod takes only HTTP requests")]
+    #[error("the pod accepts only HTTP requests")]
     HttpOnly,
 }
 

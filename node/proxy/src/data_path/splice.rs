@@ -29,7 +29,7 @@ pub(crate) async fn until_stopped<E: std::fmt::Display>(
     tokio::select! {
         ended = relay => {
             if let Err(error) = ended {
-                tracing::debug!(%error, "connection ended early");
+                tracing::debug!(%error, "relayed connection failed");
             }
         }
         () = async { stop.cancelled().await; tokio::time::sleep(GRACE).await } => {}
@@ -74,12 +74,12 @@ pub(crate) async fn connect(path: &DataPath, route: &Route, peer: SocketAddr) ->
                         may_hold = true;
                     }
                     path.metrics.retries.inc();
-                    tracing::debug!(service = %route.port.service, endpoint = %endpoint.addr, %error, "cannot connect");
+                    tracing::debug!(service = %route.port.service, endpoint = %endpoint.addr, %error, "failed to connect to endpoint");
                 }
             }
         }
         if !may_hold || held_since.get_or_insert_with(Instant::now).elapsed() >= LONGEST_HOLD {
-            tracing::debug!(service = %route.port.service, "no endpoint takes the connection");
+            tracing::debug!(service = %route.port.service, "no endpoint accepted the connection");
             return Backend::None;
         }
         route = path.hold(route).await;

@@ -138,8 +138,9 @@ impl EgressClient {
         });
         if matches!(told, CompResult::Inserted(_) | CompResult::ReplacedWith(_)) {
             let message = format!(
-                "{host} is no host of the cluster, and no rule lets the pod reach it: name it in the pod's annotation \
-                 isopod.dev/egress, or for all pods in the node's option --egress"
+                "egress to {host} is denied: it is not in the cluster, and no rule allows it. Add it \
+                 to the pod's annotation isopod.dev/egress, or for all pods to the node's option \
+                 --egress"
             );
             reporter.report(Report { subject: Subject::pod(from), reason: "EgressDenied", message });
         }
@@ -160,7 +161,7 @@ impl EgressClient {
         let mut addrs: Vec<IpAddr> = match found {
             Ok(Ok(found)) => found.map(|addr| addr.ip()).filter(|addr| is_external(*addr)).collect(),
             Ok(Err(error)) => {
-                tracing::debug!(host, %error, "a name outside is not found");
+                tracing::debug!(host, %error, "failed to resolve external name");
                 return None;
             }
             Err(_) => return None,
@@ -206,7 +207,7 @@ impl EgressClient {
                 Answer { soa: error.into_soa().map(|soa| Box::new(soa.into_record_of_rdata())), ..answer }
             }
             Err(error) => {
-                tracing::debug!(%name, %error, "a name outside is not found");
+                tracing::debug!(%name, %error, "failed to resolve external name");
                 Answer::server_failure()
             }
         }
@@ -286,7 +287,7 @@ fn is_external(addr: IpAddr) -> bool {
 /// Trusts the root certificates of this host. Where it has none, plain HTTP still works.
 fn trust_of_host() -> ClientConfig {
     let roots = ClientConfig::builder().with_native_roots().unwrap_or_else(|error| {
-        tracing::warn!(%error, "this host has no root certificates: pods' requests by https will fail");
+        tracing::warn!(%error, "no root certificates found on this host: HTTPS requests from pods will fail");
         ClientConfig::builder().with_root_certificates(RootCertStore::empty())
     });
     roots.with_no_client_auth()
@@ -295,7 +296,7 @@ fn trust_of_host() -> ClientConfig {
 /// Has a request go to this host. The host it was made for stays in its `host` header, unless HTTP/2 may carry it and the URI
 /// says the same.
 fn readdress(request: &mut Request<Body>, host: &str, port: u16) -> Result<(), OutboundError> {
-    let invalid = OutboundError::BadRequest("its URI is not one of a host");
+    let invalid = OutboundError::BadRequest("its URI has no valid host");
     let mut parts = std::mem::take(request.uri_mut()).into_parts();
     let made_for = parts.authority.take().ok_or(invalid)?;
     if !request.headers().contains_key(HOST)
@@ -303,7 +304,7 @@ fn readdress(request: &mut Request<Body>, host: &str, port: u16) -> Result<(), O
     {
         request.headers_mut().insert(HOST, name);
     }
-    let invalid = |_| OutboundError::BadRequest("its URI is not one of a host");
+    let invalid = |_| OutboundError::BadRequest("its URI has no valid host");
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     // A port that was left out is that of the scheme, and stays out.
     let authority = if made_for.port().is_some() { format!("{host}:{port}") } else { host };
@@ -312,7 +313,7 @@ fn readdress(request: &mut Request<Body>, host: &str, port: u16) -> Result<(), O
     parts.scheme.get_or_insert(Scheme::HTTP);
     parts.path_and_query.get_or_insert(PathAndQuery::from_static("/"));
     *request.uri_mut() =
-        Uri::from_parts(parts).map_err(|_| OutboundError::BadRequest("its URI is not one of a host"))?;
+        Uri::from_parts(parts).map_err(|_| OutboundError::BadRequest("its URI has no valid host"))?;
     if request.uri().scheme() == Some(&Scheme::HTTPS) {
         drop_repeated_host(request);
     }
@@ -338,7 +339,7 @@ impl Service<dns::Name> for Resolver {
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
             let allowed: Vec<_> = found.filter(|addr| is_external(addr.ip())).collect();
             if allowed.is_empty() {
-                let why = "the name leads to this host or its link only";
+                let why = "the name resolves only to loopback or link-local addresses";
                 return Err(io::Error::new(io::ErrorKind::PermissionDenied, why).into());
             }
             Ok(allowed.into_iter())

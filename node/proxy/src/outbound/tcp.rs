@@ -62,7 +62,7 @@ impl OutboundProxy {
             Backend::Socket(far, in_flight) => Ok(passed_on(far, in_flight)),
             Backend::Handler => Ok(self.served(Target::Service(to), peer, CancellationToken::new())),
             Backend::None => {
-                Err(refused(to, format!("no pod of service {} takes the connection", route.port.service)))
+                Err(refused(to, format!("no pod of service {} accepted the connection", route.port.service)))
             }
         }
     }
@@ -78,7 +78,7 @@ impl OutboundProxy {
             return Ok(self.served(Target::Pod(endpoint), peer, ended));
         }
         if endpoint.is_silent() {
-            return Err(refused(endpoint.addr, "the pod does not listen there".to_owned()));
+            return Err(refused(endpoint.addr, "the pod is not listening on that port".to_owned()));
         }
         let in_flight = endpoint.enter();
         match self.path.open(&endpoint, Caller { addr: peer.ip() }).await {
@@ -106,7 +106,7 @@ fn passed_on(far: Stream, held: impl Send + 'static) -> Connected {
     Box::new(move |near| {
         Box::pin(async move {
             if let Err(error) = tcp_relay::pass(near, far).await {
-                tracing::debug!(%error, "a pod's connection ended early");
+                tracing::debug!(%error, "outbound connection of a pod failed");
             }
             drop(held);
         })

@@ -105,7 +105,7 @@ impl OutboundProxy {
                 self.relays.to(from.addr, to, to_service(&self.path, to, None)).map_err(failed)
             }
             UdpTarget::Nobody => {
-                let source = "nobody takes datagrams there".into();
+                let source = "nothing is receiving datagrams at that address".into();
                 Err(OutboundError::Connect { host: to.to_string(), source })
             }
             UdpTarget::Outside => {
@@ -142,7 +142,7 @@ impl Relays {
             open: Mutex::default(),
             per_node: RELAYS_MAX,
             per_pod: RELAYS_PER_POD,
-            what: "hosts outside",
+            what: "external hosts",
         }
     }
 
@@ -178,10 +178,14 @@ impl Relays {
         }
         doors.retain(|_, door| door.used.borrow().elapsed() < IDLE);
         if doors.keys().filter(|(of, _)| *of == pod).count() >= per_pod {
-            return Err(io::Error::other(format!("the pod sends datagrams to {per_pod} {what}")));
+            return Err(io::Error::other(format!(
+                "the pod has reached its limit of sending datagrams to {per_pod} {what}"
+            )));
         }
         if doors.len() >= per_node {
-            return Err(io::Error::other(format!("pods of this node send datagrams to {per_node} {what}")));
+            return Err(io::Error::other(format!(
+                "this node's pods have reached their limit of sending datagrams to {per_node} {what}"
+            )));
         }
         let near = open(SocketAddr::new(pod, 0), Sharing::Alone)?;
         let at = near.local_addr()?;
@@ -225,7 +229,9 @@ pub(crate) fn to_service(
                 UdpTarget::Pod(to, place) => {
                     path.open_datagrams(to, place, Caller { addr: client.ip() }).await
                 }
-                UdpTarget::Nobody | UdpTarget::Outside => Err(io::Error::other("no pod takes datagrams")),
+                UdpTarget::Nobody | UdpTarget::Outside => {
+                    Err(io::Error::other("no pod is receiving datagrams"))
+                }
             }
         })
     }
@@ -279,7 +285,7 @@ impl DatagramListeners {
                         let uid =
                             routes.service(&name.namespace, &name.name).map_or("", |service| &service.uid);
                         let (subject, message) = (Subject::service(name, uid), explain(addr, &error));
-                        tracing::warn!(%addr, %subject, %error, "cannot take datagrams");
+                        tracing::warn!(%addr, %subject, %error, "failed to bind UDP socket");
                         self.reporter.report(Report { subject, reason: "ListenFailed", message });
                     }
                     None

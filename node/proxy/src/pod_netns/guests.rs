@@ -45,11 +45,12 @@ impl PodListeners {
         let local = &self.out.path.local;
         for (at, guest) in missing(&mut house.guests.connections, local.listening_at(house.pod.addr)) {
             let Ok(listener) = house.network.listen(at).await else { continue };
-            let guard = self.accept(house, &house.guests.room, listener, move |path, _, near, _, _| async move {
-                if let Err(error) = pass(&path.local, near, guest).await {
-                    tracing::debug!(%guest, %error, "a connection to a guest of the same pod ended early");
-                }
-            });
+            let guard =
+                self.accept(house, &house.guests.room, listener, move |path, _, near, _, _| async move {
+                    if let Err(error) = pass(&path.local, near, guest).await {
+                        tracing::debug!(%guest, %error, "connection to a guest in the same pod failed");
+                    }
+                });
             house.guests.connections.insert(at, guard);
         }
         for (at, guest) in missing(&mut house.guests.datagrams, local.guests_taking_at(house.pod.addr)) {

@@ -34,7 +34,7 @@ const ROUTE_TTL: Duration = Duration::from_millis(250);
 /// Connects a pod to where its connection wanted to go. Where that fails it is reset, as it would be by a host that has nothing
 /// there.
 pub(crate) async fn pass(out: &OutboundProxy, pod: &PodIdentity, near: Stream) -> Result<(), OutboundError> {
-    let to = near.local_addr().map_err(|_| OutboundError::BadRequest("it has ended"))?;
+    let to = near.local_addr().map_err(|_| OutboundError::BadRequest("the connection has closed"))?;
     match out.connect(pod, to).await {
         Ok(carry) => {
             carry(near).await;
@@ -105,7 +105,7 @@ impl UdpRelay {
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "cannot receive datagrams");
+                    tracing::debug!(%error, "failed to receive datagram");
                     tokio::time::sleep(REST).await;
                 }
             }
@@ -175,7 +175,7 @@ fn receive(socket: &UdpSocket) -> io::Result<Datagram> {
     });
     let (length, from) = (received.bytes, received.address);
     let (Some(from), Some(to)) = (from, wanted) else {
-        return Err(io::Error::other("the kernel does not say where a datagram was to go"));
+        return Err(io::Error::other("the kernel did not report the datagram's original destination"));
     };
     bytes.truncate(length);
     Ok(Datagram { bytes, from: SocketAddr::V4(from.into()), to: SocketAddr::V4(to.into()) })

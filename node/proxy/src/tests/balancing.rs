@@ -103,10 +103,14 @@ async fn pod_that_refuses_is_passed_over_with_the_body_whole() {
 async fn calls_that_fail_say_which_service_and_why() {
     type Failure = fn(Request<Body>) -> CallError;
     let table: [(Failure, u16, &str); 6] = [
-        (|_| CallError::Trap("wasm trap: unreachable".into()), 500, "trapped; its log says where"),
+        (
+            |_| CallError::Trap("wasm trap: unreachable".into()),
+            500,
+            "trapped; see its log for the stack trace",
+        ),
         (|_| CallError::Unavailable, 503, "is unavailable"),
         (|_| CallError::NoResponse, 502, "ended without a response"),
-        (|_| CallError::BodyTooLarge, 413, "does not take a body this large"),
+        (|_| CallError::BodyTooLarge, 413, "rejected the request body as too large"),
         (|_| CallError::Timeout, 504, "took too long to respond"),
         (|request| CallError::Refused(Box::new(request)), 503, ""),
     ];
@@ -119,7 +123,7 @@ async fn calls_that_fail_say_which_service_and_why() {
     for (error, status, why) in table {
         let _pod = cluster.register(1, 80, pod(move |_, request| async move { Err(error(request)) }));
         let expected = match why {
-            "" => "service shop/web: none of its 1 endpoints takes requests now\n".to_owned(),
+            "" => "service shop/web: none of its 1 endpoints is accepting requests\n".to_owned(),
             why => format!("service shop/web: the pod at {}:80 {why}\n", cluster.pod_addr(1)),
         };
         assert_eq!(get(&client, addr).await, (StatusCode::from_u16(status).unwrap(), expected));

@@ -56,10 +56,14 @@ async fn host_names_lead_to_services_and_their_ports() {
         (
             "cart.shop.localhost",
             404,
-            "no service has the host cart.shop.localhost. There are:\nweb.shop.localhost\n",
+            "no service has the host cart.shop.localhost. Available services:\nweb.shop.localhost\n",
         ),
-        ("example.com", 404, "no service has the host example.com. There are:\nweb.shop.localhost\n"),
-        ("a b", 400, "\"a b\" is no host name\n"),
+        (
+            "example.com",
+            404,
+            "no service has the host example.com. Available services:\nweb.shop.localhost\n",
+        ),
+        ("a b", 400, "\"a b\" is not a valid host name\n"),
     ];
     for (host, status, text) in table {
         let expected = (StatusCode::from_u16(status).unwrap(), text.to_owned());
@@ -94,10 +98,10 @@ async fn empty_cluster_and_missing_host_are_told_apart() {
     let cluster = Cluster::start().await;
     let text = "no service has the host web.shop.localhost. There are no services yet.\n";
     assert_eq!(ask(&cluster, "web.shop.localhost").await, (StatusCode::NOT_FOUND, text.to_owned()));
-    let text = "the request names no host. There are no services yet.\n";
+    let text = "the request has no host. There are no services yet.\n";
     assert_eq!(ask(&cluster, "").await, (StatusCode::BAD_REQUEST, text.to_owned()));
     cluster.apply(service_of_spec("web", json!({"type": "ExternalName", "externalName": "example.com"})));
     eventually("the service is known", || cluster.path.routes().service("shop", "web").is_some()).await;
-    let text = "service shop/web stands for example.com, which is not reached from here\n";
+    let text = "service shop/web is an alias for example.com, which the ingress does not forward to\n";
     assert_eq!(ask(&cluster, "web.shop.localhost").await, (StatusCode::NOT_FOUND, text.to_owned()));
 }

@@ -110,7 +110,7 @@ async fn the_receiver_dials_only_its_own_pods_for_the_senders_own() {
     for (source, destination, expected) in [
         (own, pod, "connected"),
         (own, program.local_addr().unwrap(), "does not accept"),
-        (own, impostor.local_addr().unwrap(), "does not listen"),
+        (own, impostor.local_addr().unwrap(), "is not listening"),
         (third.pod_addr(5), pod, "does not accept"),
         (pair.far.pod_addr(5), pod, "does not accept"),
     ] {

@@ -54,7 +54,7 @@ async fn port_of_another_program_is_reported_once_and_taken_when_free() {
     let [report, _] = reports.as_slice() else { panic!("{reports:?}") };
     assert_eq!(report.subject.to_string(), "Service shop/web");
     assert_eq!(report.reason, "ListenFailed");
-    let begin = format!("Cannot listen on {addr}: another program has the port");
+    let begin = format!("Cannot listen on {addr}: the port is in use by another program");
     assert!(report.message.starts_with(&begin), "{}", report.message);
 
     drop(other);
@@ -70,8 +70,8 @@ fn what_stands_in_the_way_is_explained_with_what_to_do() {
     let table = [
         (io::ErrorKind::PermissionDenied, "sysctl net.ipv4.ip_unprivileged_port_start=80"),
         (io::ErrorKind::AddrInUse, "ss -ltun sport = :80"),
-        (io::ErrorKind::AddrNotAvailable, "not one of this host"),
-        (io::ErrorKind::Other, "tried again"),
+        (io::ErrorKind::AddrNotAvailable, "does not belong to this host"),
+        (io::ErrorKind::Other, "retrying"),
     ];
     for (kind, expected) in table {
         let text = listen::explain(addr, &io::Error::from(kind));

@@ -94,21 +94,21 @@ async fn what_leads_nowhere_says_why() {
         ("http://circle/".to_owned(), "no such host: circle"),
         (
             "https://web/".to_owned(),
-            "the request cannot be sent: names of the cluster are reached by http, not https",
+            "the request cannot be sent: cluster names must be requested with http, not https",
         ),
         ("http://web:81/".to_owned(), "cannot connect to web:81: service shop/web has no port 81; it has 80"),
         (
             "http://example.com/".to_owned(),
-            "egress to example.com:80 is denied: it is no name or address of the cluster, and no egress rule allows it",
+            "egress to example.com:80 is denied: it is not a name or address in the cluster, and no egress rule allows it",
         ),
         (
             "https://outside/".to_owned(),
-            "egress to db.example.com:443 is denied: it is no name or address of the cluster, and no egress rule \
+            "egress to db.example.com:443 is denied: it is not a name or address in the cluster, and no egress rule \
              allows it",
         ),
         (
             "http://169.254.169.254/".to_owned(),
-            "egress to 169.254.169.254:80 is denied: it is no name or address of the cluster, and no egress rule \
+            "egress to 169.254.169.254:80 is denied: it is not a name or address in the cluster, and no egress rule \
              allows it",
         ),
     ];
@@ -117,7 +117,7 @@ async fn what_leads_nowhere_says_why() {
         let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}")).unwrap_or_default();
         assert_eq!(format!("{error}{cause}"), expected);
     }
-    let text = format!("the pod at {gone}:80 takes no requests now\n");
+    let text = format!("the pod at {gone}:80 is not accepting requests\n");
     assert_eq!(ask(&cluster, &format!("http://{gone}/")).await.unwrap(), (503, text));
 }
 
@@ -168,7 +168,7 @@ async fn a_socket_is_refused_by_a_service_without_endpoints() {
     cluster.endpoints(8080, Vec::new());
     cluster.routes_to(0).await;
     let Err(OutboundError::Connect { source, .. }) = connect().await else { panic!("nobody is there") };
-    assert_eq!(source.to_string(), "no pod of service shop/web takes the connection");
+    assert_eq!(source.to_string(), "no pod of service shop/web accepted the connection");
 }
 
 #[tokio::test]

@@ -52,16 +52,16 @@ pub(super) enum Error {
     #[error("the client's connection failed")]
     WebSocket(#[from] tungstenite::Error),
     /// What the client said.
-    #[error("the client breaks the protocol")]
+    #[error("the client violated the protocol")]
     Malformed(#[from] Malformed),
     /// What the client said.
-    #[error("the client breaks the protocol")]
+    #[error("the client violated the protocol")]
     Spdy(#[from] spdy::ProtocolError),
     /// The client went.
-    #[error("the client left")]
+    #[error("the client disconnected")]
     Left,
     /// Nothing was said for too long.
-    #[error("nobody said anything for four hours")]
+    #[error("the session was idle for four hours")]
     Idle,
 }
 

@@ -41,13 +41,13 @@ pub(super) enum Protocol {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Malformed {
     /// Text that should be base64.
-    #[error("a message that is not base64, which was agreed on")]
+    #[error("a message is not valid base64")]
     Base64,
     /// A size that is none.
-    #[error("a size of a terminal that is not like {{\"Width\":80,\"Height\":24}}")]
+    #[error("a terminal size is not of the form {{\"Width\":80,\"Height\":24}}")]
     Size,
     /// Much is said while streams are missing.
-    #[error("input before all streams are open")]
+    #[error("input arrived before all streams were open")]
     Early,
 }
 
@@ -73,7 +73,7 @@ impl Protocol {
         let known = |name: &&str| Self::ALL.into_iter().find(|own| own.name() == *name);
         offered.iter().find_map(known).ok_or_else(|| {
             let spoken = Self::ALL.map(Self::name).join(", ");
-            format!("the client offers no WebSocket protocol that is spoken here, which are {spoken}")
+            format!("the client offers no supported WebSocket protocol; supported are {spoken}")
         })
     }
 

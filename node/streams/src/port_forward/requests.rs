@@ -50,7 +50,7 @@ impl PortForwarder {
 
     async fn exchange(&self, request: Request<impl RequestBody>) -> io::Result<Response<Body>> {
         let asked = self.asked(request.uri()).ok_or_else(|| {
-            io::Error::other(format!("{} names no port of a pod of this node", request.uri().path()))
+            io::Error::other(format!("{} does not name a port of a pod on this node", request.uri().path()))
         })?;
         let told =
             |error: io::Error| io::Error::new(error.kind(), format!("connect to {}: {error}", asked.at));
@@ -87,7 +87,7 @@ impl PortForwarder {
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         if !self.requests.keep(connection.with_upgrades()) {
-            return Err(io::Error::other("the node carries as many connections into its pods as it may"));
+            return Err(io::Error::other("too many proxy connections to pods on this node"));
         }
         let (mut shell, request) = for_pod(request, path);
         let mut response = sender.send_request(request).await.map_err(io::Error::other)?;
@@ -101,7 +101,7 @@ impl PortForwarder {
             match pod.await {
                 // A side that breaks off has ended too.
                 Ok(pod) => drop(tokio::io::copy_bidirectional(&mut client, &mut TokioIo::new(pod)).await),
-                Err(error) => tracing::debug!(%error, "a pod did not take its connection over"),
+                Err(error) => tracing::debug!(%error, "pod connection upgrade failed"),
             }
         }))
     }

@@ -185,7 +185,7 @@ async fn a_session_ends_with_its_pod_and_never_reaches_the_next_at_that_address(
     // A connection that was on its way.
     let ((_, up), (down, _frames)) = (mpsc::channel(1), mpsc::channel(1));
     let refused = carry(&target, port, up, &down, Bytes::copy_from_slice).await.unwrap_err();
-    assert!(refused.ends_with("the pod is gone"), "{refused}");
+    assert!(refused.ends_with("the pod no longer exists"), "{refused}");
 }
 
 #[tokio::test]
@@ -224,10 +224,10 @@ fn the_protocol_is_the_first_of_the_clients_that_is_spoken() {
     assert_eq!(spoken("WebSocket", "v4.channel.k8s.io", "ports=80&ports=81%2C82"), ports);
     assert_eq!(spoken("websocket", "", "ports=80"), Ok(Protocol::Channels(vec![80])));
     for (upgrade, protocols, query, why) in [
-        ("h2c", "", "", "needs a connection that is upgraded"),
-        ("websocket", "", "", "the ports are missing"),
+        ("h2c", "", "", "requires an upgrade"),
+        ("websocket", "", "", "no ports given"),
         ("websocket", "v9.channel.k8s.io", "", "v9.channel.k8s.io is not spoken"),
-        ("websocket", "v4.channel.k8s.io", "", "the ports are missing"),
+        ("websocket", "v4.channel.k8s.io", "", "no ports given"),
         ("websocket", "v4.channel.k8s.io", "ports=0", "\"0\" is no port"),
         ("websocket", "v4.channel.k8s.io", "ports=http", "\"http\" is no port"),
     ] {

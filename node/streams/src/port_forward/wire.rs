@@ -46,7 +46,7 @@ where
         match message {
             Ok(Message::Binary(bytes)) => Some(Ok(bytes)),
             Ok(Message::Text(_)) => {
-                Some(Err(io::Error::other("a text message, where binary ones are spoken")))
+                Some(Err(io::Error::other("received a text message, expected a binary one")))
             }
             Ok(_) => None,
             Err(Error::ConnectionClosed | Error::AlreadyClosed) => None,

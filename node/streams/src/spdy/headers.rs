@@ -60,7 +60,7 @@ impl Inflater {
     }
 
     fn unpack(&mut self, mut block: &[u8]) -> Result<Vec<u8>, ProtocolError> {
-        const BROKEN: ProtocolError = ProtocolError::Headers("they are not packed with zlib");
+        const BROKEN: ProtocolError = ProtocolError::Headers("not compressed with zlib");
         let mut out = Vec::with_capacity(1 << 10);
         loop {
             let (read, written) = (self.0.total_in(), out.len());
@@ -76,7 +76,7 @@ impl Inflater {
                 Ok(Status::Ok | Status::BufError) => {}
             }
             if out.len() > BLOCK_BYTES_MAX {
-                return Err(ProtocolError::Headers("they are too long"));
+                return Err(ProtocolError::Headers("too long"));
             }
             let has_room = out.len() < out.capacity();
             if has_room && block.is_empty() {
@@ -101,7 +101,7 @@ fn parse(block: &[u8]) -> Result<Headers, ProtocolError> {
     Ok(headers)
 }
 
-const SHORT: ProtocolError = ProtocolError::Headers("they end in the middle");
+const SHORT: ProtocolError = ProtocolError::Headers("truncated");
 
 fn number(rest: &mut &[u8]) -> Result<usize, ProtocolError> {
     let (number, after) = rest.split_first_chunk::<4>().ok_or(SHORT)?;
@@ -113,7 +113,7 @@ fn text(rest: &mut &[u8]) -> Result<String, ProtocolError> {
     let length = number(rest)?;
     let (text, after) = rest.split_at_checked(length).ok_or(SHORT)?;
     *rest = after;
-    String::from_utf8(text.to_vec()).map_err(|_| ProtocolError::Headers("they are not UTF-8"))
+    String::from_utf8(text.to_vec()).map_err(|_| ProtocolError::Headers("not UTF-8"))
 }
 
 /// Packs our blocks, one after the other.

@@ -94,7 +94,7 @@ fn a_block_that_unpacks_to_too_much_is_refused() {
     let mut frame = control(SYN_STREAM, 10 + packed.len());
     frame.put_slice(&[0; 10]);
     frame.put_slice(&packed);
-    let refused = Err(ProtocolError::Headers("they are too long"));
+    let refused = Err(ProtocolError::Headers("too long"));
     assert_eq!(decode(&mut Decoder::new(), &frame), refused, "{} bytes", packed.len());
 }
 

@@ -66,5 +66,5 @@ async fn a_host_ip_gives_no_port_at_the_address_of_another_pod() {
     fixture.api.pod("thief", is_ready).await;
     assert_eq!(fixture.ask(&victim, 8080).await, None);
     let told = fixture.api.event("HostPortNotOpened").await;
-    assert!(told.ends_with("is kept for pods and Services"), "{told}");
+    assert!(told.ends_with("is reserved for pods and Services"), "{told}");
 }

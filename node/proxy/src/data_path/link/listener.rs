@@ -45,7 +45,7 @@ impl Listener {
         let mut handshakes = std::collections::VecDeque::new();
         while let Some(accepted) = stop.run_until_cancelled(self.socket.accept()).await {
             let Ok((tcp, from)) =
-                accepted.inspect_err(|error| tracing::warn!(%error, "link failed to accept"))
+                accepted.inspect_err(|error| tracing::warn!(%error, "failed to accept link connection"))
             else {
                 sleep(Duration::from_millis(100)).await;
                 continue;
@@ -82,8 +82,8 @@ async fn handshake(tls: TlsAcceptor, tcp: TcpStream) -> io::Result<(String, Conn
     let mut stream = tls.accept(tcp).await?;
     let session = stream.get_mut().1;
     session.set_buffer_limit(tls::BUFFER_LIMIT);
-    let node =
-        tls::client_node(session).ok_or_else(|| io::Error::other("the certificate is not a node's"))?;
+    let node = tls::client_node(session)
+        .ok_or_else(|| io::Error::other("the certificate is not a node certificate"))?;
     let handshake = h2::server::Builder::new()
         .initial_window_size(protocol::STREAM_WINDOW)
         .initial_connection_window_size(protocol::CONNECTION_WINDOW)

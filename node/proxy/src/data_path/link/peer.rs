@@ -203,17 +203,21 @@ impl Peer {
                 "restart it with an --address that other machines reach".to_owned()
             }
             Some(_) if is_tls => {
-                "check that no other program or node of another cluster has that address".to_owned()
+                "check that no other program, or node of another cluster, uses that address".to_owned()
             }
             Some(port) => {
-                format!("check that it runs, is not behind NAT, and that firewalls allow TCP port {port}")
+                format!(
+                    "check that it is running, is not behind NAT, and that firewalls allow TCP port {port}"
+                )
             }
         };
         format!("{cause}; {remedy}")
     }
 
     async fn dial(self: &Arc<Self>, kind: Kind) -> io::Result<Lease> {
-        let port = self.port.ok_or_else(|| io::Error::other("its release has no link between machines"))?;
+        let port = self
+            .port
+            .ok_or_else(|| io::Error::other("its release does not support the link between nodes"))?;
         let name =
             ServerName::try_from(isopod_spec::node::server_name(&self.name)).map_err(io::Error::other)?;
         let tcp = TcpStream::connect((self.address, port)).await?;
