@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use isopod_spec::backoff;
 use tokio::time::Instant;
 
 const DELAY_MIN: Duration = Duration::from_millis(50);
@@ -12,7 +13,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// The state of one series of failures. Replace it with the default after a success.
 #[derive(Default)]
 pub struct Retry {
-    delay: Duration,
+    failures: u32,
     logged_at: Option<Instant>,
 }
 
@@ -28,7 +29,8 @@ impl Retry {
 
     /// Sleeps until the next attempt, with jitter so that nodes do not return in step.
     pub async fn wait(&mut self) {
-        self.delay = (self.delay * 2).clamp(DELAY_MIN, DELAY_MAX);
-        tokio::time::sleep(self.delay.mul_f64(rand::random_range(0.5..1.0))).await;
+        self.failures = self.failures.saturating_add(1);
+        let delay = backoff::exponential(DELAY_MIN, DELAY_MAX, self.failures);
+        tokio::time::sleep(delay.mul_f64(rand::random_range(0.5..1.0))).await;
     }
 }

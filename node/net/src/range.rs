@@ -4,12 +4,11 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use ipnet::IpNet;
+
 /// All addresses that share their first bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Range {
-    first: IpAddr,
-    bits: u8,
-}
+pub struct Range(IpNet);
 
 /// A text that is no range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -21,25 +20,17 @@ pub struct InvalidRange {
 impl Range {
     /// The address it was written with.
     pub fn first(&self) -> IpAddr {
-        self.first
+        self.0.addr()
     }
 
     /// How many leading bits its addresses share.
     pub fn bits(&self) -> u8 {
-        self.bits
+        self.0.prefix_len()
     }
 
     /// Whether the address is in the range; never, if it is of the other family.
     pub fn contains(&self, addr: IpAddr) -> bool {
-        match (self.first, addr) {
-            (IpAddr::V4(first), IpAddr::V4(addr)) => {
-                (first.to_bits() ^ addr.to_bits()).leading_zeros() >= u32::from(self.bits)
-            }
-            (IpAddr::V6(first), IpAddr::V6(addr)) => {
-                (first.to_bits() ^ addr.to_bits()).leading_zeros() >= u32::from(self.bits)
-            }
-            _ => false,
-        }
+        self.0.contains(&addr)
     }
 }
 
@@ -47,18 +38,13 @@ impl FromStr for Range {
     type Err = InvalidRange;
 
     fn from_str(text: &str) -> Result<Range, InvalidRange> {
-        let parsed = text.split_once('/').and_then(|(first, bits)| {
-            let first: IpAddr = first.parse().ok()?;
-            let bits: u8 = bits.parse().ok()?;
-            (bits <= if first.is_ipv4() { 32 } else { 128 }).then_some(Range { first, bits })
-        });
-        parsed.ok_or_else(|| InvalidRange { text: text.to_owned() })
+        text.parse().map(Range).map_err(|_| InvalidRange { text: text.to_owned() })
     }
 }
 
 impl fmt::Display for Range {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.first, self.bits)
+        write!(f, "{}", self.0)
     }
 }
 

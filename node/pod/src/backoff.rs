@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use isopod_spec::backoff;
 use jiff::Timestamp;
 
 const FIRST: Duration = Duration::from_secs(10);
@@ -18,7 +19,7 @@ pub struct Backoff {
 
 #[derive(Clone, Debug, PartialEq)]
 struct Step {
-    delay: Duration,
+    failures: u32,
     at: Timestamp,
 }
 
@@ -27,16 +28,15 @@ impl Backoff {
     /// nothing to wait for.
     pub fn wait(&self, failed_at: Timestamp) -> Option<(Duration, Timestamp)> {
         let step = self.last.as_ref().filter(|step| !step.is_forgotten(failed_at))?;
-        Some((step.delay, failed_at.saturating_add(step.delay).unwrap_or(Timestamp::MAX)))
+        let delay = backoff::exponential(FIRST, LONGEST, step.failures);
+        Some((delay, failed_at.saturating_add(delay).unwrap_or(Timestamp::MAX)))
     }
 
     /// Notes a new try at `now`, after a failure at `failed_at`: the next failure waits longer.
     pub fn advance(&mut self, failed_at: Timestamp, now: Timestamp) {
-        let delay = match self.last.as_ref().filter(|step| !step.is_forgotten(failed_at)) {
-            Some(step) => (step.delay * 2).min(LONGEST),
-            None => FIRST,
-        };
-        self.last = Some(Step { delay, at: now });
+        let last = self.last.as_ref().filter(|step| !step.is_forgotten(failed_at));
+        let failures = last.map_or(1, |step| step.failures.saturating_add(1));
+        self.last = Some(Step { failures, at: now });
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use isopod_node_pod::backoff::Backoff;
 use isopod_node_pod::state::{Phase, PodState, Role, Slot, each_container, spec};
+use isopod_spec::backoff;
 use isopod_spec::core::pod::host_ports::{self, HostPort};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -210,7 +211,7 @@ impl Entry {
     /// Notes that a write failed, and when to try again.
     pub(super) fn write_failed(&mut self, now: Timestamp) {
         let Writing::UnderWay { failures } = self.writing else { return };
-        let wait = FIRST_RETRY.saturating_mul(1 << failures.min(10)).min(LAST_RETRY);
+        let wait = backoff::exponential(FIRST_RETRY, LAST_RETRY, failures + 1);
         let not_before = now.saturating_add(wait).ok();
         self.writing = Writing::Idle { failures: failures + 1, not_before };
     }

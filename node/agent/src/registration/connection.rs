@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
+use isopod_spec::backoff;
 use kube::client::Body;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -35,16 +36,17 @@ pub(super) async fn keep(
     told: watch::Sender<Option<String>>,
     shutdown: CancellationToken,
 ) {
-    let mut wait = RETRY_MIN;
+    let mut failures: u32 = 1;
     loop {
         let ended = shutdown.run_until_cancelled(connect(&client, &node, &told)).await;
         told.send_if_modified(|number| number.take().is_some());
         match ended {
-            Some(End::Lost) => wait = RETRY_MIN,
-            Some(End::Refused) => wait = (wait * 2).min(RETRY_MAX),
+            Some(End::Lost) => failures = 1,
+            Some(End::Refused) => failures = failures.saturating_add(1),
             Some(End::Unknown) => return shutdown.cancelled().await,
             None => return,
         }
+        let wait = backoff::exponential(RETRY_MIN, RETRY_MAX, failures);
         if shutdown.run_until_cancelled(tokio::time::sleep(wait)).await.is_none() {
             return;
         }

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use isopod_node_net::local::{LocalPods, Slot};
+use isopod_spec::backoff;
 use tokio::time::Instant;
 
 use super::remote::Pool;
@@ -18,10 +19,10 @@ use crate::balance::State;
 use crate::facts::Locality;
 
 /// The first ejection lasts this long; each further failure in a row doubles it.
-const FIRST_EJECTION_MS: u64 = 500;
+const FIRST_EJECTION: Duration = Duration::from_millis(500);
 
 /// No ejection lasts longer, so that an endpoint that is well again is soon found.
-const LONGEST_EJECTION_MS: u64 = 30_000;
+const LONGEST_EJECTION: Duration = Duration::from_secs(30);
 
 /// Milliseconds since the proxy was made; never 0, which stands for "not ejected".
 #[derive(Debug, Clone, Copy)]
@@ -147,7 +148,7 @@ impl fmt::Debug for Endpoint {
 
 /// How long an endpoint is left alone after this many earlier failures in a row, in milliseconds.
 fn ejection(failures: u32) -> u64 {
-    FIRST_EJECTION_MS.saturating_mul(1 << failures.min(16)).min(LONGEST_EJECTION_MS)
+    backoff::exponential(FIRST_EJECTION, LONGEST_EJECTION, failures.saturating_add(1)).as_millis() as u64
 }
 
 /// A request or connection an endpoint has.
