@@ -4,6 +4,7 @@ mod budgets;
 mod cluster;
 mod corners;
 mod custom;
+mod released_paths;
 
 use isopod_spec::helpers;
 use isopod_storage::objects::{DeleteOptions, Propagation};

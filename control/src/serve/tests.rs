@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt as _, Empty};
+use http_body_util::{BodyExt as _, Empty, Full};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use isopod_auth::ca::{self, AuthorityHash, Subject};
@@ -325,7 +325,7 @@ async fn ten_thousand_idle_watches_are_open_at_once_and_each_hears_of_a_change()
     let path = format!("https://{}/api/v1/namespaces/default/configmaps", host.address);
     let object = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"news"}}"#;
     let request = Request::post(path).header("content-type", "application/json");
-    let request = request.body(http_body_util::Full::new(bytes::Bytes::from_static(object.as_bytes())));
+    let request = request.body(http_body_util::Full::new(Bytes::from_static(object.as_bytes())));
     let stream = TokioIo::new(host.connect(tls).await);
     let (mut writer, connection) =
         http2::handshake(TokioExecutor::new(), stream).await.expect("HTTP/2 works");
@@ -348,4 +348,31 @@ fn resident_mib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux says");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it says how much");
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") / 1024
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn membership_routes_fail_with_a_status() {
+    let host = Host::start().await;
+    let large = " ".repeat(17 << 10);
+    for (method, path, body, code, message) in [
+        ("GET", "members", "", 200, "voter"),
+        ("GET", "nothing", "", 404, "could not find the requested resource"),
+        ("PUT", "members", "", 404, "could not find the requested resource"),
+        ("HEAD", "snapshot", "", 404, ""),
+        ("DELETE", "members/a%20b", "", 400, r#"name or ID \"a b\""#),
+        ("DELETE", "members/%ff", "", 400, r#""kind":"Status""#),
+        ("POST", "join", "{", 400, "invalid request body"),
+        ("POST", "join", large.as_str(), 400, "length limit exceeded"),
+    ] {
+        let stream = host.connect(host.tls(Some(&Subject::admin()), b"http/1.1")).await;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
+        let connection = tokio::spawn(connection);
+        let request = Request::builder().method(method).uri(format!("/isopod/v1/{path}"));
+        let request = request.header("host", "member").body(Full::new(bytes::Bytes::from(body.to_owned())));
+        let (parts, body) = sender.send_request(request.unwrap()).await.unwrap().into_parts();
+        let text = String::from_utf8_lossy(&body.collect().await.unwrap().to_bytes()).into_owned();
+        assert!(parts.status == code && text.contains(message), "{method} {path}: {} {text}", parts.status);
+        connection.abort();
+    }
+    host.stop().await;
 }

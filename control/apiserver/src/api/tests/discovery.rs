@@ -126,6 +126,20 @@ async fn events_have_two_forms_of_one_object() {
 }
 
 #[tokio::test]
+async fn fixed_routes_ignore_a_trailing_slash_and_fail_with_a_status() {
+    let member = Member::start().await;
+    for path in ["/version/", "/livez/", "/livez/ping/", "/metrics/", "/openid/v1/jwks/"] {
+        assert_eq!(member.get(path).await.code, 200, "{path}");
+        let head = member.send(Method::HEAD, path, &[], b"").await;
+        assert_eq!((head.code, head.body.len()), (200, 0), "{path}");
+    }
+    for path in ["/nothing", "/version/x", "/readyz/a/b", "/livez/%ff", "/livez//"] {
+        assert_eq!(member.get(path).await.json()["reason"], "NotFound", "{path}");
+    }
+    assert_eq!(member.send(Method::POST, "/version", &[], b"").await.json()["reason"], "MethodNotAllowed");
+}
+
+#[tokio::test]
 async fn health_is_told_in_upstreams_form() {
     let member = Member::start().await;
     let ready = member.get("/readyz").await;
