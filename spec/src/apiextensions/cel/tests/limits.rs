@@ -120,7 +120,9 @@ fn however_deep_a_rule_is_refused_or_evaluated_within_a_small_stack() {
                 ));
                 evaluated(&rule, &json!([1]));
             };
-            std::thread::Builder::new().stack_size(1 << 20).spawn(both).unwrap().join().unwrap();
+            // Unoptimised frames are several times larger.
+            let stack = if cfg!(debug_assertions) { 4 << 20 } else { 1 << 20 };
+            std::thread::Builder::new().stack_size(stack).spawn(both).unwrap().join().unwrap();
         }
     }
 }
