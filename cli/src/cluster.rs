@@ -190,7 +190,7 @@ fn node_configs(
     ranges: Vec<String>,
 ) -> anyhow::Result<Vec<NodeConfig>> {
     let sharing = if args.nodes > 1 { Sharing::WithOtherNodes } else { Sharing::Alone };
-    let runtime = compile::runtime(data_dir.join("nodes").join("code"))?;
+    let runtime = compile::runtime(data_dir.join("nodes").join("code"), &args.wasm)?;
     let configs = ranges.into_iter().zip(1..).map(|(pod_cidr, number)| {
         let address = IpAddr::V4(Ipv4Addr::new(127, 0, 0, number));
         let name = if args.nodes == 1 { "isopod".to_owned() } else { format!("isopod-{number}") };

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context as _;
-use isopod_node::runtime::{self, Compiler, Config, Runtime};
+use isopod_node::runtime::{self, Compiler, Config, Options, Runtime, Scheduling};
 
 /// The verb of such a process.
 pub(crate) const VERB: &str = "compile-for-node";
@@ -12,6 +13,26 @@ pub(crate) const VERB: &str = "compile-for-node";
 const MEMORY_BYTES: u64 = 2 << 30;
 /// mimalloc reserves nothing ahead.
 const ENVIRONMENT: &[(&str, &str)] = &[("MIMALLOC_ARENA_RESERVE", "0")];
+
+/// The flags of the WebAssembly runtime, for every command that runs nodes.
+#[derive(clap::Args, Clone)]
+#[group(id = "wasm")]
+pub(crate) struct RuntimeArgs {
+    /// How WebAssembly guests share the CPU. CPU limits apply either way
+    #[arg(long, env = "ISOPOD_GUEST_SCHEDULING", value_name = "MODE", value_enum, default_value_t = GuestScheduling::Fair)]
+    guest_scheduling: GuestScheduling,
+    /// CPU time that compiling one WebAssembly artifact may use, summed over all threads
+    #[arg(long, env = "ISOPOD_COMPILE_CPU_SECONDS", value_name = "N", default_value_t = runtime::DEFAULT_COMPILE_TIME.as_secs(), value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    compile_cpu_seconds: u64,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy)]
+enum GuestScheduling {
+    /// Move long-running guests to background threads, and make busy containers yield to quiet ones
+    Fair,
+    /// Run all guests on the worker threads, in arrival order
+    Off,
+}
 
 /// Arguments of a compiling process.
 #[derive(clap::Args)]
@@ -32,9 +53,16 @@ pub(crate) fn run(args: &Args) -> ExitCode {
 }
 
 /// Starts the runtime of this process; compiled code is kept in `code`.
-pub(crate) fn runtime(code: PathBuf) -> anyhow::Result<Runtime> {
+pub(crate) fn runtime(code: PathBuf, args: &RuntimeArgs) -> anyhow::Result<Runtime> {
     // This file, also after another one has taken its place.
     let program = PathBuf::from("/proc/self/exe");
     let compiler = Some(Compiler { program, verb: VERB, memory: MEMORY_BYTES, environment: ENVIRONMENT });
-    Runtime::new(Config { compiler, ..Config::new(code) }).context("the WebAssembly runtime does not start")
+    let compile_time = Duration::from_secs(args.compile_cpu_seconds);
+    let mut options = Options::default();
+    options.scheduling = match args.guest_scheduling {
+        GuestScheduling::Fair => Scheduling::Fair,
+        GuestScheduling::Off => Scheduling::Off,
+    };
+    Runtime::with_options(Config { compiler, compile_time, ..Config::new(code) }, options)
+        .context("the WebAssembly runtime does not start")
 }

@@ -37,6 +37,8 @@ pub(crate) struct Args {
     pub(crate) network: network::Args,
     #[command(flatten)]
     pub(crate) eviction: kubelet::Eviction,
+    #[command(flatten)]
+    pub(crate) wasm: crate::compile::RuntimeArgs,
     /// Form of the banner
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     pub(crate) output: Output,

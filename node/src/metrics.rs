@@ -25,7 +25,7 @@ pub(crate) fn stamped(text: &str, at: Timestamp, accept: &str) -> String {
 pub(crate) fn registry(runtime: &Runtime) -> Registry {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(RuntimeCollector(runtime.clone())));
-    runtime.register_preparations(&mut registry);
+    runtime.register_metrics(&mut registry);
     registry
 }
 

@@ -183,7 +183,7 @@ fn a_component_of_another_world_is_refused_when_it_is_applied() {
 
     // Without a word of what it offers, the node gets the pod, and tells it by an event.
     cluster.kubectl(&["annotate", "nodes", "--all", "isopod.dev/interfaces-"]).ok();
-    cluster.await_event("other", "this node does not offer: elsewhere:things/store@1.2.0");
+    cluster.await_event("other", "this node does not support: elsewhere:things/store@1.2.0");
     let why = cluster.isopod(&["why", "pod/other"]).ok();
     assert!(why.contains("import"), "{why}");
 

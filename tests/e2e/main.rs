@@ -11,6 +11,7 @@ mod cli_objects;
 mod clients;
 mod clocks;
 mod commands;
+mod compiling;
 mod controllers;
 mod custom;
 mod demo;

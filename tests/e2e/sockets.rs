@@ -113,5 +113,5 @@ fn a_service_of_datagrams_answers_pods_and_clients() {
         assert_eq!(told, "hello, hello\n");
     }
     let told = tool(&cluster, "outside", &["tell", "127.0.0.5:53", "hello"]);
-    assert!(told.contains("a datagram was not sent: egress to 127.0.0.5:53 is denied"), "{told}");
+    assert!(told.contains("failed to send a datagram: egress to 127.0.0.5:53 is denied"), "{told}");
 }

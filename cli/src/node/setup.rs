@@ -45,6 +45,8 @@ pub(crate) struct Flags {
     kubelet: kubelet::Args,
     #[command(flatten)]
     eviction: kubelet::Eviction,
+    #[command(flatten)]
+    wasm: compile::RuntimeArgs,
 }
 
 /// A node whose flags were checked against its directory and this machine.
@@ -210,7 +212,7 @@ fn stored_range(text: &str) -> anyhow::Result<Ipv4Net> {
 }
 
 fn config(flags: &Flags, data_dir: PathBuf, joined: Joined, preferred: &[String]) -> anyhow::Result<Config> {
-    let runtime = compile::runtime(data_dir.join("code"))?;
+    let runtime = compile::runtime(data_dir.join("code"), &flags.wasm)?;
     let (folder, known_before) = (data_dir.clone(), joined.clone());
     let keep = move |known: &Known| {
         identity::keep(&folder, known_before.clone(), known)

@@ -1,6 +1,7 @@
 //! Starts one container: resolves its image, picks the runtime, and reports a failure as the container's waiting
 //! reason.
 
+mod compile;
 mod docker;
 mod ports;
 mod prepare;
@@ -25,16 +26,16 @@ use isopod_node_volumes::sources::Sources;
 use isopod_node_volumes::{VolumeError, Volumes};
 use isopod_wasm::Runtime;
 use k8s_openapi::api::core::v1::{Container as Declared, Pod};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 
+use self::compile::Preparing;
 use self::docker::Source;
 pub use self::ports::ports;
-use self::wasm::Preparing;
 use crate::hooks;
 use crate::metrics::AgentMetrics;
 use crate::probe::Target;
 use crate::services::Services;
-use crate::supervise::DesiredState;
+use crate::supervise::{DesiredState, Observation, Report};
 use crate::workload::Workload;
 
 /// Containers brought up at a time, once they have their image; more would only take turns on the same cores.
@@ -99,9 +100,21 @@ pub struct Request {
     pub beside: Option<TargetContainer>,
     /// Told when the container is not wanted any more.
     pub(crate) stopped: watch::Receiver<DesiredState>,
+    /// Receives the progress of the start.
+    pub(crate) reports: mpsc::Sender<Report>,
 }
 
 impl Request {
+    /// Sets or clears the container's waiting message.
+    async fn report_progress(&self, message: Option<String>) {
+        let found = Observation::Progress(message);
+        // The channel closes only when the agent stops.
+        self.reports
+            .send(Report { uid: self.uid().into(), slot: self.slot, id: String::new(), found })
+            .await
+            .ok();
+    }
+
     fn uid(&self) -> &str {
         self.pod.metadata.uid.as_deref().unwrap_or_default()
     }
@@ -217,7 +230,7 @@ impl Starter {
         match source {
             Source::Wasm(ready) => {
                 self.tell_pulled(request, &ready);
-                let artifact = Box::pin(request.while_wanted(self.component(&ready.image))).await;
+                let artifact = Box::pin(request.while_wanted(self.component(request, &ready.image))).await;
                 let artifact = artifact.ok_or_else(given_up)??;
                 let turn = self.turns.acquire().await.expect("the semaphore is never closed");
                 Box::pin(self.start_wasm(request, &ready.image, artifact, turn)).await

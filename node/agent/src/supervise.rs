@@ -79,6 +79,8 @@ pub(crate) enum Observation {
     Probe(Finding),
     /// An instance wanted more memory than it may have, and was ended for that. Others go on.
     OutOfMemory(Termination),
+    /// What the container waits for while it is being started.
+    Progress(Option<String>),
 }
 
 /// What was found, of which container.

@@ -1,45 +1,49 @@
-//! Artifacts made ready to run: compiled and linked once, then shared by all containers that
-//! run the same bytes.
+//! Prepares artifacts: each is compiled and linked once, then shared by all containers with the same digest.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use isopod_spec::component::{self, InspectError, MissingImport, Preview, World};
+use isopod_spec::component::{self, Preview, World};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use wasmtime::component::{Component, InstancePre};
 use wasmtime_wasi::p2::bindings::CommandPre;
 use wasmtime_wasi::p3::bindings as p3;
 use wasmtime_wasi_http::p2::bindings::ProxyPre;
 use wasmtime_wasi_http::p3::bindings::ServicePre;
 
-use super::cache::CodeCache;
-use super::code::{Binary, Code};
-use super::command::Process;
-use super::compiler::{self, Compiler};
-use super::digest::Digest;
-use super::engine::Engines;
-use super::guest::Guest;
-use super::http::Linked;
-use super::precompile::compile_artifact;
-use super::preparations::Preparations;
+use crate::command::Process;
+use crate::compile::cache::CodeCache;
+use crate::compile::code::{Binary, Code};
+use crate::compile::compiler::{self, Compiler};
+use crate::compile::digest::Digest;
+use crate::compile::error::PrepareError;
+use crate::compile::function_cache;
+use crate::compile::metrics::CompileMetrics;
+use crate::compile::queue::{CompileQueue, SMALL_BYTES};
+use crate::http::Linked;
+use crate::linker::Engines;
+use crate::wasi::guest::Guest;
 
 /// Artifacts kept although no container runs them now, because the next one is likely to be soon.
 const KEPT: usize = 32;
+/// A compilation that uses no CPU is stopped after this many times its CPU time limit.
+const WALL_TIME_FACTOR: u32 = 10;
 
 /// A component or core module that can be started.
 pub struct Artifact {
     digest: Digest,
-    pub(super) entry: Entry,
+    pub(crate) entry: Entry,
     /// See [`Code::weight`].
-    pub(super) weight: u32,
-    pub(super) has_gc_heap: bool,
+    pub(crate) weight: u32,
+    pub(crate) has_gc_heap: bool,
 }
 
 /// Linked to everything but an instance.
-pub(super) enum Entry {
+pub(crate) enum Entry {
     Http(Linked),
     Command(Process),
 }
@@ -65,158 +69,108 @@ impl std::fmt::Debug for Artifact {
     }
 }
 
-/// Why an artifact cannot be run here.
-#[derive(Debug, thiserror::Error)]
-pub enum PrepareError {
-    /// The name is no SHA-256 digest.
-    #[error("{0:?} is not a digest of the form sha256:<64 hexadecimal digits>")]
-    BadDigest(String),
-    /// The bytes are not those that the digest names.
-    #[error("the content has digest {actual}, not {expected}")]
-    DigestMismatch {
-        /// As asked for.
-        expected: String,
-        /// Of the bytes given.
-        actual: String,
-    },
-    /// Larger than this node compiles.
-    #[error("the artifact has {bytes} bytes; the limit is {limit}")]
-    TooLarge {
-        /// Its size.
-        bytes: usize,
-        /// The most this node takes.
-        limit: usize,
-    },
-    /// Neither a component nor a core module.
-    #[error("not a WebAssembly binary")]
-    NotWasm,
-    /// Broken, or beyond a limit of the format or of compilation.
-    #[error("invalid WebAssembly: {0}")]
-    Invalid(String),
-    /// It needs what is not offered.
-    #[error("the component imports what this node does not offer: {}; set the container's image to a build for what is offered", component::listed(.0.iter()))]
-    MissingImports(Vec<MissingImport>),
-    /// It has no entry point that is known here.
-    #[error(
-        "the component exports no entry point (wasi:http/incoming-handler@0.2, wasi:http/handler@0.3, wasi:cli/run of \
-         either, or _start of a core module), but {}",
-        if .exports.is_empty() { "nothing".to_owned() } else { component::listed(.exports.iter()) }
-    )]
-    NoEntryPoint {
-        /// What it exports instead.
-        exports: Vec<String>,
-    },
-    /// The compiler did not come to an end of its own, most likely for want of memory.
-    #[error("the compiler, which may take {mebibytes} MiB of memory, failed on it: {why}")]
-    CompilerFailed {
-        /// What it may take.
-        mebibytes: u64,
-        /// How it ended.
-        why: String,
-    },
-    /// Compiling takes too long.
-    #[error("not compiled within {0:?}")]
-    TimedOut(Duration),
-}
-
-impl From<InspectError> for PrepareError {
-    fn from(error: InspectError) -> Self {
-        match error {
-            InspectError::NotWasm => Self::NotWasm,
-            other => Self::Invalid(other.to_string()),
-        }
-    }
-}
-
 /// How artifacts are compiled.
 #[derive(Debug)]
-pub(super) struct Compiling {
-    pub(super) parallel: usize,
-    pub(super) bytes: usize,
-    pub(super) time: Duration,
+pub(crate) struct CompileSettings {
+    pub(crate) parallel: usize,
+    pub(crate) bytes: usize,
+    pub(crate) time: Duration,
     /// None: by a thread of this process.
-    pub(super) compiler: Option<Compiler>,
+    pub(crate) compiler: Option<Compiler>,
 }
 
 /// The artifacts of this process. A cheap clone shares them.
 #[derive(Clone)]
-pub(super) struct Artifacts {
+pub(crate) struct Artifacts {
     inner: Arc<Inner>,
 }
 
 struct Inner {
     engines: Arc<Engines>,
     cache: Option<CodeCache>,
-    how: Compiling,
-    compiling: Arc<Semaphore>,
-    known: Mutex<Known>,
-    preparations: Preparations,
+    settings: CompileSettings,
+    queue: CompileQueue,
+    index: Mutex<Index>,
+    metrics: CompileMetrics,
 }
 
 #[derive(Default)]
-struct Known {
+struct Index {
     slots: HashMap<Digest, Arc<Slot>>,
     recent: VecDeque<Arc<Artifact>>,
+    /// The last artifacts that can never run, so that restarts of their pods do not compile them again.
+    rejected: VecDeque<(Digest, PrepareError)>,
 }
 
 /// One digest: held while it is being prepared, so that it is prepared once.
 type Slot = tokio::sync::Mutex<Weak<Artifact>>;
 
 impl Artifacts {
-    pub(super) fn new(engines: Arc<Engines>, cache: Option<CodeCache>, how: Compiling) -> Self {
-        let compiling = Arc::new(Semaphore::new(how.parallel));
+    pub(crate) fn new(engines: Arc<Engines>, cache: Option<CodeCache>, settings: CompileSettings) -> Self {
+        let queue = CompileQueue::new(settings.parallel);
         let inner = Inner {
             engines,
             cache,
-            how,
-            compiling,
-            known: Mutex::default(),
-            preparations: Preparations::default(),
+            settings,
+            queue,
+            index: Mutex::default(),
+            metrics: CompileMetrics::default(),
         };
         Self { inner: Arc::new(inner) }
     }
 
-    pub(super) fn preparations(&self) -> &Preparations {
-        &self.inner.preparations
+    pub(crate) fn metrics(&self) -> &CompileMetrics {
+        &self.inner.metrics
     }
 
     /// The artifact if it is at hand in memory.
-    pub(super) fn get(&self, digest: &str) -> Option<Arc<Artifact>> {
-        let slot = self.inner.known().slots.get(&Digest::parse(digest)?)?.clone();
+    pub(crate) fn get(&self, digest: &str) -> Option<Arc<Artifact>> {
+        let slot = self.inner.index().slots.get(&Digest::parse(digest)?)?.clone();
         let artifact = slot.try_lock().ok()?.upgrade()?;
         Some(artifact)
     }
 
     /// Digests of those that containers run, or ran a moment ago.
-    pub(super) fn in_use(&self) -> HashSet<String> {
+    pub(crate) fn in_use(&self) -> HashSet<String> {
         let is_alive = |slot: &Arc<Slot>| slot.try_lock().map_or(true, |weak| weak.strong_count() > 0);
-        let known = self.inner.known();
-        let used = known.slots.iter().filter(|(_, slot)| is_alive(slot));
+        let index = self.inner.index();
+        let used = index.slots.iter().filter(|(_, slot)| is_alive(slot));
         used.map(|(digest, _)| digest.as_str().to_owned()).collect()
     }
 
     /// Deletes compiled code of others. Returns how many bytes that gave. Blocks on the disk.
-    pub(super) fn remove_unused(&self) -> std::io::Result<u64> {
+    pub(crate) fn remove_unused(&self) -> std::io::Result<u64> {
         let used = self.in_use();
         let is_used = |hex: &str| used.contains(&format!("sha256:{hex}"));
         self.inner.cache.as_ref().map_or(Ok(0), |cache| cache.remove_unused(is_used))
     }
 
-    /// The artifact from memory, else from the disk, else compiled from `bytes`.
-    pub(super) async fn prepare(&self, digest: &str, bytes: Bytes) -> Result<Arc<Artifact>, PrepareError> {
+    /// The artifact from memory, else from the disk, else compiled from `bytes`, which `on_compile` announces.
+    pub(crate) async fn prepare(
+        &self,
+        digest: &str,
+        bytes: Bytes,
+        on_compile: impl FnOnce(),
+    ) -> Result<Arc<Artifact>, PrepareError> {
         let digest = Digest::parse(digest).ok_or_else(|| PrepareError::BadDigest(digest.to_owned()))?;
-        let slot = self.inner.known().slots.entry(digest.clone()).or_default().clone();
+        let slot = self.inner.index().slots.entry(digest.clone()).or_default().clone();
         let mut held = slot.lock().await;
         if let Some(artifact) = held.upgrade() {
             return Ok(artifact);
         }
+        if let Some((_, error)) = self.inner.index().rejected.iter().find(|(other, _)| *other == digest) {
+            return Err(error.clone());
+        }
         let artifact = Arc::new(match self.load(&digest).await {
             Some(artifact) => artifact,
-            None => self.compile(&digest, bytes).await?,
+            None => {
+                let compiled = self.compile(&digest, bytes, on_compile).await;
+                compiled.inspect_err(|error| self.inner.index().note_failure(&digest, error))?
+            }
         });
         *held = Arc::downgrade(&artifact);
         drop(held);
-        self.inner.known().keep(artifact.clone());
+        self.inner.index().keep(artifact.clone());
         Ok(artifact)
     }
 
@@ -228,60 +182,81 @@ impl Artifacts {
             inner.link(digest, &code).ok()
         });
         let loaded = loaded.await.ok().flatten();
-        let Preparations { hits, misses, .. } = self.preparations();
+        let CompileMetrics { hits, misses, .. } = self.metrics();
         let counted = if loaded.is_some() { hits } else { misses };
         counted.inc();
         loaded
     }
 
-    /// Compiles on a thread of its own: never on those that serve, and no more at once than allowed.
-    async fn compile(&self, digest: &Digest, bytes: Bytes) -> Result<Artifact, PrepareError> {
-        let Compiling { bytes: limit, time, .. } = self.inner.how;
+    /// Compiles on a thread of its own. Dropping the future kills the compiler subprocess.
+    async fn compile(
+        &self,
+        digest: &Digest,
+        bytes: Bytes,
+        on_compile: impl FnOnce(),
+    ) -> Result<Artifact, PrepareError> {
+        let CompileSettings { bytes: limit, time, .. } = self.inner.settings;
         if bytes.len() > limit {
             return Err(PrepareError::TooLarge { bytes: bytes.len(), limit });
         }
-        let permit = self.inner.compiling.clone().acquire_owned().await;
-        let permit = permit.expect("the semaphore is never closed");
-        let (sender, receiver) = oneshot::channel();
-        let (inner, digest, handle) = (self.inner.clone(), digest.clone(), Handle::current());
-        std::thread::Builder::new()
-            .name("isopod-compile".into())
-            .stack_size(compiler::STACK_BYTES)
-            .spawn(move || {
-                compiler::give_way();
-                let _runtime = handle.enter();
-                let began = Instant::now();
-                let built = inner.build(digest, &bytes);
-                inner.preparations.compiling.observe(began.elapsed().as_secs_f64());
-                // Nobody may wait any more, after the timeout.
+        on_compile();
+        let permit = self.inner.queue.enter(bytes.len()).await;
+        let (mut sender, receiver) = oneshot::channel();
+        let (inner, digest, runtime) = (self.inner.clone(), digest.clone(), Handle::current());
+        let work = move || {
+            // Small artifacts gain little, and would pay for trimming the cache.
+            let functions =
+                inner.cache.as_ref().filter(|_| bytes.len() > SMALL_BYTES).map(CodeCache::functions);
+            let began = Instant::now();
+            let built = runtime.block_on(async {
+                tokio::select! {
+                    built = inner.build(digest, &bytes, functions.as_deref()) => Some(built),
+                    () = sender.closed() => None,
+                }
+            });
+            if let Some(built) = built {
+                inner.metrics.compiling.observe(began.elapsed().as_secs_f64());
+                // The caller may have gone by now.
                 let _ = sender.send(built);
-                // Only now: a compilation that nobody waits for counts as long as it runs.
-                drop(permit);
-            })
-            .map_err(|error| PrepareError::Invalid(format!("cannot start a compiling thread: {error}")))?;
-        match tokio::time::timeout(time, receiver).await {
+            }
+            if let Some(Err(error)) =
+                functions.map(|directory| function_cache::trim(&directory, function_cache::CAPACITY_BYTES))
+            {
+                tracing::warn!(%error, "failed to trim the function cache");
+            }
+            drop(permit);
+        };
+        let thread = std::thread::Builder::new().name("isopod-compile".into()).spawn(work);
+        thread.map_err(|error| self.inner.failed(format!("failed to start a thread: {error}")))?;
+        match tokio::time::timeout(time.saturating_mul(WALL_TIME_FACTOR), receiver).await {
             Ok(Ok(built)) => built,
-            Ok(Err(_)) => Err(PrepareError::Invalid("the compiler failed on it".into())),
+            Ok(Err(_)) => Err(PrepareError::Invalid("the compiler panicked".into())),
             Err(_) => Err(PrepareError::TimedOut(time)),
         }
     }
 }
 
 impl Inner {
-    /// From bytes to an artifact; blocks for as long as it takes.
-    fn build(&self, digest: Digest, bytes: &[u8]) -> Result<Artifact, PrepareError> {
+    /// From bytes to an artifact. Blocks its thread, except while it waits for the subprocess.
+    async fn build(
+        &self,
+        digest: Digest,
+        bytes: &[u8],
+        functions: Option<&Path>,
+    ) -> Result<Artifact, PrepareError> {
         let actual = Digest::of(bytes);
         if actual != digest {
             let (expected, actual) = (digest.as_str().to_owned(), actual.as_str().to_owned());
             return Err(PrepareError::DigestMismatch { expected, actual });
         }
-        let code = match &self.how.compiler {
-            Some(compiler) => self.compile_apart(compiler, bytes)?,
-            None => compile_artifact(bytes)?,
+        let code = match &self.settings.compiler {
+            Some(compiler) => compiler.compile(bytes, functions, self.settings.time).await?,
+            None => compiler::compile_in_process(bytes, functions, compiler::threads())
+                .map_err(|error| self.failed(error.to_string()))??,
         };
         let kept = self.cache.as_ref().and_then(|cache| {
             let stored = cache.store(&digest, &code).inspect_err(|error| {
-                tracing::warn!(digest = digest.as_str(), %error, "cannot keep compiled code");
+                tracing::warn!(digest = digest.as_str(), %error, "failed to write to the code cache");
             });
             stored.ok().and_then(|()| cache.load(&self.engines, &digest))
         });
@@ -294,11 +269,9 @@ impl Inner {
         self.link(digest, &loaded)
     }
 
-    /// Blocks until a compiler has ended, or its time is over.
-    fn compile_apart(&self, compiler: &Compiler, component: &[u8]) -> Result<Vec<u8>, PrepareError> {
-        let time = self.how.time;
-        let compiled = Handle::current().block_on(tokio::time::timeout(time, compiler.compile(component)));
-        compiled.map_err(|_| PrepareError::TimedOut(time))?
+    fn failed(&self, why: String) -> PrepareError {
+        let mebibytes = self.settings.compiler.as_ref().map_or(0, |compiler| compiler.memory >> 20);
+        PrepareError::CompilerFailed { mebibytes, why }
     }
 
     fn link(&self, digest: Digest, code: &Code) -> Result<Artifact, PrepareError> {
@@ -322,8 +295,8 @@ impl Inner {
         Entry::new(world, preview, linked).map_err(invalid)
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn index(&self) -> MutexGuard<'_, Index> {
+        self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -338,7 +311,16 @@ impl Entry {
     }
 }
 
-impl Known {
+impl Index {
+    /// Remembers a failure if the artifact's content causes it.
+    fn note_failure(&mut self, digest: &Digest, error: &PrepareError) {
+        use PrepareError::{Invalid, MissingImports, NoEntryPoint, NotWasm};
+        if matches!(error, NotWasm | Invalid(_) | MissingImports(_) | NoEntryPoint { .. }) {
+            self.rejected.push_front((digest.clone(), error.clone()));
+            self.rejected.truncate(KEPT);
+        }
+    }
+
     fn keep(&mut self, artifact: Arc<Artifact>) {
         self.recent.push_back(artifact);
         if self.recent.len() > KEPT {

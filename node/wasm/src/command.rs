@@ -1,4 +1,4 @@
-//! A container that is a process: runs once, in a task, and ends with an exit code.
+//! Runs a command container: one instance in a task, which ends with an exit code.
 
 use std::sync::Arc;
 
@@ -12,14 +12,14 @@ use wasmtime_wasi::I32Exit;
 use wasmtime_wasi::p2::bindings::CommandPre;
 use wasmtime_wasi::p3::bindings as p3;
 
-use super::background::Guided;
-use super::commons::Taken;
-use super::failure::Failure;
-use super::guest::{Grants, Guest};
-use super::host::Host;
-use super::memory::MemoryLimit;
-use super::preview1::{self, ModuleGuest};
-use super::traps::TrapLog;
+use crate::failure::Failure;
+use crate::host::Host;
+use crate::resources::memory::MemoryLimit;
+use crate::resources::pool::Lease;
+use crate::scheduling::{GuestKind, GuestTask};
+use crate::traps::TrapLog;
+use crate::wasi::guest::{Grants, Guest};
+use crate::wasi::preview1::{self, ModuleGuest};
 
 /// `abort`: what a trap comes to.
 const ABORTED: i32 = 134;
@@ -34,7 +34,7 @@ const NOT_STARTED: i32 = 128;
 
 /// A program that is run once, linked to everything but an instance.
 #[derive(Clone)]
-pub(super) enum Process {
+pub(crate) enum Process {
     /// A core module that exports `_start`.
     P1(InstancePre<ModuleGuest>),
     /// It exports `wasi:cli/run@0.2`.
@@ -50,9 +50,9 @@ impl Process {
             Self::P1(linked) => {
                 let mut store = match preview1::store(linked.module().engine(), &grants) {
                     Ok(store) => store,
-                    Err(error) => return End::NotBegun(format!("{error:#}")),
+                    Err(error) => return End::NotStarted(format!("{error:#}")),
                 };
-                let result = meter.cpu.run(&host.ticker, preview1::run(linked, &mut store)).await;
+                let result = host.scheduler.throttled(&meter.cpu, preview1::run(linked, &mut store)).await;
                 End::new(result.map(Ok), &store.data().memory)
             }
             Self::P2(linked) => {
@@ -61,7 +61,7 @@ impl Process {
                     let command = linked.instantiate_async(&mut store).await?;
                     command.wasi_cli_run().call_run(&mut store).await
                 };
-                let result = meter.cpu.run(&host.ticker, run).await;
+                let result = host.scheduler.throttled(&meter.cpu, run).await;
                 End::new(result, &store.data().memory)
             }
             Self::P3(linked) => {
@@ -70,7 +70,7 @@ impl Process {
                     let command = linked.instantiate_async(&mut store).await?;
                     store.run_concurrent(async |guests| command.wasi_cli_run().call_run(guests).await).await?
                 };
-                let result = meter.cpu.run(&host.ticker, run).await;
+                let result = host.scheduler.throttled(&meter.cpu, run).await;
                 End::new(result, &store.data().memory)
             }
         }
@@ -78,7 +78,7 @@ impl Process {
 }
 
 /// The task of a command.
-pub(super) struct Command {
+pub(crate) struct Command {
     cancel: CancellationToken,
 }
 
@@ -88,10 +88,10 @@ enum End {
     /// By itself, with this code.
     Exited(i32),
     /// The same, after it was refused memory.
-    Starved(i32),
+    OutOfMemory(i32),
     Failed(Failure),
     /// It did not begin, for this reason.
-    NotBegun(String),
+    NotStarted(String),
 }
 
 /// How it ended, as its state tells it.
@@ -104,12 +104,12 @@ struct Ended {
 
 impl Command {
     /// Starts it. `instance` is held until it has ended.
-    pub(super) fn start(
+    pub(crate) fn start(
         host: Arc<Host>,
         component: Process,
         grants: Arc<Grants>,
         report: Report,
-        instance: Taken,
+        instance: Lease,
     ) -> Self {
         let cancel = CancellationToken::new();
         let cancelled = cancel.clone();
@@ -117,14 +117,14 @@ impl Command {
             let interrupted = grants.input.as_ref().map(|input| input.interrupted.clone());
             let interrupted = interrupted.unwrap_or_default();
             let (executor, meter) = (host.clone(), grants.meter.clone());
-            let work = Guided::new(meter, None, async move {
+            let work = GuestTask::new(meter.cpu.clone(), GuestKind::Command, async move {
                 let end = execute(&executor, &component, grants).await;
                 drop(instance);
                 end
             });
             let end = tokio::select! {
                 biased;
-                end = work.run(&host.background) => end,
+                end = work.run(&host.scheduler) => end,
                 () = cancelled.cancelled() => End::Failed(Failure::Cancelled),
                 () = interrupted.cancelled() => End::Exited(INTERRUPTED),
             };
@@ -137,13 +137,13 @@ impl Command {
     }
 
     /// Ends it at its next turn, within a few milliseconds.
-    pub(super) fn cancel(&self) {
+    pub(crate) fn cancel(&self) {
         self.cancel.cancel();
     }
 }
 
 /// Tells the end, come what may.
-pub(super) struct Report {
+pub(crate) struct Report {
     state: watch::Sender<State>,
     traps: TrapLog,
     logs: LogSink,
@@ -151,7 +151,7 @@ pub(super) struct Report {
 
 impl Report {
     /// Tells `state` of the end, `traps` if it was a failure, and `logs` that there is no more.
-    pub(super) fn new(state: watch::Sender<State>, traps: TrapLog, logs: LogSink) -> Self {
+    pub(crate) fn new(state: watch::Sender<State>, traps: TrapLog, logs: LogSink) -> Self {
         Self { state, traps, logs }
     }
 
@@ -169,15 +169,15 @@ impl Report {
 impl Drop for Report {
     fn drop(&mut self) {
         // Only if nothing was told before: the task panicked, or its runtime went down.
-        let message = "the command's task ended before it did".into();
+        let message = "the command's task ended unexpectedly".into();
         self.end(Ended { code: NOT_STARTED, reason: Reason::Error, message });
     }
 }
 
 async fn execute(host: &Host, component: &Process, grants: Arc<Grants>) -> End {
     // A command is not begun where a folder is missing, whether it would look at it or not.
-    if let Err(error) = grants.fill_folders().await.and_then(|()| grants.check_folders()) {
-        return End::NotBegun(format!("{error:#}"));
+    if let Err(error) = grants.fill_mounts().await.and_then(|()| grants.check_mounts()) {
+        return End::NotStarted(format!("{error:#}"));
     }
     component.run(host, grants).await
 }
@@ -193,21 +193,23 @@ impl End {
                 None => return Self::Failed(Failure::new(&error, memory)),
             },
         };
-        if memory.refused() { Self::Starved(code) } else { Self::Exited(code) }
+        if memory.refused() { Self::OutOfMemory(code) } else { Self::Exited(code) }
     }
 }
 
 fn judge(end: End) -> Ended {
     let (code, reason, message) = match end {
-        End::Exited(0) | End::Starved(0) => (0, Reason::Completed, String::new()),
+        End::Exited(0) | End::OutOfMemory(0) => (0, Reason::Completed, String::new()),
         End::Exited(code) => (code, Reason::Error, String::new()),
         // Languages that catch the refusal as an exception end like this.
-        End::Starved(_) => (KILLED, Reason::OomKilled, String::new()),
+        End::OutOfMemory(_) => (KILLED, Reason::OomKilled, String::new()),
         End::Failed(Failure::Trap(message)) => (ABORTED, Reason::Error, message),
         End::Failed(Failure::OutOfMemory(message)) => (KILLED, Reason::OomKilled, message),
-        End::Failed(Failure::NoRoom) => (NOT_STARTED, Reason::Error, "no room for another instance".into()),
+        End::Failed(Failure::NoRoom) => {
+            (NOT_STARTED, Reason::Error, "the node's instance limit is reached".into())
+        }
         End::Failed(Failure::Cancelled) => (TERMINATED, Reason::Error, "stopped".into()),
-        End::NotBegun(message) => (NOT_STARTED, Reason::Error, message),
+        End::NotStarted(message) => (NOT_STARTED, Reason::Error, message),
     };
     Ended { code, reason, message }
 }

@@ -1,4 +1,4 @@
-//! A running container: its state, its failures, and its end.
+//! The specification of a container, and the handle by which the agent observes and stops it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use isopod_spec::core::pod::annotations::Instances;
 use jiff::Timestamp;
 use tokio::sync::watch;
 
-use super::artifact::Artifact;
-use super::command::Command;
-use super::console::{Console, Standard};
-use super::guest::Grants;
-use super::http::{Handler, HttpContainer};
-use super::meter::Meter;
+use crate::artifact::Artifact;
+use crate::command::Command;
+use crate::http::{Handler, HttpContainer};
+use crate::resources::meter::Meter;
+use crate::wasi::console::{Console, StdioOptions};
+use crate::wasi::guest::Grants;
 
 /// Exit code of a process that `SIGKILL` ended: the grace period was not enough.
 const KILLED: i32 = 137;
@@ -56,7 +56,15 @@ pub struct ContainerSpec {
     /// Where standard output and error go. Closed when the container has ended.
     pub logs: LogSink,
     /// Its input, if it is a command, and whether it has a terminal.
-    pub standard: Standard,
+    pub standard: StdioOptions,
+}
+
+/// Optional settings of a container.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ContainerOptions {
+    /// The deadline of each request, including its response body. `None` limits only the wait for the response head.
+    pub request_timeout: Option<Duration>,
 }
 
 /// A container that was started. Dropping it ends it at once.
@@ -71,13 +79,13 @@ pub struct Container {
 }
 
 /// What runs it.
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Http(Arc<HttpContainer>),
     Command(Command),
 }
 
 impl Container {
-    pub(super) fn new(
+    pub(crate) fn new(
         kind: Kind,
         state: watch::Sender<State>,
         traps: watch::Receiver<Traps>,
@@ -155,7 +163,7 @@ impl Container {
                 (
                     KILLED,
                     Reason::Error,
-                    "requests under way at the end of the grace period were cancelled".into(),
+                    "in-flight requests were cancelled at the end of the grace period".into(),
                 )
             };
             *state = State::Exited { code, reason, message, started_at, finished_at: Timestamp::now() };

@@ -1,16 +1,16 @@
-//! Why a guest failed, in words for a person: the trap and the first frames of its stack.
+//! Classifies a guest's failure and formats its trap message and backtrace.
 
 use wasmtime::WasmBacktrace;
 
-use super::held::HELD_TOO_MUCH;
-use super::memory::{MemoryLimit, WrittenTooMuch};
+use crate::resources::host_memory::HOST_MEMORY_EXCEEDED;
+use crate::resources::memory::{DirtyPagesExceeded, MemoryLimit};
 
 /// What a termination message may have.
 const MESSAGE_BYTES: usize = 4096;
 
 /// A failure of a guest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// It trapped.
     Trap(String),
     /// It trapped after it was refused memory beyond its limit.
@@ -23,15 +23,15 @@ pub(super) enum Failure {
 
 impl Failure {
     /// What the error of an instantiation or a call means.
-    pub(super) fn new(error: &wasmtime::Error, memory: &MemoryLimit) -> Self {
+    pub(crate) fn new(error: &wasmtime::Error, memory: &MemoryLimit) -> Self {
         if error.is::<wasmtime::PoolConcurrencyLimitError>() {
             return Self::NoRoom;
         }
         // Its own error may only be of a handle that was taken from it.
-        if memory.held_too_much {
-            return Self::OutOfMemory(with_frames(HELD_TOO_MUCH.to_owned(), error));
+        if memory.host_memory_exceeded {
+            return Self::OutOfMemory(with_frames(HOST_MEMORY_EXCEEDED.to_owned(), error));
         }
-        if memory.refused() || error.is::<WrittenTooMuch>() {
+        if memory.refused() || error.is::<DirtyPagesExceeded>() {
             return Self::OutOfMemory(describe(error));
         }
         Self::Trap(describe(error))

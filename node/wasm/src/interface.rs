@@ -10,9 +10,9 @@ use isopod_node_pod::runtime::{StartedContainer, State};
 use isopod_node_pod::stats::{Counts, Latencies, StatsSource, Traps};
 use tokio::sync::watch;
 
-use super::console::Console;
-use super::container::Container;
-use super::meter::Meter;
+use crate::container::Container;
+use crate::resources::meter::Meter;
+use crate::wasi::console::Console;
 
 impl StartedContainer for Container {
     fn id(&self) -> &str {

@@ -1,51 +1,27 @@
-//! Wasm containers in wasmtime.
+//! The WebAssembly runtime: runs containers in wasmtime.
 //!
-//! The agent prepares an artifact once per digest and starts containers of it. An HTTP container is a row in a
-//! table until it is asked something: each request gets a fresh instance, which is gone with it. A command is a
-//! process that runs in a task. Whatever a guest does (traps, spins, fills its memory, floods its log), it does to
-//! itself: guests yield by epochs, are refused memory beyond their limit, and touch only what they were granted.
+//! The agent prepares an artifact once per digest and starts containers from it. An HTTP container holds no instance while it is
+//! idle, and by default gets a fresh one for each request. A command runs once, in a task. Guests are preempted by epochs, held to
+//! their container's limits, and can reach only what their pod grants.
+//!
+//! Modules use only those listed after them: `interface`, `container`, `artifact`, `compile`, `http` and `command`, `linker`, `wasi`,
+//! `resources`, `scheduling`. A host interface is a module of `wasi` and a line in `linker`.
 
-mod adapt;
 mod artifact;
-mod background;
-mod cache;
-mod code;
 mod command;
-mod commons;
-mod compiler;
-mod componentize;
-mod console;
+mod compile;
 mod container;
-mod contention;
-mod cpu;
-mod descriptors;
-mod digest;
 mod engine;
-mod excuses;
 mod failure;
-mod fields;
-mod files;
-mod guest;
-mod held;
 mod host;
 mod http;
 mod interface;
-mod limits;
-mod lookup;
-mod memory;
-mod meter;
-mod offer;
-mod outgoing;
-mod output;
-mod parts;
-mod precompile;
-mod preparations;
-mod preview1;
-mod remarks;
-mod sockets;
-mod terminal;
-mod ticker;
+mod linker;
+mod resources;
+mod runtime_log;
+mod scheduling;
 mod traps;
+mod wasi;
 
 use std::collections::HashSet;
 use std::io;
@@ -57,45 +33,53 @@ use std::time::Duration;
 use bytes::Bytes;
 use isopod_node_net::local::Outbound;
 use jiff::Timestamp;
+use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 
-use self::artifact::{Artifacts, Compiling, Entry};
-use self::background::Background;
-use self::cache::CodeCache;
+use self::artifact::{Artifacts, CompileSettings, Entry};
 use self::command::{Command, Report};
-use self::commons::Commons;
-use self::console::Input;
+use self::compile::cache::CodeCache;
 use self::container::Kind;
-use self::contention::Contention;
-use self::descriptors::Descriptors;
-use self::engine::Engines;
-use self::files::OpenMounts;
-use self::guest::Grants;
 use self::host::Host;
 use self::http::HttpContainer;
-use self::limits::HostLimits;
-use self::ticker::Ticker;
+use self::linker::Engines;
+use self::resources::descriptors::Descriptors;
+use self::resources::pool::ResourcePool;
+use self::resources::system::{self, HostLimits};
+use self::runtime_log::RuntimeLog;
+use self::scheduling::Scheduler;
 use self::traps::TrapLog;
+use self::wasi::console::Input;
+use self::wasi::files::OpenMounts;
+use self::wasi::guest::Grants;
 
 pub use isopod_spec::component::{MissingImport, World};
 pub use isopod_spec::core::pod::annotations::{Instances, Reuse};
 
-pub use self::artifact::{Artifact, PrepareError};
-pub use self::compiler::{Compiler, work as compile};
-pub use self::console::{Console, Standard, Stdin};
-pub use self::container::{Container, ContainerSpec};
+pub use self::artifact::Artifact;
+pub use self::compile::compiler::{Compiler, work as compile};
+pub use self::compile::error::PrepareError;
+pub use self::container::{Container, ContainerOptions, ContainerSpec};
 pub use self::failure::first_lines;
-pub use self::meter::Meter;
+pub use self::resources::meter::Meter;
+pub use self::scheduling::Scheduling;
+pub use self::wasi::console::{Console, Stdin, StdioOptions};
 pub use isopod_node_pod::env::Variable;
 pub use isopod_node_pod::mount::{Access, LazyFill, Mount};
 pub use isopod_node_pod::runtime::{Reason, State};
 pub use isopod_node_pod::stats::{Latencies, Traps};
 
+/// The former name of [`StdioOptions`].
+pub type Standard = StdioOptions;
+
 /// The wasmtime release line that runs WebAssembly: an LTS, see `Cargo.toml`.
 pub const WASMTIME_VERSION: &str = "48";
 
 /// Instances to which each container has a claim, however many others want.
-const OWN_INSTANCES: usize = 8;
+const RESERVED_INSTANCES: usize = 8;
+
+/// The default of [`Config::compile_time`].
+pub const DEFAULT_COMPILE_TIME: Duration = Duration::from_secs(300);
 
 /// Settings of the runtime.
 #[derive(Clone, Debug)]
@@ -106,11 +90,11 @@ pub struct Config {
     pub live_instances: u32,
     /// Files that this process may have open, of which guests get a part.
     pub open_files: usize,
-    /// Artifacts compiled at once.
+    /// Artifacts compiled at once. As many small ones again may pass them.
     pub compile_parallel: usize,
     /// Size of an artifact at most.
     pub compile_bytes: usize,
-    /// How long compiling one artifact may take.
+    /// The CPU time that the [`Compiler`] may use for one artifact, in whole seconds. Any compilation fails after ten times as long.
     pub compile_time: Duration,
     /// What compiles, with a bound for its memory. None: threads of this process, which have none.
     pub compiler: Option<Compiler>,
@@ -124,15 +108,23 @@ impl Config {
             cache_dir,
             // Each slot costs the idle process 2 KB. Instances live for milliseconds, except those of commands.
             live_instances: 2_000,
-            open_files: limits::raise_open_files(),
+            open_files: system::raise_open_files(),
             // Half of the cores go on serving.
             compile_parallel: cores.div_ceil(2),
             // A Python interpreter with its libraries has 40 MB.
             compile_bytes: 128 << 20,
-            compile_time: Duration::from_secs(120),
+            compile_time: DEFAULT_COMPILE_TIME,
             compiler: None,
         }
     }
+}
+
+/// Optional settings of the runtime.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// How guests share the node's threads.
+    pub scheduling: Scheduling,
 }
 
 /// The host allows no instances, or the engine does not start.
@@ -140,14 +132,14 @@ impl Config {
 pub enum RuntimeError {
     /// Not enough memory maps or address space.
     #[error(
-        "this host has no room for instances: raise vm.max_map_count or the limit of address space (ulimit -v)"
+        "failed to reserve address space for instances: raise vm.max_map_count or the address space limit (ulimit -v)"
     )]
     NoRoom,
     /// The engine refused its settings, or could not reserve its pools.
-    #[error("the engine cannot start: {0}")]
+    #[error("failed to start the engine: {0}")]
     Engine(String),
     /// The thread that interrupts guests could not be started.
-    #[error("cannot start the thread that interrupts guests")]
+    #[error("failed to start the epoch thread")]
     Ticker(#[source] io::Error),
 }
 
@@ -173,46 +165,45 @@ pub struct Runtime {
 impl Runtime {
     /// Starts the engine. Must be called within a Tokio runtime, where the containers will run.
     pub fn new(config: Config) -> Result<Self, RuntimeError> {
+        Self::with_options(config, Options::default())
+    }
+
+    /// Like [`Self::new`], with other options than the defaults.
+    pub fn with_options(config: Config, options: Options) -> Result<Self, RuntimeError> {
         let allowed = HostLimits::read().live_instances(config.live_instances);
-        let (engines, live_instances) = start_engines(limits::within_address_space(allowed))?;
+        let (engines, live_instances) = start_engines(system::within_address_space(allowed))?;
         if live_instances < config.live_instances {
             tracing::warn!(
                 live_instances,
                 wanted = config.live_instances,
-                "this host limits live instances: its address space, vm.max_map_count or commit limit is small"
+                "instance limit reduced to fit the host's address space, vm.max_map_count or commit limit"
             );
         }
         // A guest that writes one byte would be given 2 MiB, and be charged for 4 KiB.
         if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-            tracing::warn!(%error, "guests may take more memory than they are charged for");
+            tracing::warn!(%error, "failed to disable transparent huge pages; guests may exceed their memory limit");
         }
         let cache = CodeCache::open(&config.cache_dir, &engines)
             .inspect_err(|error| {
                 let path = config.cache_dir.display();
-                tracing::warn!(%path, %error, "compiled code is not kept");
+                tracing::warn!(%path, %error, "failed to open the code cache; compiled code will not be cached");
             })
             .ok();
-        let how = Compiling {
+        let settings = CompileSettings {
             parallel: config.compile_parallel.max(1),
             bytes: config.compile_bytes,
             time: config.compile_time,
             compiler: config.compiler,
         };
-        let artifacts = Artifacts::new(engines.clone(), cache, how);
-        let background = Arc::new(Background::new(tokio::runtime::Handle::current()));
-        let mut lookout = background.lookout();
-        let ticker = Ticker::start(move || {
-            engines.increment_epoch();
-            lookout.tick();
-        });
+        let artifacts = Artifacts::new(engines.clone(), cache, settings);
+        let scheduler = Scheduler::start(options.scheduling, move || engines.increment_epoch());
         let host = Host {
-            ticker: ticker.map_err(RuntimeError::Ticker)?,
-            instances: Commons::new(live_instances as usize, OWN_INSTANCES),
+            scheduler: Arc::new(scheduler.map_err(RuntimeError::Ticker)?),
+            instances: ResourcePool::new(live_instances as usize, RESERVED_INSTANCES),
             descriptors: Descriptors::new(config.open_files),
             trapped: AtomicU64::new(0),
             out_of_memory: AtomicU64::new(0),
-            background,
-            contention: Contention::new(),
+
             handle: tokio::runtime::Handle::current(),
         };
         Ok(Self { host: Arc::new(host), artifacts, live_instances })
@@ -221,7 +212,18 @@ impl Runtime {
     /// Makes an artifact ready to start: checked and compiled in a subprocess or
     /// loaded from the disk, and linked. Done once per digest, however many ask.
     pub async fn prepare(&self, digest: &str, bytes: Bytes) -> Result<Arc<Artifact>, PrepareError> {
-        self.artifacts.prepare(digest, bytes).await
+        self.prepare_with_progress(digest, bytes, || ()).await
+    }
+
+    /// Like [`Self::prepare`], and calls `on_compile` if the artifact has to be compiled, before it waits for a compiler. Dropping
+    /// the future cancels the compilation.
+    pub async fn prepare_with_progress(
+        &self,
+        digest: &str,
+        bytes: Bytes,
+        on_compile: impl FnOnce(),
+    ) -> Result<Arc<Artifact>, PrepareError> {
+        self.artifacts.prepare(digest, bytes, on_compile).await
     }
 
     /// The artifact of a digest if it is ready in memory, as it is while any container runs it.
@@ -241,6 +243,16 @@ impl Runtime {
 
     /// Starts a container. One that serves is ready at once; a command begins to run.
     pub fn start(&self, spec: ContainerSpec, outbound: Arc<dyn Outbound>) -> Result<Container, StartError> {
+        self.start_with_options(spec, ContainerOptions::default(), outbound)
+    }
+
+    /// Like [`Self::start`], with other options than the defaults.
+    pub fn start_with_options(
+        &self,
+        spec: ContainerSpec,
+        options: ContainerOptions,
+        outbound: Arc<dyn Outbound>,
+    ) -> Result<Container, StartError> {
         let logs = spec.logs.clone();
         let mut args = vec![spec.name];
         args.extend(spec.args);
@@ -259,7 +271,7 @@ impl Runtime {
             memory_limit_bytes: spec.memory_limit_bytes,
             has_gc_heap: spec.artifact.has_gc_heap,
             logs: spec.logs,
-            remarks: remarks::Remarks::new(logs.clone()),
+            log: RuntimeLog::new(logs.clone()),
             input,
             config: spec.config.into_iter().collect(),
             ports: spec.ports.into(),
@@ -268,7 +280,7 @@ impl Runtime {
             sockets: OnceLock::new(),
             descriptors: self.host.descriptors.quota(logs.clone()),
             outbound,
-            background: self.host.background.clone(),
+            scheduler: self.host.scheduler.clone(),
             meter: Arc::new(Meter::new(spec.cpu_limit_millis, spec.cpu_request_millis)),
         });
         let state = watch::Sender::new(State::Running { started_at: Timestamp::now() });
@@ -278,7 +290,15 @@ impl Runtime {
         let kind = match &spec.artifact.entry {
             Entry::Http(component) => {
                 let (host, component, grants) = (self.host.clone(), component.clone(), grants.clone());
-                Kind::Http(HttpContainer::new(host, component, grants, log, spec.instances, weight))
+                Kind::Http(HttpContainer::new(
+                    host,
+                    component,
+                    grants,
+                    log,
+                    spec.instances,
+                    weight,
+                    options.request_timeout,
+                ))
             }
             Entry::Command(component) => {
                 let Some(instance) = self.host.instances.share(weight).try_take() else {
@@ -303,6 +323,12 @@ impl Runtime {
     pub fn failed_requests(&self) -> (u64, u64) {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         (count(&self.host.trapped), count(&self.host.out_of_memory))
+    }
+
+    /// Registers the metrics of compiling and of guest scheduling.
+    pub fn register_metrics(&self, registry: &mut Registry) {
+        self.artifacts.metrics().register(registry);
+        self.host.scheduler.register_metrics(registry);
     }
 
     /// Instances that can live at once on this node.

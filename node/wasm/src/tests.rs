@@ -2,14 +2,18 @@
 
 mod bounds;
 mod command;
-mod commons;
+mod compiler;
 mod console;
+mod deadlines;
+mod engines;
 mod hostile;
 mod http;
+mod pools;
 mod prepare;
 mod preview1;
 mod preview3;
 mod reuse;
+mod scheduling;
 mod sockets;
 mod specs;
 mod stock;
@@ -31,6 +35,7 @@ use isopod_spec::core::pod::egress::Egress;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::*;
+use crate::compile::{code, digest, precompile};
 
 /// Longer than anything takes; a test that waits so long has failed.
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -50,6 +55,10 @@ impl Node {
     }
 
     fn with(change: impl FnOnce(&mut Config)) -> Self {
+        Self::with_options(Options::default(), change)
+    }
+
+    fn with_options(options: Options, change: impl FnOnce(&mut Config)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o700)).unwrap();
         let mut config = Config::new(dir.path().join("code"));
@@ -59,7 +68,7 @@ impl Node {
         let logs = Logs::new(dir.path().join("logs"));
         let shutdown = CancellationToken::new();
         tokio::spawn(logs.flusher().run(shutdown.clone()));
-        let runtime = Runtime::new(config).unwrap();
+        let runtime = Runtime::with_options(config, options).unwrap();
         let _shutdown = shutdown.drop_guard();
         Self { runtime, logs, network: Arc::default(), dir, _shutdown }
     }
@@ -88,7 +97,13 @@ impl Node {
         artifact: Arc<Artifact>,
         change: impl FnOnce(&mut ContainerSpec),
     ) -> Container {
-        let mut spec = ContainerSpec {
+        let mut spec = self.spec(guest, artifact);
+        change(&mut spec);
+        self.runtime.start(spec, self.network.clone()).unwrap()
+    }
+
+    fn spec(&self, guest: &str, artifact: Arc<Artifact>) -> ContainerSpec {
+        ContainerSpec {
             pod: pod(),
             name: guest.to_owned(),
             artifact,
@@ -104,10 +119,23 @@ impl Node {
             datagram_ports: vec![],
             instances: Instances::Fresh,
             logs: self.logs.open(&pod_ref(), "c", 0),
-            standard: Standard::default(),
-        };
-        change(&mut spec);
-        self.runtime.start(spec, self.network.clone()).unwrap()
+            standard: StdioOptions::default(),
+        }
+    }
+
+    /// The value of one of the runtime's metrics.
+    fn metric(&self, name: &str) -> f64 {
+        let (mut registry, mut text) = (Registry::default(), String::new());
+        self.runtime.register_metrics(&mut registry);
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        let value = text.lines().find_map(|line| line.strip_prefix(&format!("isopod_runtime_{name} ")));
+        value.unwrap_or_else(|| panic!("no {name} in {text}")).parse().unwrap()
+    }
+
+    /// Waits until every instance has ended.
+    async fn no_instance_is_left(&self) {
+        let all = self.runtime.host.instances.all.free.acquire_many(self.runtime.live_instances());
+        drop(tokio::time::timeout(DEADLINE, all).await.expect("they end").unwrap());
     }
 
     /// All that the container wrote; waits for its end.

@@ -1,4 +1,4 @@
-//! Failures of a container's guests: counted, and told in its log.
+//! Counts a container's traps and writes them to its log.
 
 use std::fmt::Display;
 
@@ -6,28 +6,28 @@ use isopod_node_pod::logs::LogSink;
 use isopod_node_pod::stats::Traps;
 use tokio::sync::watch;
 
-use super::failure::Failure;
-use super::remarks::Remarks;
+use crate::failure::Failure;
+use crate::runtime_log::RuntimeLog;
 
 /// Counts failures. Those who watch see the latest, however many there are.
-pub(super) struct TrapLog {
+pub(crate) struct TrapLog {
     traps: watch::Sender<Traps>,
-    remarks: Remarks,
+    log: RuntimeLog,
 }
 
 impl TrapLog {
-    pub(super) fn new(logs: LogSink) -> Self {
-        Self { traps: watch::Sender::default(), remarks: Remarks::new(logs) }
+    pub(crate) fn new(logs: LogSink) -> Self {
+        Self { traps: watch::Sender::default(), log: RuntimeLog::new(logs) }
     }
 
     /// Takes down that `what` (a request, a command) failed, unless it was ended from outside.
-    pub(super) fn record(&self, what: &dyn Display, failure: &Failure) {
+    pub(crate) fn record(&self, what: &dyn Display, failure: &Failure) {
         let (text, out_of_memory) = match failure {
             Failure::Trap(text) => (text, 0),
             Failure::OutOfMemory(text) => (text, 1),
             Failure::NoRoom | Failure::Cancelled => return,
         };
-        self.remarks.say(&format_args!("{what} failed: {text}"));
+        self.log.write(&format_args!("{what} failed: {text}"));
         self.traps.send_modify(|traps| {
             traps.total += 1;
             traps.out_of_memory += out_of_memory;
@@ -35,7 +35,7 @@ impl TrapLog {
         });
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<Traps> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Traps> {
         self.traps.subscribe()
     }
 }

@@ -113,7 +113,7 @@ impl Agent {
         let once = entry.state.runs_once(entry.state.container(slot).role);
         let renewals = entry.state.follows_inits(slot).then_some(entry.renewals);
         let state = entry.state.container_mut(slot);
-        state.recalled = false;
+        (state.recalled, state.progress) = (false, None);
         if let Phase::Terminated(end) = std::mem::replace(&mut state.phase, Phase::Starting { since: now }) {
             state.crashes.advance(end.finished_at, now);
             state.last = Some(end);
@@ -135,6 +135,7 @@ impl Agent {
             renewals,
             beside,
             stopped,
+            reports: self.reporter.clone(),
         };
         entry.stops[slot.0] = Some(stop);
         let (starter, uid) = (self.starter.clone(), uid.clone());

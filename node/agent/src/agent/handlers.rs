@@ -411,11 +411,13 @@ impl Agent {
         let ending = entry.state.is_ending();
         let state = entry.state.container_mut(slot);
         let current = matches!(&state.phase, Phase::Running(running) | Phase::Stopping { running, .. } if running.id == id);
-        if !current {
-            return;
-        }
         let about = Some((state.name.as_str(), state.role));
         let finding = match found {
+            Observation::Progress(message) => {
+                state.progress = message.filter(|_| matches!(state.phase, Phase::Starting { .. }));
+                return self.mark(&uid);
+            }
+            _ if !current => return,
             Observation::Probe(finding) => finding,
             Observation::OutOfMemory(end) => {
                 state.last = Some(end);

@@ -303,7 +303,7 @@ async fn images_that_cannot_be_run_say_why() {
             "stranger",
             "registry.local/stranger:v1",
             "CreateContainerError",
-            "imports what this node does not offer",
+            "imports that this node does not support",
         ),
     ] {
         fixture.api.create_pod(name, pod(image));

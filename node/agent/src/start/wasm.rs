@@ -1,50 +1,26 @@
-//! Starts a WebAssembly container: compiles its component and fills in its [`ContainerSpec`].
-//!
-//! Concurrent starts of one image share a compilation; after a node restart there may be thousands.
+//! Builds the specification of a WebAssembly container and starts it.
 
 use std::sync::Arc;
 
 use isopod_docker::hostname;
 use isopod_images::Image;
-use isopod_node_client::coalesce::Coalesce;
+
 use isopod_node_client::events::Kind;
 use isopod_node_pod::identity::{identity, pod_ref};
 use isopod_node_pod::mount::Mount;
 use isopod_node_pod::state::WaitingReason;
 use isopod_node_volumes::MountSupport;
 use isopod_spec::core::pod::annotations;
-use isopod_wasm::{Artifact, ContainerSpec, PrepareError, Standard, Stdin, World};
+use isopod_wasm::{Artifact, ContainerOptions, ContainerSpec, Stdin, StdioOptions, World};
 use k8s_openapi::api::core::v1::Container as Declared;
 use tokio::sync::SemaphorePermit;
 
 use super::resources::{cpu_limit, cpu_request, memory_limit};
-use super::{Request, StartError, Started, Starter, refused_image};
+use super::{Request, StartError, Started, Starter};
 use crate::run_marker::RunMarker;
 use crate::workload::Workload;
 
-/// Those that are being made ready, by reference and digest.
-pub(super) type Preparing = Coalesce<(String, String), Result<Arc<Artifact>, StartError>>;
-
 impl Starter {
-    /// The component of an image.
-    pub(super) async fn component(&self, image: &Arc<Image>) -> Result<Arc<Artifact>, StartError> {
-        if let Some(ready) = self.runtime.cached(&image.digest) {
-            return Ok(ready);
-        }
-        let key = (image.reference.clone(), image.digest.clone());
-        let (runtime, images, image) = (self.runtime.clone(), self.images.clone(), image.clone());
-        let make = async move {
-            // Those who came while it was made find it here.
-            if let Some(ready) = runtime.cached(&image.digest) {
-                return Ok(ready);
-            }
-            let bytes = images.bytes(&image).await.map_err(|error| refused_image(&error))?;
-            let made = runtime.prepare(&image.digest, bytes).await;
-            made.map_err(|error| refused_component(&image, &error))
-        };
-        self.preparing.get(key, make).await
-    }
-
     pub(super) async fn start_wasm(
         &self,
         request: &Request,
@@ -74,10 +50,10 @@ impl Starter {
 
     fn run_wasm(&self, request: &Request, spec: ContainerSpec, image: &Image) -> Result<Started, StartError> {
         self.tell(request, Kind::Normal, "Created", format!("Created container: {}", request.declared.name));
-        let container = self.runtime.start(spec, self.outbound.clone()).map_err(|error| StartError {
-            reason: WaitingReason::RunContainerError,
-            message: error.to_string(),
-        })?;
+        let container =
+            self.runtime.start_with_options(spec, options(request)?, self.outbound.clone()).map_err(
+                |error| StartError { reason: WaitingReason::RunContainerError, message: error.to_string() },
+            )?;
         let (registrations, open_ports) = match container.handler() {
             Some(handler) => (self.register(request, &handler)?, Vec::new()),
             None => (Vec::new(), self.open_own(request)),
@@ -139,17 +115,21 @@ impl Starter {
     }
 }
 
-fn refused_component(image: &Image, error: &PrepareError) -> StartError {
-    let message = format!("image \"{}\" cannot be run: {error}", image.reference);
-    StartError { reason: WaitingReason::CreateContainerError, message }
+fn options(request: &Request) -> Result<ContainerOptions, StartError> {
+    let mut options = ContainerOptions::default();
+    options.request_timeout =
+        annotations::request_timeout(request.pod.metadata.annotations.as_ref()).map_err(|error| {
+            StartError { reason: WaitingReason::CreateContainerConfigError, message: error.to_string() }
+        })?;
+    Ok(options)
 }
 
 /// What a container wants of its standard streams.
-fn standard(declared: &Declared) -> Standard {
+fn standard(declared: &Declared) -> StdioOptions {
     let stdin = match (declared.stdin, declared.stdin_once) {
         (Some(true), Some(true)) => Stdin::Once,
         (Some(true), _) => Stdin::Open,
         _ => Stdin::Closed,
     };
-    Standard { stdin, tty: declared.tty == Some(true) }
+    StdioOptions { stdin, tty: declared.tty == Some(true) }
 }

@@ -1,4 +1,4 @@
-//! Who is let in to a container: so many requests at once, of which one caller has most at most.
+//! Limits the concurrent requests of a container, in total and per caller.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use isopod_node_net::local::Caller;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::commons::Stock;
+use crate::resources::pool::Permits;
 
 /// Requests one container works on at once.
 pub(super) const CONCURRENT: usize = 512;
@@ -18,35 +18,35 @@ const CALLERS: usize = 64;
 
 /// The way in to one container.
 pub(super) struct Admission {
-    all: Stock,
+    all: Permits,
     /// Places that one caller may have.
     of_one_caller: usize,
-    callers: Mutex<HashMap<IpAddr, Arc<Stock>>>,
+    callers: Mutex<HashMap<IpAddr, Arc<Permits>>>,
 }
 
 /// A request's place, until it is dropped.
-pub(super) struct Place {
+pub(super) struct Permit {
     _of_all: OwnedSemaphorePermit,
     _of_caller: OwnedSemaphorePermit,
     /// Keeps the caller known.
-    _caller: Arc<Stock>,
+    _caller: Arc<Permits>,
 }
 
 impl Admission {
     /// For a component of which an instance takes the room of `weight` usual ones, and which gets no more of it for that.
     pub(super) fn new(weight: usize) -> Self {
         Self {
-            all: Stock::new(CONCURRENT / weight),
+            all: Permits::new(CONCURRENT / weight),
             of_one_caller: OF_ONE_CALLER / weight,
             callers: Mutex::default(),
         }
     }
 
     /// Waits for room, but not long, and not behind many. `None`: there is none, or nobody is let in any more.
-    pub(super) async fn enter(&self, caller: Caller) -> Option<Place> {
-        let caller = self.places_of(caller.addr);
+    pub(super) async fn enter(&self, caller: Caller) -> Option<Permit> {
+        let caller = self.permits_of(caller.addr);
         let of_caller = caller.take(1).await?;
-        Some(Place { _of_all: self.all.take(1).await?, _of_caller: of_caller, _caller: caller })
+        Some(Permit { _of_all: self.all.take(1).await?, _of_caller: of_caller, _caller: caller })
     }
 
     /// Lets nobody in from now on.
@@ -55,15 +55,15 @@ impl Admission {
         self.callers().values().for_each(|places| places.free.close());
     }
 
-    fn places_of(&self, caller: IpAddr) -> Arc<Stock> {
+    fn permits_of(&self, caller: IpAddr) -> Arc<Permits> {
         let mut callers = self.callers();
         if callers.len() >= CALLERS && !callers.contains_key(&caller) {
             callers.retain(|_, places| Arc::strong_count(places) > 1);
         }
-        callers.entry(caller).or_insert_with(|| Arc::new(Stock::new(self.of_one_caller))).clone()
+        callers.entry(caller).or_insert_with(|| Arc::new(Permits::new(self.of_one_caller))).clone()
     }
 
-    fn callers(&self) -> MutexGuard<'_, HashMap<IpAddr, Arc<Stock>>> {
+    fn callers(&self) -> MutexGuard<'_, HashMap<IpAddr, Arc<Permits>>> {
         self.callers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

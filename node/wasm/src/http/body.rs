@@ -1,4 +1,4 @@
-//! Response bodies: of a guest that still runs, and of one that has ended.
+//! Response bodies of running and of finished guests.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -6,20 +6,67 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use http::{Method, StatusCode, header, response};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use isopod_node_net::body::{Body, BoxError, empty_body, full_body};
 use wasmtime_wasi_http::WasiBody;
 
-use super::reuse::Asking;
-use super::{Admitted, Running};
+use super::reuse::PendingResponse;
+use super::{Admitted, RequestLine, ResponseEnd, Running};
 use crate::failure::Failure;
+
+/// Frames that may be waiting when a body is dropped. A guest cannot write more ahead of its reader.
+const BUFFERED_FRAMES: usize = 8;
+
+/// Reads a guest's body, and knows whether the response is complete. A server need not read a body to its end for that.
+pub(super) struct Reader {
+    body: WasiBody,
+    /// The bytes that the client still expects, if that is known.
+    expected: Option<u64>,
+}
+
+impl Reader {
+    pub(super) fn new(body: WasiBody, request: &RequestLine, head: &response::Parts) -> Self {
+        let has_no_body = request.0 == Method::HEAD
+            || matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+        let length = || head.headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok();
+        Self { body, expected: if has_no_body { Some(0) } else { length() } }
+    }
+
+    fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, wasmtime_wasi_http::Error>>> {
+        let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
+        self.expected = match frame.as_ref().map(|frame| frame.as_ref().map(Frame::data_ref)) {
+            Some(Ok(Some(data))) => self.expected.map(|bytes| bytes.saturating_sub(data.len() as u64)),
+            // Trailers, the guest's own error, or the end.
+            _ => Some(0),
+        };
+        Poll::Ready(frame)
+    }
+
+    /// Discards what the guest has written so far, to see whether that was all.
+    fn end(&mut self) -> ResponseEnd {
+        for _ in 0..BUFFERED_FRAMES {
+            if self.expected == Some(0)
+                || tokio::task::unconstrained(std::future::poll_fn(|cx| self.poll_frame(cx)))
+                    .now_or_never()
+                    .is_none()
+            {
+                break;
+            }
+        }
+        if self.expected == Some(0) { ResponseEnd::Complete } else { ResponseEnd::Abandoned }
+    }
+}
 
 /// A body that is still being written: its guest runs whenever more is asked for.
 pub(super) struct GuestBody {
-    body: WasiBody,
+    body: Reader,
     /// Gone once it has ended.
-    guest: Option<Running>,
+    guest: Option<(Running, RequestLine)>,
     failed: bool,
 }
 
@@ -29,9 +76,8 @@ pub(super) struct GuestBody {
 struct Broken;
 
 impl GuestBody {
-    /// Without a guest, all of it has been written.
-    pub(super) fn new(body: WasiBody, guest: Option<Running>) -> Self {
-        Self { body, guest, failed: false }
+    pub(super) fn new(body: Reader, guest: Running, line: RequestLine) -> Self {
+        Self { body, guest: Some((guest, line)), failed: false }
     }
 }
 
@@ -43,7 +89,7 @@ impl HttpBody for GuestBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        if let Some(guest) = &mut self.guest
+        if let Some((guest, _)) = &mut self.guest
             && let Poll::Ready(ended) = Pin::new(guest).poll(cx)
         {
             self.failed = ended.is_err();
@@ -53,7 +99,7 @@ impl HttpBody for GuestBody {
                 return Poll::Ready(Some(Err(Box::new(Broken))));
             }
         }
-        match std::task::ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+        match std::task::ready!(self.body.poll_frame(cx)) {
             // A guest that fails lets go of its body, which then looks whole.
             None if self.failed => Poll::Ready(Some(Err(Box::new(Broken)))),
             None => Poll::Ready(None),
@@ -64,22 +110,28 @@ impl HttpBody for GuestBody {
 
 impl Drop for GuestBody {
     fn drop(&mut self) {
-        if let Some(guest) = self.guest.take() {
-            guest.finish();
+        if let Some((guest, line)) = self.guest.take() {
+            guest.finish(line, self.body.end());
         }
     }
 }
 
 /// A body written by an instance that others use as well, and that runs by itself.
 pub(super) struct SharedBody {
-    body: WasiBody,
-    asking: Asking,
+    body: Reader,
+    pending: PendingResponse,
     _admitted: Admitted,
 }
 
 impl SharedBody {
-    pub(super) fn new(body: WasiBody, asking: Asking, admitted: Admitted) -> Self {
-        Self { body, asking, _admitted: admitted }
+    pub(super) fn new(body: Reader, pending: PendingResponse, admitted: Admitted) -> Self {
+        Self { body, pending, _admitted: admitted }
+    }
+}
+
+impl Drop for SharedBody {
+    fn drop(&mut self) {
+        self.pending.ended_as(self.body.end());
     }
 }
 
@@ -91,11 +143,11 @@ impl HttpBody for SharedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        if self.asking.was_cancelled() {
+        if self.pending.was_cancelled() {
             return Poll::Ready(Some(Err(Box::new(Broken))));
         }
-        match std::task::ready!(Pin::new(&mut self.body).poll_frame(cx)) {
-            None if self.asking.has_failed() => Poll::Ready(Some(Err(Box::new(Broken)))),
+        match std::task::ready!(self.body.poll_frame(cx)) {
+            None if self.pending.has_failed() => Poll::Ready(Some(Err(Box::new(Broken)))),
             None => Poll::Ready(None),
             Some(frame) => Poll::Ready(Some(frame.map_err(Into::into))),
         }

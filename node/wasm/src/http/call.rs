@@ -1,4 +1,4 @@
-//! One request handed to an instance, whichever version of `wasi:http` its component speaks.
+//! Passes one request to an instance, through `wasi:http` 0.2 or 0.3.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -17,7 +17,7 @@ use wasmtime_wasi_http::p3::bindings::{Service, ServicePre};
 use wasmtime_wasi_http::{WasiBody, WasiHttpView as _, p3};
 
 use super::IncomingError;
-use crate::guest::Guest;
+use crate::wasi::guest::Guest;
 
 /// Where a response arrives.
 pub(super) type ResponseSender = oneshot::Sender<Result<Response<WasiBody>, ErrorCode>>;

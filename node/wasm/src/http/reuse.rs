@@ -1,7 +1,6 @@
-//! Instances that answer more than one request: who has room for the next, and when each of them goes.
+//! The pool of a container's reused instances: assigns requests to them, and decides when each must end.
 //!
-//! A seat is the account of one instance. All decisions about it are made under one lock, here; the instance itself
-//! lives in its worker's task.
+//! All decisions are made here under one lock. The instances themselves live in their `worker` tasks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,8 +12,8 @@ use isopod_spec::core::pod::annotations::Reuse;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use super::FINISH_TIME;
 use super::call::ResponseSender;
+use super::{FINISH_TIME, ResponseEnd};
 use crate::failure::Failure;
 
 /// The instances of one container.
@@ -24,68 +23,72 @@ pub(super) struct Pool {
     pub(super) freed: Notify,
     /// Instances at most: one may go on when its response has been taken, and another request is let in.
     most: usize,
-    seats: Mutex<Seats>,
+    instances: Mutex<Instances>,
 }
 
 #[derive(Default)]
-struct Seats {
+struct Instances {
     /// The last of them was the last to be used, and is asked first.
-    all: Vec<Seat>,
+    all: Vec<Instance>,
     next_id: u64,
     closed: bool,
 }
 
-struct Seat {
+struct Instance {
     id: u64,
     /// None once it takes no more requests.
     jobs: Option<mpsc::Sender<Job>>,
     working_on: u32,
     left: u32,
-    next_turn: u64,
+    next_request: u64,
     /// When guests must be done whose requests were given up.
-    given_up: Vec<(u64, Instant)>,
-    /// When a retired seat must be empty.
-    retired: Option<Instant>,
-    deadline: watch::Sender<Option<Instant>>,
+    given_up: Vec<(u64, Stop)>,
+    /// When a retired instance must be empty.
+    retired: Option<Stop>,
+    deadline: watch::Sender<Option<Stop>>,
     ended: watch::Receiver<Option<Failure>>,
 }
+
+/// When an instance must have ended, and the response that sets this time. `None`: a request was given up before its response.
+pub(super) type Stop = (Instant, Option<ResponseEnd>);
 
 /// A request on its way to a worker.
 pub(super) struct Job {
     pub(super) request: Request<Body>,
     pub(super) sender: ResponseSender,
     /// Held until the guest is done with the request.
-    pub(super) turn: Turn,
+    pub(super) assignment: Assignment,
     /// Ends when nobody takes the response any more.
     pub(super) gone: oneshot::Receiver<()>,
 }
 
 /// A request that no instance took.
-pub(super) type Back = Box<(Request<Body>, ResponseSender)>;
+pub(super) type Unassigned = Box<(Request<Body>, ResponseSender)>;
 
-/// A request with a place, to be sent once the lock is free: a turn that ends wants it.
-struct Given {
+/// A request with a place, to be sent once the lock is free: dropping an assignment takes that lock.
+struct Dispatch {
     jobs: mpsc::Sender<Job>,
     job: Job,
-    asking: Asking,
+    pending: PendingResponse,
 }
 
 /// One request's place in an instance, as the worker holds it.
-pub(super) struct Turn {
+pub(super) struct Assignment {
     pool: Arc<Pool>,
-    seat: u64,
+    instance: u64,
     number: u64,
     answered: Arc<AtomicBool>,
     over: Option<oneshot::Sender<Request<Body>>>,
 }
 
 /// One request's place in an instance, as whoever asked holds it, until the response has been taken.
-pub(super) struct Asking {
+pub(super) struct PendingResponse {
     pool: Arc<Pool>,
-    seat: u64,
+    instance: u64,
     number: u64,
     answered: Arc<AtomicBool>,
-    responded: bool,
+    /// `None` until the response head has arrived.
+    response: Option<ResponseEnd>,
     ended: watch::Receiver<Option<Failure>>,
     over: oneshot::Receiver<Request<Body>>,
     _gone: oneshot::Sender<()>,
@@ -94,28 +97,28 @@ pub(super) struct Asking {
 /// How a request ended that got no response.
 pub(super) enum End {
     /// The instance failed before it came to it.
-    Untouched(Box<Request<Body>>),
+    NotStarted(Box<Request<Body>>),
     /// Its guest is done, and gave none.
-    Silent,
+    NoResponse,
     /// The instance failed.
     Failed(Failure),
 }
 
-/// What the worker of a new seat works by.
-pub(super) struct Seated {
+/// What the worker of a new instance works by.
+pub(super) struct WorkerChannels {
     pub(super) id: u64,
     pub(super) jobs: mpsc::Receiver<Job>,
-    pub(super) deadline: watch::Receiver<Option<Instant>>,
+    pub(super) deadline: watch::Receiver<Option<Stop>>,
     pub(super) ended: watch::Sender<Option<Failure>>,
 }
 
 impl Pool {
     pub(super) fn new(reuse: Reuse, most: usize) -> Arc<Self> {
-        Arc::new(Self { reuse, freed: Notify::new(), most, seats: Mutex::default() })
+        Arc::new(Self { reuse, freed: Notify::new(), most, instances: Mutex::default() })
     }
 
-    fn seats(&self) -> MutexGuard<'_, Seats> {
-        self.seats.lock().unwrap_or_else(PoisonError::into_inner)
+    fn instances(&self) -> MutexGuard<'_, Instances> {
+        self.instances.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Gives a request to an instance that has room for it, or gives it back.
@@ -123,79 +126,83 @@ impl Pool {
         self: &Arc<Self>,
         request: Request<Body>,
         sender: ResponseSender,
-    ) -> Result<Asking, Back> {
-        let mut seats = self.seats();
+    ) -> Result<PendingResponse, Unassigned> {
+        let mut instances = self.instances();
         let at_a_time = self.reuse.at_a_time;
-        let free = seats.all.iter_mut().rev().find(|seat| seat.jobs.is_some() && seat.working_on < at_a_time);
+        let free = instances
+            .all
+            .iter_mut()
+            .rev()
+            .find(|instance| instance.jobs.is_some() && instance.working_on < at_a_time);
         let given = match free {
-            Some(seat) => seat.take(self, request, sender)?,
+            Some(instance) => instance.take(self, request, sender)?,
             None => return Err(Box::new((request, sender))),
         };
-        drop(seats);
+        drop(instances);
         Ok(given.send())
     }
 
     /// Whether there may be no other instance until one has gone, of which `freed` tells.
     pub(super) fn is_full(&self) -> bool {
-        let seats = self.seats();
-        !seats.closed && seats.all.len() >= self.most
+        let instances = self.instances();
+        !instances.closed && instances.all.len() >= self.most
     }
 
     /// Whether there are to be no more instances at all.
     pub(super) fn is_closed(&self) -> bool {
-        self.seats().closed
+        self.instances().closed
     }
 
     /// Gives a request to a new instance, or back if there are to be no more.
-    pub(super) fn seat(
+    pub(super) fn add(
         self: &Arc<Self>,
         request: Request<Body>,
         sender: ResponseSender,
-    ) -> Result<(Asking, Seated), Back> {
-        let mut seats = self.seats();
-        if seats.closed || seats.all.len() >= self.most {
+    ) -> Result<(PendingResponse, WorkerChannels), Unassigned> {
+        let mut instances = self.instances();
+        if instances.closed || instances.all.len() >= self.most {
             return Err(Box::new((request, sender)));
         }
-        let id = seats.next_id;
-        seats.next_id += 1;
+        let id = instances.next_id;
+        instances.next_id += 1;
         let (jobs_sender, jobs) = mpsc::channel(self.reuse.at_a_time as usize);
         let (deadline_sender, deadline) = watch::channel(None);
         let (ended, ended_receiver) = watch::channel(None);
-        let mut seat = Seat {
+        let mut instance = Instance {
             id,
             jobs: Some(jobs_sender),
             working_on: 0,
             left: self.reuse.requests,
-            next_turn: 0,
+            next_request: 0,
             given_up: Vec::new(),
             retired: None,
             deadline: deadline_sender,
             ended: ended_receiver,
         };
-        let given = seat.take(self, request, sender)?;
-        seats.all.push(seat);
-        drop(seats);
-        Ok((given.send(), Seated { id, jobs, deadline, ended }))
+        let given = instance.take(self, request, sender)?;
+        instances.all.push(instance);
+        drop(instances);
+        Ok((given.send(), WorkerChannels { id, jobs, deadline, ended }))
     }
 
-    /// Ends a seat that has been idle for long, unless a request is on its way to it.
+    /// Ends an instance that has been idle for long, unless a request is on its way to it.
     pub(super) fn leave(&self, id: u64) -> bool {
-        let mut seats = self.seats();
-        let Some(seat) = seats.find(id) else { return true };
-        if seat.working_on > 0 {
+        let mut instances = self.instances();
+        let Some(instance) = instances.find(id) else { return true };
+        if instance.working_on > 0 {
             return false;
         }
-        seat.retire();
+        instance.retire();
         true
     }
 
-    /// Ends when nobody has asked a seat for `time`. A guest that computes without a pause keeps it from leaving.
-    pub(super) async fn forsaken(&self, id: u64, ended: &watch::Sender<Option<Failure>>, time: Duration) {
+    /// Ends when nobody has asked an instance for `time`. A guest that computes without a pause keeps it from leaving.
+    pub(super) async fn abandoned(&self, id: u64, ended: &watch::Sender<Option<Failure>>, time: Duration) {
         let mut before = None;
         loop {
             tokio::time::sleep(time).await;
-            // The seat listens for the end, and so does whoever asks.
-            let turns = self.seats().find(id).map(|seat| seat.next_turn);
+            // The instance listens for the end, and so does whoever asks.
+            let turns = self.instances().find(id).map(|instance| instance.next_request);
             let now = turns.filter(|_| ended.receiver_count() == 1);
             if now.is_some() && now == before {
                 return;
@@ -204,71 +211,71 @@ impl Pool {
         }
     }
 
-    /// Gives no more requests to this seat.
+    /// Gives no more requests to this instance.
     pub(super) fn retire(&self, id: u64) {
-        if let Some(seat) = self.seats().find(id) {
-            seat.retire();
+        if let Some(instance) = self.instances().find(id) {
+            instance.retire();
         }
     }
 
-    /// Forgets a seat whose worker has ended.
+    /// Forgets an instance whose worker has ended.
     pub(super) fn remove(&self, id: u64) {
-        self.seats().all.retain(|seat| seat.id != id);
+        self.instances().all.retain(|instance| instance.id != id);
         self.freed.notify_one();
     }
 
     /// Lets the instances end once they have answered what they were asked.
     pub(super) fn close(&self) {
-        let mut seats = self.seats();
-        seats.closed = true;
-        seats.all.iter_mut().for_each(Seat::retire);
+        let mut instances = self.instances();
+        instances.closed = true;
+        instances.all.iter_mut().for_each(Instance::retire);
     }
 }
 
-impl Seats {
-    fn find(&mut self, id: u64) -> Option<&mut Seat> {
-        self.all.iter_mut().find(|seat| seat.id == id)
+impl Instances {
+    fn find(&mut self, id: u64) -> Option<&mut Instance> {
+        self.all.iter_mut().find(|instance| instance.id == id)
     }
 }
 
-impl Seat {
+impl Instance {
     /// Counts a request in. None if it takes no more.
     fn take(
         &mut self,
         pool: &Arc<Pool>,
         request: Request<Body>,
         sender: ResponseSender,
-    ) -> Result<Given, Back> {
+    ) -> Result<Dispatch, Unassigned> {
         let Some(jobs) = self.jobs.clone() else { return Err(Box::new((request, sender))) };
-        let number = self.next_turn;
+        let number = self.next_request;
         let answered = Arc::new(AtomicBool::new(false));
         let (gone_sender, gone) = oneshot::channel();
         let (over_sender, over) = oneshot::channel();
-        let turn = Turn {
+        let assignment = Assignment {
             pool: pool.clone(),
-            seat: self.id,
+            instance: self.id,
             number,
             answered: answered.clone(),
             over: Some(over_sender),
         };
-        self.next_turn += 1;
+        self.next_request += 1;
         self.working_on += 1;
         self.left -= 1;
         if self.left == 0 {
             self.jobs = None;
         }
         let (ended, pool) = (self.ended.clone(), pool.clone());
-        let asking = Asking {
+        let pending = PendingResponse {
             pool,
-            seat: self.id,
+            instance: self.id,
             number,
             answered,
-            responded: false,
+            response: None,
             ended,
             over,
             _gone: gone_sender,
         };
-        Ok(Given { jobs, job: Job { request, sender, turn, gone }, asking })
+        Ok(Dispatch { jobs, job: Job { request, sender, assignment, gone }, pending })
     }
 
     fn retire(&mut self) {
@@ -279,55 +286,55 @@ impl Seat {
     /// Sets when the worker must have ended, by what is known now.
     fn settle(&mut self) {
         if self.jobs.is_none() && self.working_on == 0 && self.retired.is_none() {
-            self.retired = Some(Instant::now() + FINISH_TIME);
+            self.retired = Some((Instant::now() + FINISH_TIME, Some(ResponseEnd::Complete)));
         }
-        let first = self.given_up.iter().map(|(_, at)| *at).chain(self.retired).min();
+        let first = self.given_up.iter().map(|(_, at)| *at).chain(self.retired).min_by_key(|(at, _)| *at);
         self.deadline.send_if_modified(|deadline| std::mem::replace(deadline, first) != first);
     }
 }
 
-impl Given {
-    fn send(self) -> Asking {
+impl Dispatch {
+    fn send(self) -> PendingResponse {
         // There is room for as many as it works on at a time. A worker that has just failed drops it with the sender of
         // the response, which is how its failure is heard of.
         let _ = self.jobs.try_send(self.job);
-        self.asking
+        self.pending
     }
 }
 
 impl Job {
     /// For another instance: this one has not come to it, and will not.
     pub(super) fn give_back(mut self) {
-        if let Some(over) = self.turn.over.take() {
+        if let Some(over) = self.assignment.over.take() {
             // Whoever asked may have gone.
             let _ = over.send(self.request);
         }
     }
 }
 
-impl Turn {
+impl Assignment {
     /// The response is on its way, and its length may be known.
     pub(super) fn answered(&self) {
         self.answered.store(true, Ordering::Release);
     }
 }
 
-impl Drop for Turn {
+impl Drop for Assignment {
     fn drop(&mut self) {
-        let mut seats = self.pool.seats();
-        let Some(seat) = seats.find(self.seat) else { return };
-        seat.working_on -= 1;
-        seat.given_up.retain(|(number, _)| *number != self.number);
-        seat.settle();
-        drop(seats);
+        let mut instances = self.pool.instances();
+        let Some(instance) = instances.find(self.instance) else { return };
+        instance.working_on -= 1;
+        instance.given_up.retain(|(number, _)| *number != self.number);
+        instance.settle();
+        drop(instances);
         self.pool.freed.notify_one();
     }
 }
 
-impl Asking {
-    /// The response is here: from now on only its body can fail.
-    pub(super) fn responded(&mut self) {
-        self.responded = true;
+impl PendingResponse {
+    /// Records how the response has ended.
+    pub(super) fn ended_as(&mut self, end: ResponseEnd) {
+        self.response = Some(end);
     }
 
     /// Whether the guest's call has returned.
@@ -347,12 +354,12 @@ impl Asking {
 
     /// Why there is no response.
     pub(super) async fn end(&mut self) -> End {
-        // However the call ends, its turn goes with it.
+        // However the call ends, its assignment goes with it.
         if let Ok(request) = (&mut self.over).await {
-            return End::Untouched(Box::new(request));
+            return End::NotStarted(Box::new(request));
         }
         if self.is_answered() {
-            return End::Silent;
+            return End::NoResponse;
         }
         match self.ended.wait_for(Option::is_some).await.as_deref() {
             Ok(Some(failure)) => End::Failed(failure.clone()),
@@ -362,23 +369,27 @@ impl Asking {
     }
 }
 
-impl Drop for Asking {
+impl Drop for PendingResponse {
     fn drop(&mut self) {
-        if self.is_answered() {
+        let is_complete = self.response == Some(ResponseEnd::Complete);
+        if self.is_answered() && self.response != Some(ResponseEnd::Abandoned) {
             return;
         }
-        let mut seats = self.pool.seats();
-        let Some(seat) = seats.find(self.seat) else { return };
-        let mut time = FINISH_TIME;
-        if !self.responded {
-            // Given up without an answer: it may be spinning, and gets no more.
-            seat.jobs = None;
-            if seat.working_on == 1 {
-                time = Duration::ZERO;
-            }
+        let mut instances = self.pool.instances();
+        let Some(instance) = instances.find(self.instance) else { return };
+        if !is_complete {
+            // It may be stuck, and gets no more requests.
+            instance.jobs = None;
         }
-        seat.given_up.push((self.number, Instant::now() + time));
-        seat.settle();
+        if !self.is_answered() {
+            let (time, response) = match self.response {
+                _ if instance.working_on > 1 => (FINISH_TIME, self.response),
+                Some(end) => (end.grace(), Some(end)),
+                None => (Duration::ZERO, None),
+            };
+            instance.given_up.push((self.number, (Instant::now() + time, response)));
+        }
+        instance.settle();
     }
 }
 
@@ -388,31 +399,31 @@ mod tests {
 
     use super::*;
 
-    fn asked() -> (Arc<Pool>, Asking, Seated) {
+    fn asked() -> (Arc<Pool>, PendingResponse, WorkerChannels) {
         let pool = Pool::new(Reuse { requests: 10, at_a_time: 1, idle: Duration::from_secs(1) }, 1);
-        let Ok((asking, seated)) = pool.seat(Request::new(empty_body()), oneshot::channel().0) else {
+        let Ok((pending, channels)) = pool.add(Request::new(empty_body()), oneshot::channel().0) else {
             panic!("there is room")
         };
-        (pool, asking, seated)
+        (pool, pending, channels)
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_instance_that_leaves_has_a_time_by_which_it_must_be_done() {
-        let (pool, _asking, mut seated) = asked();
-        drop(seated.jobs.recv().await);
-        assert!(seated.deadline.borrow().is_none());
-        assert!(pool.leave(seated.id));
-        assert!(seated.deadline.borrow().is_some());
+        let (pool, _asking, mut channels) = asked();
+        drop(channels.jobs.recv().await);
+        assert!(channels.deadline.borrow().is_none());
+        assert!(pool.leave(channels.id));
+        assert!(channels.deadline.borrow().is_some());
     }
 
-    #[tokio::test]
-    async fn an_instance_that_never_comes_back_is_forsaken_once_nobody_asks() {
-        let (pool, asking, mut seated) = asked();
-        let job = seated.jobs.recv().await.unwrap();
-        job.turn.answered();
-        let forsaken = || pool.forsaken(seated.id, &seated.ended, Duration::from_millis(1));
-        assert!(tokio::time::timeout(Duration::from_millis(50), forsaken()).await.is_err());
-        drop(asking);
-        tokio::time::timeout(FINISH_TIME, forsaken()).await.expect("nobody asks");
+    #[tokio::test(start_paused = true)]
+    async fn an_instance_that_never_comes_back_is_abandoned_once_nobody_asks() {
+        let (pool, pending, mut channels) = asked();
+        let job = channels.jobs.recv().await.unwrap();
+        job.assignment.answered();
+        let abandoned = || pool.abandoned(channels.id, &channels.ended, Duration::from_millis(1));
+        assert!(tokio::time::timeout(Duration::from_millis(50), abandoned()).await.is_err());
+        drop(pending);
+        tokio::time::timeout(FINISH_TIME, abandoned()).await.expect("nobody asks");
     }
 }

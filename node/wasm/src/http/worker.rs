@@ -1,4 +1,4 @@
-//! The task of one instance that answers more than one request.
+//! The task that runs one reused instance.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -6,42 +6,45 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
 use wasmtime::Store;
 use wasmtime::component::Accessor;
 use wasmtime_wasi_http::p2::bindings::Proxy;
 use wasmtime_wasi_http::p3::bindings::Service;
 
 use super::call::{Linked, answer_alone, answer_beside_others};
-use super::reuse::{Job, Pool, Seated};
-use super::{FINISH_TIME, HttpContainer};
-use crate::background::Tally;
-use crate::commons::Taken;
+use super::reuse::{Job, Pool, Stop, WorkerChannels};
+use super::{FINISH_TIME, HttpContainer, ResponseEnd};
 use crate::failure::Failure;
-use crate::guest::Guest;
 use crate::host::Host;
-use crate::memory::Written;
+use crate::resources::memory::DirtyPages;
+use crate::resources::pool::Lease;
+use crate::scheduling::RequestCounter;
+use crate::wasi::guest::Guest;
 
 /// Runs an instance until it has answered all that it may, was idle for long, or failed.
 pub(super) async fn run(
     container: Arc<HttpContainer>,
     pool: Arc<Pool>,
-    seated: Seated,
-    tally: Tally,
-    instance: Taken,
+    channels: WorkerChannels,
+    started: RequestCounter,
+    instance: Lease,
 ) {
-    let Seated { id, mut jobs, deadline, ended } = seated;
+    let WorkerChannels { id, mut jobs, deadline, ended } = channels;
     let mut store = Guest::store(container.component.engine(), container.grants.clone());
     let (component, host) = (&container.component, &container.host);
-    let worker = Worker { component, host, instance: &instance, pool: &pool, id, tally };
-    let work = Written::watch(store.data().memory.written(), worker.work(&mut store, &mut jobs));
-    let work = container.grants.meter.cpu.run(&container.host.ticker, work);
+    let worker = Worker { component, host, instance: &instance, pool: &pool, id, started };
+    let work = DirtyPages::watch(store.data().memory.written(), worker.work(&mut store, &mut jobs));
+    let work = host.scheduler.throttled(&container.grants.meter.cpu, work);
+    let stopped = |end: Option<ResponseEnd>| {
+        end.inspect(|end| end.log_stop(&container.grants, &"an instance"));
+        Err(None)
+    };
     let result = tokio::select! {
         biased;
         result = work => result.map_err(Some),
         () = container.cancel.cancelled() => Err(None),
-        () = passed(deadline) => Err(None),
-        () = pool.forsaken(id, &ended, pool.reuse.idle + FINISH_TIME) => Err(None),
+        end = passed(deadline) => stopped(end),
+        () = pool.abandoned(id, &ended, pool.reuse.idle + FINISH_TIME) => stopped(Some(ResponseEnd::Complete)),
     };
     let failure = match result {
         Ok(()) => None,
@@ -61,19 +64,22 @@ pub(super) async fn run(
     pool.remove(id);
 }
 
-async fn passed(mut deadline: watch::Receiver<Option<Instant>>) {
+async fn passed(mut deadline: watch::Receiver<Option<Stop>>) -> Option<ResponseEnd> {
     loop {
         let at = *deadline.borrow_and_update();
         let changed = deadline.changed();
         let passed = async {
             match at {
-                Some(at) => tokio::time::sleep_until(at).await,
+                Some((at, end)) => {
+                    tokio::time::sleep_until(at).await;
+                    end
+                }
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
             changed = changed => if changed.is_err() { return std::future::pending().await },
-            () = passed => return,
+            end = passed => return end,
         }
     }
 }
@@ -81,10 +87,10 @@ async fn passed(mut deadline: watch::Receiver<Option<Instant>>) {
 struct Worker<'a> {
     component: &'a Linked,
     host: &'a Host,
-    instance: &'a Taken,
+    instance: &'a Lease,
     pool: &'a Pool,
     id: u64,
-    tally: Tally,
+    started: RequestCounter,
 }
 
 impl Worker<'_> {
@@ -108,15 +114,15 @@ impl Worker<'_> {
         store: &mut Store<Guest>,
         jobs: &mut mpsc::Receiver<Job>,
     ) -> wasmtime::Result<()> {
-        while let Some(Job { request, sender, turn, .. }) = self.next(jobs).await {
-            self.tally.add();
+        while let Some(Job { request, sender, assignment, .. }) = self.next(jobs).await {
+            self.started.increment();
             if !answer_alone(proxy, store, request, sender).await? {
                 self.pool.retire(self.id);
-                turn.answered();
+                assignment.answered();
                 break;
             }
             self.retire_if_starved(store.data());
-            turn.answered();
+            assignment.answered();
         }
         Ok(())
     }
@@ -141,7 +147,7 @@ impl Worker<'_> {
                 }
                 job = next, if open => match job {
                     Some(job) => {
-                        self.tally.add();
+                        self.started.increment();
                         calls.push(call(service, guests, job));
                     }
                     None => open = false,
@@ -170,16 +176,16 @@ impl Worker<'_> {
 
     /// An instance that was refused memory, or soon will be, gets no more requests.
     fn retire_if_starved(&self, guest: &Guest) {
-        if guest.memory.refused() || guest.memory.is_worn() {
+        if guest.memory.refused() || guest.memory.should_retire() {
             self.pool.retire(self.id);
         }
     }
 }
 
 async fn call(service: &Service, guests: &Accessor<Guest>, job: Job) -> wasmtime::Result<()> {
-    let Job { request, sender, turn, gone } = job;
+    let Job { request, sender, assignment, gone } = job;
     answer_beside_others(service, guests, request, sender, ()).await?;
-    turn.answered();
+    assignment.answered();
     // It may still be writing the body, and works on the request until that has been taken.
     let _ = gone.await;
     Ok(())

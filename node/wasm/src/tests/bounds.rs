@@ -2,6 +2,7 @@
 
 use super::hostile::end_within_16_mib;
 use super::*;
+use crate::wasi::error_truncation;
 
 fn compile(text: &str) -> wasmtime::Result<Vec<u8>> {
     precompile::precompile(&wat::parse_str(text).unwrap())
@@ -60,9 +61,9 @@ fn parts_that_are_too_many_or_cannot_be_counted_are_refused() {
     let handed =
         r#"(component (component (import "part" (component $part)) (instance (instantiate $part))))"#;
     let refused = [
-        (&*squared(5, FUNCTION), "25 parts with functions"),
-        (&squared(32, ""), "1056 parts"),
-        (handed, "handed to it"),
+        (&*squared(5, FUNCTION), "25 component instances with functions"),
+        (&squared(32, ""), "1056 nested component instances"),
+        (handed, "an imported component"),
     ];
     for (text, reason) in refused {
         let error = compile(text).unwrap_err().to_string();
@@ -96,11 +97,11 @@ async fn trailers_that_nobody_reads_give_their_handle_back() {
     write_futures("unread").await;
 }
 
-/// Fails unless this `entry` of `excuses.wat` ends well, with requests and with responses.
+/// Fails unless this `entry` of `errors.wat` ends well, with requests and with responses.
 async fn write_futures(entry: &str) {
     let options = [r#"(param "options" (option (own $options)))"#, "i32 i32", "(i32.const 0) (i32.const 0)"];
     for (kind, [options, slots, none]) in [("request", options), ("response", [""; 3])] {
-        let text = include_str!("excuses.wat").replace("KEPT", &excuses::TEXT_BYTES.to_string());
+        let text = include_str!("errors.wat").replace("KEPT", &error_truncation::TEXT_BYTES.to_string());
         let text = text.replace("MESSAGE", kind).replace("OPTIONS", options).replace("ENTRY", entry);
         let (code, _, message) = end_within_16_mib(&text.replace("SLOTS", slots).replace("NONE", none)).await;
         assert_eq!(code, 0, "{kind}: {message}");

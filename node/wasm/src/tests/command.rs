@@ -219,7 +219,7 @@ async fn a_command_needs_a_free_instance() {
         datagram_ports: vec![],
         instances: Instances::Fresh,
         logs: node.logs.open(&pod_ref(), "d", 0),
-        standard: Standard::default(),
+        standard: StdioOptions::default(),
     };
     let refused = node.runtime.start(spec, node.network.clone()).unwrap_err();
     assert_eq!(refused.to_string(), "all 1 instances of this node are in use");

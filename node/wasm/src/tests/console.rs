@@ -7,7 +7,7 @@ use isopod_node_pod::logs::Stream;
 use super::*;
 
 /// Attaches a client to a command that reads its input to the end and says what it was.
-async fn reader(standard: Standard, query: &str) -> (Node, Container, Program) {
+async fn reader(standard: StdioOptions, query: &str) -> (Node, Container, Program) {
     let node = Node::new();
     let container = node
         .start("tool", |spec| {
@@ -32,7 +32,7 @@ async fn heard(program: &mut Program) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_hears_its_client_until_that_has_said_all() {
-    let once = Standard { stdin: Stdin::Once, tty: false };
+    let once = StdioOptions { stdin: Stdin::Once, tty: false };
     let (node, container, mut client) = reader(once, "stdin=1").await;
     client.input.write("a line\nand ".into()).await;
     client.input.write("more".into()).await;
@@ -44,7 +44,7 @@ async fn a_command_hears_its_client_until_that_has_said_all() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_input_that_stays_open_takes_one_client_after_the_other() {
-    let open = Standard { stdin: Stdin::Open, tty: true };
+    let open = StdioOptions { stdin: Stdin::Open, tty: true };
     let (_node, container, mut first) = reader(open, "stdin=1").await;
     first.input.write("one ".into()).await;
     first.input.end().await;
@@ -57,7 +57,7 @@ async fn an_input_that_stays_open_takes_one_client_after_the_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ctrl_c_ends_a_command_as_it_ends_a_process() {
-    let open = Standard { stdin: Stdin::Open, tty: true };
+    let open = StdioOptions { stdin: Stdin::Open, tty: true };
     let (_node, container, mut client) = reader(open, "stdin=1&tty=1").await;
     client.input.write("wait\x03".into()).await;
     assert_eq!(heard(&mut client).await, "wait^C\r\n");

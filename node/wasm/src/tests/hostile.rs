@@ -6,6 +6,7 @@ use wasm_encoder::{
 };
 
 use super::*;
+use crate::scheduling::thread_cpu_time;
 
 /// A core module whose `_start` grows a table by 1024 elements until it may not, then traps.
 fn table_grower() -> Vec<u8> {
@@ -88,10 +89,8 @@ async fn growth_that_fails_takes_nothing_off_the_account() {
 
 /// A node whose thread that moves the epoch is late for ever.
 fn never_interrupting() -> Node {
-    let mut node = Node::new();
-    let host = Arc::get_mut(&mut node.runtime.host).expect("no container has it yet");
-    let mut lookout = host.background.lookout();
-    host.ticker = Ticker::start(move || lookout.tick()).unwrap();
+    let node = Node::new();
+    node.runtime.host.scheduler.stop_epochs();
     node
 }
 
@@ -102,7 +101,7 @@ async fn the_caller_of_a_guest_that_lost_its_handles_is_told_why() {
     // The later ones run in the background, beside whoever waits.
     for _ in 0..20 {
         let error = get(&container, "/hoard").await.expect_err("it fails").to_string();
-        assert!(error.contains("out of memory: the host holds too much for the instance"), "{error}");
+        assert!(error.contains("out of memory: the instance's HTTP headers and buffered bodies"), "{error}");
     }
     assert_eq!(container.traps().borrow().out_of_memory, 20);
 }
@@ -182,7 +181,7 @@ async fn what_instances_write_to_the_memory_that_they_begin_with_counts_for_all_
         let requests = (0..8).map(|_| Box::pin(get(&container, "/")));
         let (ended, ..) = futures::future::select_all(requests).await;
         let Err(CallError::Trap(message)) = ended else { panic!("none ends by itself") };
-        assert!(message.starts_with("out of memory: the instances of the container"), "{message}");
+        assert!(message.starts_with("out of memory: the container's instances"), "{message}");
     }
 }
 
@@ -303,11 +302,11 @@ async fn a_long_stream_from_a_guest_to_itself_is_not_copied_by_a_thread_that_ser
         (export "wasi:cli/run@0.2.12" (instance $command)))"#;
     let (node, bytes) = (Node::new(), wat::parse_str(text).unwrap());
     let artifact = node.runtime.prepare(digest::Digest::of(&bytes).as_str(), bytes.into()).await.unwrap();
-    let serving = cpu::Stopwatch::exact();
+    let serving = thread_cpu_time();
     let container = node.start("tool", |spec| spec.artifact = artifact).await;
     let (code, _, message) = end(&container).await;
     assert_eq!(code, 0, "{message}");
-    let (here, in_all) = (serving.worked(), container.meter().counts().cpu);
+    let (here, in_all) = (thread_cpu_time() - serving, container.meter().counts().cpu);
     assert!(here < in_all / 2, "{here:?} of {in_all:?}");
 }
 
@@ -326,10 +325,10 @@ async fn a_long_string_between_the_parts_of_a_component_is_not_copied_by_a_threa
         let artifact = node.runtime.prepare(digest::Digest::of(&bytes).as_str(), bytes.into()).await.unwrap();
         let container =
             node.start("hello", |spec| (spec.artifact, spec.instances) = (artifact, instances)).await;
-        let serving = cpu::Stopwatch::exact();
+        let serving = thread_cpu_time();
         let Err(CallError::Trap(message)) = get(&container, "/").await else { panic!("it traps at its end") };
         assert!(message.contains("unreachable"), "{message}");
-        let (here, in_all) = (serving.worked(), container.meter().counts().cpu);
+        let (here, in_all) = (thread_cpu_time() - serving, container.meter().counts().cpu);
         assert!(here < in_all / 2, "{here:?} of {in_all:?} with {instances:?}");
     }
 }

@@ -147,7 +147,10 @@ async fn memory_and_handles_are_limited_per_request() {
     let Err(CallError::Trap(message)) = get(&container, "/handles").await else { panic!("it is refused") };
     assert!(message.contains("resource table has no free keys"), "{message}");
     let Err(CallError::Trap(message)) = get(&container, "/hoard").await else { panic!("it is refused") };
-    assert!(message.starts_with("out of memory: the host holds too much for the instance"), "{message}");
+    assert!(
+        message.starts_with("out of memory: the instance's HTTP headers and buffered bodies"),
+        "{message}"
+    );
     assert_eq!(get(&container, "/").await.unwrap().status(), 200);
 }
 
@@ -172,7 +175,7 @@ async fn the_stack_and_what_the_host_holds_are_limited() {
         ("/recurse", "wasm trap: call stack exhausted"),
         ("/host-memory?random", "requested len 1073741824 exceeds limit 1048576"),
         ("/host-memory?write", "too much data"),
-        ("/host-memory?unasked", "more was written than check-write permits"),
+        ("/host-memory?unasked", "exceeds what check-write permitted"),
         ("/host-memory?headers", "total size of fields exceeds limit"),
     ];
     for (path, expected) in cases {
@@ -391,7 +394,7 @@ async fn the_log_says_why_a_request_got_no_response() {
     let (asked, answered) = (node.log().await, back.log().await);
     let with_cause = format!("no response from back.ns: {}", CallError::NoResponse);
     assert_eq!(asked, format!("isopod: an outgoing request failed: {with_cause}\n"));
-    assert!(answered.starts_with("isopod: a request was answered with an error: "), "{answered}");
+    assert!(answered.starts_with("isopod: the handler returned an error: "), "{answered}");
     assert!(answered.contains("as asked"), "{answered}");
 }
 
@@ -408,7 +411,7 @@ async fn requests_beyond_the_instances_wait_for_one() {
     // Nobody waits for ever: the request comes back whole, so that another pod can have it.
     let Err(CallError::Refused(request)) = ask().await.unwrap() else { panic!("there is no instance") };
     assert_eq!(request.uri(), "/");
-    let answers: Vec<_> = (0..OWN_INSTANCES).map(|_| ask()).collect();
+    let answers: Vec<_> = (0..RESERVED_INSTANCES).map(|_| ask()).collect();
     while host.instances.all.waiting.load(Ordering::Relaxed) < answers.len()
         && !answers.iter().any(|answer| answer.is_finished())
     {

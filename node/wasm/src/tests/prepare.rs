@@ -1,4 +1,4 @@
-//! What becomes of bytes.
+//! Compiling, caching and rejecting artifacts.
 
 use std::pin::pin;
 use std::time::Instant;
@@ -27,19 +27,19 @@ async fn what_cannot_run_says_why() {
         (&damaged, "invalid WebAssembly: "),
         (
             &wasm("stranger"),
-            "the component imports what this node does not offer: elsewhere:things/store@1.2.0",
+            "the component has imports that this node does not support: elsewhere:things/store@1.2.0",
         ),
         // `(component)`
         (
             b"\0asm\x0d\0\x01\0",
-            "the component exports no entry point (wasi:http/incoming-handler@0.2, wasi:http/handler@0.3, wasi:cli/run of either, or _start of a core module), but nothing",
+            "the component has no entry point (wasi:http/incoming-handler@0.2, wasi:http/handler@0.3, wasi:cli/run@0.2 or @0.3, or _start in a core module); it exports nothing",
         ),
         // `(module)`: no command, and no world of its own
         (
             b"\0asm\x01\0\0\0",
-            "the component exports no entry point (wasi:http/incoming-handler@0.2, wasi:http/handler@0.3, wasi:cli/run of either, or _start of a core module), but nothing",
+            "the component has no entry point (wasi:http/incoming-handler@0.2, wasi:http/handler@0.3, wasi:cli/run@0.2 or @0.3, or _start in a core module); it exports nothing",
         ),
-        (&[0; 1 << 20], "the artifact has 1048576 bytes; the limit is 524288"),
+        (&[0; 1 << 20], "the artifact is 1048576 bytes; the limit is 524288"),
     ];
     for (bytes, expected) in cases {
         let message = refused(&node.runtime, bytes).await;
@@ -51,7 +51,7 @@ async fn what_cannot_run_says_why() {
 async fn an_import_of_another_version_is_told_with_the_nearest_and_what_to_set() {
     let bytes = wat::parse_str(r#"(component (import "wasi:http/types@0.4.0" (instance)))"#).unwrap();
     let message = refused(&Node::new().runtime, &bytes).await;
-    let expected = "wasi:http/types@0.4.0 (offered: wasi:http/types@0.2.12); set the container's image";
+    let expected = "wasi:http/types@0.4.0 (offered: wasi:http/types@0.2.12); rebuild it";
     assert!(message.contains(expected), "{message}");
 }
 
@@ -69,7 +69,10 @@ async fn a_compiler_that_takes_too_long_is_ended() {
     });
     // The second has to wait until the first has gone.
     for guest in ["hello", "unruly"] {
-        assert_eq!(refused(&node.runtime, &wasm(guest)).await, "not compiled within 100ms");
+        assert_eq!(
+            refused(&node.runtime, &wasm(guest)).await,
+            "compilation exceeded its CPU time limit of 100ms; raise the node's --compile-cpu-seconds"
+        );
     }
 }
 
@@ -98,12 +101,8 @@ async fn compiling_leaves_the_thread_that_serves_alone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compiler_that_fails_says_how() {
     for (program, verb, said) in [
-        (
-            "/bin/sleep",
-            "x",
-            "the compiler, which may take 3 MiB of memory, failed on it: /bin/sleep: invalid",
-        ),
-        ("/nowhere", "x", "the compiler, which may take 3 MiB of memory, failed on it: it does not start: "),
+        ("/bin/sleep", "x", "compilation failed (memory limit 3 MiB): /bin/sleep: invalid"),
+        ("/nowhere", "x", "compilation failed (memory limit 3 MiB): failed to start the compiler: "),
     ] {
         let node = Node::with(|config| config.compiler = compiler(program, verb));
         let message = refused(&node.runtime, &wasm("hello")).await;
@@ -116,7 +115,7 @@ async fn only_the_compiler_process_parses_an_artifact() {
     let node = Node::with(|config| config.compiler = compiler("/nowhere", "x"));
     for bytes in [&b"not WebAssembly"[..], &wasm("stranger"), &wasm("hello")[..100]] {
         let message = refused(&node.runtime, bytes).await;
-        assert!(message.contains("it does not start"), "{message}");
+        assert!(message.contains("failed to start the compiler"), "{message}");
     }
 }
 
@@ -172,8 +171,8 @@ async fn a_runtime_started_again_finds_the_compiled_code() {
     let loaded = again.prepare(artifact.digest(), Bytes::new()).await.unwrap();
     assert_eq!(loaded.world(), World::Http);
     for (runtime, hits, misses) in [(&node.runtime, 0, 1), (&again, 1, 0)] {
-        let mut registry = prometheus_client::registry::Registry::default();
-        runtime.register_preparations(&mut registry);
+        let mut registry = Registry::default();
+        runtime.register_metrics(&mut registry);
         let told = isopod_node_pod::metrics::text(&[&registry]).unwrap();
         for line in [
             format!("isopod_runtime_code_cache_hits_total {hits}\n"),
@@ -199,7 +198,7 @@ async fn a_runtime_started_again_finds_the_compiled_code() {
         datagram_ports: vec![],
         instances: Instances::Fresh,
         logs: node.logs.open(&pod_ref(), "c", 0),
-        standard: Standard::default(),
+        standard: StdioOptions::default(),
     };
     let container = again.start(spec, node.network.clone()).unwrap();
     assert_eq!(get(&container, "/").await.unwrap().status(), 200);

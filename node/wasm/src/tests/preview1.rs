@@ -14,7 +14,7 @@ async fn a_module_owns_all_of_its_memory() {
             (call $say)
             (memory.fill (i32.const 1024) (i32.const 0) (i32.sub (i32.shl (memory.size) (i32.const 16)) (i32.const 1024)))
             (call $say)))"#;
-    for module in crate::preview1::MODULES {
+    for module in wasi::preview1::MODULES {
         let node = Node::new();
         let container = node.start_text(&text.replace("wasi_snapshot_preview1", module), |_| ()).await;
         assert_eq!(end(&container).await, (0, Reason::Completed, String::new()));

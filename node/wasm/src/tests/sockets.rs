@@ -60,12 +60,12 @@ async fn connections_of_wasi_0_3_are_made_within_the_same_grants() {
     let node = Node::new();
     let told = say_by(&node, "command3", &["ask", "127.0.0.5:22", "hello"]).await;
     assert!(told.contains("not connected: ErrorCode::AccessDenied\n"), "{told}");
-    assert!(told.contains("isopod: a connection was not made: egress to 127.0.0.5:22 is denied"), "{told}");
+    assert!(told.contains("isopod: failed to connect: egress to 127.0.0.5:22 is denied"), "{told}");
     let told = say_by(&node, "command3", &["echo", "0.0.0.0:7000"]).await;
     assert!(told.contains("not bound: ErrorCode::AccessDenied\n"), "{told}");
     let told = say_by(&node, "command3", &["sockets"]).await;
     assert!(told.contains("512 sockets, then "), "{told}");
-    assert!(told.contains("a container may have 512 sockets open"), "{told}");
+    assert!(told.contains("the container has 512 open"), "{told}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -148,7 +148,10 @@ async fn datagrams_that_are_not_granted_are_denied_and_the_log_says_why() {
         let node = Node::new();
         let told = say_by(&node, guest, &["tell", "127.0.0.5:53", "hello"]).await;
         assert!(told.contains(&format!("not sent: {denied}\n")), "{told}");
-        assert!(told.contains("isopod: a datagram was not sent: egress to 127.0.0.5:53 is denied"), "{told}");
+        assert!(
+            told.contains("isopod: failed to send a datagram: egress to 127.0.0.5:53 is denied"),
+            "{told}"
+        );
         let told = say_by(&node, guest, &["answer", "0.0.0.0:7000"]).await;
         assert!(told.contains(&format!("not bound: {denied}\n")), "{told}");
         let why = "on the ports that its spec declares as containerPort of protocol UDP (none)";
@@ -189,7 +192,7 @@ async fn what_is_not_granted_is_denied_and_the_log_says_why() {
     let node = Node::new();
     let told = say(&node, &["ask", "127.0.0.5:22", "hello"]).await;
     assert!(told.contains("not connected: access-denied (error 1)\n"), "{told}");
-    assert!(told.contains("isopod: a connection was not made: egress to 127.0.0.5:22 is denied"), "{told}");
+    assert!(told.contains("isopod: failed to connect: egress to 127.0.0.5:22 is denied"), "{told}");
     let told = say(&node, &["echo", "0.0.0.0:7000"]).await;
     assert!(told.contains("not listening: access-denied (error 1)\n"), "{told}");
     let why = "isopod: listening on 0.0.0.0:7000 was denied: a container listens at its pod's address (127.42.0.7), \

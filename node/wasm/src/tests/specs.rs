@@ -34,7 +34,7 @@ async fn keeps_its_promises(guest: &str, more: &[&str], heading: &str) {
     let (code, _, message) = end(&container).await;
     let log = node.log().await;
     assert_eq!(code, 0, "{message}\n{log}");
-    // Some of its requests are meant to fail, which the runtime remarks on.
+    // Some of its requests are meant to fail, which the runtime logs.
     let own = log.lines().filter(|line| !line.starts_with("isopod: an outgoing request failed: "));
     all_hold_and_are_listed(&own.collect::<Vec<_>>().join("\n"), heading);
 }

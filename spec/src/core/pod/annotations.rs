@@ -14,6 +14,9 @@ pub const INSTANCE_REQUESTS: &str = "isopod.dev/instance-requests";
 pub const INSTANCE_CONCURRENCY: &str = "isopod.dev/instance-concurrency";
 /// Seconds that an instance without requests is kept; absent: 60.
 pub const INSTANCE_IDLE: &str = "isopod.dev/instance-idle-seconds";
+/// Seconds that a request to an HTTP component may take, including its response body. If absent, only the wait for the
+/// response head is limited.
+pub const REQUEST_TIMEOUT: &str = "isopod.dev/request-timeout-seconds";
 /// Hosts outside the cluster that the pod may reach, as `api.example.com:443,*.example.org`; absent: none but those that
 /// its node lets all pods reach.
 pub const EGRESS: &str = "isopod.dev/egress";
@@ -22,6 +25,7 @@ const REQUESTS_MAX: u32 = 1_000_000;
 const CONCURRENCY_MAX: u32 = 256;
 const IDLE_MAX: u32 = 3600;
 const IDLE_DEFAULT: u32 = 60;
+const REQUEST_TIMEOUT_MAX: u32 = 86_400;
 
 /// Annotations as objects have them.
 pub type Annotations = BTreeMap<String, String>;
@@ -78,6 +82,12 @@ pub fn instances(annotations: Option<&Annotations>) -> Result<Instances, BadAnno
     }))
 }
 
+/// The request timeout that a pod's annotations set.
+pub fn request_timeout(annotations: Option<&Annotations>) -> Result<Option<Duration>, BadAnnotation> {
+    let seconds = number(annotations, REQUEST_TIMEOUT, REQUEST_TIMEOUT_MAX)?;
+    Ok(seconds.map(|seconds| Duration::from_secs(seconds.into())))
+}
+
 /// The hosts outside the cluster that a pod's annotations let it reach.
 pub fn egress(annotations: Option<&Annotations>) -> Result<Egress, BadAnnotation> {
     let Some(text) = annotations.and_then(|all| all.get(EGRESS)) else { return Ok(Egress::default()) };
@@ -87,7 +97,7 @@ pub fn egress(annotations: Option<&Annotations>) -> Result<Egress, BadAnnotation
 
 /// Checks the annotations of a pod, or of the template of one.
 pub(crate) fn validate(annotations: Option<&Annotations>, path: &Path<'_>, errors: &mut FieldErrors) {
-    let wrong = [instances(annotations).err(), egress(annotations).err()];
+    let wrong = [instances(annotations).err(), request_timeout(annotations).err(), egress(annotations).err()];
     for BadAnnotation { annotation, detail } in
         wrong.into_iter().flatten().chain(super::stores::faults(annotations))
     {
@@ -135,6 +145,19 @@ mod tests {
             assert_eq!(instances(Some(&annotations(pairs))), Ok(*expected), "{pairs:?}");
         }
         assert_eq!(instances(None), Ok(Instances::Fresh));
+    }
+
+    #[test]
+    fn a_request_timeout_is_from_a_second_to_a_day() {
+        let seconds = |text| {
+            let timeout = request_timeout(Some(&annotations(&[(REQUEST_TIMEOUT, text)])));
+            timeout.ok().flatten().map(|timeout| timeout.as_secs())
+        };
+        assert_eq!(
+            ["1", "86400", "0", "86401", "5s"].map(seconds),
+            [Some(1), Some(86_400), None, None, None]
+        );
+        assert_eq!(request_timeout(None), Ok(None));
     }
 
     #[test]

@@ -55,6 +55,15 @@ impl Guest for Unruly {
                 answer.write(b"begun\n");
                 spin()
             }
+            // Reads the request's body, responds, and writes a line after the query's seconds.
+            "/after" => {
+                let body = request.consume().expect("the first time it is taken");
+                let from = body.stream().expect("the first time it is taken");
+                while from.blocking_read(1024).is_ok() {}
+                Answer::text(out, "accepted\n");
+                std::thread::sleep(std::time::Duration::from_secs(query.parse().unwrap_or(0)));
+                println!("done after {query} s");
+            }
             "/trap" => deep(3),
             // Begins to answer, then traps.
             "/trap-late" => {

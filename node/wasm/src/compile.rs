@@ -1,0 +1,14 @@
+//! Turns untrusted WebAssembly into native code in a resource-limited subprocess, and caches the result on disk.
+
+pub(crate) mod cache;
+pub(crate) mod code;
+pub(crate) mod compiler;
+mod componentize;
+pub(crate) mod digest;
+pub(crate) mod error;
+pub(crate) mod function_cache;
+pub(crate) mod metrics;
+mod nesting;
+pub(crate) mod precompile;
+pub(crate) mod queue;
+mod rewrite;

@@ -1,0 +1,236 @@
+//! The disk cache of compiled artifacts.
+//!
+//! An entry is `<cache_dir>/<compatibility>/<digest>.cwasm`, with its checksum in `<digest>.sum`. The directory's name is a hash of the
+//! engine's version and settings and the CPU's features. Cached code runs as native code, so the directory must be writable by this
+//! user only, and checksums must match.
+
+use std::fs;
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use sha2::{Digest as _, Sha256};
+
+use crate::compile::code::Code;
+use crate::compile::digest::{Digest, hex};
+use crate::compile::function_cache;
+use crate::compile::rewrite::REVISION;
+use crate::linker::Engines;
+
+/// The directory of these engines' code.
+pub(crate) struct CodeCache {
+    directory: PathBuf,
+}
+
+impl CodeCache {
+    /// Opens or creates the directory, and removes those of other engines: nothing will read them again.
+    pub(crate) fn open(cache_dir: &Path, engines: &Engines) -> io::Result<Self> {
+        let name = directory_name((REVISION, engines.compatibility()));
+        let directory = cache_dir.join(&name);
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory.join(function_cache::DIRECTORY))?;
+        for dir in [cache_dir, &directory, &directory.join(function_cache::DIRECTORY)] {
+            owned_by_us_alone(dir)?;
+        }
+        for entry in fs::read_dir(cache_dir)? {
+            let entry = entry?;
+            let other = entry.file_name();
+            let ours =
+                other.len() == name.len() && other.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit);
+            if ours && other != name.as_str() {
+                fs::remove_dir_all(entry.path())?;
+            }
+        }
+        Ok(Self { directory })
+    }
+
+    /// The directory of the function cache.
+    pub(crate) fn functions(&self) -> PathBuf {
+        self.directory.join(function_cache::DIRECTORY)
+    }
+
+    /// The code compiled earlier, if it is there and sound. What is not sound is removed. Blocks on the disk.
+    pub(crate) fn load(&self, engines: &Engines, digest: &Digest) -> Option<Code> {
+        let path = self.path(digest, "cwasm");
+        let sum = fs::read_to_string(self.path(digest, "sum")).ok()?;
+        let code = fs::read(&path).ok()?;
+        if sum != checksum(&code) {
+            tracing::warn!(path = %path.display(), "cached code is corrupt; recompiling");
+            self.remove(digest);
+            return None;
+        }
+        #[allow(
+            unsafe_code,
+            reason = "loading native code cannot be checked: this file was written by this user's node, in a directory \
+                      nobody else can write, from an engine of the same compatibility hash, and is whole"
+        )]
+        // SAFETY: see the reason above; wasmtime itself checks its version, settings and processor features again.
+        let loaded = unsafe { Code::load(engines, &code, Some(&path)) };
+        match loaded {
+            Ok(loaded) => Some(loaded),
+            Err(error) => {
+                tracing::warn!(path = %path.display(), %error, "failed to load cached code; recompiling");
+                self.remove(digest);
+                None
+            }
+        }
+    }
+
+    /// Keeps compiled code. Blocks on the disk.
+    pub(crate) fn store(&self, digest: &Digest, code: &[u8]) -> io::Result<()> {
+        // The checksum last: without it the code is not looked at.
+        self.write(&self.path(digest, "cwasm"), code)?;
+        self.write(&self.path(digest, "sum"), checksum(code).as_bytes())
+    }
+
+    /// Deletes the code of all components but those in use, and the function cache. Returns how many bytes that gave. Blocks on the disk.
+    pub(crate) fn remove_unused(&self, is_used: impl Fn(&str) -> bool) -> io::Result<u64> {
+        let mut freed = function_cache::trim(&self.functions(), 0)?;
+        for file in fs::read_dir(&self.directory)? {
+            let file = file?;
+            let (path, size) = (file.path(), file.metadata().map_or(0, |meta| meta.len()));
+            let hex = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
+            if path.extension().is_some() && !is_used(hex) {
+                fs::remove_file(&path)?;
+                freed += size;
+            }
+        }
+        Ok(freed)
+    }
+
+    fn write(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let temporary = self.directory.join(format!(".{}", uuid::Uuid::new_v4().simple()));
+        let written = fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&temporary)
+            .and_then(|mut file| file.write_all(bytes))
+            .and_then(|()| fs::rename(&temporary, path));
+        if written.is_err() {
+            // What is left of it only takes room, and the first error says more than a second.
+            let _ = fs::remove_file(&temporary);
+        }
+        written
+    }
+
+    fn remove(&self, digest: &Digest) {
+        for suffix in ["sum", "cwasm"] {
+            // It may be gone; and if it stays, its checksum is still wrong.
+            let _ = fs::remove_file(self.path(digest, suffix));
+        }
+    }
+
+    fn path(&self, digest: &Digest, suffix: &str) -> PathBuf {
+        self.directory.join(format!("{}.{suffix}", digest.hex()))
+    }
+}
+
+fn directory_name(compatibility: impl Hash) -> String {
+    let mut hasher = DefaultHasher::new();
+    compatibility.hash(&mut hasher);
+    format!("{:016x}", hasher.finish())
+}
+
+fn checksum(code: &[u8]) -> String {
+    hex(&Sha256::digest(code))
+}
+
+fn owned_by_us_alone(dir: &Path) -> io::Result<()> {
+    let meta = fs::symlink_metadata(dir)?;
+    let ours = meta.is_dir() && meta.uid() == rustix::process::geteuid().as_raw() && meta.mode() & 0o022 == 0;
+    if ours {
+        return Ok(());
+    }
+    let text = format!("{} must be a directory that only this user can write to", dir.display());
+    Err(io::Error::new(io::ErrorKind::PermissionDenied, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+    use crate::compile::precompile::precompile;
+
+    /// `(component)`, the smallest there is.
+    const EMPTY: &[u8] = b"\0asm\x0d\0\x01\0";
+
+    fn engines() -> Engines {
+        Engines::new(1).unwrap()
+    }
+
+    fn digest() -> Digest {
+        Digest::of(EMPTY)
+    }
+
+    #[test]
+    fn code_is_loaded_as_stored_and_only_while_it_is_sound() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o700)).unwrap();
+        let engines = engines();
+        let cache = CodeCache::open(dir.path(), &engines).unwrap();
+        assert!(cache.load(&engines, &digest()).is_none());
+
+        let code = precompile(EMPTY).unwrap();
+        cache.store(&digest(), &code).unwrap();
+        assert!(cache.load(&engines, &digest()).is_some());
+
+        let path = cache.path(&digest(), "cwasm");
+        let mut damaged = code.clone();
+        damaged[code.len() / 2] ^= 1;
+        fs::write(&path, &damaged).unwrap();
+        assert!(cache.load(&engines, &digest()).is_none());
+        assert!(!path.exists());
+    }
+
+    #[test]
+    fn code_that_nobody_uses_makes_room() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o700)).unwrap();
+        let cache = CodeCache::open(dir.path(), &engines()).unwrap();
+        let other = Digest::of(b"other");
+        cache.store(&digest(), b"used").unwrap();
+        cache.store(&other, b"unused").unwrap();
+        let freed = cache.remove_unused(|hex| hex == digest().hex()).unwrap();
+        assert_eq!(freed, 6 + 64, "the code and its checksum");
+        assert!(cache.path(&digest(), "cwasm").exists() && !cache.path(&other, "cwasm").exists());
+    }
+
+    #[test]
+    fn the_directory_is_another_for_other_settings_of_the_engine_and_for_other_adaptations() {
+        let engines = engines();
+        let component = Code::from_text(&engines, "(component)").component();
+        let name = |revision, engine: &wasmtime::Engine| {
+            directory_name((revision, engine.precompile_compatibility_hash()))
+        };
+        let own = directory_name((REVISION, engines.compatibility()));
+        assert_eq!(own, name(REVISION, component.engine()));
+        assert_ne!(own, name(REVISION + 1, component.engine()));
+        assert_ne!(own, name(REVISION, &wasmtime::Engine::default()));
+    }
+
+    #[test]
+    fn code_of_other_engines_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o700)).unwrap();
+        let old = dir.path().join("0123456789abcdef");
+        let foreign = dir.path().join("notes");
+        fs::create_dir(&old).unwrap();
+        fs::create_dir(&foreign).unwrap();
+        CodeCache::open(dir.path(), &engines()).unwrap();
+        assert!(!old.exists());
+        assert!(foreign.exists());
+    }
+
+    #[test]
+    fn a_directory_that_others_can_write_is_not_used() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
+        let opened = CodeCache::open(dir.path(), &engines());
+        assert_eq!(opened.err().map(|error| error.kind()), Some(io::ErrorKind::PermissionDenied));
+    }
+}

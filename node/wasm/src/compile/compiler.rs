@@ -1,0 +1,169 @@
+//! The compiler subprocess, which bounds the memory and time that an artifact can make the compiler use.
+
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use rustix::process::{
+    Pid, Resource, Rlimit, Signal, getrlimit, prlimit, set_parent_process_death_signal, setpriority_process,
+    setrlimit,
+};
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+
+use crate::compile::error::PrepareError;
+use crate::compile::precompile::{Rejection, compile_artifact};
+
+/// Stack of a compiling thread: the compiler recurses on nested blocks.
+const STACK_BYTES: usize = 16 << 20;
+/// The most threads of one compilation. Each takes a part of its memory limit.
+const THREADS_MAX: usize = 8;
+/// The variables by which the node configures the subprocess.
+const THREADS_VARIABLE: &str = "ISOPOD_COMPILER_THREADS";
+const FUNCTIONS_VARIABLE: &str = "ISOPOD_COMPILER_FUNCTION_CACHE";
+/// Compiling gives way to serving, but not to all else that a machine may do: a first pod waits for it.
+const NICENESS: i32 = 5;
+
+/// A program that does what [`work`] does.
+#[derive(Clone, Debug)]
+pub struct Compiler {
+    /// Its file.
+    pub program: PathBuf,
+    /// The argument that makes it do so. The next one is `memory`.
+    pub verb: &'static str,
+    /// Bytes of memory it may take.
+    pub memory: u64,
+    /// Its environment: what keeps its allocator from reserving more than it uses, which would count.
+    pub environment: &'static [(&'static str, &'static str)],
+}
+
+impl Compiler {
+    /// The native code of an artifact. The subprocess is killed when this future is dropped, or when the calling thread exits.
+    pub(crate) async fn compile(
+        &self,
+        binary: &[u8],
+        functions: Option<&Path>,
+        cpu_time: Duration,
+    ) -> Result<Vec<u8>, PrepareError> {
+        let mut output = self.run(binary, functions, cpu_time, threads()).await?;
+        let is_out_of_memory = output.status.signal() == Some(libc::SIGABRT)
+            || matches!(rejection(&output), Some(Rejection::OutOfMemory));
+        if is_out_of_memory && threads() > 1 {
+            // Large functions may fit one at a time.
+            output = self.run(binary, functions, cpu_time, 1).await?;
+        }
+        match (output.status.code(), rejection(&output)) {
+            (Some(0), _) => Ok(output.stdout),
+            (_, Some(Rejection::OutOfMemory)) => Err(self.failed("out of memory")),
+            (_, Some(rejection)) => Err(rejection.into()),
+            (Some(1), None) => Err(self.failed(&first_error_line(&output))),
+            _ if output.status.signal() == Some(libc::SIGXCPU) => Err(PrepareError::TimedOut(cpu_time)),
+            _ => Err(self.failed(&format!("{}, {}", output.status, first_error_line(&output)))),
+        }
+    }
+
+    async fn run(
+        &self,
+        binary: &[u8],
+        functions: Option<&Path>,
+        cpu_time: Duration,
+        threads: usize,
+    ) -> Result<Output, PrepareError> {
+        let mut process = Command::new(&self.program)
+            .args([self.verb, &self.memory.to_string()])
+            .env_clear()
+            .envs(self.environment.iter().copied())
+            .env(THREADS_VARIABLE, threads.to_string())
+            .envs(functions.map(|directory| (FUNCTIONS_VARIABLE, directory)))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(|error| self.failed(&format!("failed to start the compiler: {error}")))?;
+        if let Some(pid) = process.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+            let seconds = cpu_time.as_secs().max(1);
+            // SIGXCPU at the first limit, SIGKILL at the second. This fails only if a lower limit is inherited, or it has exited.
+            let _ = prlimit(
+                Some(pid),
+                Resource::Cpu,
+                Rlimit { current: Some(seconds), maximum: Some(seconds.saturating_add(5)) },
+            );
+        }
+        let input = process.stdin.take();
+        let send = async move {
+            match input {
+                Some(mut input) => input.write_all(binary).await,
+                None => Ok(()),
+            }
+        };
+        // If it exits before reading everything, its output says why.
+        let (_, output) = tokio::join!(send, process.wait_with_output());
+        output.map_err(|error| self.failed(&error.to_string()))
+    }
+
+    fn failed(&self, why: &str) -> PrepareError {
+        PrepareError::CompilerFailed { mebibytes: self.memory >> 20, why: why.to_owned() }
+    }
+}
+
+fn first_error_line(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or_default().to_owned()
+}
+
+fn rejection(output: &Output) -> Option<Rejection> {
+    serde_json::from_str(&first_error_line(output)).ok().filter(|_| output.status.code() == Some(1))
+}
+
+/// The number of threads for one compilation.
+pub(crate) fn threads() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX)
+}
+
+/// Compiles in this process, on new threads of a low priority. Blocks.
+pub(crate) fn compile_in_process(
+    binary: &[u8],
+    functions: Option<&Path>,
+    threads: usize,
+) -> io::Result<Result<Vec<u8>, Rejection>> {
+    let pool = rayon::ThreadPoolBuilder::new()
+        .num_threads(threads)
+        .stack_size(STACK_BYTES)
+        .start_handler(|_| lower_priority());
+    Ok(pool.build().map_err(io::Error::other)?.install(|| compile_artifact(binary, functions)))
+}
+
+/// What a process does that compiles: it reads an artifact from its standard input, and writes native code to its standard
+/// output. It takes `memory` bytes at most, and fails if that is too little. Its errors are for whoever started it.
+pub fn work(memory: u64) -> io::Result<()> {
+    // Whoever started it keeps its time, and may be killed.
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    bound(Resource::Data, memory)?;
+    // Whoever started it learns that it failed by its status; nobody wants its memory.
+    bound(Resource::Core, 0)?;
+    let threads =
+        std::env::var(THREADS_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or_else(threads);
+    let functions = std::env::var_os(FUNCTIONS_VARIABLE).map(PathBuf::from);
+    let mut binary = Vec::new();
+    io::stdin().lock().read_to_end(&mut binary)?;
+    match compile_in_process(&binary, functions.as_deref(), threads)? {
+        Ok(code) => {
+            let mut output = io::stdout().lock();
+            output.write_all(&code).and_then(|()| output.flush())
+        }
+        Err(rejection) => Err(io::Error::other(serde_json::to_string(&rejection)?)),
+    }
+}
+
+/// Lowers the priority of this thread. Without the right to it compiling only competes a little more.
+fn lower_priority() {
+    let _ = setpriority_process(None, NICENESS);
+}
+
+fn bound(resource: Resource, most: u64) -> io::Result<()> {
+    let limit = getrlimit(resource);
+    let maximum = limit.maximum.map_or(most, |maximum| maximum.min(most));
+    Ok(setrlimit(resource, Rlimit { current: Some(maximum), maximum: Some(maximum) })?)
+}

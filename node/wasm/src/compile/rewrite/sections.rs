@@ -1,0 +1,109 @@
+//! Reads and reassembles the sections of modules and components.
+
+use wasm_encoder::{Component, ComponentSectionId, Encode, RawSection, SectionId};
+use wasmparser::{
+    BinaryReader, BinaryReaderError, CustomSectionReader, ImportSectionReader, MemorySectionReader,
+    MemoryType, TypeRef, TypeSectionReader,
+};
+
+/// What comes before the first section: the magic number and the version.
+const PREAMBLE_BYTES: usize = 8;
+
+/// Makes another module of one; `None` leaves it as it is.
+type Change = fn(&[u8]) -> Result<Option<Vec<u8>>, BinaryReaderError>;
+
+/// The component with each of its modules changed; `None` if none was. It must have passed
+/// [`inspect`](isopod_spec::component::inspect), which bounds how deeply it is nested.
+pub(super) fn with_modules(component: &[u8], change: Change) -> Result<Option<Vec<u8>>, BinaryReaderError> {
+    let (mut copy, mut has_changed) = (Component::new(), false);
+    for (id, data) in sections(component)? {
+        let changed = match id {
+            _ if id == ComponentSectionId::CoreModule as u8 => change(data)?,
+            _ if id == ComponentSectionId::Component as u8 => with_modules(data, change)?,
+            _ => None,
+        };
+        has_changed |= changed.is_some();
+        copy.section(&RawSection { id, data: changed.as_deref().unwrap_or(data) });
+    }
+    Ok(has_changed.then(|| copy.finish()))
+}
+
+/// What has to be known of a module to add to it: how many there are of each, imported ones too.
+#[derive(Default)]
+pub(super) struct IndexCounts {
+    pub(super) types: u32,
+    pub(super) functions: u32,
+    /// By their indices.
+    pub(super) memories: Vec<MemoryType>,
+}
+
+impl IndexCounts {
+    pub(super) fn of(sections: &[(u8, &[u8])]) -> Result<Self, BinaryReaderError> {
+        let mut census = Self::default();
+        for (id, data) in sections {
+            let mut reader = BinaryReader::new(data, 0);
+            // An entry has a byte at least, so what a section claims beyond that cannot make a count overflow.
+            let most = length(data.iter());
+            match *id {
+                id if id == SectionId::Type as u8 => {
+                    for group in TypeSectionReader::new(reader)? {
+                        census.types += length(group?.types());
+                    }
+                }
+                id if id == SectionId::Import as u8 => {
+                    for import in ImportSectionReader::new(reader)?.into_imports() {
+                        match import?.ty {
+                            TypeRef::Func(_) | TypeRef::FuncExact(_) => census.functions += 1,
+                            TypeRef::Memory(memory) => census.memories.push(memory),
+                            TypeRef::Global(_) | TypeRef::Table(_) | TypeRef::Tag(_) => {}
+                        }
+                    }
+                }
+                id if id == SectionId::Function as u8 => census.functions += reader.read_var_u32()?.min(most),
+                id if id == SectionId::Memory as u8 => {
+                    for memory in MemorySectionReader::new(reader)? {
+                        census.memories.push(memory?);
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(census)
+    }
+}
+
+/// Whether a section of a module is one of those that say where its source lines are.
+pub(super) fn is_debug_information(id: u8, data: &[u8]) -> Result<bool, BinaryReaderError> {
+    Ok(id == SectionId::Custom as u8
+        && CustomSectionReader::new(BinaryReader::new(data, 0))?.name().starts_with(".debug_"))
+}
+
+/// The id and the bytes of each section of a module or a component, in order.
+pub(super) fn sections(binary: &[u8]) -> Result<Vec<(u8, &[u8])>, BinaryReaderError> {
+    let mut reader = BinaryReader::new(binary, 0);
+    reader.read_bytes(PREAMBLE_BYTES)?;
+    let mut sections = Vec::new();
+    while !reader.eof() {
+        let (id, length) = (reader.read_u8()?, reader.read_var_u32()?);
+        sections.push((id, reader.read_bytes(length as usize)?));
+    }
+    Ok(sections)
+}
+
+/// A section with more entries at its end: their count comes first.
+pub(super) fn with_entries(section: &[u8], entries: &[Vec<u8>]) -> Result<Vec<u8>, BinaryReaderError> {
+    let mut reader = BinaryReader::new(section, 0);
+    let count = reader.read_var_u32()?.saturating_add(length(entries.iter()));
+    Ok([&encoded(&count), &section[reader.current_position()..], &entries.concat()].concat())
+}
+
+/// As many as there are, as WebAssembly counts.
+pub(super) fn length(of: impl ExactSizeIterator) -> u32 {
+    u32::try_from(of.len()).expect("a module counts in 32 bits")
+}
+
+pub(super) fn encoded<T: Encode + ?Sized>(what: &T) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    what.encode(&mut bytes);
+    bytes
+}

@@ -1,0 +1,138 @@
+//! Estimates the memory that the host holds for an instance: HTTP headers, requests and unread bodies.
+
+use std::any::Any;
+
+use http::HeaderMap;
+use wasmtime::component::ResourceTable;
+use wasmtime_wasi_http::FieldMap;
+use wasmtime_wasi_http::p2::bindings::http::types::{Method, Scheme};
+use wasmtime_wasi_http::p2::body::HostOutgoingBody;
+use wasmtime_wasi_http::p2::types::{HostOutgoingRequest, HostOutgoingResponse};
+use wasmtime_wasi_http::p3;
+
+/// The most bytes of names and values in one set of headers.
+pub(crate) const FIELDS_BYTES: usize = 128 << 10;
+/// The most chunks of a body that a guest may write ahead of the receiver.
+pub(crate) const BODY_CHUNKS: usize = 4;
+/// The most bytes in one chunk.
+pub(crate) const BODY_CHUNK_BYTES: usize = 64 * 1024;
+
+/// Why an instance is ended for this.
+pub(crate) const HOST_MEMORY_EXCEEDED: &str =
+    "the instance's HTTP headers and buffered bodies exceed the memory limit";
+/// What an entry of a map of headers takes beside its name and value.
+const ENTRY_BYTES: usize = 100;
+/// What is held for an instance at most, whatever it may have of its own.
+const HELD_BYTES_MAX: usize = 256 << 20;
+/// What may wait in a body that a guest writes: its chunks, one for which wasmtime keeps a place besides, and its trailers.
+const BODY_BYTES: usize = (BODY_CHUNKS + 1) * BODY_CHUNK_BYTES + FIELDS_BYTES;
+/// Bodies up to this are an instance's own affair: they count as full, and most are nearly empty.
+const OWN_BODY_BYTES: usize = 8 * BODY_BYTES;
+
+/// Bytes, about.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HostMemory {
+    /// With the first lines of requests. The guest filled them.
+    pub(crate) headers: usize,
+    /// What written bodies may take; how much of it they do is not known.
+    pub(crate) bodies: usize,
+}
+
+impl HostMemory {
+    /// Looks through all handles of an instance.
+    pub(crate) fn of(table: &mut ResourceTable) -> Self {
+        let (mut headers, mut writers, mut unsent) = (0, 0, 0);
+        for entry in table.iter_mut() {
+            headers += head_size(entry);
+            writers += usize::from(entry.is::<HostOutgoingBody>());
+            unsent += usize::from(has_body(entry));
+        }
+        // A body stays with its request when its writer is gone, and the other way round. Mostly they are the same ones.
+        Self { headers, bodies: writers.max(unsent) * BODY_BYTES }
+    }
+
+    /// What counts against the limit of memory.
+    pub(crate) fn counted(self) -> usize {
+        self.headers + self.bodies.saturating_sub(OWN_BODY_BYTES)
+    }
+
+    /// Whether the host holds more than it would for anybody.
+    pub(crate) fn is_too_much(self) -> bool {
+        self.headers.saturating_add(self.bodies) > HELD_BYTES_MAX
+    }
+}
+
+/// Of a request, a response or a set of headers; 0 of anything else.
+fn head_size(entry: &dyn Any) -> usize {
+    let headers = None
+        .or_else(|| entry.downcast_ref::<FieldMap>())
+        .or_else(|| Some(&entry.downcast_ref::<HostOutgoingRequest>()?.headers))
+        .or_else(|| Some(&entry.downcast_ref::<HostOutgoingResponse>()?.headers))
+        .or_else(|| Some(&entry.downcast_ref::<p3::Request>()?.headers))
+        .or_else(|| Some(&entry.downcast_ref::<p3::Response>()?.headers));
+    headers.map_or(0, |headers| size(headers)) + first_line_size(entry)
+}
+
+/// Whether it is a request or a response that has not been sent, with a body.
+fn has_body(entry: &dyn Any) -> bool {
+    entry.downcast_ref::<HostOutgoingRequest>().is_some_and(|request| request.body.is_some())
+        || entry.downcast_ref::<HostOutgoingResponse>().is_some_and(|response| response.body.is_some())
+}
+
+/// Of a request that is being made; 0 of anything else.
+fn first_line_size(entry: &dyn Any) -> usize {
+    if let Some(request) = entry.downcast_ref::<HostOutgoingRequest>() {
+        let method = if let Method::Other(name) = &request.method { name.len() } else { 0 };
+        let scheme = if let Some(Scheme::Other(name)) = &request.scheme { name.len() } else { 0 };
+        let place: usize = request.authority.iter().chain(&request.path_with_query).map(String::len).sum();
+        return method + scheme + place;
+    }
+    entry.downcast_ref::<p3::Request>().map_or(0, |request| {
+        let authority = request.authority.as_ref().map_or(0, |authority| authority.as_str().len());
+        let path = request.path_with_query.as_ref().map_or(0, |path| path.as_str().len());
+        request.method.as_str().len() + authority + path
+    })
+}
+
+/// What they take in memory, about.
+pub(crate) fn size(headers: &HeaderMap) -> usize {
+    let texts: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    // The room for names that it has had stays.
+    let entries = headers.len() + headers.capacity().saturating_sub(headers.keys_len());
+    texts + entries * ENTRY_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn headers_count_with_what_they_hold() {
+        let mut headers = HeaderMap::from_iter([(http::header::HOST, "abc".parse().unwrap())]);
+        let room = headers.capacity() * ENTRY_BYTES;
+        assert_eq!(size(&headers), 4 + 3 + room);
+        headers.remove(http::header::HOST);
+        assert_eq!(size(&headers), room);
+        let mut table = ResourceTable::new();
+        table.push(FieldMap::default()).unwrap();
+        table.push("something else").unwrap();
+        assert_eq!(HostMemory::of(&mut table), HostMemory::default());
+        assert!(!HostMemory { headers: HELD_BYTES_MAX, bodies: 0 }.is_too_much());
+        assert!(HostMemory { headers: 1, bodies: HELD_BYTES_MAX }.is_too_much());
+    }
+
+    #[test]
+    fn a_request_counts_with_its_method_and_path() {
+        let request = HostOutgoingRequest {
+            method: Method::Other("M".repeat(1000)),
+            scheme: None,
+            authority: None,
+            path_with_query: Some("/a".to_owned()),
+            headers: FieldMap::default(),
+            body: None,
+        };
+        let mut table = ResourceTable::new();
+        table.push(request).unwrap();
+        assert_eq!(HostMemory::of(&mut table).headers, 1002);
+    }
+}

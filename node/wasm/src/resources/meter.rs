@@ -1,0 +1,151 @@
+//! The usage counters of one container: CPU, memory and request latency.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use isopod_node_pod::stats::{Counts, Latencies};
+
+use crate::resources::memory::Growth;
+use crate::scheduling::CpuAccount;
+
+/// The upper bounds, in microseconds, by which requests are sorted after the time until their response began. A fresh
+/// instance that only answers takes less than the first.
+const BOUNDS_US: [u64; 14] = [
+    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 2_500_000,
+    10_000_000,
+];
+
+/// The counters of one container.
+pub struct Meter {
+    pub(crate) cpu: Arc<CpuAccount>,
+    pub(crate) memory: Memory,
+    /// The part of that by which they share its limit.
+    pub(crate) growth: Growth,
+
+    /// Made with the first request: most pods are idle.
+    requests: OnceLock<Box<Requests>>,
+}
+
+/// Linear memory and tables of all instances of a container.
+#[derive(Default)]
+pub(crate) struct Memory {
+    held_bytes: AtomicU64,
+    /// The most that was held since somebody looked.
+    most_bytes: AtomicU64,
+}
+
+#[derive(Default)]
+struct Requests {
+    /// One more than bounds: the last takes what is slower than all of them.
+    answered: [AtomicU64; BOUNDS_US.len() + 1],
+    total_ns: AtomicU64,
+}
+
+impl Default for Meter {
+    fn default() -> Self {
+        Self::new(None, None)
+    }
+}
+
+impl Meter {
+    /// Counters of a container that may use so many thousandths of a core, and requests so many.
+    pub(crate) fn new(cpu_limit_millis: Option<u32>, cpu_request_millis: Option<u32>) -> Self {
+        Self {
+            cpu: Arc::new(CpuAccount::new(cpu_limit_millis, cpu_request_millis)),
+            memory: Memory::default(),
+            growth: Growth::default(),
+
+            requests: OnceLock::new(),
+        }
+    }
+
+    /// Its share of processors that others want, too: 1024 for a core.
+    pub(crate) fn cpu_weight(&self) -> u64 {
+        self.cpu.shares
+    }
+
+    /// Counts a request whose response began after so long.
+    pub(crate) fn answered(&self, took: Duration) {
+        let requests = self.requests.get_or_init(Box::default);
+        let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        let bucket = BOUNDS_US.partition_point(|bound_us| bound_us * 1000 < took_ns);
+        requests.answered[bucket].fetch_add(1, Ordering::Relaxed);
+        requests.total_ns.fetch_add(took_ns, Ordering::Relaxed);
+    }
+
+    /// What was used so far. Its memory is the most that instances held at once since this was last asked: many live
+    /// for less than a millisecond, and would hardly ever be met.
+    pub fn counts(&self) -> Counts {
+        let memory_bytes = self.memory.take_most();
+        let (periods, throttled_periods) = self.cpu.periods();
+        Counts {
+            periods,
+            throttled_periods,
+            cpu: self.cpu.used(),
+            throttled: self.cpu.throttled(),
+            working_set_bytes: memory_bytes,
+            resident_bytes: memory_bytes,
+            ..Counts::default()
+        }
+    }
+
+    /// Requests answered so far; `None` if there was none.
+    pub fn latencies(&self) -> Option<Latencies> {
+        let requests = self.requests.get()?;
+        let bounds = BOUNDS_US.iter().map(|bound_us| Duration::from_micros(*bound_us).as_secs_f64());
+        let counts = requests.answered.iter().map(|count| count.load(Ordering::Relaxed));
+        let total = Duration::from_nanos(requests.total_ns.load(Ordering::Relaxed));
+        Some(Latencies {
+            sum_seconds: total.as_secs_f64(),
+            buckets: bounds.chain([f64::MAX]).zip(counts).collect(),
+        })
+    }
+}
+
+impl Memory {
+    pub(crate) fn grow(&self, by_bytes: usize) {
+        let held_bytes = self.held_bytes.fetch_add(by_bytes as u64, Ordering::Relaxed) + by_bytes as u64;
+        if held_bytes > self.most_bytes.load(Ordering::Relaxed) {
+            self.most_bytes.fetch_max(held_bytes, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn shrink(&self, by_bytes: usize) {
+        self.held_bytes.fetch_sub(by_bytes as u64, Ordering::Relaxed);
+    }
+
+    fn take_most(&self) -> u64 {
+        let held_bytes = self.held_bytes.load(Ordering::Relaxed);
+        self.most_bytes.swap(held_bytes, Ordering::Relaxed).max(held_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_sorted_by_the_time_they_took() {
+        let meter = Meter::default();
+        assert_eq!(meter.latencies(), None);
+        for took_us in [20, 100, 101, 60_000_000] {
+            meter.answered(Duration::from_micros(took_us));
+        }
+        let latencies = meter.latencies().unwrap();
+        assert_eq!(latencies.count(), 4);
+        assert_eq!(latencies.buckets[..3], [(0.0001, 2), (0.00025, 1), (0.0005, 0)]);
+        assert_eq!(latencies.buckets.last(), Some(&(f64::MAX, 1)));
+        assert!((latencies.sum_seconds - 60.000_221).abs() < 1e-9);
+    }
+
+    #[test]
+    fn memory_that_was_given_back_is_told_of_once() {
+        let meter = Meter::default();
+        meter.memory.grow(300);
+        meter.memory.grow(200);
+        meter.memory.shrink(400);
+        assert_eq!(meter.counts().working_set_bytes, 500);
+        assert_eq!(meter.counts().working_set_bytes, 100);
+    }
+}

@@ -1,0 +1,238 @@
+//! Passes a guest's outgoing HTTP requests to the proxy, which routes them and applies the pod's egress rules.
+
+mod preview2;
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::uri::Scheme;
+use http::{Request, Response};
+use http_body::{Body as _, Frame, SizeHint};
+use http_body_util::{BodyExt, StreamBody};
+use isopod_node_net::body::{Body, BoxError, empty_body};
+use isopod_node_net::local::OutboundError;
+use isopod_node_pod::errors::chain;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Sleep};
+use tokio_util::task::AbortOnDropHandle;
+use wasmtime_wasi_http::p2::bindings::http::types::{DnsErrorPayload, ErrorCode};
+use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
+
+pub(crate) use self::preview2::add_preview_2;
+use crate::resources::descriptors::Slot;
+use crate::resources::host_memory::{self, BODY_CHUNK_BYTES, BODY_CHUNKS};
+use crate::wasi::guest::Grants;
+
+/// Waited for a response when the guest sets no timeout of its own.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Names without a scheme are those of the cluster, where plain HTTP is spoken.
+const DEFAULT_SCHEME: Scheme = Scheme::HTTP;
+
+/// A request that is under way, whether or not this is polled, until this is dropped.
+type Sent = BoxFuture<'static, Result<Response<WasiBody>, ErrorCode>>;
+
+/// The answering end of an exchange; nothing is left to do once the response is here.
+type Exchange = Box<dyn Future<Output = Result<(), Error>> + Send>;
+
+/// One instance's way out.
+pub(crate) struct Outgoing {
+    grants: Arc<Grants>,
+}
+
+impl Outgoing {
+    pub(crate) fn new(grants: Arc<Grants>) -> Self {
+        Self { grants }
+    }
+}
+
+/// A request counts as one more for each of these in its head, until it is answered: nothing else bounds what is under way.
+const HEAD_BYTES: usize = 16 << 10;
+
+fn head_bytes(request: &Request<WasiBody>) -> usize {
+    let uri = request.uri();
+    let authority = uri.authority().map_or(0, |authority| authority.as_str().len());
+    let path = uri.path_and_query().map_or(0, |path| path.as_str().len());
+    request.method().as_str().len() + authority + path + host_memory::size(request.headers())
+}
+
+/// Sends a request of a guest of either version of WASI.
+fn send(grants: &Arc<Grants>, request: Request<WasiBody>, options: RequestOptions) -> Sent {
+    // Whether it needs a connection is not known here.
+    let take = || grants.descriptors.take();
+    let for_head: Option<Vec<_>> = (0..head_bytes(&request) / HEAD_BYTES).map(|_| take()).collect();
+    let Some((slot, for_head)) = take().zip(for_head) else {
+        return Box::pin(std::future::ready(Err(ErrorCode::ConnectionLimitReached)));
+    };
+    let request = request.map(|body| body.map_err(|error| Box::new(error) as BoxError).boxed_unsync());
+    let sending = grants.outbound.send(&grants.pod, request);
+    // The two waits are one here: connecting, and the first byte.
+    let timeout = match (options.connect_timeout, options.first_byte_timeout) {
+        (Some(connect), Some(first)) => connect.saturating_add(first),
+        (_, first) => first.unwrap_or(RESPONSE_TIMEOUT),
+    };
+    let (began, own, tasks) = (Instant::now(), Arc::clone(grants), Handle::current());
+    // What is asked may be a guest of this process, and one guest cannot run inside the turn of another.
+    let called = grants.scheduler.spawn(&grants.meter.cpu, async move {
+        // The guest gets a code, which says little.
+        let failed = |why: &str, code| {
+            own.log.write(&format_args!("an outgoing request failed: {why:.1000}"));
+            code
+        };
+        let response = tokio::time::timeout(timeout.saturating_sub(began.elapsed()), sending)
+            .await
+            .map_err(|_| failed("timed out waiting for the response", ErrorCode::ConnectionReadTimeout))?
+            .map_err(|error| failed(&chain(&error), error_code(&error)))?;
+        drop(for_head);
+        let (slot, timeout) = (Some(slot), ReadTimeout { time: options.between_bytes_timeout, end: None });
+        Ok(response
+            .map(|body| ResponseBody { body: in_own_task(body, &tasks), slot, timeout }.boxed_unsync()))
+    });
+    Box::pin(async move { called.await.unwrap_or(Err(ErrorCode::ConnectionTerminated)) })
+}
+
+impl WasiHttpHooks for Outgoing {
+    fn send_request(
+        &mut self,
+        request: Request<WasiBody>,
+        options: Option<RequestOptions>,
+        _: Exchange,
+    ) -> Box<dyn Future<Output = Result<(Response<WasiBody>, Exchange), Error>> + Send> {
+        let sent = send(&self.grants, request, options.unwrap_or_default());
+        Box::new(async move { Ok((sent.await?, Box::new(std::future::ready(Ok(()))) as Exchange)) })
+    }
+
+    fn default_scheme(&mut self) -> Option<Scheme> {
+        Some(DEFAULT_SCHEME)
+    }
+
+    fn p2_outgoing_body_buffer_chunks(&mut self) -> usize {
+        BODY_CHUNKS
+    }
+
+    fn p2_outgoing_body_chunk_size(&mut self) -> usize {
+        BODY_CHUNK_BYTES
+    }
+}
+
+/// The body of a response, which may keep a connection open until it has been read.
+struct ResponseBody {
+    body: Body,
+    slot: Option<Slot>,
+    timeout: ReadTimeout,
+}
+
+/// How long a guest waits for the next piece of a body: its `between-bytes-timeout`.
+struct ReadTimeout {
+    time: Option<Duration>,
+    /// Of the wait that is under way. The time in which the guest does not read is no part of it.
+    end: Option<Pin<Box<Sleep>>>,
+}
+
+impl ReadTimeout {
+    /// What the body gave, or an error if it has given nothing for too long.
+    fn wait<T>(&mut self, polled: Poll<T>, cx: &mut Context<'_>) -> Poll<Result<T, Error>> {
+        let Some(time) = self.time.filter(|_| polled.is_pending()) else {
+            self.end = None;
+            return polled.map(Ok);
+        };
+        let end = self.end.get_or_insert_with(|| Box::pin(tokio::time::sleep(time)));
+        end.as_mut().poll(cx).map(|()| Err(Error::ConnectionReadTimeout))
+    }
+}
+
+impl http_body::Body for ResponseBody {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        let frame = std::task::ready!(self.timeout.wait(polled, cx))?;
+        if frame.is_none() {
+            (self.body, self.slot) = (empty_body(), None);
+        }
+        Poll::Ready(frame.map(|frame| frame.map_err(body_error)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// The body as it can be read in the turn of a guest. One whose length is known is not written by a guest that still
+/// runs; any other gets a task that runs its guest, one frame ahead of the reader.
+fn in_own_task(mut body: Body, tasks: &Handle) -> Body {
+    if body.size_hint().exact().is_some() {
+        return body;
+    }
+    let (sender, receiver) = mpsc::channel(1);
+    let pump = AbortOnDropHandle::new(tasks.spawn(async move {
+        while let Some(frame) = body.frame().await {
+            if sender.send(frame).await.is_err() {
+                return;
+            }
+        }
+    }));
+    let frames = futures::stream::unfold((receiver, pump), |(mut receiver, pump)| async move {
+        let frame = receiver.recv().await?;
+        Some((frame, (receiver, pump)))
+    });
+    StreamBody::new(frames).boxed_unsync()
+}
+
+/// As the guest is told of it.
+fn error_code(error: &OutboundError) -> ErrorCode {
+    match error {
+        OutboundError::BadRequest(_) => ErrorCode::HttpRequestUriInvalid,
+        OutboundError::UnknownName { .. } => {
+            ErrorCode::DnsError(DnsErrorPayload { rcode: Some("NXDOMAIN".into()), info_code: None })
+        }
+        OutboundError::Denied { .. } => ErrorCode::HttpRequestDenied,
+        OutboundError::Connect { .. } => ErrorCode::ConnectionRefused,
+        OutboundError::NoResponse { .. } => ErrorCode::ConnectionTerminated,
+        OutboundError::Timeout { .. } => ErrorCode::ConnectionTimeout,
+    }
+}
+
+fn body_error(error: BoxError) -> Error {
+    match error.downcast::<Error>() {
+        Ok(error) => *error,
+        Err(error) => Error::InternalError(Some(error.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{FutureExt as _, StreamExt as _, stream};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_body_that_stalls_fails_if_the_guest_has_set_a_time_between_bytes() {
+        let stalling = |time| {
+            let frames = stream::iter([Ok(Frame::data(Bytes::from("a")))]).chain(stream::pending());
+            ResponseBody {
+                body: StreamBody::new(frames).boxed_unsync(),
+                slot: None,
+                timeout: ReadTimeout { time, end: None },
+            }
+        };
+        let (mut hasty, mut patient) = (stalling(Some(Duration::from_millis(1))), stalling(None));
+        assert!(hasty.frame().await.unwrap().is_ok() && patient.frame().await.unwrap().is_ok());
+        assert!(patient.frame().now_or_never().is_none());
+        let failed = tokio::time::timeout(Duration::from_secs(60), hasty.frame()).await.expect("it gives up");
+        assert!(matches!(failed, Some(Err(Error::ConnectionReadTimeout))));
+        assert!(patient.frame().now_or_never().is_none());
+    }
+}

@@ -1,0 +1,96 @@
+//! Tracks the UDP peers of a container, like the kernel's `nf_conntrack`.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+
+/// Addresses that are kept. Beyond, the older half is forgotten.
+const KEPT: usize = 4096;
+
+/// The real addresses of others, and how the container knows them.
+#[derive(Default)]
+pub(super) struct Peers {
+    known: HashMap<SocketAddr, Peer>,
+    /// Counts what was noted.
+    now: u64,
+}
+
+struct Peer {
+    /// The address that the container sent to, where a Service stands between the two.
+    shown: SocketAddr,
+    /// Whether it wrote first, and so may be answered.
+    wrote: bool,
+    noted: u64,
+}
+
+impl Peers {
+    /// The container sends to `shown`, which leads to `real`.
+    pub(super) fn sends(&mut self, real: SocketAddr, shown: SocketAddr) {
+        self.note(real, |_| Peer { shown, wrote: false, noted: 0 });
+    }
+
+    /// A datagram came from there.
+    pub(super) fn hears(&mut self, real: SocketAddr) {
+        self.note(real, |before| before.unwrap_or(Peer { shown: real, wrote: true, noted: 0 }));
+    }
+
+    /// Whether the container may send there: it was told to, or is to answer.
+    pub(super) fn may_send(&self, real: SocketAddr) -> bool {
+        self.known.contains_key(&real)
+    }
+
+    /// Whether whoever is there wrote first.
+    pub(super) fn wrote(&self, real: SocketAddr) -> bool {
+        self.known.get(&real).is_some_and(|peer| peer.wrote)
+    }
+
+    /// The address as the container knows it.
+    pub(super) fn shown(&self, real: SocketAddr) -> SocketAddr {
+        self.known.get(&real).map_or(real, |peer| peer.shown)
+    }
+
+    fn note(&mut self, real: SocketAddr, peer: impl FnOnce(Option<Peer>) -> Peer) {
+        self.now += 1;
+        let before = self.known.remove(&real);
+        if self.known.len() >= KEPT {
+            let since = self.now - KEPT as u64 / 2;
+            self.known.retain(|_, peer| peer.noted >= since);
+        }
+        self.known.insert(real, Peer { noted: self.now, ..peer(before) });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn addr(last: u16) -> SocketAddr {
+        SocketAddr::from(([127, 42, 0, 9], last))
+    }
+
+    #[test]
+    fn who_wrote_may_be_answered_and_who_was_asked_keeps_its_name() {
+        let mut peers = Peers::default();
+        assert!(!peers.may_send(addr(1)));
+        peers.hears(addr(1));
+        assert!(peers.may_send(addr(1)) && peers.wrote(addr(1)));
+        assert_eq!(peers.shown(addr(1)), addr(1));
+        peers.sends(addr(2), addr(53));
+        peers.hears(addr(2));
+        assert!(peers.may_send(addr(2)) && !peers.wrote(addr(2)));
+        assert_eq!(peers.shown(addr(2)), addr(53));
+    }
+
+    #[test]
+    fn the_older_half_is_forgotten_when_there_are_too_many() {
+        let mut peers = Peers::default();
+        peers.hears(addr(1));
+        for port in 2..=u16::try_from(KEPT).unwrap() {
+            peers.hears(addr(port));
+        }
+        // Heard of again, it is young.
+        peers.hears(addr(1));
+        peers.hears(addr(60_000));
+        assert!(peers.wrote(addr(1)) && peers.wrote(addr(60_000)) && !peers.wrote(addr(2)));
+        assert!(peers.known.len() <= KEPT / 2 + 1, "{}", peers.known.len());
+    }
+}

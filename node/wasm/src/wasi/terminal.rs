@@ -1,0 +1,154 @@
+//! A line discipline for guests: turns keystrokes into lines and echo. WASI cannot change terminal modes, so it is always line-buffered.
+
+/// A longer line takes no more keys, as in the kernel's terminals.
+const LINE_BYTES: usize = 4096;
+
+const INTERRUPT: u8 = 0x03;
+const END: u8 = 0x04;
+const BACKSPACE: u8 = 0x08;
+const KILL: u8 = 0x15;
+const ESCAPE: u8 = 0x1b;
+const DELETE: u8 = 0x7f;
+
+/// The line that is being typed.
+#[derive(Debug, Default)]
+pub(crate) struct Terminal {
+    line: Vec<u8>,
+}
+
+/// What came of some keys.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Typed {
+    /// For the guest: whole lines, and what was typed before ctrl-d.
+    pub(crate) lines: Vec<u8>,
+    /// For the person's eyes.
+    pub(crate) shown: Vec<u8>,
+    /// What comes next, if anything but more keys.
+    pub(crate) then: Option<Then>,
+}
+
+/// What a key may do beside being typed. The keys after it count for nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Then {
+    /// Ctrl-d on an empty line: there is no more input.
+    End,
+    /// Ctrl-c: the guest shall end.
+    Interrupt,
+}
+
+impl Terminal {
+    /// Takes keys.
+    pub(crate) fn press(&mut self, keys: &[u8]) -> Typed {
+        let mut typed = Typed::default();
+        for key in keys {
+            typed.then = self.key(*key, &mut typed);
+            if typed.then.is_some() {
+                break;
+            }
+        }
+        typed
+    }
+
+    fn key(&mut self, key: u8, typed: &mut Typed) -> Option<Then> {
+        match key {
+            INTERRUPT => {
+                typed.shown.extend_from_slice(b"^C\r\n");
+                return Some(Then::Interrupt);
+            }
+            END if self.line.is_empty() => return Some(Then::End),
+            END => typed.lines.append(&mut self.line),
+            b'\r' | b'\n' => {
+                typed.lines.append(&mut self.line);
+                typed.lines.push(b'\n');
+                typed.shown.extend_from_slice(b"\r\n");
+            }
+            BACKSPACE | DELETE => self.erase(typed),
+            KILL => {
+                while !self.line.is_empty() {
+                    self.erase(typed);
+                }
+            }
+            _ if self.line.len() >= LINE_BYTES => {}
+            _ => {
+                self.line.push(key);
+                match key {
+                    ESCAPE => typed.shown.extend_from_slice(b"^["),
+                    0..0x20 => {}
+                    _ => typed.shown.push(key),
+                }
+            }
+        }
+        None
+    }
+
+    /// Takes back the last character, however many bytes it has.
+    fn erase(&mut self, typed: &mut Typed) {
+        let goes_on = |byte: u8| byte & 0xc0 == 0x80;
+        while self.line.pop_if(|byte| goes_on(*byte)).is_some() {}
+        match self.line.pop() {
+            Some(ESCAPE) => typed.shown.extend_from_slice(b"\x08\x08  \x08\x08"),
+            Some(0x20..) => typed.shown.extend_from_slice(b"\x08 \x08"),
+            _ => {}
+        }
+    }
+}
+
+/// What a guest writes, as a terminal wants it: each line begins at the left.
+pub(crate) fn shown(output: &[u8]) -> Vec<u8> {
+    let mut shown = Vec::with_capacity(output.len() + output.len() / 32);
+    for piece in output.split_inclusive(|byte| *byte == b'\n') {
+        match piece.strip_suffix(b"\n") {
+            Some(line) => {
+                // What was typed has its line ends already.
+                shown.extend_from_slice(line.strip_suffix(b"\r").unwrap_or(line));
+                shown.extend_from_slice(b"\r\n");
+            }
+            None => shown.extend_from_slice(piece),
+        }
+    }
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::{any, prop_assert, proptest};
+
+    use super::*;
+
+    #[test]
+    fn keys_become_lines_that_can_be_mended() {
+        for (keys, lines, seen, then) in [
+            (&b"ls\r"[..], "ls\n", "ls\r\n", None),
+            (b"a\nb\nc", "a\nb\n", "a\r\nb\r\nc", None),
+            (b"lx\x7fs\r", "ls\n", "lx\x08 \x08s\r\n", None),
+            ("ö\x7fo\r".as_bytes(), "o\n", "ö\x08 \x08o\r\n", None),
+            (b"\x7f\x7fa\r", "a\n", "a\r\n", None),
+            (b"rm\x15ls\r", "ls\n", "rm\x08 \x08\x08 \x08ls\r\n", None),
+            (b"\x1b[A\r", "\x1b[A\n", "^[[A\r\n", None),
+            (b"half\x04", "half", "half", None),
+            (b"a\r\x04b", "a\n", "a\r\n", Some(Then::End)),
+            (b"sleep\x03x", "", "sleep^C\r\n", Some(Then::Interrupt)),
+        ] {
+            let typed = Terminal::default().press(keys);
+            let lines = Typed { lines: lines.into(), shown: seen.into(), then };
+            assert_eq!(typed, lines, "{}", keys.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn a_line_begins_at_the_left() {
+        assert_eq!(shown(b"a\n\nb"), b"a\r\n\r\nb");
+    }
+
+    proptest! {
+        #[test]
+        fn no_keys_make_it_panic_or_grow(keys in proptest::collection::vec(any::<u8>(), 0..300)) {
+            let mut terminal = Terminal::default();
+            for _ in 0..20 {
+                let typed = terminal.press(&keys);
+                prop_assert!(typed.lines.len() <= LINE_BYTES + keys.len());
+                prop_assert!(terminal.line.len() <= LINE_BYTES);
+            }
+        }
+    }
+}
