@@ -1,7 +1,6 @@
-//! `isopod apply -f FILE`: makes the cluster hold what the manifests say.
+//! `isopod apply -f FILE`: creates or updates objects from manifests.
 //!
-//! An object that is missing is created; one that is there is patched by the difference between what was
-//! applied last (kept in the annotation that `kubectl apply` uses too, so the two can be mixed) and now.
+//! An existing object gets a three-way patch against the annotation that `kubectl apply` also uses, so the two can be mixed.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,9 +18,10 @@ use serde_json::{Value, json};
 use crate::client::{self, Connection};
 use crate::kinds::Kind;
 use crate::manifest::{self, Manifest};
+use crate::output;
 use crate::target::Scope;
 
-/// The name under which this command owns fields.
+/// The field manager of this command.
 const MANAGER: &str = "isopod-apply";
 /// How long a CustomResourceDefinition may take until its kind is served.
 const ESTABLISHED_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,12 +29,12 @@ const ESTABLISHED_TIMEOUT: Duration = Duration::from_secs(30);
 /// Arguments of `apply`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Manifest file, folder of .yaml, .yml and .json files, or - for standard input; repeatable
+    /// Manifest file, directory of .yaml, .yml and .json files, or - for standard input; repeatable
     #[arg(short, long, required = true, value_name = "FILE")]
     filename: Vec<PathBuf>,
     #[command(flatten)]
     scope: Scope,
-    /// Check everything on the server, change nothing
+    /// Validate on the server without changing anything
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -44,16 +44,17 @@ pub(crate) struct Args {
 /// Applies the files in the order given and prints one line for each object.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let manifests = manifest::read(&args.filename)?;
-    manifest::keep_to(&manifests, args.scope.namespace.as_deref())?;
+    manifest::check_namespace(&manifests, args.scope.namespace.as_deref())?;
     let client = args.connection.client().await?;
     for manifest in &manifests {
         let applied = one(&client, args.scope.resolve(&client), args.dry_run, manifest).await?;
-        println!("{applied}{}", if args.dry_run { " (server dry run)" } else { "" });
+        output::line(format_args!("{applied}{}", if args.dry_run { " (server dry run)" } else { "" }))?;
     }
     Ok(())
 }
 
 /// Applies all documents of a YAML text.
+#[cfg(all(feature = "server", target_os = "linux"))]
 pub(crate) async fn manifests(client: &Client, text: &str) -> anyhow::Result<()> {
     for manifest in manifest::parse("the sample", text)? {
         one(client, client.default_namespace(), false, &manifest).await?;
@@ -77,7 +78,7 @@ pub(crate) async fn one(
         }
         anyhow::Ok(format!("{}/{} {outcome}", kind.singular, manifest.name))
     };
-    Box::pin(applied).await.with_context(|| format!("{} cannot be applied", manifest.origin))
+    Box::pin(applied).await.with_context(|| format!("cannot apply {}", manifest.origin))
 }
 
 async fn write(
@@ -87,7 +88,7 @@ async fn write(
     dry_run: bool,
     manifest: &Manifest,
 ) -> anyhow::Result<&'static str> {
-    let wanted = remembering_itself(manifest.object.clone(), kind.namespaced.then_some(namespace))?;
+    let wanted = with_last_applied(manifest.object.clone(), kind.namespaced.then_some(namespace))?;
     let dry_run = if dry_run { "&dryRun=All" } else { "" };
     let query = format!("fieldManager={MANAGER}&fieldValidation=Strict{dry_run}");
     let path = kind.object(namespace, &manifest.name);
@@ -109,8 +110,8 @@ async fn write(
     Ok(if agree_on(&wanted, &current, &patched) { "unchanged" } else { "configured" })
 }
 
-/// The object in its namespace, with the annotation that holds all the rest of it.
-fn remembering_itself(mut object: Value, namespace: Option<&str>) -> anyhow::Result<Value> {
+/// Sets the object's namespace and its last-applied annotation.
+fn with_last_applied(mut object: Value, namespace: Option<&str>) -> anyhow::Result<Value> {
     let metadata = &mut object["metadata"];
     if let Some(namespace) = namespace {
         metadata["namespace"] = namespace.into();
@@ -120,7 +121,7 @@ fn remembering_itself(mut object: Value, namespace: Option<&str>) -> anyhow::Res
         none @ Value::Null => *none = json!({}),
         other => bail!("metadata.annotations must be a map, not {other}"),
     }
-    // The line ends as kubectl ends it, so that neither takes the other's for a change.
+    // kubectl appends a newline too; without it each tool would see a change.
     object["metadata"]["annotations"][LAST_APPLIED] = format!("{object}\n").into();
     Ok(object)
 }
@@ -140,9 +141,9 @@ async fn established(client: &Client, name: &str) -> anyhow::Result<()> {
     let definitions: Api<CustomResourceDefinition> = Api::all(client.clone());
     let served = await_condition(definitions, name, conditions::is_crd_established());
     let Ok(served) = tokio::time::timeout(ESTABLISHED_TIMEOUT, served).await else {
-        bail!("it is stored, but its kind is not served; `isopod get crd/{name} -o yaml` has its conditions");
+        bail!("the definition was stored but is not established; see `isopod get crd/{name} -o yaml`");
     };
-    served.map(drop).context("it is stored, but whether its kind is served cannot be watched")
+    served.map(drop).context("the definition was stored, but cannot be watched")
 }
 
 #[cfg(test)]
@@ -152,7 +153,7 @@ mod tests {
     #[test]
     fn what_a_controller_wrote_meanwhile_is_no_change() {
         let manifest = json!({ "metadata": { "name": "a" }, "spec": { "replicas": 3 }, "status": null });
-        let wanted = remembering_itself(manifest, None).unwrap();
+        let wanted = with_last_applied(manifest, None).unwrap();
         let mut patched = wanted.clone();
         patched["metadata"]["resourceVersion"] = "8".into();
         patched["metadata"]["annotations"]["deployment.kubernetes.io/revision"] = "1".into();
@@ -164,7 +165,7 @@ mod tests {
 
     #[test]
     fn an_object_that_was_read_back_does_not_grow_with_each_apply() {
-        let once = remembering_itself(json!({ "metadata": { "name": "a" } }), Some("n")).unwrap();
-        assert_eq!(remembering_itself(once.clone(), Some("n")).unwrap(), once);
+        let once = with_last_applied(json!({ "metadata": { "name": "a" } }), Some("n")).unwrap();
+        assert_eq!(with_last_applied(once.clone(), Some("n")).unwrap(), once);
     }
 }

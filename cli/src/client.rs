@@ -1,6 +1,6 @@
-//! The API client of the command line: which cluster, as whom, and requests about objects of any kind.
+//! Connects to the cluster from a kubeconfig, and sends requests for objects of any kind.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Context as _;
 use http::header::WARNING;
@@ -11,7 +11,7 @@ use kube::core::Status;
 use kube::{Client, Config};
 use serde_json::Value;
 
-use crate::paths;
+use crate::{output, paths};
 
 /// Which cluster a command talks to.
 #[derive(clap::Args, Clone, Default)]
@@ -19,28 +19,29 @@ pub(crate) struct Connection {
     /// Kubeconfig file [default: $KUBECONFIG, else that of `isopod dev` on this machine, else ~/.kube/config]
     #[arg(long, value_name = "FILE", global = true)]
     pub(crate) kubeconfig: Option<PathBuf>,
-    /// Context of the kubeconfig
+    /// Kubeconfig context to use
     #[arg(long, value_name = "NAME", global = true)]
     pub(crate) context: Option<String>,
 }
 
 impl Connection {
-    /// Talks to the cluster that this kubeconfig names.
-    pub(crate) fn at(kubeconfig: &Path) -> Connection {
+    /// Connects to the cluster of this kubeconfig.
+    #[cfg(all(feature = "server", target_os = "linux"))]
+    pub(crate) fn at(kubeconfig: &std::path::Path) -> Connection {
         Connection { kubeconfig: Some(kubeconfig.to_owned()), context: None }
     }
 
-    /// A client, and the namespace of the context.
+    /// A client whose default namespace is the context's.
     pub(crate) async fn client(&self) -> anyhow::Result<Client> {
-        Client::try_from(self.config().await?).context("cannot make an API client")
+        Client::try_from(self.config().await?).context("cannot create an API client")
     }
 
-    /// Where the cluster is, whom it is trusted by, and as whom to talk to it.
+    /// The cluster's address and CA, and the user's credentials.
     pub(crate) async fn config(&self) -> anyhow::Result<Config> {
         let options = KubeConfigOptions { context: self.context.clone(), ..KubeConfigOptions::default() };
         let (kubeconfig, origin) = self.read()?;
         let config = Config::from_custom_kubeconfig(kubeconfig, &options).await;
-        config.with_context(|| format!("the kubeconfig {origin} cannot be used"))
+        config.with_context(|| format!("cannot use the kubeconfig {origin}"))
     }
 
     fn read(&self) -> anyhow::Result<(Kubeconfig, String)> {
@@ -50,18 +51,17 @@ impl Connection {
             return Ok((read, file.display().to_string()));
         }
         if std::env::var_os("KUBECONFIG").is_some() {
-            let read = Kubeconfig::read().context("cannot read the kubeconfig that $KUBECONFIG names")?;
-            return Ok((read, "of $KUBECONFIG".into()));
+            let read = Kubeconfig::read().context("cannot read the kubeconfig in $KUBECONFIG")?;
+            return Ok((read, "in $KUBECONFIG".into()));
         }
-        let own = paths::data_dir().join(isopod_control::run::KUBECONFIG_FILE);
+        let own = paths::data_dir().join(paths::KUBECONFIG_FILE);
         if own.exists() {
             let read =
                 Kubeconfig::read_from(&own).with_context(|| format!("cannot read {}", own.display()))?;
             return Ok((read, own.display().to_string()));
         }
-        let read = Kubeconfig::read().context(
-            "no cluster found: start one with `isopod dev`, or name a kubeconfig with --kubeconfig",
-        )?;
+        let read = Kubeconfig::read()
+            .context("no cluster found: start one with `isopod dev`, or pass --kubeconfig")?;
         Ok((read, "~/.kube/config".into()))
     }
 }
@@ -87,27 +87,26 @@ pub(crate) async fn list(client: &Client, path: &str) -> anyhow::Result<Vec<Valu
     }
 }
 
-/// Sends a request with a JSON body and returns the answer. Its warnings, which the client library passes over, go to
+/// Sends a request with a JSON body and returns the response. Its warnings, which kube ignores, go to
 /// standard error.
 pub(crate) async fn write(client: &Client, request: request::Builder, body: &Value) -> anyhow::Result<Value> {
-    let (head, answer) = client.send(request.body(serde_json::to_vec(body)?.into())?).await?.into_parts();
+    let (head, response) = client.send(request.body(serde_json::to_vec(body)?.into())?).await?.into_parts();
     for warning in head.headers.get_all(WARNING) {
         // `299 - "text"` (RFC 7234 §5.5), whose quotes and backslashes are escaped as in JSON.
         let warning = String::from_utf8_lossy(warning.as_bytes());
         let text = warning.find('"').and_then(|at| serde_json::from_str::<String>(&warning[at..]).ok());
-        eprintln!("warning: {}", text.as_deref().unwrap_or(&warning));
+        output::note(format_args!("warning: {}", text.as_deref().unwrap_or(&warning)));
     }
-    let answer = answer.collect().await?.to_bytes();
+    let response = response.collect().await?.to_bytes();
     if head.status.is_success() {
-        return serde_json::from_slice(&answer)
-            .context("the cluster answered with something that is not JSON");
+        return serde_json::from_slice(&response).context("the API's response is not JSON");
     }
-    let status = serde_json::from_slice(&answer)
+    let status = serde_json::from_slice(&response)
         .unwrap_or_else(|_| Status::failure(&head.status.to_string(), "").with_code(head.status.as_u16()));
     Err(kube::Error::Api(status.boxed()).into())
 }
 
-/// Whether the cluster answered that there is no such object.
+/// Whether the error is the API's 404.
 pub(crate) fn is_not_found(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == StatusCode::NOT_FOUND)
 }

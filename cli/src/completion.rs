@@ -1,19 +1,23 @@
-//! `isopod completion SHELL`.
+//! `isopod completion`: prints a shell completion script.
 
-use std::io;
+use std::io::Write as _;
 
 use clap::CommandFactory;
 use clap_complete::Shell;
 
+use crate::output::Stdout;
+
 /// Arguments of `completion`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// bash, zsh, fish, elvish or powershell
+    /// The shell to generate the script for
     shell: Shell,
 }
 
 /// Prints the script for the shell.
 pub(crate) fn run<C: CommandFactory>(args: &Args) -> anyhow::Result<()> {
-    clap_complete::generate(args.shell, &mut C::command(), "isopod", &mut io::stdout());
-    Ok(())
+    // The generator panics if its writer fails.
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut C::command(), "isopod", &mut script);
+    Ok(Stdout.write_all(&script)?)
 }

@@ -1,4 +1,6 @@
-//! `isopod get`: tables as the server makes them, or the objects themselves.
+//! `isopod get`: prints objects as server-side tables, JSON or YAML.
+
+mod images;
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -11,51 +13,52 @@ use serde_json::{Value, json};
 
 use crate::client::Connection;
 use crate::kinds::escape;
+use crate::output::{self, Stdout, align};
 use crate::target::{self, Scope, Target};
 
-/// The Table form of Kubernetes' API conventions, whole objects kept out.
+/// Asks the API for a Table.
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
-/// The pause before a watch that the cluster ended is taken up again.
+/// The delay before resuming a watch that the server closed.
 const REWATCH_PAUSE: Duration = Duration::from_millis(200);
 
 /// Arguments of `get`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// KIND[,KIND…], all, KIND NAME… or KIND/NAME…
+    /// KIND[,KIND…], KIND NAME…, KIND/NAME…, "all", or "images" for the cluster's registry
     #[arg(required = true, value_name = "OBJECT")]
     objects: Vec<String>,
     #[command(flatten)]
     scope: Scope,
-    /// All namespaces
+    /// List across all namespaces
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     all_namespaces: bool,
-    /// Label selector, as app=web,tier!=cache
+    /// Label selector, e.g. app=web,tier!=cache
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     selector: Option<String>,
-    /// Field selector, as status.phase=Running
+    /// Field selector, e.g. status.phase=Running
     #[arg(long, value_name = "SELECTOR")]
     field_selector: Option<String>,
-    /// Form of the answer
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
-    /// Leave out the line of column names
+    /// Omit the column headers
     #[arg(long)]
     no_headers: bool,
-    /// Go on with every change, until Ctrl-C
+    /// Keep printing changes until interrupted
     #[arg(short, long)]
     watch: bool,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// Forms of an answer.
+/// Values of `--output`.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Output {
-    /// The columns that fit a screen
+    /// The default columns
     Table,
     /// All columns
     Wide,
-    /// KIND/NAME, one a line
+    /// KIND/NAME, one per line
     Name,
     /// The objects as JSON
     Json,
@@ -63,33 +66,37 @@ enum Output {
     Yaml,
 }
 
-/// Prints what was asked for.
+/// Prints the objects.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let client = args.connection.client().await?;
-    let targets = target::parse(&client, &args.objects).await?;
+    let targets = match target::parse(&client, &args.objects).await {
+        // A custom resource of that name takes precedence.
+        Err(_) if args.objects == ["images"] => return images::list(&client, &args).await,
+        targets => targets?,
+    };
     let is_named = targets.iter().any(|target| !target.names.is_empty());
     if is_named && (args.all_namespaces || args.selector.is_some() || args.field_selector.is_some()) {
-        bail!("names do not go with -A or a selector: leave out one or the other");
+        bail!("names cannot be combined with -A or a selector");
     }
     let one = targets.first().filter(|target| targets.len() == 1 && target.names.len() <= 1);
     if args.watch && one.is_none() {
-        bail!("--watch follows one kind or one object");
+        bail!("--watch takes one kind or one object");
     }
     let mut printer =
         Printer { args: &args, with_kinds: targets.len() > 1, widths: Vec::new(), is_empty: true };
     let (mut objects, mut revision) = (Vec::new(), String::new());
     for target in &targets {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for path in paths(&args, &client, target) {
-            let answer: Value = client.request(request(&args, &path)?).await?;
-            revision = revision_of(&answer).to_owned();
-            answers.push(answer);
+            let response: Value = client.request(request(&args, &path)?).await?;
+            revision = revision_of(&response).to_owned();
+            responses.push(response);
         }
         match args.output {
             Output::Json | Output::Yaml => {
-                objects.extend(answers.into_iter().flat_map(|all| items(target, all)))
+                objects.extend(responses.into_iter().flat_map(|all| items(target, all)))
             }
-            _ => printer.table(target, &answers)?,
+            _ => printer.table(target, &responses)?,
         }
     }
     match args.output {
@@ -99,7 +106,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Output::Json | Output::Yaml => {
             printer.object(&json!({ "apiVersion": "v1", "kind": "List", "items": objects }))?
         }
-        _ if printer.is_empty && !args.watch => eprintln!("No resources found"),
+        _ if printer.is_empty && !args.watch => output::note("No resources found"),
         _ => {}
     }
     match one {
@@ -108,8 +115,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     }
 }
 
-/// One path for each name, or one for the whole collection. A watched name is a selection of its collection, whose
-/// revision is the present one, however old the object is.
+/// One path for each name, or one for the whole collection. A watched name uses a field selector,
+/// because the list's revision is current however old the object is.
 fn paths(args: &Args, client: &Client, target: &Target) -> Vec<String> {
     let namespace = args.scope.resolve(client);
     if !target.names.is_empty() && !args.watch {
@@ -127,16 +134,16 @@ fn request(args: &Args, path: &str) -> http::Result<Request<Vec<u8>>> {
     Request::get(path).header("Accept", accept).body(Vec::new())
 }
 
-fn revision_of(answer: &Value) -> &str {
-    answer["metadata"]["resourceVersion"].as_str().unwrap_or_default()
+fn revision_of(response: &Value) -> &str {
+    response["metadata"]["resourceVersion"].as_str().unwrap_or_default()
 }
 
-/// The object that an answer is, or the items of its list, each of which then says its kind.
-fn items(target: &Target, mut answer: Value) -> Vec<Value> {
-    if answer["kind"] == target.kind.kind {
-        return vec![answer];
+/// The object of a response, or the items of its list with their kind filled in.
+fn items(target: &Target, mut response: Value) -> Vec<Value> {
+    if response["kind"] == target.kind.kind {
+        return vec![response];
     }
-    let Some(Value::Array(mut items)) = answer.get_mut("items").map(Value::take) else { return Vec::new() };
+    let Some(Value::Array(mut items)) = response.get_mut("items").map(Value::take) else { return Vec::new() };
     for item in items.iter_mut().filter(|item| item.is_object()) {
         item["apiVersion"] = target.kind.api_version.as_str().into();
         item["kind"] = target.kind.kind.as_str().into();
@@ -144,7 +151,7 @@ fn items(target: &Target, mut answer: Value) -> Vec<Value> {
     items
 }
 
-/// Prints every change after `revision`. The cluster ends each watch after a while; the next goes on from there.
+/// Prints every change after `revision`. Resumes the watch whenever the server closes it.
 async fn watch(
     printer: &mut Printer<'_>,
     client: &Client,
@@ -157,9 +164,8 @@ async fn watch(
         let path = format!("{path}&watch=1&allowWatchBookmarks=true&resourceVersion={revision}");
         let mut lines = std::pin::pin!(client.request_stream(request(args, &path)?).await?.lines());
         while let Some(line) = lines.next().await {
-            let line = line.context("the watch broke off")?;
-            let event: Value =
-                serde_json::from_str(&line).context("the watch sent something that is not JSON")?;
+            let line = line.context("the watch was interrupted")?;
+            let event: Value = serde_json::from_str(&line).context("a watch event is not JSON")?;
             let object = &event["object"];
             match (event["type"].as_str(), args.output) {
                 (Some("ERROR"), _) => bail!("the watch ended: {}", text(&object["message"])),
@@ -167,18 +173,21 @@ async fn watch(
                 (_, Output::Json | Output::Yaml) => printer.object(object)?,
                 _ => printer.rows(target, std::slice::from_ref(object))?,
             }
+            if output::is_closed() {
+                return Ok(());
+            }
             revision_of(object).clone_into(&mut revision);
         }
         tokio::time::sleep(REWATCH_PAUSE).await;
     }
 }
 
-/// Standard output, and what is on it so far.
+/// Prints objects and tables, keeping columns aligned across watch events.
 struct Printer<'a> {
     args: &'a Args,
     /// Names are KIND/NAME, since there are several kinds.
     with_kinds: bool,
-    /// Of the columns of the present table; none before its first row.
+    /// Column widths of the current table; empty before its first row.
     widths: Vec<usize>,
     is_empty: bool,
 }
@@ -186,8 +195,8 @@ struct Printer<'a> {
 impl Printer<'_> {
     fn object(&self, object: &Value) -> anyhow::Result<()> {
         match self.args.output {
-            Output::Yaml => write!(std::io::stdout(), "---\n{}", serde_saphyr::to_string(object)?)?,
-            _ => writeln!(std::io::stdout(), "{object:#}")?,
+            Output::Yaml => write!(Stdout, "---\n{}", serde_saphyr::to_string(object)?)?,
+            _ => writeln!(Stdout, "{object:#}")?,
         }
         Ok(())
     }
@@ -198,14 +207,14 @@ impl Printer<'_> {
         self.rows(target, tables)
     }
 
-    /// Adds rows to the present table; its header comes with the first.
+    /// Adds rows to the current table; its header comes with the first.
     fn rows(&mut self, target: &Target, tables: &[Value]) -> anyhow::Result<()> {
         let Some(first) = tables.iter().find(|table| !array(&table["rows"]).is_empty()) else {
             return Ok(());
         };
         let rows = tables.iter().flat_map(|table| array(&table["rows"]));
         let prefix = format!("{}/", target.kind.singular);
-        let mut out = std::io::stdout().lock();
+        let mut out = Stdout;
         let was_empty = std::mem::take(&mut self.is_empty);
         if self.args.output == Output::Name {
             for row in rows {
@@ -268,24 +277,6 @@ impl Layout<'_> {
         });
         std::iter::once(header).chain(body).collect()
     }
-}
-
-/// Pads cells so that columns line up, three spaces apart, with each other and with the lines that `widths` come from.
-fn align(lines: &[Vec<String>], widths: &mut Vec<usize>) -> Vec<String> {
-    for line in lines {
-        widths.resize(widths.len().max(line.len()), 0);
-        for (width, cell) in widths.iter_mut().zip(line) {
-            *width = cell.chars().count().max(*width);
-        }
-    }
-    let pad = |line: &Vec<String>| {
-        let cells = line.iter().zip(&*widths).map(|(cell, width)| {
-            let padding = " ".repeat(width - cell.chars().count());
-            format!("{cell}{padding}")
-        });
-        cells.collect::<Vec<_>>().join("   ").trim_end().to_owned()
-    };
-    lines.iter().map(pad).collect()
 }
 
 #[cfg(test)]

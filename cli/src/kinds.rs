@@ -1,6 +1,6 @@
-//! The kinds that a cluster serves, and the API paths of their objects.
+//! Resolves kind names and builds API paths.
 //!
-//! Built-in kinds are known without a request; the cluster's discovery is asked for the others.
+//! Built-in kinds are known without a request; others are found through API discovery.
 
 use anyhow::{Context as _, bail};
 use isopod_spec::registry;
@@ -60,8 +60,8 @@ impl Kind {
         }
     }
 
-    /// The kinds that a person means by a word: a plural, singular or short name, with or without its group
-    /// (`deployments.apps`), or a category (`all`). There is at least one, and more only of a category.
+    /// Resolves a command-line word: a plural, singular or short name, with or without its group
+    /// (`deployments.apps`), or a category (`all`). Only a category gives several kinds.
     pub(crate) async fn typed(client: &Client, word: &str) -> anyhow::Result<Vec<Kind>> {
         if let Some(known) = registry::builtin().by_typed_name(word) {
             return Ok(vec![known.as_ref().into()]);
@@ -70,22 +70,23 @@ impl Kind {
         // Discovery lists the versions of a group in the order of preference.
         let mut seen = std::collections::HashSet::new();
         served.retain(|kind| seen.insert((kind.group().to_owned(), kind.plural.clone())));
-        let mut meant: Vec<Kind> = served.iter().filter(|kind| kind.is_called(word)).cloned().collect();
-        if meant.len() > 1 {
+        let mut matches: Vec<Kind> = served.iter().filter(|kind| kind.is_called(word)).cloned().collect();
+        if matches.len() > 1 {
             let names: Vec<_> =
-                meant.iter().map(|kind| format!("{}.{}", kind.plural, kind.group())).collect();
-            bail!("{word:?} may mean {}: write one of these", names.join(" or "));
+                matches.iter().map(|kind| format!("{}.{}", kind.plural, kind.group())).collect();
+            bail!("{word:?} is ambiguous: use {}", names.join(" or "));
         }
-        if meant.is_empty() {
-            meant.extend(served.iter().filter(|kind| kind.categories.iter().any(|own| own == word)).cloned());
+        if matches.is_empty() {
+            matches
+                .extend(served.iter().filter(|kind| kind.categories.iter().any(|own| own == word)).cloned());
         }
-        if meant.is_empty() {
+        if matches.is_empty() {
             let mut names: Vec<&str> = served.iter().map(|kind| kind.plural.as_str()).collect();
             names.sort_unstable();
             names.dedup();
-            bail!("no kind is called {word:?}; there are {}", names.join(", "));
+            bail!("unknown resource type {word:?}; the cluster serves {}", names.join(", "));
         }
-        Ok(meant)
+        Ok(matches)
     }
 
     fn is_called(&self, word: &str) -> bool {
@@ -119,7 +120,7 @@ impl Kind {
 pub(crate) struct NotServed {
     api_version: String,
     kind: String,
-    /// What it serves under that name.
+    /// The versions in which it does serve that kind.
     served: Vec<Kind>,
 }
 
@@ -139,7 +140,7 @@ impl std::error::Error for NotServed {}
 async fn served(client: &Client) -> anyhow::Result<Vec<Kind>> {
     let lists =
         tokio::try_join!(client.list_core_api_versions_aggregated(), client.list_api_groups_aggregated());
-    let (core, others) = lists.context("cannot ask the cluster which kinds it serves")?;
+    let (core, others) = lists.context("API discovery failed")?;
     let mut kinds = Vec::new();
     for group in core.items.into_iter().chain(others.items) {
         let name = group.metadata.and_then(|metadata| metadata.name).unwrap_or_default();
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_answers_to_all_its_names_in_its_own_group() {
+    fn a_kind_matches_all_its_names_in_its_own_group() {
         let deployments = Kind::of::<Deployment>();
         for word in ["deployments", "Deployment", "deploy", "deploy.apps"] {
             assert!(deployments.is_called(word), "{word}");

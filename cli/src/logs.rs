@@ -1,4 +1,6 @@
-//! `isopod logs`: what the containers of one or many pods print.
+//! `isopod logs`: prints the container logs of a pod, a workload or a selector.
+
+pub(crate) mod follow;
 
 use std::io::Write as _;
 
@@ -10,38 +12,41 @@ use kube::api::{ListParams, LogParams};
 use kube::{Api, Client};
 
 use crate::client::{self, Connection};
+use crate::output::{self, Stdout};
 use crate::target::{self, Scope};
 
-/// Pods followed at once: each holds a connection's stream open.
+/// The most log streams that are open at once.
 const PODS_MAX: usize = 64;
+/// Kinds that replace their pods, so that `--follow` has to look for new ones.
+const LONG_RUNNING: [&str; 5] = ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "Service"];
 
 /// Arguments of `logs`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// A pod's name, or KIND/NAME of what owns pods, as deployment/web
+    /// A pod name, or a workload or Service as KIND/NAME, e.g. deployment/web
     #[arg(value_name = "OBJECT", required_unless_present = "selector")]
     object: Option<String>,
-    /// All pods with these labels
+    /// Label selector for the pods
     #[arg(short = 'l', long, value_name = "SELECTOR", conflicts_with = "object")]
     selector: Option<String>,
     #[command(flatten)]
     scope: Scope,
-    /// One container of the pod
+    /// Container to read
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
-    /// Go on as lines are printed
+    /// Stream new lines; for a workload or Service, also those of new pods
     #[arg(short, long)]
     follow: bool,
-    /// The container that ran before the present one
+    /// Read the container's previous run
     #[arg(short, long)]
     previous: bool,
-    /// Only the last N lines
+    /// Print only the last N lines
     #[arg(long, value_name = "N")]
     tail: Option<i64>,
-    /// Only lines of the last seconds
+    /// Print only lines newer than this
     #[arg(long, value_name = "SECONDS")]
     since: Option<i64>,
-    /// The time before each line
+    /// Prefix each line with its timestamp
     #[arg(long)]
     timestamps: bool,
     #[command(flatten)]
@@ -53,10 +58,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let client = args.connection.client().await?;
     let namespace = args.scope.resolve(&client).to_owned();
     let pods: Api<Pod> = Api::namespaced(client.clone(), &namespace);
-    let names = pods_of(&args, &client, &pods, &namespace).await?;
-    if names.len() > PODS_MAX {
-        bail!("{} pods match; at most {PODS_MAX} can be read at once, so narrow the selector", names.len());
-    }
+
     let params = LogParams {
         container: args.container.clone(),
         follow: args.follow,
@@ -66,34 +68,49 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         timestamps: args.timestamps,
         ..LogParams::default()
     };
-    let many = names.len() > 1;
+    if let Some(object) = args.object.as_deref().filter(|object| object.contains('/'))
+        && args.follow
+        && !args.previous
+    {
+        let (kind, name) = target::one(&client, object).await?;
+        if LONG_RUNNING.contains(&kind.kind.as_str()) {
+            return follow::workload(&client, &namespace, &kind.object(&namespace, &name), params).await;
+        }
+    }
+    let names = pods_of(&args, &client, &pods, &namespace).await?;
+    if names.len() > PODS_MAX {
+        bail!("{} pods match; at most {PODS_MAX} can be read at once, so narrow the selector", names.len());
+    }
+    let prefix = |name| if names.len() > 1 { format!("{name}  ") } else { String::new() };
     let mut readers: FuturesUnordered<_> =
-        names.iter().map(|name| copy(&pods, name, &params, many)).collect();
+        names.iter().map(|name| copy(&pods, name, &params, prefix(name))).collect();
     while let Some(ended) = readers.next().await {
         ended?;
+        if output::is_closed() {
+            break;
+        }
     }
     Ok(())
 }
 
-async fn copy(pods: &Api<Pod>, name: &str, params: &LogParams, many: bool) -> anyhow::Result<()> {
-    let stream =
-        pods.log_stream(name, params).await.with_context(|| format!("cannot read the logs of pod {name}"))?;
-    let mut stream = std::pin::pin!(stream);
-    // Bytes, since a container may print what is no text.
-    let mut line = if many { format!("{name}  ").into_bytes() } else { Vec::new() };
+/// Copies one container's log to standard output, until the log ends or the output is closed.
+async fn copy(pods: &Api<Pod>, name: &str, params: &LogParams, prefix: String) -> anyhow::Result<()> {
+    let failed = || format!("cannot read the logs of pod {name}");
+    let mut stream = std::pin::pin!(pods.log_stream(name, params).await.with_context(failed)?);
+    // Bytes, because a log need not be UTF-8.
+    let mut line = prefix.into_bytes();
     let prefix = line.len();
-    let broke_off = || format!("the logs of pod {name} broke off");
-    while stream.read_until(b'\n', &mut line).await.with_context(broke_off)? > 0 {
+    while !output::is_closed() && stream.read_until(b'\n', &mut line).await.with_context(failed)? > 0 {
         if !line.ends_with(b"\n") {
             line.push(b'\n');
         }
-        std::io::stdout().write_all(&line)?;
+        Stdout.write_all(&line)?;
         line.truncate(prefix);
     }
     Ok(())
 }
 
-/// The pods meant: by selector, by the selector of their owner, or the one named.
+/// The pods to read: those of the selector, those of a workload, or the named one.
 async fn pods_of(
     args: &Args,
     client: &Client,
@@ -115,7 +132,7 @@ async fn pods_of(
     let found = pods.list(&ListParams::default().labels(&selector)).await?;
     let names: Vec<String> = found.items.into_iter().filter_map(|pod| pod.metadata.name).collect();
     if names.is_empty() {
-        bail!("no pod in namespace {namespace} has the labels {selector}");
+        bail!("no pod in namespace {namespace} matches {selector}");
     }
     Ok(names)
 }

@@ -1,37 +1,38 @@
-//! The `isopod` binary: one file per verb, wiring only.
+//! The `isopod` binary: parses the command line and dispatches to one module per command.
+//!
+//! The modules here are the API client. [`admin`] has the commands that need the `server` feature.
 
-#![allow(clippy::print_stdout, reason = "standard output is what a command line answers with")]
+#![deny(clippy::print_stderr, reason = "it panics on a closed pipe; use `output`")]
 
+#[cfg(all(feature = "server", not(target_os = "linux")))]
+compile_error!(
+    "Isopod's control plane and nodes run on Linux only. Build the client-only CLI with `--no-default-features`."
+);
+
+#[cfg_attr(not(all(feature = "server", target_os = "linux")), path = "client_only.rs")]
+mod admin;
 mod apply;
-mod banner;
+mod artifact;
 mod client;
-mod cluster;
-mod compile;
 mod completion;
 mod delete;
-mod demo;
-mod dev;
-mod drill;
-mod failure;
+mod duration;
+mod error;
 mod get;
+mod inspect;
 mod kinds;
-mod kubelet;
-mod logging;
 mod logs;
 mod manifest;
-mod member;
-mod network;
-mod node;
+mod new;
+mod output;
 mod paths;
+mod progress;
 mod push;
-mod ranges;
+mod registry;
 mod run;
-mod server;
 mod signals;
-mod snapshot;
-mod steps;
+mod source;
 mod target;
-mod token;
 mod version;
 mod why;
 
@@ -39,105 +40,80 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-/// The heap grows and shrinks with bursts of pods; mimalloc gives pages back and is quick across threads.
+/// mimalloc returns memory to the system after a burst of pods, and is fast across threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs WebAssembly components through the Kubernetes API: a cluster in one binary.
+/// A WebAssembly-first orchestrator with the Kubernetes API, in one binary.
 #[derive(Parser)]
 #[command(name = "isopod", version = version::SHORT, propagate_version = true, arg_required_else_help = true)]
 struct Cli {
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Start a cluster, deploy the hello sample, send requests to it and say what to try next
-    Demo(demo::Args),
-    /// Start a whole cluster in this process
-    Dev(dev::Args),
-    /// Start a member of the control plane
-    Server(Box<server::Args>),
-    /// Start a node that runs pods for a cluster of members
-    Node(node::Args),
-    /// Show, add and remove members of the control plane
-    Member(member::Args),
-    /// Make tokens that let machines join
-    Token(token::Args),
-    /// Save the state of a cluster to a file, and make a cluster from one
-    Snapshot(snapshot::Args),
-    /// Start members and nodes on this machine, kill them in turn under load, and show what that did
-    Drill(drill::Args),
-    /// Store a WebAssembly file in the cluster's registry
+enum Command {
+    /// Create a project from a template
+    New(new::Args),
+    /// Build, push and deploy a project, a WebAssembly file or an image
+    Run(Box<run::Args>),
+    /// Push a WebAssembly file or a project to the cluster's registry
     Push(push::Args),
-    /// Make the cluster hold what manifest files say
+    /// Show the imports and exports of a WebAssembly file or image
+    Inspect(inspect::Args),
+    /// Create or update objects from manifest files
     Apply(apply::Args),
-    /// Run an artifact as a Deployment, with a Service when a port is given
-    Run(run::Args),
-    /// Show objects
+    /// List or show objects
     Get(get::Args),
-    /// Show what containers print
+    /// Print container logs
     Logs(logs::Args),
     /// Delete objects and wait until they are gone
     Delete(delete::Args),
-    /// Say in a few sentences why an object is in the state it is in
+    /// Explain the state of an object
     Why(why::Args),
-    /// Print versions
+    #[command(flatten)]
+    Admin(Box<admin::Command>),
+    /// Print version information
     Version(version::Args),
     /// Print a shell completion script
     Completion(completion::Args),
-    /// Compile a component for the node that started this process
-    #[command(name = compile::VERB, hide = true)]
-    Compile(compile::Args),
 }
 
 fn main() -> ExitCode {
-    without_huge_pages();
     let matches = Cli::command().get_matches();
-    if let Some(Err(error)) = matches.subcommand_matches("server").map(server::check_node_flags) {
-        return failure::report(&error);
-    }
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let outcome = match cli.verb {
-        Verb::Demo(args) => block_on(demo::run(args)),
-        Verb::Dev(args) => block_on(dev::run(args)),
-        Verb::Server(args) => block_on(server::run(*args)),
-        Verb::Node(args) => block_on(node::run(args)),
-        Verb::Member(args) => block_on(member::run(args)),
-        Verb::Token(args) => block_on(token::run(args)),
-        Verb::Snapshot(args) => block_on(snapshot::run(args)),
-        Verb::Drill(args) => block_on(drill::run(args)),
-        Verb::Push(args) => block_on(push::run(args)),
-        Verb::Apply(args) => block_on(apply::run(args)),
-        Verb::Run(args) => block_on(run::run(args)),
-        Verb::Get(args) => block_on(get::run(args)),
-        Verb::Logs(args) => block_on(logs::run(args)),
-        Verb::Delete(args) => block_on(delete::run(args)),
-        Verb::Why(args) => block_on(why::run(args)),
-        Verb::Version(args) => version::run(&args),
-        Verb::Completion(args) => completion::run::<Cli>(&args),
-        Verb::Compile(args) => return compile::run(&args),
+    let outcome = match cli.command {
+        Command::New(args) => new::run(&args),
+        Command::Run(args) => block_on(run::run(*args)),
+        Command::Push(args) => block_on(push::run(args)),
+        Command::Inspect(args) => block_on(inspect::run(args)),
+        Command::Apply(args) => block_on(apply::run(args)),
+        Command::Get(args) => block_on(get::run(args)),
+        Command::Logs(args) => block_on(logs::run(args)),
+        Command::Delete(args) => block_on(delete::run(args)),
+        Command::Why(args) => block_on(why::run(args)),
+        Command::Admin(command) => return admin::run(*command, &matches),
+        Command::Version(args) => version::run(&args, admin::WASMTIME_VERSION),
+        Command::Completion(args) => completion::run::<Cli>(&args),
     };
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => failure::report(&error),
-    }
+    error::exit_code(outcome, |_| None)
 }
 
-/// The heap is small and spread over as many arenas as there are threads: in pages of 2 MiB an idle cluster would take
-/// thrice the memory. mimalloc is built not to ask for them; this is for systems that give them to all who do not refuse.
-fn without_huge_pages() {
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        // A kernel without them, which is what was wanted.
-        tracing::debug!(%error, "huge pages cannot be refused");
-    }
-}
-
-fn block_on(verb: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let outcome = runtime.block_on(verb);
-    // Blocking work (a compilation, a read of stdin) must not hold up the end of the process.
+    let outcome = runtime.block_on(command);
+    // Blocking work, such as a compilation or a read of stdin, must not delay the exit.
     runtime.shutdown_background();
     outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_definition_is_consistent() {
+        Cli::command().debug_assert();
+    }
 }

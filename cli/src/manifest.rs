@@ -1,4 +1,4 @@
-//! Manifests: the objects in YAML and JSON files, as they were written.
+//! Reads Kubernetes manifests from YAML and JSON files.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
-/// One object that says what it is and what it is called.
+/// An object with a kind and a name.
 pub(crate) struct Manifest {
     /// File and document, for errors.
     pub(crate) origin: String,
     pub(crate) api_version: String,
     pub(crate) kind: String,
     pub(crate) name: String,
-    /// All of it, also fields that no kind has: the server says which those are.
+    /// The whole object, including unknown fields, which the server rejects.
     pub(crate) object: Value,
 }
 
@@ -21,7 +21,7 @@ impl Manifest {
     /// Checks that the object has `apiVersion`, `kind` and `metadata.name`.
     pub(crate) fn new(origin: String, object: Value) -> anyhow::Result<Manifest> {
         if !object.is_object() {
-            bail!("{origin}: an object with apiVersion, kind and metadata is expected, not {object}");
+            bail!("{origin}: expected an object with apiVersion, kind and metadata");
         }
         let text = |field: &str, value: &Value| {
             let text = value.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
@@ -39,20 +39,20 @@ impl Manifest {
     }
 }
 
-/// Refuses manifests of another namespace than the one that was `asked` for with `-n`, before anything is done with any.
-pub(crate) fn keep_to(manifests: &[Manifest], asked: Option<&str>) -> anyhow::Result<()> {
-    let Some(asked) = asked else { return Ok(()) };
-    match manifests.iter().find(|manifest| manifest.namespace(asked) != asked) {
+/// Rejects the manifests if one names a namespace other than that of `-n`.
+pub(crate) fn check_namespace(manifests: &[Manifest], requested: Option<&str>) -> anyhow::Result<()> {
+    let Some(requested) = requested else { return Ok(()) };
+    match manifests.iter().find(|manifest| manifest.namespace(requested) != requested) {
         Some(other) => bail!(
-            "{} is of the namespace {}, not {asked}: leave out -n, or the manifest's namespace",
+            "{} is in namespace {}, not {requested}: omit -n, or remove the namespace from the manifest",
             other.origin,
-            other.namespace(asked)
+            other.namespace(requested)
         ),
         None => Ok(()),
     }
 }
 
-/// The objects of files, of the `.yaml`, `.yml` and `.json` files of folders, and of `-`, in order; at least one.
+/// Reads files, directories and `-`, in order. Fails if they contain no object.
 pub(crate) fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<Manifest>> {
     let mut manifests = Vec::new();
     for path in paths {
@@ -64,12 +64,15 @@ pub(crate) fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<Manifest>> {
         }
         for file in files(path).with_context(|| format!("cannot read {}", path.display()))? {
             let shown = file.display().to_string();
+            if file.extension().is_some_and(|extension| extension == "toml" || extension == "wasm") {
+                bail!("{shown} is not a Kubernetes manifest: deploy it with `isopod run {shown}`");
+            }
             let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {shown}"))?;
             manifests.extend(parse(&shown, &text)?);
         }
     }
     if manifests.is_empty() {
-        bail!("what -f names holds no object; of a folder, the files *.yaml, *.yml and *.json are read");
+        bail!("no objects found in -f; in a directory, only *.yaml, *.yml and *.json are read");
     }
     Ok(manifests)
 }
@@ -85,7 +88,7 @@ fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// The objects of a YAML or JSON text: empty documents are passed over, and a `List` stands for its items.
+/// The objects of a YAML or JSON text: empty documents are skipped, and a `List` is replaced by its items.
 pub(crate) fn parse(source: &str, text: &str) -> anyhow::Result<Vec<Manifest>> {
     let documents: Vec<Value> =
         serde_saphyr::from_multiple(text).with_context(|| format!("{source} is not valid YAML"))?;
@@ -120,15 +123,15 @@ mod tests {
 
     #[test]
     fn what_is_no_object_is_refused_with_its_place() {
-        for (text, said) in [
-            ("just text", "f, document 2: an object with apiVersion"),
+        for (text, expected) in [
+            ("just text", "f, document 2: expected an object with apiVersion"),
             ("a: 1", "f, document 2: apiVersion must be set"),
             ("{apiVersion: v1, kind: Pod, metadata: 1}", "f, document 2: metadata.name must be set"),
             ("{apiVersion: v1, kind: Pod, metadata: {name: ''}}", "f, document 2: metadata.name must be set"),
-            ("{kind: List, items: [1]}", "f, document 2, item 1: an object with apiVersion"),
+            ("{kind: List, items: [1]}", "f, document 2, item 1: expected an object with apiVersion"),
         ] {
             let error = parse("f", &format!("{ONE}\n---\n{text}")).err().unwrap().to_string();
-            assert!(error.starts_with(said), "{error}");
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 }

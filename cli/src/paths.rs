@@ -1,8 +1,11 @@
-//! Folders that the commands use when none is named.
+//! Default locations of files.
 
 use std::path::PathBuf;
 
-/// The data folder of `dev` and `demo`: `$XDG_DATA_HOME/isopod`, else `~/.local/share/isopod`, else `./isopod-data`.
+/// The administrator's kubeconfig in a member's data directory.
+pub(crate) const KUBECONFIG_FILE: &str = "admin.kubeconfig";
+
+/// The data directory of `dev` and `demo`: `$XDG_DATA_HOME/isopod`, else `~/.local/share/isopod`, else `./isopod-data`.
 pub(crate) fn data_dir() -> PathBuf {
     let absolute = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     absolute("XDG_DATA_HOME")

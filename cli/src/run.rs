@@ -1,157 +1,226 @@
-//! `isopod run REF`: a Deployment of an artifact, and with `--port` a Service in front of it.
+//! `isopod run`: builds and pushes a source, or resolves an image, then deploys it by digest and prints its URL.
 
+mod objects;
+mod rollout;
+mod watch;
+
+use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, ensure};
+use isopod_spec::node::INGRESS_ADDRESS_ANNOTATION;
 use k8s_openapi::api::apps::v1::Deployment;
-use kube::Api;
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
+use kube::Client;
 
-use crate::apply;
-use crate::client::Connection;
+use self::objects::Workload;
+use crate::artifact::Artifact;
+use crate::client::{self, Connection};
+use crate::kinds::Kind;
 use crate::manifest::Manifest;
+use crate::registry::{self, Reference};
+use crate::source::{self, Source};
 use crate::target::Scope;
+use crate::{apply, duration, output};
 
 /// Arguments of `run`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The artifact, as registry.local/app:v1
-    #[arg(value_name = "REF")]
-    image: String,
-    /// Name of the Deployment and the Service [default: the last part of REF]
+    /// A .wasm file, a project to build, or an image such as registry.local/app:v1
+    #[arg(value_name = "PATH|IMAGE")]
+    target: String,
+    /// Name of the Deployment and the Service [default: that of the file, project or image]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Port that the component serves; a Service of the same name is made for it
-    #[arg(short, long, value_name = "P")]
-    port: Option<u16>,
-    /// How many pods
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    replicas: u16,
-    /// Environment variable, as KEY=VALUE; repeatable
-    #[arg(short, long, value_name = "KEY=VALUE")]
-    env: Vec<String>,
     #[command(flatten)]
-    scope: Scope,
-    /// Print the manifests, change nothing
+    flags: objects::Flags,
+    /// Redeploy whenever the source changes, and follow the logs
+    #[arg(short, long, conflicts_with_all = ["emit", "no_wait"])]
+    watch: bool,
+    /// Print the manifests instead of pushing and deploying
     #[arg(long)]
     emit: bool,
-    /// Do not wait until the pods are ready
+    /// Do not wait for the rollout
     #[arg(long)]
     no_wait: bool,
+    /// Maximum time to wait for the rollout
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse)]
+    timeout: Duration,
+    #[command(flatten)]
+    scope: Scope,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// How long the pods may take to be ready.
-const READY_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Makes the objects and waits until they work.
+/// Deploys once, or with `--watch` until interrupted.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    let name = args.name.clone().unwrap_or_else(|| name_of(&args.image));
-    let manifests = manifests(&args, &name)?;
+    let source = source::is_path(&args.target).then(|| Source::open(Path::new(&args.target))).transpose()?;
+    ensure!(
+        source.is_some() || !args.watch,
+        "--watch needs a file or a project, but {:?} is an image",
+        args.target
+    );
+    let default_name = || source.as_ref().map_or_else(|| image_name(&args.target), Source::name);
+    let name = args.name.clone().unwrap_or_else(default_name);
     if args.emit {
-        for manifest in &manifests {
-            print!("---\n{}", serde_saphyr::to_string(manifest)?);
-        }
-        return Ok(());
+        return emit(&args, name, source.as_ref()).await;
     }
     let client = args.connection.client().await?;
     let namespace = args.scope.resolve(&client).to_owned();
-    for object in manifests {
-        let manifest = Manifest::new(args.image.clone(), object)?;
-        println!("{}", apply::one(&client, &namespace, false, &manifest).await?);
+    let deployer = Deployer { args: &args, client, namespace, name };
+    if args.watch {
+        return Box::pin(watch::run(&deployer)).await;
     }
-    if !args.no_wait {
-        let deployments: Api<Deployment> = Api::namespaced(client, &namespace);
-        let condition = kube::runtime::wait::await_condition(deployments, &name, is_rolled_out);
-        let Ok(watched) = tokio::time::timeout(READY_TIMEOUT, condition).await else {
-            bail!(
-                "deployment {name} is not ready after {} s; `isopod why deployment/{name} -n {namespace}` says why",
-                READY_TIMEOUT.as_secs()
-            );
-        };
-        watched.with_context(|| format!("cannot watch whether deployment {name} gets ready"))?;
-        println!("deployment/{name} is ready");
+    let workload = match &source {
+        Some(source) => deployer.push(&source.build().await?).await?,
+        None => deployer.resolve().await,
+    };
+    deployer.apply(&workload).await?;
+    Box::pin(deployer.finish(&workload)).await
+}
+
+async fn emit(args: &Args, name: String, source: Option<&Source>) -> anyhow::Result<()> {
+    let mut workload = Workload { name, image: args.target.clone(), serves_http: false };
+    if let Some(source) = source {
+        let artifact = source.build().await?;
+        workload.image = by_digest(&workload.name, &artifact).to_string();
+        workload.serves_http = artifact.serves_http();
+        output::note(format_args!(
+            "note: the image is not pushed; run `isopod push {} {}`",
+            args.target, workload.name
+        ));
     }
-    if args.port.is_some() {
-        println!(
-            "in the cluster it is http://{name}.{namespace}; on a `dev` cluster of this machine http://{name}.{namespace}.localhost:8080"
-        );
+    for object in args.flags.objects(&workload, 1) {
+        output::line(format_args!("---\n{}", serde_saphyr::to_string(&object)?.trim_end()))?;
     }
     Ok(())
 }
 
-/// Whether all pods are of the present template and available; those of an earlier `run` do not count.
-fn is_rolled_out(deployment: Option<&Deployment>) -> bool {
-    let Some(Deployment { metadata, spec: Some(spec), status: Some(status) }) = deployment else {
-        return false;
-    };
-    let counts = [status.replicas, status.updated_replicas, status.available_replicas];
-    status.observed_generation >= metadata.generation
-        && counts.iter().all(|count| Some(count.unwrap_or(0)) == spec.replicas)
+/// A built artifact gets no tag, so that `run` never moves a tag that another workload uses.
+fn by_digest(name: &str, artifact: &Artifact) -> Reference {
+    Reference { repository: source::object_name(name), tag: None, digest: Some(artifact.digest().to_owned()) }
 }
 
-/// The last path component of a reference, without tag or digest.
-fn name_of(image: &str) -> String {
+/// The last path component of an image reference, without tag or digest.
+fn image_name(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or(image);
     last.split(['@', ':']).next().unwrap_or(last).replace(['_', '.'], "-").to_lowercase()
 }
 
-fn manifests(args: &Args, name: &str) -> anyhow::Result<Vec<Value>> {
-    let env = args.env.iter().map(|pair| {
-        let (key, value) = pair.split_once('=').with_context(|| format!("{pair:?} is not KEY=VALUE"))?;
-        Ok(json!({ "name": key, "value": value }))
-    });
-    let env = env.collect::<anyhow::Result<Vec<Value>>>()?;
-    let labels = json!({ "app": name });
-    let ports = args.port.map(|port| json!([{ "containerPort": port }]));
-    let mut container = json!({ "name": name, "image": args.image });
-    if let Some(ports) = ports {
-        container["ports"] = ports;
-    }
-    if !env.is_empty() {
-        container["env"] = env.into();
-    }
-    let deployment = json!({
-        "apiVersion": "apps/v1",
-        "kind": "Deployment",
-        "metadata": { "name": name, "labels": labels },
-        "spec": {
-            "replicas": args.replicas,
-            "selector": { "matchLabels": labels },
-            "template": { "metadata": { "labels": labels }, "spec": { "containers": [container] } },
-        },
-    });
-    let service = args.port.map(|port| {
-        json!({
-            "apiVersion": "v1",
-            "kind": "Service",
-            "metadata": { "name": name, "labels": labels },
-            "spec": { "selector": labels, "ports": [{ "port": 80, "targetPort": port }] },
+/// The steps of deploying one workload.
+struct Deployer<'a> {
+    args: &'a Args,
+    client: Client,
+    namespace: String,
+    name: String,
+}
+
+impl Deployer<'_> {
+    async fn push(&self, artifact: &Artifact) -> anyhow::Result<Workload> {
+        for warning in artifact.warnings() {
+            output::note(format_args!("warning: {warning}"));
+        }
+        let image = by_digest(&self.name, artifact);
+        registry::push(&self.client, artifact, &image)
+            .await
+            .with_context(|| format!("cannot push {image}"))?;
+        output::line(format_args!("pushed {image} ({} bytes)", artifact.size()))?;
+        Ok(Workload {
+            name: self.name.clone(),
+            image: image.to_string(),
+            serves_http: artifact.serves_http(),
         })
-    });
-    Ok(std::iter::once(deployment).chain(service).collect())
+    }
+
+    /// Pins an image of the cluster's registry to its digest, so that a tag that was pushed again causes a rollout.
+    /// Any other image is deployed as written; if it does not exist, the rollout reports that.
+    async fn resolve(&self) -> Workload {
+        let text = &self.args.target;
+        let mut workload = Workload { name: self.name.clone(), image: text.clone(), serves_http: false };
+        let is_local = text.split_once('/').is_some_and(|(host, _)| host == registry::HOST);
+        let Some(image) = Reference::parse(text).ok().filter(|_| is_local) else {
+            if Path::new(text).is_dir() {
+                output::note(format_args!(
+                    "note: the directory {text} is not a project; running the image of that name"
+                ));
+            }
+            return workload;
+        };
+        match registry::pull(&self.client, &image).await {
+            Ok(Some(artifact)) => {
+                workload.image =
+                    Reference { digest: Some(artifact.digest().to_owned()), ..image }.to_string();
+                workload.serves_http = artifact.serves_http();
+            }
+            Ok(None) => {}
+            Err(error) => output::note(format_args!("warning: deploying {image} by tag: {error:#}")),
+        }
+        workload
+    }
+
+    fn deployment_path(&self) -> String {
+        Kind::of::<Deployment>().object(&self.namespace, &self.name)
+    }
+
+    async fn apply(&self, workload: &Workload) -> anyhow::Result<()> {
+        let Deployer { client, namespace, .. } = self;
+        let current = client::find(client, &self.deployment_path()).await?;
+        let replicas = current.and_then(|current| current["spec"]["replicas"].as_u64()).unwrap_or(1);
+        for object in self.args.flags.objects(workload, replicas) {
+            let origin = format!("the {}", object["kind"].as_str().unwrap_or_default());
+            let manifest = Manifest::new(origin, object)?;
+            // An existing claim keeps its size and class.
+            let claim = Kind::of::<PersistentVolumeClaim>();
+            if manifest.kind == claim.kind
+                && client::find(client, &claim.object(namespace, &manifest.name)).await?.is_some()
+            {
+                continue;
+            }
+            output::line(apply::one(client, namespace, false, &manifest).await?)?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the rollout and prints how to reach the workload.
+    async fn finish(&self, workload: &Workload) -> anyhow::Result<()> {
+        let Deployer { client, namespace, name, args } = self;
+        let has_service = args.flags.port(workload).is_some();
+        if !args.no_wait {
+            rollout::wait(client, namespace, workload, has_service, args.timeout).await?;
+            output::line(format_args!("deployment/{name} is ready"))?;
+        }
+        if !has_service {
+            output::note("note: no Service was created; if the workload listens on a port, pass --port");
+            return Ok(());
+        }
+        match ingress_port(client).await {
+            Some(port) => output::line(format_args!("URL: http://{name}.{namespace}.localhost:{port}/"))?,
+            None => output::line(format_args!(
+                "From this machine: kubectl port-forward -n {namespace} service/{name} 8080:80"
+            ))?,
+        }
+        output::line(format_args!("In the cluster: http://{name}.{namespace}/"))
+    }
+}
+
+/// The port of a node's ingress address on this machine. `None` too if the user may not list nodes.
+async fn ingress_port(client: &Client) -> Option<u16> {
+    let nodes = client::list(client, &Kind::of::<Node>().collection(None)).await.ok()?;
+    let addresses =
+        nodes.iter().filter_map(|node| node["metadata"]["annotations"][INGRESS_ADDRESS_ANNOTATION].as_str());
+    let mut addresses = addresses.filter_map(|address| address.parse::<SocketAddr>().ok());
+    let is_local = |address: &SocketAddr| {
+        // The node may be on another machine, where `localhost` does not lead.
+        (address.ip().is_loopback() || address.ip().is_unspecified())
+            && std::net::TcpStream::connect_timeout(address, Duration::from_secs(1)).is_ok()
+    };
+    addresses.find(is_local).map(|address| address.port())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn pods_of_an_earlier_run_do_not_make_it_ready() {
-        let is_ready = |wanted: u16, [seen, all, updated, available]: [Option<u16>; 4]| {
-            let status = json!({
-                "observedGeneration": seen, "replicas": all, "updatedReplicas": updated, "availableReplicas": available,
-            });
-            let spec = json!({ "replicas": wanted, "selector": {}, "template": {} });
-            let deployment = json!({ "metadata": { "generation": 2 }, "spec": spec, "status": status });
-            is_rolled_out(Some(&serde_json::from_value(deployment).unwrap()))
-        };
-        assert!(is_ready(1, [2, 1, 1, 1].map(Some)));
-        assert!(is_ready(0, [Some(2), None, None, None]));
-        assert!(!is_ready(1, [1, 1, 1, 1].map(Some)), "the status is that of the generation before");
-        assert!(!is_ready(1, [2, 2, 1, 1].map(Some)), "the available pod may be the old one");
-    }
 
     #[test]
     fn names_come_from_the_reference() {
@@ -161,7 +230,7 @@ mod tests {
             ("hello", "hello"),
             ("registry.local:5000/a/b", "b"),
         ] {
-            assert_eq!(name_of(image), name);
+            assert_eq!(image_name(image), name);
         }
     }
 }

@@ -1,12 +1,21 @@
-//! How the process is asked to end.
+//! Waits for a shutdown signal.
 
-/// Resolves at Ctrl-C or SIGTERM.
+/// Resolves at Ctrl-C or, on Unix, SIGTERM.
 pub(crate) async fn interrupted() {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut terminate = signal(SignalKind::terminate()).expect("SIGTERM can be handled on every Unix");
     // Cancel-safe: whichever signal comes first ends the wait.
     tokio::select! {
         _ = tokio::signal::ctrl_c() => {}
-        _ = terminate.recv() => {}
+        () = terminated() => {}
     }
+}
+
+#[cfg(unix)]
+async fn terminated() {
+    use tokio::signal::unix::{SignalKind, signal};
+    signal(SignalKind::terminate()).expect("SIGTERM can be handled on every Unix").recv().await;
+}
+
+#[cfg(not(unix))]
+async fn terminated() {
+    std::future::pending().await
 }

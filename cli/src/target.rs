@@ -1,4 +1,4 @@
-//! Which objects a command means: `deployment/web`, `deploy web`, `pods,services`, `-n NS`, and the pods that they select.
+//! Parses the objects that a command names: `deployment/web`, `deploy web`, `pods,services` and `-n NAMESPACE`.
 
 use anyhow::{Context as _, bail};
 use isopod_spec::selector::Selector;
@@ -8,11 +8,11 @@ use serde_json::Value;
 
 use crate::kinds::Kind;
 
-/// Namespace options that all commands on objects share.
+/// The `--namespace` flag.
 #[derive(clap::Args, Clone, Default)]
 pub(crate) struct Scope {
-    /// Namespace [default: that of the context]
-    #[arg(short, long, value_name = "NS")]
+    /// Namespace [default: the context's]
+    #[arg(short, long, value_name = "NAMESPACE")]
     pub(crate) namespace: Option<String>,
 }
 
@@ -23,7 +23,7 @@ impl Scope {
     }
 }
 
-/// A kind and, unless all are meant, names.
+/// A kind and object names; no names means all objects.
 pub(crate) struct Target {
     pub(crate) kind: Kind,
     pub(crate) names: Vec<String>,
@@ -32,7 +32,7 @@ pub(crate) struct Target {
 /// Reads `KIND[,KIND…]`, `KIND NAME…` or `KIND/NAME…`: one target for each kind.
 pub(crate) async fn parse(client: &Client, words: &[String]) -> anyhow::Result<Vec<Target>> {
     let (first, rest) =
-        words.split_first().context("name a kind, as pods, or an object, as deployment/web")?;
+        words.split_first().context("expected a kind, such as pods, or an object, such as deployment/web")?;
     let mut targets: Vec<Target> = Vec::new();
     if first.contains('/') {
         for word in words {
@@ -58,15 +58,15 @@ pub(crate) async fn parse(client: &Client, words: &[String]) -> anyhow::Result<V
 pub(crate) async fn one(client: &Client, word: &str) -> anyhow::Result<(Kind, String)> {
     // Without a name the path would be that of all objects of the kind.
     let Some((typed, name)) = word.split_once('/').filter(|(_, name)| !name.is_empty()) else {
-        bail!("{word:?} names no object: write KIND/NAME, as deployment/web");
+        bail!("{word:?} is not an object: expected KIND/NAME, such as deployment/web");
     };
     let Ok([kind]) = <[Kind; 1]>::try_from(Kind::typed(client, typed).await?) else {
-        bail!("{typed:?} stands for several kinds: write one of them before the slash");
+        bail!("{typed:?} is a category of several kinds: name one kind before the slash");
     };
     Ok((kind, name.to_owned()))
 }
 
-/// `spec.selector` of a workload or a Service as the text of a label selector; `None` if it has none that selects.
+/// `spec.selector` of a workload or a Service as the text of a label selector; `None` if it is missing or empty.
 pub(crate) fn pod_selector(owner: &Value) -> Option<String> {
     let written = &owner["spec"]["selector"];
     let selector = match Option::deserialize(written) {

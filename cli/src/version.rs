@@ -1,6 +1,6 @@
-//! `isopod version`: of this binary, of the API it speaks, of the engine in it.
+//! `isopod version`: prints the versions of this binary, its Kubernetes API and its WebAssembly engine.
 
-use std::io::Write as _;
+use crate::output::{self, Format};
 
 /// The version of the package.
 pub(crate) const SHORT: &str = env!("CARGO_PKG_VERSION");
@@ -8,32 +8,27 @@ pub(crate) const SHORT: &str = env!("CARGO_PKG_VERSION");
 /// Arguments of `version`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Form of the answer
-    #[arg(short, long, value_enum, default_value_t = Output::Text)]
-    output: Output,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Format::Text)]
+    output: Format,
 }
 
-/// Forms that a person or a program reads.
-#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Output {
-    /// Lines for people
-    Text,
-    /// One JSON object
-    Json,
+/// The Kubernetes version that this release implements.
+pub(crate) fn kubernetes() -> &'static str {
+    let node = isopod_spec::component::NODE_VERSION;
+    node.split_once('+').map_or(node, |(version, _)| version)
 }
 
-/// Prints the versions.
-pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let kubernetes = isopod_control::KUBERNETES_VERSION;
-    let wasmtime = isopod_node::WASMTIME_VERSION;
-    let mut out = std::io::stdout().lock();
+/// Prints the versions. The client-only build has no `wasmtime`.
+pub(crate) fn run(args: &Args, wasmtime: Option<&str>) -> anyhow::Result<()> {
+    let kubernetes = kubernetes();
     match args.output {
-        Output::Text => writeln!(out, "isopod {SHORT} (Kubernetes API {kubernetes}, wasmtime {wasmtime})")?,
-        Output::Json => {
-            let versions =
-                serde_json::json!({ "isopod": SHORT, "kubernetes": kubernetes, "wasmtime": wasmtime });
-            writeln!(out, "{versions}")?;
+        Format::Text => {
+            let engine = wasmtime.map_or("client only".to_owned(), |version| format!("wasmtime {version}"));
+            output::line(format_args!("isopod {SHORT} (Kubernetes API {kubernetes}, {engine})"))
         }
+        Format::Json => output::line(
+            serde_json::json!({ "isopod": SHORT, "kubernetes": kubernetes, "wasmtime": wasmtime }),
+        ),
     }
-    Ok(())
 }

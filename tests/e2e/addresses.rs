@@ -138,7 +138,7 @@ fn bad_flags_are_refused_before_a_cluster_is_founded() {
         ("--node-monitor-grace-period 5s", "from 15s"),
         ("--node-eviction-rate NaN", "from 0 to"),
         ("--link-port 1", "add --with-node"),
-        ("--with-node --address 0.0.0.0", "one address of this machine"),
+        ("--with-node --address 0.0.0.0", "set --address to an address of this machine"),
     ] {
         let line = format!("server --init --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 {flags}");
         let error = refusal(Command::new("timeout"), directory.path(), &line);
@@ -190,7 +190,7 @@ fn a_node_takes_the_address_that_routes_to_its_member_until_it_is_given_another(
     let join = format!("node --docker none --name n2 --server 192.0.2.1:6443 --token {}", lan.token("node"));
     for (flags, expected) in [
         ("--address 192.0.2.1", "is not an address of this machine"),
-        ("--address 127.0.0.1", "leave out --address to use 192.0.2.2"),
+        ("--address 127.0.0.1", "omit --address to use 192.0.2.2"),
         ("--address 10.7.0.1 --pod-cidr 10.7.0.0/24", "this node has the address 10.7.0.1"),
     ] {
         let error = refusal(lan.hosts.command(2, "timeout"), &lan.path("n2"), &format!("{join} {flags}"));

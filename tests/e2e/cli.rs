@@ -27,7 +27,7 @@ fn isopod_applies_shows_reads_and_deletes() {
     assert_eq!(service["kind"], "Service");
 
     let why = cluster.isopod(&["why", "deployment/hello", "-n", "hello"]).ok();
-    assert!(why.starts_with("deployment/hello wants 3 pods and has 3 ready."), "{why}");
+    assert!(why.starts_with("deployment/hello has 3 of 3 pods ready."), "{why}");
     let deleted = cluster.isopod(&["delete", "deployment/hello", "-n", "hello"]).ok();
     assert_eq!(deleted, "deployment \"hello\" deleted\n");
     let error = cluster.isopod(&["get", "deployment", "hello", "-n", "hello"]).err();
@@ -74,7 +74,7 @@ fn isopod_runs_an_artifact_with_a_service_in_front() {
 fn isopod_says_what_is_wrong_with_what_was_typed() {
     let cluster = Cluster::start();
     let error = cluster.isopod(&["get", "podz"]).err();
-    assert!(error.contains("no kind is called \"podz\""), "{error}");
+    assert!(error.contains("unknown resource type \"podz\""), "{error}");
     let error = cluster.isopod(&["push", "/absent.wasm", "registry.local/a:v1"]).err();
     assert!(error.contains("cannot read /absent.wasm"), "{error}");
     let error = cluster.isopod(&["push", "/absent.wasm", "docker.io/a"]).err();
@@ -90,8 +90,7 @@ fn isopod_why_follows_a_deployment_down_to_what_is_wrong() {
         .ok();
     eventually("why names the image that is missing", || {
         let why = cluster.isopod(&["why", "deployment/web"]).ok();
-        let parts =
-            ["deployment/web wants 2 pods and has 0 ready", "registry.local/absent:v1", "isopod push"];
+        let parts = ["deployment/web has 0 of 2 pods ready", "registry.local/absent:v1", "isopod push"];
         if parts.iter().all(|part| why.contains(part)) { Ok(()) } else { Err(why) }
     });
 }

@@ -146,7 +146,7 @@ fn isopod_delete_takes_what_is_named_or_selected_and_never_a_whole_kind_by_mista
     }
     let elsewhere = "{apiVersion: v1, kind: ConfigMap, metadata: {name: c, namespace: default}}";
     let error = with_manifest(&cluster, &["delete", "-n", "staging"], elsewhere).err();
-    assert!(error.contains("is of the namespace default, not staging"), "{error}");
+    assert!(error.contains("is in namespace default, not staging"), "{error}");
     for group in ["shop.example", "toys.example"] {
         with_manifest(&cluster, &["apply"], &WIDGETS.replace("shop.example", group)).ok();
     }

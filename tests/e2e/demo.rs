@@ -29,11 +29,11 @@ fn demo_answers_from_three_pods_and_ends_with_status_0() {
         "{printed}"
     );
     assert!(printed.contains("export KUBECONFIG="), "{printed}");
-    assert!(printed.contains(" says:\n\n  Hello from hello-"), "{printed}");
+    assert!(printed.contains(" returned:\n\n  Hello from hello-"), "{printed}");
     let steps: Vec<&str> = printed.lines().filter_map(|line| line.strip_prefix("ok ")).collect();
     let expected = [
         "start a cluster in this process",
-        "store samples/hello (",
+        "push samples/hello (",
         "apply its Namespace, Deployment and Service",
         "wait for its 3 pods to be ready",
         "send a request through the Service",
@@ -46,7 +46,7 @@ fn demo_answers_from_three_pods_and_ends_with_status_0() {
 
     // A second run in the same folder works as well.
     let again = demo(folder.path(), &ranges);
-    assert!(again.contains("30 more requests were answered by:"), "{again}");
+    assert!(again.contains("30 more requests were served by:"), "{again}");
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn staying(data_dir: &Path, ranges: &Ranges) -> (Running, Vec<String>) {
     let lines = BufReader::new(running.0.stdout.take().expect("piped")).lines().map_while(Result::ok);
     let mut printed = Vec::new();
     for line in lines {
-        let last = line.contains("stays until Ctrl-C");
+        let last = line.contains("Press Ctrl-C");
         printed.push(line);
         if last {
             break;
@@ -138,7 +138,7 @@ fn a_demo_that_fails_shows_how_it_goes_on_and_says_why() {
         assert!(outcome.stdout.lines().any(is_step), "{mark}: {}", outcome.stdout);
     }
     let error = outcome.err();
-    for part in ["the pods were not ready within 60 s", "wants 3 pods and has 0 ready", "unschedulable"] {
+    for part in ["the pods were not ready within 60 s", "has 0 of 3 pods ready", "unschedulable"] {
         assert!(error.contains(part), "{part:?} is missing in: {error}");
     }
 }
@@ -176,11 +176,11 @@ fn everything_kept_lies_in_one_folder_and_deleting_it_is_uninstalling() {
         }
         run(command.env_clear().env("HOME", &home).env("TMPDIR", &home).current_dir(&home), "").ok()
     };
-    assert!(answers().contains("30 more requests were answered by:"));
+    assert!(answers().contains("30 more requests were served by:"));
     assert!(kept.join("admin.kubeconfig").exists());
     assert_eq!(files(&home, &kept), Vec::<PathBuf>::new());
     std::fs::remove_dir_all(&kept).expect("the folder can be deleted");
-    assert!(answers().contains("30 more requests were answered by:"), "as on the first day");
+    assert!(answers().contains("30 more requests were served by:"), "as on the first day");
 }
 
 #[test]
@@ -256,5 +256,5 @@ fn a_folder_keeps_its_number_of_nodes() {
     cluster.kill();
     let mut more = command("dev", &Ranges::claim());
     let error = run(more.args(["--nodes", "2", "--data-dir"]).arg(cluster.data_dir()), "").err();
-    assert!(error.contains("was made with --nodes 1"), "{error}");
+    assert!(error.contains("was created with --nodes 1"), "{error}");
 }

@@ -72,7 +72,7 @@ fn a_bit_that_flips_in_memory_is_found_and_the_member_fetches_everything_again()
     plane.servers[asked].kubectl(&["patch", "configmap", "fragile", "--type=merge", "-p", replaced]).ok();
     eventually("the member finds out and begins again", || {
         let log = plane.servers[odd].log();
-        let parts = ["differs from the majority", "this member begins again"];
+        let parts = ["differs from the majority", "restarting member to recover its state"];
         if parts.iter().all(|part| log.contains(part)) { Ok(()) } else { Err(log) }
     });
     history.await_writes();

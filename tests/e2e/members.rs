@@ -174,7 +174,7 @@ fn leadership_is_handed_over_and_members_are_removed() {
     let leader = plane.leader();
     let other = plane.servers[(leader + 1) % 3].name();
     let said = plane.servers[leader].isopod(&["member", "transfer-leader", &other]).ok();
-    assert!(said.contains(&format!("({other}) leads")), "{said}");
+    assert!(said.contains(&format!("({other}) is now the leader")), "{said}");
     let leader = plane.leader();
     assert_eq!(plane.servers[leader].name(), other);
 
@@ -451,7 +451,7 @@ fn the_printed_command_adds_a_member_and_an_even_number_is_warned_of() {
     // Whoever votes already goes on doing so.
     let promoted = founder.isopod(&["member", "promote", &joined.name()]);
     assert!(promoted.stderr.contains(warning), "{}", promoted.stderr);
-    assert!(promoted.ok().contains(&format!("({}) votes", joined.name())));
+    assert!(promoted.ok().contains(&format!("({}) is now a voter", joined.name())));
     let error = founder.isopod(&["member", "promote", "nobody"]).err();
     assert!(error.contains("no member has the name or ID \"nobody\""), "{error}");
 }

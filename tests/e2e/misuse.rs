@@ -43,7 +43,7 @@ fn a_member_of_another_cluster_stays_one() {
     // The folder has a member: it goes on as that, and never becomes one of two clusters.
     let server = Server::start(&dir, &Begin::Join(api, token)).expect("it goes on");
     server.kubectl(&["get", "configmap", "theirs"]).ok();
-    let words = "the folder has a member of a cluster already: it goes on, --join does nothing";
+    let words = "--join has no effect: the data directory already belongs to a cluster";
     assert!(server.log().contains(words), "{}", server.log());
     drop(server);
     assert_eq!(plane.servers[0].members().len(), 1);

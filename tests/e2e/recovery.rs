@@ -48,16 +48,16 @@ fn a_taken_port_is_named_and_changes_nothing() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let error = dev(folder.path(), &address).err();
     assert!(error.contains(&format!("cannot listen on {address}")), "{error}");
-    assert!(error.contains("try: another address, as --listen 127.0.0.1:0"), "{error}");
+    assert!(error.contains("try: use another address, such as --listen 127.0.0.1:0"), "{error}");
     assert!(!folder.path().join("store").exists());
 
     let error = run(&mut dev_at(folder.path(), ANY, &address), "").err();
     assert!(error.contains(&format!("cannot listen on {address}")), "{error}");
-    assert!(error.contains("try: another address, as --ingress 127.0.0.1:0"), "{error}");
+    assert!(error.contains("try: use another address, such as --ingress 127.0.0.1:0"), "{error}");
     let mut server = Command::new(isopod());
     server.args(["server", "--init", "--listen", ANY, "--peer-listen", &address, "--data-dir"]);
     let error = run(server.arg(folder.path().join("server")), "").err();
-    assert!(error.contains("try: another address, as --peer-listen 127.0.0.1:0"), "{error}");
+    assert!(error.contains("try: use another address, such as --peer-listen 127.0.0.1:0"), "{error}");
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a_privileged_port_is_named_with_the_remedy() {
             command = without_rights(&command, &data_dir);
         }
         let error = run(&mut command, "").err();
-        let way_out = format!("try: a port from 1024 on, as {option} 127.0.0.1:0");
+        let way_out = format!("try: use a port above 1023, such as {option} 127.0.0.1:0");
         for part in ["Permission denied", &format!("cannot listen on {address}"), &way_out] {
             assert!(error.contains(part), "{part:?} is missing in: {error}");
         }

@@ -1,4 +1,4 @@
-//! Facts to sentences: what the object wants, what it has, what stands in the way, and what to do.
+//! Turns facts into sentences: the object's state, its pods' problems, and a remedy.
 
 use std::collections::BTreeMap;
 
@@ -6,49 +6,51 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::gather::{Facts, items, kind_of, name_of};
+use super::ports;
 
-/// What usually helps, by the reason that a container or pod gives.
+/// The usual remedy for each reason in a container's or pod's status.
 const ADVICE: &[(&str, &str)] = &[
     (
         "ErrImagePull",
-        "check the reference, and that it was pushed: `isopod push FILE.wasm registry.local/NAME:TAG`",
+        "check the image name; `isopod get images` lists the cluster's images and `isopod push` adds one",
     ),
     (
         "ImagePullBackOff",
-        "check the reference, and that it was pushed: `isopod push FILE.wasm registry.local/NAME:TAG`",
+        "check the image name; `isopod get images` lists the cluster's images and `isopod push` adds one",
     ),
     ("InvalidImageName", "write the image as HOST/NAME:TAG"),
+    ("CreateContainerConfigError", "create the ConfigMap or Secret key that the container's env refers to"),
     (
-        "CreateContainerConfigError",
-        "make the ConfigMap or Secret that the container's env names, with that key",
+        "CreateContainerError",
+        "fix the error above; `isopod inspect IMAGE` shows a component's imports and entry point",
     ),
-    ("CreateContainerError", "read the message: the artifact cannot run here as it is"),
-    ("CrashLoopBackOff", "read what it printed before it ended: `isopod logs --previous POD`"),
-    ("OOMKilled", "raise resources.limits.memory, or make the component use less"),
-    ("Unschedulable", "make room, or change requests, selectors or tolerations so that a node fits"),
-    ("FailedMount", "make the volume's ConfigMap or Secret, or use a kind of volume that the node offers"),
+    ("CrashLoopBackOff", "read the logs of its last run: `isopod logs --previous POD`"),
+    ("OOMKilled", "raise resources.limits.memory, or reduce the component's memory use"),
+    ("Unschedulable", "add capacity, or change the pod's requests, selectors or tolerations"),
+    ("FailedMount", "create the volume's ConfigMap or Secret, or use a volume type that the node supports"),
 ];
 
 /// The explanation, most general sentence first.
 pub(super) fn sentences(facts: &Facts, now: Timestamp) -> Vec<String> {
-    let mut said = vec![state(facts)];
-    said.extend(ownership(facts));
-    let obstacles = obstacles(facts);
-    said.extend(obstacles.iter().map(Obstacle::sentence));
-    said.extend(nodes(facts));
-    said.extend(links(facts));
-    said.extend(warning(facts, now));
-    let reasons = obstacles.iter().map(|obstacle| obstacle.reason.as_str());
+    let mut lines = vec![state(facts)];
+    lines.extend(ownership(facts));
+    let problems = problems(facts);
+    lines.extend(problems.iter().map(Problem::sentence));
+    lines.extend(ports::mismatches(facts));
+    lines.extend(nodes(facts));
+    lines.extend(links(facts));
+    lines.extend(warning(facts, now));
+    let reasons = problems.iter().map(|problem| problem.reason.as_str());
     let advice = reasons.filter_map(|reason| ADVICE.iter().find(|(known, _)| *known == reason));
-    said.extend(advice.take(1).map(|(_, advice)| format!("Try: {advice}.")));
-    said
+    lines.extend(advice.take(1).map(|(_, advice)| format!("Try: {advice}.")));
+    lines
 }
 
 fn shown(object: &Value) -> String {
     format!("{}/{}", kind_of(object).to_lowercase(), name_of(object))
 }
 
-/// The first sentence: what the object is up to.
+/// The first sentence: the object's overall state.
 fn state(facts: &Facts) -> String {
     let object = &facts.object;
     let (shown, status) = (shown(object), &object["status"]);
@@ -60,7 +62,7 @@ fn state(facts: &Facts) -> String {
         } else {
             format!(", held by the finalizers {}", finalizers.join(", "))
         };
-        return format!("{shown} is being deleted since {since}{held}.");
+        return format!("{shown} has been terminating since {since}{held}.");
     }
     match kind_of(object) {
         "Pod" => {
@@ -84,27 +86,32 @@ fn state(facts: &Facts) -> String {
                 facts.slices.iter().flat_map(|slice| items(&slice["endpoints"])).collect();
             let ready = endpoints.iter().filter(|e| e["conditions"]["ready"] != false).count();
             format!(
-                "{shown} has {ready} ready endpoints of {}; its selector matches {} pods.",
-                endpoints.len(),
-                facts.pods.len()
+                "{shown} has {ready} of {} ready; its selector matches {}.",
+                count(endpoints.len(), "endpoint"),
+                count(facts.pods.len(), "pod")
             )
         }
         _ if object["spec"]["replicas"].is_number() => {
-            let wanted = object["spec"]["replicas"].as_i64().unwrap_or(0);
+            let desired = count(object["spec"]["replicas"].as_u64().unwrap_or(0), "pod");
             let ready = status["readyReplicas"].as_i64().unwrap_or(0);
             let paused = if object["spec"]["paused"] == true { " Its rollout is paused." } else { "" };
-            format!("{shown} wants {wanted} pods and has {ready} ready.{paused}")
+            format!("{shown} has {ready} of {desired} ready.{paused}")
         }
         _ => match status["phase"].as_str() {
             Some(phase) => format!("{shown} is {phase}."),
-            None => format!("{shown} exists; nothing in its status says that it waits for something."),
+            None => format!("{shown} exists; its status reports no problem."),
         },
     }
 }
 
+fn count(number: impl ToString, noun: &str) -> String {
+    let number = number.to_string();
+    format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
+}
+
 fn ownership(facts: &Facts) -> Option<String> {
     let chain: Vec<String> = facts.owners.iter().map(shown).collect();
-    (!chain.is_empty()).then(|| format!("It was made by {}.", chain.join(", which was made by ")))
+    (!chain.is_empty()).then(|| format!("It is owned by {}.", chain.join(", which is owned by ")))
 }
 
 fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
@@ -112,15 +119,15 @@ fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
 }
 
 /// One reason why pods are not ready, and which pods give it.
-struct Obstacle {
+struct Problem {
     reason: String,
     message: String,
     pods: Vec<String>,
 }
 
-impl Obstacle {
+impl Problem {
     fn sentence(&self) -> String {
-        let (first, rest) = self.pods.split_first().expect("an obstacle comes from a pod");
+        let (first, rest) = self.pods.split_first().expect("a problem comes from a pod");
         let others = match rest.len() {
             0 => String::new(),
             1 => " and 1 other".to_owned(),
@@ -129,27 +136,27 @@ impl Obstacle {
         let message = if self.message.is_empty() {
             String::new()
         } else {
-            format!(": {}", self.message.trim_end_matches('.'))
+            format!(": {}", self.message.trim_end_matches(['.', ':', ' ']))
         };
         format!("pod/{first}{others}: {}{message}.", self.reason)
     }
 }
 
 /// Reasons of pods that are not ready, grouped, those of most pods first.
-fn obstacles(facts: &Facts) -> Vec<Obstacle> {
-    let mut grouped: BTreeMap<String, Obstacle> = BTreeMap::new();
+fn problems(facts: &Facts) -> Vec<Problem> {
+    let mut grouped: BTreeMap<String, Problem> = BTreeMap::new();
     for pod in &facts.pods {
         for (reason, message) in reasons(pod) {
-            let obstacle = grouped.entry(reason.clone()).or_insert_with(|| Obstacle {
+            let problem = grouped.entry(reason.clone()).or_insert_with(|| Problem {
                 reason,
                 message,
                 pods: Vec::new(),
             });
-            obstacle.pods.push(name_of(pod).to_owned());
+            problem.pods.push(name_of(pod).to_owned());
         }
     }
-    let mut all: Vec<Obstacle> = grouped.into_values().collect();
-    all.sort_by_key(|obstacle| std::cmp::Reverse(obstacle.pods.len()));
+    let mut all: Vec<Problem> = grouped.into_values().collect();
+    all.sort_by_key(|problem| std::cmp::Reverse(problem.pods.len()));
     all
 }
 
@@ -165,7 +172,7 @@ fn reasons(pod: &Value) -> Vec<(String, String)> {
     let mut found: Vec<(String, String)> = Vec::new();
     for status in statuses.filter(|status| status["ready"] != true) {
         let container = text(&status["name"]);
-        let told =
+        let describe =
             |why: &Value| (text(&why["reason"]), format!("container {container}: {}", text(&why["message"])));
         let (waiting, ended, last) =
             (&status["state"]["waiting"], &status["state"]["terminated"], &status["lastState"]["terminated"]);
@@ -173,19 +180,19 @@ fn reasons(pod: &Value) -> Vec<(String, String)> {
             continue;
         }
         if last.is_object() && waiting["reason"] == "CrashLoopBackOff" && last["reason"] == "OOMKilled" {
-            found.push(told(last));
+            found.push(describe(last));
         } else if waiting.is_object() {
-            found.push(told(waiting));
+            found.push(describe(waiting));
         } else if ended.is_object() {
             let code = ended["exitCode"].as_i64().unwrap_or(0);
             found.push((
                 text(&ended["reason"]),
-                format!("container {container} ended with exit code {code}: {}", text(&ended["message"])),
+                format!("container {container} exited with code {code}: {}", text(&ended["message"])),
             ));
         } else if status["state"]["running"].is_object() {
             found.push((
                 "NotReady".into(),
-                format!("container {container} runs, but its readiness probe has not succeeded"),
+                format!("container {container} is running, but its readiness probe has not succeeded"),
             ));
         }
     }
@@ -245,7 +252,7 @@ fn warning(facts: &Facts, now: Timestamp) -> Option<String> {
         last.map_or(String::new(), |last| format!(", {} s ago", (now.as_second() - last.as_second()).max(0)));
     let about = event["involvedObject"]["name"].as_str().unwrap_or_default();
     Some(format!(
-        "The newest warning, about {about}{count}{ago}: {}: {message}.",
+        "Latest warning, about {about}{count}{ago}: {}: {message}.",
         event["reason"].as_str().unwrap_or_default()
     ))
 }
@@ -290,10 +297,10 @@ mod tests {
         };
         assert_eq!(
             explained(&facts),
-            "deployment/web wants 3 pods and has 1 ready.\n\
+            "deployment/web has 1 of 3 pods ready.\n\
              pod/web-1 and 1 other: ImagePullBackOff: container c: Back-off pulling image \"registry.local/web:v9\".\n\
-             The newest warning, about web-1, 4 times, 10 s ago: Failed: no manifest v9.\n\
-             Try: check the reference, and that it was pushed: `isopod push FILE.wasm registry.local/NAME:TAG`."
+             Latest warning, about web-1, 4 times, 10 s ago: Failed: no manifest v9.\n\
+             Try: check the image name; `isopod get images` lists the cluster's images and `isopod push` adds one."
         );
     }
 
@@ -309,9 +316,9 @@ mod tests {
         assert_eq!(
             explained(&facts),
             "pod/web-1 is Pending and not ready.\n\
-             It was made by replicaset/web-a, which was made by deployment/web.\n\
+             It is owned by replicaset/web-a, which is owned by deployment/web.\n\
              pod/web-1: Unschedulable: 0/1 nodes are available: 1 Insufficient cpu.\n\
-             Try: make room, or change requests, selectors or tolerations so that a node fits."
+             Try: add capacity, or change the pod's requests, selectors or tolerations."
         );
     }
 
@@ -344,14 +351,21 @@ mod tests {
     }
 
     #[test]
-    fn a_service_without_endpoints() {
-        let object = json!({ "kind": "Service", "metadata": { "name": "web" } });
-        let facts = Facts { object, ..Facts::default() };
-        assert_eq!(explained(&facts), "service/web has 0 ready endpoints of 0; its selector matches 0 pods.");
+    fn a_reason_without_a_message_ends_with_the_container() {
+        let object = pod("web-1", waiting("ContainerCreating", ""));
+        let facts = Facts { pods: vec![object.clone()], object, ..Facts::default() };
+        assert!(explained(&facts).ends_with("ContainerCreating: container c."), "{}", explained(&facts));
     }
 
     #[test]
-    fn a_container_killed_for_its_memory_is_told_apart_from_a_crash() {
+    fn a_service_without_endpoints() {
+        let object = json!({ "kind": "Service", "metadata": { "name": "web" } });
+        let facts = Facts { object, ..Facts::default() };
+        assert_eq!(explained(&facts), "service/web has 0 of 0 endpoints ready; its selector matches 0 pods.");
+    }
+
+    #[test]
+    fn a_container_killed_for_its_memory_is_distinguished_from_a_crash() {
         let status = json!({ "phase": "Running", "containerStatuses": [{
             "name": "c", "ready": false,
             "state": { "waiting": { "reason": "CrashLoopBackOff", "message": "back-off 10s" } },

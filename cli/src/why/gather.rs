@@ -1,4 +1,4 @@
-//! Reads what an explanation needs, each thing once.
+//! Reads the objects that an explanation needs.
 
 use k8s_openapi::api::core::v1::{Event, Node, Pod};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -15,11 +15,11 @@ const OWNERS_MAX: usize = 4;
 /// What is known about an object.
 #[derive(Debug, Default)]
 pub(super) struct Facts {
-    /// The object asked about.
+    /// The object to explain.
     pub(super) object: Value,
-    /// What owns it, nearest first.
+    /// Its owners, nearest first.
     pub(super) owners: Vec<Value>,
-    /// The pods below it (for a pod, the pod itself).
+    /// The pods that it selects (for a pod, the pod itself).
     pub(super) pods: Vec<Value>,
     /// Events about the object and its pods, oldest first.
     pub(super) events: Vec<Value>,
@@ -68,9 +68,9 @@ async fn owners(client: &Client, namespace: &str, object: &Value) -> anyhow::Res
         else {
             break;
         };
-        let said = |field: &str| reference[field].as_str().unwrap_or_default();
-        let Ok(kind) = Kind::named(client, said("apiVersion"), said("kind")).await else { break };
-        let path = kind.object(namespace, said("name"));
+        let text = |field: &str| reference[field].as_str().unwrap_or_default();
+        let Ok(kind) = Kind::named(client, text("apiVersion"), text("kind")).await else { break };
+        let path = kind.object(namespace, text("name"));
         match get(client, &path).await {
             Ok(owner) if owner["metadata"]["uid"] == reference["uid"] => chain.push(owner),
             _ => break,
@@ -79,7 +79,7 @@ async fn owners(client: &Client, namespace: &str, object: &Value) -> anyhow::Res
     Ok(chain)
 }
 
-/// Pods by the object's selector; a workload's own pods only, where the selector could match others' too.
+/// The pods that the object's selector matches.
 async fn pods(client: &Client, namespace: &str, object: &Value) -> anyhow::Result<Vec<Value>> {
     if kind_of(object) == "Pod" {
         return Ok(vec![object.clone()]);

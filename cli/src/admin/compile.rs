@@ -1,0 +1,68 @@
+//! Creates the WebAssembly runtime, which compiles guests in subprocesses of this binary.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use isopod_node::runtime::{self, Compiler, Config, Options, Runtime, Scheduling};
+
+/// The hidden command that a compiler process runs.
+pub(crate) const COMMAND: &str = "compile-for-node";
+/// Memory limit of a compiler process. A Python interpreter with its libraries needs a fifth of it.
+const MEMORY_BYTES: u64 = 2 << 30;
+/// Keeps mimalloc from reserving address space up front.
+const ENVIRONMENT: &[(&str, &str)] = &[("MIMALLOC_ARENA_RESERVE", "0")];
+
+/// The flags of the WebAssembly runtime, for every command that runs nodes.
+#[derive(clap::Args, Clone)]
+#[group(id = "wasm")]
+pub(crate) struct RuntimeArgs {
+    /// How WebAssembly guests share the CPU. CPU limits apply either way
+    #[arg(long, env = "ISOPOD_GUEST_SCHEDULING", value_name = "MODE", value_enum, default_value_t = GuestScheduling::Fair)]
+    guest_scheduling: GuestScheduling,
+    /// CPU time that compiling one WebAssembly artifact may use, summed over all threads
+    #[arg(long, env = "ISOPOD_COMPILE_CPU_SECONDS", value_name = "N", default_value_t = runtime::DEFAULT_COMPILE_TIME.as_secs(), value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    compile_cpu_seconds: u64,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy)]
+enum GuestScheduling {
+    /// Move long-running guests to background threads, and make busy containers yield to quiet ones
+    Fair,
+    /// Run all guests on the worker threads, in arrival order
+    Off,
+}
+
+/// Arguments of a compiler process.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Memory limit in bytes
+    memory: u64,
+}
+
+/// Compiles standard input. The parent process adds context to any error.
+pub(crate) fn run(args: &Args) -> ExitCode {
+    match runtime::compile(args.memory) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            crate::output::note(error);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Starts the runtime of this process; compiled code is cached in `code`.
+pub(crate) fn runtime(code: PathBuf, args: &RuntimeArgs) -> anyhow::Result<Runtime> {
+    // Still names this binary after an upgrade has replaced the file.
+    let program = PathBuf::from("/proc/self/exe");
+    let compiler = Some(Compiler { program, verb: COMMAND, memory: MEMORY_BYTES, environment: ENVIRONMENT });
+    let compile_time = Duration::from_secs(args.compile_cpu_seconds);
+    let mut options = Options::default();
+    options.scheduling = match args.guest_scheduling {
+        GuestScheduling::Fair => Scheduling::Fair,
+        GuestScheduling::Off => Scheduling::Off,
+    };
+    Runtime::with_options(Config { compiler, compile_time, ..Config::new(code) }, options)
+        .context("cannot start the WebAssembly runtime")
+}

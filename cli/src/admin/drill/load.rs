@@ -1,0 +1,255 @@
+//! Generates and records the load of a drill: requests to a Service, and writes to the API.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use http_body_util::{BodyExt as _, Empty};
+use hyper_util::client::legacy::Client as HttpClient;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::api::PostParams;
+use kube::{Api, Client};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+/// Clients that send requests, each one after the other, and their pace.
+const CLIENTS: usize = 8;
+const REQUEST_EVERY: Duration = Duration::from_millis(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// A write is begun this often, when the one before was acknowledged.
+const WRITE_EVERY: Duration = Duration::from_millis(5);
+/// A read is begun this often.
+const READ_EVERY: Duration = Duration::from_millis(20);
+/// After this timeout the client moves to the next member.
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// An acknowledged write must be visible on every member after this time.
+const SEEN_AFTER: Duration = Duration::from_secs(5);
+
+/// The results so far, shared between clones.
+#[derive(Clone, Default)]
+pub(super) struct Results(Arc<Mutex<Lists>>);
+
+#[derive(Default)]
+struct Lists {
+    requests: Vec<Request>,
+    writes: Vec<Write>,
+    refused: Vec<String>,
+}
+
+/// A request that has ended.
+#[derive(Debug, Clone)]
+pub(super) struct Request {
+    pub(super) sent: Instant,
+    pub(super) ended: Instant,
+    /// Why it failed.
+    pub(super) failure: Option<String>,
+}
+
+/// A write that was acknowledged.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Write {
+    pub(super) number: u64,
+    pub(super) begun: Instant,
+    pub(super) acknowledged: Instant,
+}
+
+impl Results {
+    fn lists(&self) -> MutexGuard<'_, Lists> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Requests that were sent from `since` on.
+    pub(super) fn requests_since(&self, since: Instant) -> Vec<Request> {
+        self.lists().requests.iter().filter(|request| request.sent >= since).cloned().collect()
+    }
+
+    /// Requests that had an answer, or failed, from `since` on; also those sent before.
+    pub(super) fn ended_since(&self, since: Instant) -> Vec<Request> {
+        self.lists().requests.iter().filter(|request| request.ended >= since).cloned().collect()
+    }
+
+    /// The first write that was begun from `since` on.
+    pub(super) fn write_after(&self, since: Instant) -> Option<Write> {
+        self.lists().writes.iter().find(|write| write.begun >= since).copied()
+    }
+
+    /// The newest write that everybody must have by now.
+    fn older_write(&self) -> Option<u64> {
+        let lists = self.lists();
+        let all_have = |write: &&Write| write.acknowledged.elapsed() >= SEEN_AFTER;
+        lists.writes.iter().rev().find(all_have).map(|write| write.number)
+    }
+
+    /// Non-retryable API errors.
+    pub(super) fn refused(&self) -> Vec<String> {
+        self.lists().refused.clone()
+    }
+
+    /// All writes that were acknowledged.
+    pub(super) fn writes(&self) -> Vec<Write> {
+        self.lists().writes.clone()
+    }
+}
+
+/// Sends requests to `addresses` and writes through `members`, in `namespace`, until it is stopped.
+pub(super) async fn run(
+    addresses: Vec<SocketAddr>,
+    members: watch::Receiver<Vec<Client>>,
+    namespace: &'static str,
+    results: Results,
+    stop: CancellationToken,
+) {
+    let mut tasks = JoinSet::new();
+    for client in 0..CLIENTS {
+        let work = send_requests(addresses.clone(), client, results.clone(), stop.clone());
+        tasks.spawn(work);
+    }
+    tasks.spawn(read_all(members.clone(), namespace, results.clone(), stop.clone()));
+    tasks.spawn(write_all(members, namespace, results, stop));
+    while tasks.join_next().await.is_some() {}
+}
+
+/// A request is never retried, but after a failure the client moves to the next address.
+async fn send_requests(
+    addresses: Vec<SocketAddr>,
+    mut current: usize,
+    results: Results,
+    stop: CancellationToken,
+) {
+    // A client of its own, so that each has its own connection, as different users have.
+    let client = HttpClient::builder(TokioExecutor::new()).build_http::<Empty<bytes::Bytes>>();
+    let mut turn = tokio::time::interval(REQUEST_EVERY);
+    turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    while stop.run_until_cancelled(turn.tick()).await.is_some() {
+        let (sent, address) = (Instant::now(), addresses[current % addresses.len()]);
+        let answered = tokio::time::timeout(REQUEST_TIMEOUT, send(&client, address)).await;
+        let failure = match answered {
+            Ok(answered) => answered.err(),
+            Err(_) => Some(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())),
+        };
+        current += usize::from(failure.is_some());
+        results.lists().requests.push(Request { sent, ended: Instant::now(), failure });
+    }
+}
+
+async fn send(
+    client: &HttpClient<HttpConnector, Empty<bytes::Bytes>>,
+    address: SocketAddr,
+) -> Result<(), String> {
+    let request = http::Request::get(format!("http://{address}/")).body(Empty::new());
+    let request = request.map_err(|error| error.to_string())?;
+    let response = client.request(request).await.map_err(|error| chain(&error))?;
+    let status = response.status();
+    response.into_body().collect().await.map_err(|error| chain(&error))?;
+    if status.is_success() { Ok(()) } else { Err(format!("status {status}")) }
+}
+
+fn chain(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
+
+/// Creates one object after the other through one member, until that fails or others have joined or left; then through the
+/// next. One whose fate is unknown is created again there: that it is there already is as good as an acknowledgement.
+async fn write_all(
+    mut members: watch::Receiver<Vec<Client>>,
+    namespace: &str,
+    results: Results,
+    stop: CancellationToken,
+) {
+    let mut turn = tokio::time::interval(WRITE_EVERY);
+    turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut current = 0;
+    for number in 0.. {
+        if stop.run_until_cancelled(turn.tick()).await.is_none() {
+            return;
+        }
+        let begun = Instant::now();
+        while !stop.is_cancelled() {
+            if members.has_changed().unwrap_or(false) {
+                // The newest is the last.
+                current = members.borrow_and_update().len() - 1;
+            }
+            let api = api_of(&members, current, namespace);
+            match classify(write(&api, number)).await {
+                Outcome::Done => {
+                    results.lists().writes.push(Write { number, begun, acknowledged: Instant::now() });
+                    break;
+                }
+                Outcome::Refused(why) => {
+                    results.lists().refused.push(format!("write {number}: {why}"));
+                    break;
+                }
+                Outcome::Retry => current += 1,
+            }
+        }
+    }
+}
+
+/// Reads objects that every member must have, through each in turn.
+async fn read_all(
+    members: watch::Receiver<Vec<Client>>,
+    namespace: &str,
+    results: Results,
+    stop: CancellationToken,
+) {
+    let mut turn = tokio::time::interval(READ_EVERY);
+    turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    for current in 0.. {
+        if stop.run_until_cancelled(turn.tick()).await.is_none() {
+            return;
+        }
+        let Some(number) = results.older_write() else { continue };
+        let (api, name) = (api_of(&members, current, namespace), name_of(number));
+        if let Outcome::Refused(why) = classify(api.get(&name)).await {
+            results.lists().refused.push(format!("read of {name}: {why}"));
+        }
+    }
+}
+
+fn api_of(members: &watch::Receiver<Vec<Client>>, index: usize, namespace: &str) -> Api<ConfigMap> {
+    let clients = members.borrow();
+    Api::namespaced(clients[index % clients.len()].clone(), namespace)
+}
+
+/// The result of an API call.
+enum Outcome {
+    Done,
+    /// A connection error, a timeout, or status 429, 503 or 504.
+    Retry,
+    /// A non-retryable error.
+    Refused(String),
+}
+
+async fn classify<T>(call: impl Future<Format = Result<T, kube::Error>>) -> Outcome {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
+        Ok(Ok(_)) => Outcome::Done,
+        Ok(Err(kube::Error::Api(status))) if !matches!(status.code, 429 | 503 | 504) => {
+            Outcome::Refused(format!("{} {}", status.code, status.message))
+        }
+        Ok(Err(_)) => {
+            // A member that is gone refuses at once; there may be no other yet.
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            Outcome::Retry
+        }
+        Err(_) => Outcome::Retry,
+    }
+}
+
+async fn write(api: &Api<ConfigMap>, number: u64) -> Result<(), kube::Error> {
+    let metadata = ObjectMeta { name: Some(name_of(number)), ..ObjectMeta::default() };
+    let object = ConfigMap { metadata, ..ConfigMap::default() };
+    match api.create(&PostParams::default(), &object).await {
+        Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => Ok(()),
+        created => created.map(drop),
+    }
+}
+
+/// The name of what write `number` creates.
+pub(super) fn name_of(number: u64) -> String {
+    format!("write-{number}")
+}

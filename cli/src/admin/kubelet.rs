@@ -1,0 +1,57 @@
+//! Node flags that have the same names and meanings as the kubelet's.
+
+use std::time::Duration;
+
+use isopod_node::agent::leave::Leave;
+use isopod_node::pressure::{self, Thresholds};
+
+use crate::duration;
+
+/// Graceful shutdown flags.
+#[derive(clap::Args, Clone)]
+#[group(skip)]
+pub(crate) struct Args {
+    /// Time that pods get to terminate when the node stops. With 0s the node exits at once and resumes its pods at the next start
+    #[arg(long, env = "ISOPOD_SHUTDOWN_GRACE_PERIOD", value_name = "DURATION", default_value = "30s", value_parser = time)]
+    pub(crate) shutdown_grace_period: Duration,
+    /// Part of that time reserved for system-cluster-critical and system-node-critical pods, which terminate last
+    #[arg(long, env = "ISOPOD_SHUTDOWN_GRACE_PERIOD_CRITICAL_PODS", value_name = "DURATION", default_value = "10s", value_parser = time)]
+    shutdown_grace_period_critical_pods: Duration,
+}
+
+fn time(text: &str) -> Result<Duration, String> {
+    if text == "0s" { Ok(Duration::ZERO) } else { duration::parse(text) }
+}
+
+impl Args {
+    /// What happens to pods when the node stops.
+    pub(crate) fn leave(&self) -> Leave {
+        match self.shutdown_grace_period {
+            Duration::ZERO => Leave::AtOnce,
+            period => Leave::EndPods { period, critical: self.shutdown_grace_period_critical_pods },
+        }
+    }
+}
+
+/// Node-pressure eviction flags.
+#[derive(clap::Args, Clone)]
+pub(crate) struct Eviction {
+    /// Thresholds below which the node evicts pods and admits no new ones. Signals: memory.available, nodefs.available,
+    /// nodefs.inodesFree, pid.available [default: 100Mi of memory and disk; for `isopod node`
+    /// memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%]
+    #[arg(long, env = "ISOPOD_EVICTION_HARD", value_name = "LIST")]
+    eviction_hard: Option<Thresholds>,
+    /// Time to wait before clearing a pressure condition
+    #[arg(long, env = "ISOPOD_EVICTION_PRESSURE_TRANSITION_PERIOD", value_name = "DURATION", default_value = "5m", value_parser = time)]
+    eviction_pressure_transition_period: Duration,
+}
+
+impl Eviction {
+    /// The configured thresholds, or `default`.
+    pub(crate) fn config(&self, default: impl FnOnce() -> Thresholds) -> pressure::Config {
+        pressure::Config {
+            thresholds: self.eviction_hard.clone().unwrap_or_else(default),
+            transition: self.eviction_pressure_transition_period,
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Sets up logging: to a file in the data directory for `dev` and `demo`, to standard error for `server` and `node`.
+//!
+//! `ISOPOD_LOG` sets the filter, e.g. `info` or `isopod_node=debug,warn`.
+//!
+//! A line that cannot be written is dropped, so that a full disk or a closed pipe does not stop the process.
+
+use std::fs::{self, File};
+use std::io::{self, IsTerminal as _, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use anyhow::Context as _;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::MakeWriter;
+
+/// Name of the log file in the data directory.
+pub(crate) const FILE: &str = "isopod.log";
+/// Size at which the log file is rotated; the kubelet's default for container logs.
+const FILE_BYTES: u64 = 10 << 20;
+
+/// A log file that is renamed to `<name>.1` when it is full.
+struct Rotating {
+    path: PathBuf,
+    file: File,
+    bytes: u64,
+    bytes_max: u64,
+}
+
+impl Rotating {
+    /// Opens the file for appending.
+    fn open(path: PathBuf, bytes_max: u64) -> io::Result<Self> {
+        let file = File::options().create(true).append(true).open(&path)?;
+        Ok(Self { bytes: file.metadata()?.len(), path, file, bytes_max })
+    }
+
+    fn rotate(&mut self) -> io::Result<()> {
+        match fs::rename(&self.path, self.path.with_added_extension("1")) {
+            // The file was deleted, or the previous rotation failed after the rename.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            renamed => renamed?,
+        }
+        *self = Self::open(self.path.clone(), self.bytes_max)?;
+        Ok(())
+    }
+}
+
+impl Write for Rotating {
+    /// The logger writes a line at a time, so none is in two files.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        if self.bytes > 0 && self.bytes + line.len() as u64 > self.bytes_max {
+            self.rotate()?;
+        }
+        self.file.write(line).inspect(|written| self.bytes += *written as u64)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+fn start(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, ansi: bool) {
+    let filter = EnvFilter::try_from_env("ISOPOD_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
+    // The subscriber reports its own errors with `eprintln!`, which panics if standard error is closed.
+    let quiet = tracing_subscriber::fmt().log_internal_errors(false);
+    quiet.with_env_filter(filter).with_ansi(ansi).with_writer(writer).init();
+}
+
+/// Logs to `<data>/isopod.log`, appending.
+pub(crate) fn to_file(data_dir: &Path) -> anyhow::Result<()> {
+    fs::create_dir_all(data_dir)
+        .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
+    let path = data_dir.join(FILE);
+    let file = Rotating::open(path.clone(), FILE_BYTES);
+    let file = file.with_context(|| format!("cannot write the log file {}", path.display()))?;
+    start(Mutex::new(file), false);
+    Ok(())
+}
+
+/// Logs to standard error.
+pub(crate) fn to_stderr() {
+    start(io::stderr, io::stderr().is_terminal());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_keeps_its_last_two_files_of_whole_lines() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(FILE);
+        let files =
+            || [FILE, "isopod.log.1"].map(|name| fs::read_to_string(directory.path().join(name)).unwrap());
+        let write = |log: &mut Rotating, lines: &[&str]| {
+            lines.iter().for_each(|line| log.write_all(line.as_bytes()).unwrap());
+        };
+        write(&mut Rotating::open(path.clone(), 8).unwrap(), &["one\n", "two\n", "three\n"]);
+        assert_eq!(files(), ["three\n", "one\ntwo\n"]);
+
+        let mut log = Rotating::open(path.clone(), 8).unwrap();
+        write(&mut log, &["four\n"]);
+        assert_eq!(files(), ["four\n", "three\n"], "what an earlier run wrote counts");
+
+        fs::remove_file(&path).unwrap();
+        write(&mut log, &["longer than a file\n"]);
+        assert_eq!(files(), ["longer than a file\n", "three\n"]);
+    }
+}

@@ -1,0 +1,259 @@
+//! Starts a node from its flags and data directory, for `isopod node` and `isopod server --with-node`.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail};
+use ipnet::Ipv4Net;
+use isopod_control::membership::join;
+use isopod_control::membership::local::LocalNodes;
+use isopod_control::membership::protocol::{self, NodeRequest};
+use isopod_control::membership::ranges::{AddressPlan, Owner};
+use isopod_control::membership::token::JoinToken;
+use isopod_node::docker::Choice;
+use isopod_node::known::Known;
+use isopod_node::pressure::Thresholds;
+use isopod_node::proxy::Sharing;
+use isopod_node::run::{Config, Node, Options};
+use jiff::Timestamp;
+
+use super::address;
+use super::identity::{self, Identity};
+use crate::admin::{compile, egress, kubelet};
+use crate::output;
+
+/// Flags shared by both commands.
+#[derive(clap::Args, Clone)]
+pub(crate) struct Flags {
+    /// Address of this machine for other nodes, node ports and load balancers [default: the stored address; for a new
+    /// node, the one that routes to its member]
+    #[arg(long, env = "ISOPOD_ADDRESS", value_name = "ADDRESS")]
+    address: Option<IpAddr>,
+    /// TCP port for traffic from other nodes; 0 picks a free port [default: 15008, or a free port on a loopback address]
+    #[arg(long, env = "ISOPOD_LINK_PORT", value_name = "PORT")]
+    link_port: Option<u16>,
+    /// Listen address that exposes every Service as http://<service>.<namespace>.localhost; port 0 picks a free port
+    #[arg(long, env = "ISOPOD_INGRESS", value_name = "ADDRESS")]
+    ingress: Option<SocketAddr>,
+    /// Docker socket for container images, or "none" [default: /var/run/docker.sock if it exists]
+    #[arg(long, env = "DOCKER_HOST", value_name = "SOCKET")]
+    docker: Option<String>,
+    #[command(flatten)]
+    network: egress::Args,
+    #[command(flatten)]
+    kubelet: kubelet::Args,
+    #[command(flatten)]
+    eviction: kubelet::Eviction,
+    #[command(flatten)]
+    wasm: compile::RuntimeArgs,
+}
+
+/// A node whose flags were checked against its directory and this machine.
+pub(crate) struct Setup {
+    flags: Flags,
+    data_dir: PathBuf,
+    pub(crate) name: String,
+    pod_cidr: Option<Ipv4Net>,
+    joined: Option<Identity>,
+}
+
+impl Setup {
+    /// Reads the directory and reports the flags that have no effect on it. Writes nothing.
+    pub(crate) fn new(
+        flags: Flags,
+        data_dir: PathBuf,
+        name: Option<String>,
+        pod_cidr: Option<Ipv4Net>,
+    ) -> anyhow::Result<Setup> {
+        flags.network.warn();
+        let Some(mut joined) = identity::read(&data_dir)? else {
+            flags.address.map(address::check_local).transpose()?;
+            return Ok(Setup {
+                flags,
+                data_dir,
+                name: name.map_or_else(host_name, Ok)?,
+                pod_cidr,
+                joined: None,
+            });
+        };
+        let range = pod_cidr.map(|range| range.to_string());
+        for (what, wanted, kept) in
+            [("name", name, &joined.name), ("pod range", range, &joined.grant.pod_cidr)]
+        {
+            if let Some(wanted) = wanted.filter(|wanted| wanted != kept) {
+                output::note(format_args!(
+                    "note: the {what} {wanted} has no effect: this node joined with {kept}. To change it, drain and delete the node, remove its node.json and join again"
+                ));
+            }
+        }
+        if let Some(address) = flags.address.filter(|address| *address != joined.address) {
+            let mut plan = AddressPlan::default();
+            plan.add(Owner::Services, stored_range(&joined.grant.service_cidr)?);
+            plan.add(Owner::Node(joined.name.clone()), stored_range(&joined.grant.pod_cidr)?);
+            plan.check_address(address)?;
+            joined.address = address;
+        }
+        address::check_local(joined.address)?;
+        let mut members = joined.grant.servers.iter().filter_map(|server| server.parse().ok());
+        if joined.address.is_loopback() && members.any(address::is_remote) {
+            output::note(format_args!(
+                "warning: nodes on other machines cannot reach this node at {}: set --address to an address of this machine",
+                joined.address
+            ));
+        }
+        Ok(Setup { flags, data_dir, name: joined.name.clone(), pod_cidr, joined: Some(joined) })
+    }
+
+    /// Whether the node has yet to join.
+    pub(crate) fn is_new(&self) -> bool {
+        self.joined.is_none()
+    }
+
+    /// Whether the node terminates its pods when it stops.
+    pub(crate) fn drains(&self) -> bool {
+        !self.flags.kubelet.shutdown_grace_period.is_zero()
+    }
+
+    /// Starts a node in a process of its own. A new one first joins through one of `servers`.
+    pub(super) async fn start_alone(
+        mut self,
+        servers: &[String],
+        token: Option<&str>,
+    ) -> anyhow::Result<Node> {
+        let joined = match (self.joined.take(), token) {
+            (Some(joined), None) => joined,
+            (Some(joined), Some(_)) => {
+                output::note(format_args!(
+                    "note: --token has no effect: the data directory already belongs to node {}",
+                    joined.name
+                ));
+                joined
+            }
+            (None, Some(token)) if !servers.is_empty() => {
+                let token = token.parse().context("invalid --token")?;
+                self.join(servers, &token).await.context("cannot join the cluster")?
+            }
+            (None, _) => bail!(
+                "{} has no node yet: to join a cluster, pass --server HOST:6443 and a --token from `isopod token create --role node`",
+                self.data_dir.display()
+            ),
+        };
+        self.start(joined, servers).await
+    }
+
+    /// Starts the node of the member whose API is at `api`. Only its first start needs a quorum.
+    ///
+    /// It uses the API over the network like any node, so that it can switch to another member.
+    pub(crate) async fn start_with_member(mut self, member: LocalNodes, api: String) -> anyhow::Result<Node> {
+        let (address, range, known) = match self.joined.take() {
+            Some(joined) => (joined.address, stored_range(&joined.grant.pod_cidr)?, joined.grant.servers),
+            None => {
+                let address = address::for_joining(self.flags.address, &api).await?;
+                let range = member.enroll(&self.name, address, self.pod_cidr).await;
+                (address, range.context("cannot register the node")?, Vec::new())
+            }
+        };
+        let mut grant = member.identity(&self.name, range)?;
+        drop(member);
+        // A member that is fetching its state again knows no others yet.
+        if grant.servers.is_empty() {
+            grant.servers = known;
+        }
+        let joined = Identity::new(self.name.clone(), address, grant);
+        self.start(joined, &[api]).await
+    }
+
+    async fn join(&self, servers: &[String], token: &JoinToken) -> anyhow::Result<Identity> {
+        let mut failure = anyhow::anyhow!("no --server was given");
+        for server in servers {
+            match self.join_through(server, token).await {
+                // If one member rejects the request, all would.
+                Err(error) if !matches!(error.downcast_ref(), Some(join::Error::Refused { .. })) => {
+                    failure = error
+                }
+                result => return result,
+            }
+        }
+        Err(failure)
+    }
+
+    async fn join_through(&self, server: &str, token: &JoinToken) -> anyhow::Result<Identity> {
+        let request = NodeRequest {
+            version: protocol::VERSION,
+            token: token.credential.to_string(),
+            name: self.name.clone(),
+            address: address::for_joining(self.flags.address, server).await?,
+            time: Timestamp::now().as_second(),
+            pod_cidr: self.pod_cidr.map(|range| range.to_string()),
+        };
+        let grant = join::join_as_node(server, token.authority, &request).await?;
+        Ok(Identity::new(request.name, request.address, grant))
+    }
+
+    async fn start(self, joined: Identity, preferred: &[String]) -> anyhow::Result<Node> {
+        let Setup { flags, data_dir, name, .. } = self;
+        if let Err(error) = identity::write(&data_dir, &joined) {
+            // A full disk does not keep a node from restarting.
+            if identity::read(&data_dir)?.is_none_or(|stored| stored.address != joined.address) {
+                return Err(error.context("cannot store the node's identity"));
+            }
+            tracing::warn!(error = &*error as &dyn std::error::Error, "failed to update node.json");
+        }
+        let mut options = Options::default();
+        options.link_port = flags.link_port;
+        options.service_cidr = Some(joined.grant.service_cidr.parse()?);
+        let node = Node::start_with(config(&flags, data_dir, joined, preferred)?, options).await;
+        node.with_context(|| format!("cannot start node {name}"))
+    }
+}
+
+fn stored_range(text: &str) -> anyhow::Result<Ipv4Net> {
+    text.parse().with_context(|| format!("node.json is damaged: {text:?} is not a CIDR range"))
+}
+
+fn config(
+    flags: &Flags,
+    data_dir: PathBuf,
+    joined: Identity,
+    preferred: &[String],
+) -> anyhow::Result<Config> {
+    let runtime = compile::runtime(data_dir.join("code"), &flags.wasm)?;
+    let (directory, known_before) = (data_dir.clone(), joined.clone());
+    let keep = move |known: &Known| {
+        identity::update(&directory, known_before.clone(), known)
+            .map_err(|error| std::io::Error::other(format!("{error:#}")))
+    };
+    let Identity { name, address, grant, .. } = joined;
+    let mut servers = preferred.to_vec();
+    servers.extend(grant.servers.into_iter().filter(|server| !preferred.contains(server)));
+    let servers: Vec<String> = servers.iter().map(|server| format!("https://{server}")).collect();
+    Ok(Config {
+        name,
+        data_dir,
+        server: servers.join(","),
+        beside: None,
+        authority_pem: grant.authority_pem,
+        client_certificate_pem: grant.client_certificate_pem,
+        client_key_pem: grant.client_key_pem,
+        server_certificate_pem: grant.server_certificate_pem,
+        server_key_pem: grant.server_key_pem,
+        address,
+        pod_cidr: grant.pod_cidr,
+        ingress: flags.ingress,
+        // Other nodes of the cluster may be on this machine too.
+        sharing: Sharing::WithOtherNodes,
+        runtime,
+        docker: Choice::of(flags.docker.as_deref()),
+        egress: flags.network.egress(),
+        eviction: flags.eviction.config(Thresholds::of_kubelet),
+        leave: flags.kubelet.leave(),
+        keep: Some(Arc::new(keep)),
+    })
+}
+
+fn host_name() -> anyhow::Result<String> {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname")
+        .context("cannot read the hostname: set the node's name with --name")?;
+    Ok(name.trim().to_lowercase())
+}

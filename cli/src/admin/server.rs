@@ -1,0 +1,340 @@
+//! `isopod server`: runs a control-plane member, and with `--with-node` a node in the same process.
+//!
+//! The node starts after the member and stops before it, so that it can report that its pods have terminated.
+
+mod options;
+mod with_node;
+
+use std::io::Write as _;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use isopod_control::membership::local::LocalNodes;
+use isopod_control::membership::ranges::{Owner, PodRange};
+use isopod_control::membership::token::JoinToken;
+use isopod_control::run::{Began, Beginning, Config, Limits, Member, Options, RunError};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::with_node::check_node_flags;
+use super::node::setup::Setup;
+use super::{logging, node, ranges};
+use crate::output::{self, Format, Stdout};
+use crate::{duration, signals};
+
+/// Arguments of `server`.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Directory for the member's state; an existing member resumes from it
+    #[arg(long, env = "ISOPOD_DATA_DIR", value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Create a new cluster if the data directory is empty
+    #[arg(long, conflicts_with = "join")]
+    init: bool,
+    /// Join the cluster at this API address if the data directory is empty
+    #[arg(long, value_name = "HOST:6443", requires = "token")]
+    join: Option<String>,
+    /// Join token from `isopod token create --role server`
+    #[arg(long, env = "ISOPOD_TOKEN", value_name = "TOKEN", hide_env_values = true)]
+    token: Option<String>,
+    /// Continue as a single-member cluster after quorum is permanently lost (docs/operations.md)
+    #[arg(long, conflicts_with_all = ["init", "join", "reseed"])]
+    force_new_cluster: bool,
+    /// Move this member's damaged store aside and fetch the state from the other members
+    #[arg(long, conflicts_with_all = ["init", "join"])]
+    reseed: bool,
+    /// Listen address of the Kubernetes API; port 0 picks a free port
+    #[arg(long, env = "ISOPOD_LISTEN", value_name = "ADDRESS", default_value = "127.0.0.1:6443")]
+    listen: SocketAddr,
+    /// Listen address for other members; port 0 picks a free port
+    #[arg(long, env = "ISOPOD_PEER_LISTEN", value_name = "ADDRESS", default_value = "127.0.0.1:6444")]
+    peer_listen: SocketAddr,
+    /// Host at which other machines reach this member [default: the listen addresses]
+    #[arg(long, env = "ISOPOD_ADVERTISE_ADDRESS", value_name = "HOST")]
+    advertise_address: Option<String>,
+    /// Name of the member [default: member-<number>]
+    #[arg(long, env = "ISOPOD_NAME", value_name = "NAME")]
+    name: Option<String>,
+    /// Service address range, loopback or private [default: the existing cluster's, or 127.43.0.0/16 for a new one]
+    #[arg(long, env = "ISOPOD_SERVICE_CIDR", value_name = "CIDR")]
+    service_cidr: Option<String>,
+    /// Lifetime of node certificates, e.g. 12h or 365d; nodes renew after two thirds of it
+    #[arg(long, env = "ISOPOD_NODE_CERTIFICATE_TTL", value_name = "DURATION", default_value = "365d", value_parser = certificate_ttl)]
+    node_certificate_ttl: Duration,
+    /// Maximum concurrent read requests, shared among priority levels (docs/overload.md)
+    #[arg(long, env = "ISOPOD_MAX_REQUESTS_INFLIGHT", value_name = "N", default_value_t = Limits::default().reads, value_parser = inflight)]
+    max_requests_inflight: usize,
+    /// Maximum concurrent write requests
+    #[arg(long, env = "ISOPOD_MAX_MUTATING_REQUESTS_INFLIGHT", value_name = "N", default_value_t = Limits::default().writes, value_parser = inflight)]
+    max_mutating_requests_inflight: usize,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Format::Text)]
+    output: Format,
+    #[command(flatten)]
+    cluster: options::ClusterFlags,
+    #[command(flatten)]
+    node: with_node::WithNode,
+}
+
+/// The minimum leaves each priority level at least one request.
+fn inflight(text: &str) -> Result<usize, String> {
+    let bounds = 20..=100_000;
+    let number = text.parse().map_err(|_| "must be a number".to_owned())?;
+    if bounds.contains(&number) { Ok(number) } else { Err("must be from 20 to 100000".to_owned()) }
+}
+
+/// The minimum leaves a node time to renew.
+fn certificate_ttl(text: &str) -> Result<Duration, String> {
+    let life = duration::parse(text)?;
+    let bounds = Duration::from_secs(10)..=Duration::from_secs(10 * 365 * 86_400);
+    if bounds.contains(&life) { Ok(life) } else { Err("must be from 10s to 3650d".to_owned()) }
+}
+
+impl Args {
+    fn beginning(&self) -> anyhow::Result<Beginning> {
+        match (&self.join, &self.token) {
+            (Some(server), Some(token)) => {
+                let token: JoinToken = token.parse().context("invalid --token")?;
+                Ok(Beginning::Join { server: server.clone(), token })
+            }
+            _ if self.init => Ok(Beginning::Found),
+            _ if self.force_new_cluster => Ok(Beginning::ForceNewCluster),
+            _ if self.reseed => Ok(Beginning::Reseed),
+            _ => Ok(Beginning::Continue),
+        }
+    }
+}
+
+/// A member with corrupt state recovers automatically. A second corruption within this time suggests faulty hardware.
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Runs until Ctrl-C or SIGTERM, or until the member is removed from its cluster.
+pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    let started = Instant::now();
+    let beginning = args.beginning()?;
+    let options = args.cluster.options()?;
+    logging::to_stderr();
+    let mut config = Config {
+        beginning: beginning.clone(),
+        data_dir: std::path::absolute(&args.data_dir)?,
+        listen: args.listen,
+        listen_peers: Some(args.peer_listen),
+        advertise: args.advertise_address,
+        name: args.name,
+        service_cidr: args.service_cidr,
+        node_certificate_life: args.node_certificate_ttl,
+        limits: Limits { reads: args.max_requests_inflight, writes: args.max_mutating_requests_inflight },
+    };
+    let pods = options.pod_range.map(PodRange::cidr);
+    ranges::check(&config, pods).await?;
+    let setup = args.node.setup(&config.data_dir, config.name.clone())?;
+    let member = Member::start_with(config.clone(), options).await?;
+    report(&member, &beginning);
+    (config.listen, config.listen_peers) = (member.api_address(), member.peer_address());
+    check_addresses(&member.local_nodes(), &config, pods).await?;
+    let [has_state, stopping, stop_member] = [(); 3].map(|()| CancellationToken::new());
+    let banner = Banner::of(&member, args.output, started);
+    let node = setup.map(|setup| (setup, member.local_nodes(), own_api(&config)));
+    // When the member or the node stops for any reason, so does the other.
+    let member = async {
+        let _guard = stopping.drop_guard_ref();
+        Box::pin(supervise(member, (config, options), &has_state, &stop_member)).await
+    };
+    let foreground = async {
+        let _guard = stop_member.drop_guard_ref();
+        if let Some(node) = node {
+            return Box::pin(run_node(node, banner, &has_state, &stopping)).await;
+        }
+        if stopping.run_until_cancelled(has_state.cancelled()).await.is_some() {
+            banner.print().context("cannot write to standard output")?;
+        }
+        stopping.cancelled().await;
+        Ok(())
+    };
+    let signal = async {
+        stopping.run_until_cancelled(signals::interrupted()).await;
+        stopping.cancel();
+    };
+    let ((), member, foreground) = tokio::join!(signal, Box::pin(member), foreground);
+    member.and(foreground)
+}
+
+/// Checks the member's addresses and `--pod-cidr` against what the cluster uses.
+async fn check_addresses(
+    nodes: &LocalNodes,
+    config: &Config,
+    pods: Option<ipnet::Ipv4Net>,
+) -> anyhow::Result<()> {
+    let plan = nodes.address_plan();
+    for address in ranges::member_addresses(config).await {
+        // Earlier releases accepted ranges that contain localhost.
+        if address != Ipv4Addr::LOCALHOST {
+            plan.check_address(address)?;
+        }
+    }
+    Ok(pods.map_or(Ok(()), |pods| plan.check_range(&Owner::Pods, pods))?)
+}
+
+/// `host:port` at which the node in this process reaches the API. A new node takes the address that routes there.
+fn own_api(config: &Config) -> String {
+    if !config.listen.ip().is_unspecified() {
+        return config.listen.to_string();
+    }
+    let (host, port) = (config.advertise.as_deref().unwrap_or("127.0.0.1"), config.listen.port());
+    host.parse().map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string())
+}
+
+/// Starts the member's node and runs it until `stopping`.
+async fn run_node(
+    (setup, member, api): (Setup, LocalNodes, String),
+    mut banner: Banner,
+    has_state: &CancellationToken,
+    stopping: &CancellationToken,
+) -> anyhow::Result<()> {
+    let (name, drains) = (setup.name.clone(), setup.drains());
+    let start = async {
+        if setup.is_new() {
+            has_state.cancelled().await;
+        }
+        setup.start_with_member(member, api).await
+    };
+    let Some(node) = stopping.run_until_cancelled(Box::pin(start)).await.transpose()? else { return Ok(()) };
+    (banner.node, banner.ingress) = (Some(name.clone()), node.ingress());
+    banner.print().context("cannot write to standard output")?;
+    if !node.is_registered() {
+        output::note(format_args!("note: node {name} {}", node::OFFLINE));
+    }
+    node::run_until(node.run(stopping.clone()), &name, drains, stopping.cancelled()).await
+}
+
+/// Runs a member until `stop`, and restarts it if it finds its state damaged.
+async fn supervise(
+    member: Member,
+    (mut config, options): (Config, Options),
+    has_state: &CancellationToken,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
+    let mut outcome = run_member(member, stop, || has_state.cancel()).await;
+    let mut restarted: Option<Instant> = None;
+    while let Err(error) = &outcome {
+        let remedy = error.downcast_ref::<RunError>().and_then(RunError::remedy);
+        let Some(remedy) = remedy.filter(|_| restarted.is_none_or(|at| at.elapsed() > RECOVERY_INTERVAL))
+        else {
+            break;
+        };
+        tracing::error!(
+            error = &**error as &dyn std::error::Error,
+            ?remedy,
+            "restarting member to recover its state"
+        );
+        restarted = Some(Instant::now());
+        config.beginning = remedy;
+        let member = Member::start_with(config.clone(), options).await?;
+        let on_ready = || {
+            tracing::info!("member state recovered");
+            has_state.cancel();
+        };
+        outcome = run_member(member, stop, on_ready).await;
+    }
+    outcome
+}
+
+/// Runs a member until `stop` or until it exits. Calls `on_ready` once it has its state.
+async fn run_member(member: Member, stop: &CancellationToken, on_ready: impl FnOnce()) -> anyhow::Result<()> {
+    let (has_state, nodes, stop) = (member.has_state(), member.local_nodes(), stop.child_token());
+    let prepare = stop.run_until_cancelled(async {
+        has_state.await;
+        on_ready();
+        nodes.store_pod_range().await.inspect_err(|_| stop.cancel())
+    });
+    let running = async {
+        let _guard = stop.drop_guard_ref();
+        member.run(stop.clone()).await
+    };
+    let (ran, prepared) = tokio::join!(running, prepare);
+    ran?;
+    prepared.unwrap_or(Ok(())).context("cannot set the cluster's pod range")
+}
+
+/// Reports flags that had no effect, and any warning from joining.
+fn report(member: &Member, requested: &Beginning) {
+    match (member.began(), requested) {
+        (Began::Continued, Beginning::Found) => {
+            output::note("note: --init has no effect: the data directory already belongs to a cluster");
+        }
+        (Began::Continued, Beginning::Join { .. }) => {
+            output::note("note: --join has no effect: the data directory already belongs to a cluster");
+        }
+        (Began::Joined { warning: Some(warning) }, _) => output::note(format_args!("warning: {warning}")),
+        _ => {}
+    }
+}
+
+/// The startup banner.
+struct Banner {
+    name: String,
+    number: u64,
+    status: &'static str,
+    api: String,
+    peers: Option<String>,
+    kubeconfig: PathBuf,
+    node: Option<String>,
+    ingress: Option<SocketAddr>,
+    output: Format,
+    started: Instant,
+}
+
+impl Banner {
+    fn of(member: &Member, output: Format, started: Instant) -> Banner {
+        Banner {
+            name: member.name().to_owned(),
+            number: member.id().0,
+            status: match member.began() {
+                Began::Continued => "is ready",
+                Began::Founded => "has created a cluster and is ready",
+                Began::Joined { .. } => "has joined the cluster and is ready",
+            },
+            api: format!("https://{}", member.api_address()),
+            peers: member.peer_address().map(|address| address.to_string()),
+            kubeconfig: member.kubeconfig().to_owned(),
+            node: None,
+            ingress: None,
+            output,
+            started,
+        }
+    }
+
+    fn print(self) -> anyhow::Result<()> {
+        let Banner { name, number, status, api, peers, kubeconfig, node, ingress, output, started } = self;
+        let ms = started.elapsed().as_millis();
+        let mut out = Stdout;
+        match output {
+            Format::Text => {
+                writeln!(out, "member {name} {status} in {ms} ms\n  API      {api}")?;
+                writeln!(out, "  members  {}", peers.unwrap_or_default())?;
+                if let Some(node) = node {
+                    writeln!(out, "  node     {node}")?;
+                }
+                if let Some(ingress) = ingress {
+                    writeln!(out, "  services http://<service>.<namespace>.localhost:{}", ingress.port())?;
+                }
+                writeln!(
+                    out,
+                    "Next steps:\n  export KUBECONFIG={}\n  isopod member list",
+                    kubeconfig.display()
+                )?;
+            }
+            Format::Json => {
+                let facts = json!({
+                    "readyMs": ms, "api": api, "peers": peers, "kubeconfig": kubeconfig, "member": number,
+                    "name": name, "pid": std::process::id(), "node": node,
+                    "ingress": ingress.map(|ingress| format!("http://{ingress}")),
+                });
+                writeln!(out, "{facts}")?;
+            }
+        }
+        Ok(out.flush()?)
+    }
+}

@@ -1,0 +1,41 @@
+//! Prints a command's error: the failed operation, its causes, and a remedy if one is known.
+
+use std::process::ExitCode;
+
+use crate::output;
+
+/// Suggests a remedy for one cause in an error's chain.
+pub(crate) type Advice = fn(&(dyn std::error::Error + 'static)) -> Option<String>;
+
+/// Prints the error, if there is one, and returns the process's exit code.
+pub(crate) fn exit_code(outcome: anyhow::Result<()>, advice: Advice) -> ExitCode {
+    let Err(error) = outcome else { return ExitCode::SUCCESS };
+    print(&error);
+    if let Some(advice) = error.chain().find_map(advice) {
+        output::note(format_args!("  try: {advice}"));
+    }
+    ExitCode::FAILURE
+}
+
+/// Prints the error and its causes, one per line.
+pub(crate) fn print(error: &anyhow::Error) {
+    for (index, cause) in causes(error).iter().enumerate() {
+        output::note(format_args!("{}{cause}", if index == 0 { "error: " } else { "  because: " }));
+    }
+}
+
+/// The messages of the chain, without repeats. Of an API error only the message is kept, not the whole Status.
+fn causes(error: &anyhow::Error) -> Vec<String> {
+    let mut messages: Vec<String> = Vec::new();
+    for cause in error.chain() {
+        match cause.downcast_ref::<kube::Error>() {
+            Some(kube::Error::Api(status)) => {
+                messages.push(status.message.clone());
+                break;
+            }
+            _ => messages.push(cause.to_string()),
+        }
+    }
+    messages.dedup();
+    messages
+}
