@@ -275,7 +275,8 @@ impl Node {
         let monitor =
             monitor(&config, (&health, &events), (usage.clone(), ask), pressure::Files::of(&starter)).await;
         let registration = Registration::new(facts, &client, images, docker, events, &health)
-            .with_link_port(proxy.handle().link_port());
+            .with_link_port(proxy.handle().link_port())
+            .with_ingress(proxy.handle().ingress_addr());
         let agent = Agent::new(config.name.clone(), client.clone(), Arc::new(starter), addresses, asked)
             .with_health(health.clone())
             .with_cache(cache.clone())

@@ -11,6 +11,9 @@ pub const LINK_PORT: u16 = 15008;
 /// The Node annotation that publishes the port of its link. Nodes that predate the link have none.
 pub const LINK_PORT_ANNOTATION: &str = "isopod.dev/link-port";
 
+/// The Node annotation that publishes the address of its `--ingress` listener, if it has one.
+pub const INGRESS_ADDRESS_ANNOTATION: &str = "isopod.dev/ingress-address";
+
 /// The Node condition that says whether the node can reach the other nodes.
 pub const PEERS_REACHABLE: &str = "PeersReachable";
 

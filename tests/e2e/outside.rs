@@ -1,14 +1,18 @@
 //! What pods reach outside the cluster: nothing but what is granted to them or to all pods of their node.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 use isopod_tests::{Cluster, Options, eventually};
 
 /// A host that is not of the cluster, and answers every request. Ends with the test.
 fn host() -> SocketAddr {
-    let listener = TcpListener::bind("127.99.0.1:0").expect("a free port");
+    host_at("127.99.0.1:0")
+}
+
+fn host_at(address: &str) -> SocketAddr {
+    let listener = TcpListener::bind(address).expect("a free port");
     let at = listener.local_addr().expect("bound");
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
@@ -59,6 +63,50 @@ fn a_pod_reaches_the_hosts_that_its_annotation_names() {
 
     let wrong = cluster.kubectl(&["annotate", "pod", "plain", "isopod.dev/egress=https://example.com"]);
     assert!(wrong.stderr.contains("is not an egress rule like api.example.com:443"), "{}", wrong.stderr);
+}
+
+#[test]
+fn a_name_leads_to_the_machines_localhost_where_a_rule_names_it() {
+    let cluster = Cluster::start();
+    cluster.push_guest("unruly");
+    let port = host_at("127.0.0.1:0").port();
+    let at = format!("host.isopod.internal:{port}");
+    apply_asker(&cluster, "granted", &format!("isopod.dev/egress: '{at}'"));
+    apply_asker(&cluster, "wildcard", "isopod.dev/egress: '*'");
+    let answer = cluster.await_answer("granted", &format!("/fetch?{at}/"));
+    assert!(answer.contains("outside"), "{answer}");
+    let answer = cluster.await_answer("wildcard", &format!("/fetch?{at}/"));
+    assert!(answer.contains("HttpRequestDenied"), "{answer}");
+    eventually("the log names the annotation", || {
+        let log = cluster.kubectl(&["logs", "wildcard"]).ok();
+        if log.contains("isopod.dev/egress") { Ok(()) } else { Err(log) }
+    });
+
+    // By sockets: the name resolves to an address that stands for it.
+    let (tcp, udp) = (TcpListener::bind("127.0.0.1:0").unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap());
+    let ports = [("ask", tcp.local_addr().unwrap().port()), ("tell", udp.local_addr().unwrap().port())];
+    std::thread::spawn(move || {
+        let (stream, _) = tcp.accept().unwrap();
+        BufReader::new(&stream).lines().next();
+        (&stream).write_all(b"database\n").unwrap();
+        let (_, from) = udp.recv_from(&mut [0; 64]).unwrap();
+        udp.send_to(b"database", from).unwrap();
+    });
+    cluster.push_guest("tool");
+    for (verb, port) in ports {
+        let at = format!("host.isopod.internal:{port}");
+        let (image, rule) =
+            ("--image=registry.local/tool:v1", format!("--annotations=isopod.dev/egress={at}"));
+        cluster.kubectl(&["run", verb, image, &rule, "--restart=Never", "--", verb, &at, "hello"]).ok();
+        eventually("the program responds", || match cluster.kubectl(&["logs", verb]).stdout {
+            log if log == "database\n" => Ok(()),
+            log => Err(log),
+        });
+    }
+
+    let rule = format!("127.0.0.1:{port}");
+    let warned = cluster.isopod(&["run", "registry.local/unruly:v1", "--egress", &rule]).stderr;
+    assert!(warned.contains(&format!("{rule} has no effect")) && warned.contains(&at), "{warned}");
 }
 
 #[test]

@@ -22,6 +22,7 @@ use isopod_node_client::retry::Retry;
 use isopod_node_client::watches;
 use isopod_node_pod::errors::chain;
 use isopod_node_pod::machine::Machine;
+use isopod_spec::node::INGRESS_ADDRESS_ANNOTATION;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerImage, Node};
 use kube::Api;
@@ -76,6 +77,7 @@ pub struct Registration {
     health: health::Shared,
     uid: String,
     link_port: Option<u16>,
+    ingress: Option<SocketAddr>,
     is_registered: bool,
     /// The status as last written, without conditions.
     reported: Value,
@@ -116,6 +118,7 @@ impl Registration {
             health,
             uid: String::new(),
             link_port: None,
+            ingress: None,
             is_registered: false,
             reported: Value::Null,
         }
@@ -124,6 +127,11 @@ impl Registration {
     /// Publishes the port of the link between nodes.
     pub fn with_link_port(self, link_port: Option<u16>) -> Self {
         Self { link_port, ..self }
+    }
+
+    /// Publishes the ingress address, from which `isopod run` derives a Service's URL.
+    pub fn with_ingress(self, ingress: Option<SocketAddr>) -> Self {
+        Self { ingress, ..self }
     }
 
     /// Whether the API has accepted the Node object.
@@ -154,19 +162,21 @@ impl Registration {
     async fn introduce(&mut self) -> Result<(), kube::Error> {
         let Self { facts, client, .. } = &*self;
         let api: Api<Node> = Api::all(client.clone());
+        let ingress = self.ingress.map(|address| address.to_string());
         let known = match api.get_opt(&facts.name).await? {
             Some(known) => {
-                patch(
-                    client,
-                    &facts.name,
-                    "",
-                    "application/merge-patch+json",
-                    &object::labels(facts, self.link_port),
-                )
-                .await?;
+                let mut labels = object::labels(facts, self.link_port);
+                // Null removes the address of an earlier start.
+                labels["metadata"]["annotations"][INGRESS_ADDRESS_ANNOTATION] = ingress.into();
+                patch(client, &facts.name, "", "application/merge-patch+json", &labels).await?;
                 known
             }
-            None => api.create(&PostParams::default(), &object::node(facts, self.link_port)).await?,
+            None => {
+                let mut node = object::node(facts, self.link_port);
+                let ingress = ingress.map(|address| (INGRESS_ADDRESS_ANNOTATION.to_owned(), address));
+                node.metadata.annotations.get_or_insert_default().extend(ingress);
+                api.create(&PostParams::default(), &node).await?
+            }
         };
         let starting = "Starting the Isopod node agent.".to_owned();
         self.events.node(&facts.name, Kind::Normal, "Starting", starting);

@@ -149,8 +149,7 @@ pub enum OutboundError {
     },
     /// No egress rule allows the host.
     #[error(
-        "egress to {host} is denied: it is not a name or address in the cluster, and no egress rule \
-         allows it"
+        "egress to {host} is denied: allow it in the pod's annotation isopod.dev/egress, or with `isopod run --egress`"
     )]
     Denied {
         /// Host and port as the guest gave them.

@@ -174,7 +174,9 @@ impl Resource for Pod {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.spec.as_ref().map(|spec| warnings::of(spec, &SPEC)).unwrap_or_default()
+        let mut all = self.spec.as_ref().map(|spec| warnings::of(spec, &SPEC)).unwrap_or_default();
+        all.extend(annotations::warnings(self.metadata.annotations.as_ref()));
+        all
     }
 
     fn columns() -> Vec<Column> {

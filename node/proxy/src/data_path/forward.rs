@@ -322,7 +322,9 @@ fn no_endpoint(route: &Route, setback: &AttemptError) -> Response<ResponseBody> 
         (0, 0, _) => "it has no endpoints".to_owned(),
         (0, of, Policy::Cluster) => format!("none of its {of} endpoints is ready"),
         (0, of, Policy::Local) => format!("none of its {of} endpoints is ready on this node"),
-        (count, ..) => format!("none of its {count} endpoints is accepting requests"),
+        (count, ..) => format!(
+            "none of its {count} endpoints is accepting requests; its pods are busy, or do not listen on the Service's targetPort"
+        ),
     };
     text(StatusCode::SERVICE_UNAVAILABLE, format!("service {service}: {why}"))
 }

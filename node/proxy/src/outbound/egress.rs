@@ -1,6 +1,6 @@
 //! Egress: name resolution, requests and connections to external hosts, subject to the egress rules.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
@@ -21,7 +21,7 @@ use isopod_node_net::body::{Body, BoxError};
 use isopod_node_net::hop_headers::strip_connection;
 use isopod_node_net::local::{OutboundError, PodIdentity};
 use isopod_node_net::netns::HostRoutes;
-use isopod_spec::core::pod::egress::Egress;
+use isopod_spec::core::pod::egress::{Egress, NODE_HOST, NODE_HOST_ADDRESS, is_node_host};
 use moka::ops::compute::{CompResult, Op};
 use moka::sync::Cache;
 use rustls::{ClientConfig, RootCertStore};
@@ -157,6 +157,9 @@ impl EgressClient {
             self.tell_denied(from, host);
             return None;
         }
+        if is_node_host(host) {
+            return Some(vec![NODE_HOST_ADDRESS.into()]);
+        }
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
         let mut addrs: Vec<IpAddr> = match found {
             Ok(Ok(found)) => found.map(|addr| addr.ip()).filter(|addr| is_external(*addr)).collect(),
@@ -231,7 +234,7 @@ impl EgressClient {
         mut request: Request<Body>,
     ) -> Result<Response<Body>, OutboundError> {
         let shown = format!("{host}:{port}");
-        readdress(&mut request, host, port)?;
+        readdress(&mut request, if is_node_host(host) { NODE_HOST } else { host }, port)?;
         strip_connection(request.headers_mut());
         keep_body_of_get(&mut request).await;
         let clients = self.clients.get_or_init(|| Clients::new(trust_of_host(), &self.spawn));
@@ -248,6 +251,7 @@ impl EgressClient {
     /// Connects to a host. Whether it may be reached was [checked](Self::check).
     pub(crate) async fn connect(host: &str, port: u16) -> Result<TcpStream, OutboundError> {
         let shown = format!("{host}:{port}");
+        let host = if is_node_host(host) { "127.0.0.1" } else { host };
         let connect = async {
             let stream = TcpStream::connect((host, port)).await?;
             let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
@@ -336,6 +340,9 @@ impl Service<dns::Name> for Resolver {
 
     fn call(&mut self, name: dns::Name) -> Self::Future {
         Box::pin(async move {
+            if is_node_host(name.as_str()) {
+                return Ok(vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 0))].into_iter());
+            }
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
             let allowed: Vec<_> = found.filter(|addr| is_external(addr.ip())).collect();
             if allowed.is_empty() {

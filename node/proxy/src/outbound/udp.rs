@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use isopod_node_net::listener::Sharing;
 use isopod_node_net::local::{Caller, OutboundError, PodIdentity};
 use isopod_node_net::udp_relay::{IDLE, OpenUpstream, Upstream, carry, carry_on};
+use isopod_spec::core::pod::egress::NODE_HOST_ADDRESS;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
@@ -111,6 +112,11 @@ impl OutboundProxy {
             UdpTarget::Outside => {
                 self.outside.check(from, &to.ip().to_string(), to.port())?;
                 let open = move |_| -> OpenUpstream<Upstream> {
+                    let to = if to.ip() == NODE_HOST_ADDRESS {
+                        (std::net::Ipv4Addr::LOCALHOST, to.port()).into()
+                    } else {
+                        to
+                    };
                     Box::pin(async move { Ok(connected(None, to).await?.into()) })
                 };
                 self.doors.to(from.addr, to, open).map_err(failed)

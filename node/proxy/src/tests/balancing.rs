@@ -123,7 +123,7 @@ async fn calls_that_fail_say_which_service_and_why() {
     for (error, status, why) in table {
         let _pod = cluster.register(1, 80, pod(move |_, request| async move { Err(error(request)) }));
         let expected = match why {
-            "" => "service shop/web: none of its 1 endpoints is accepting requests\n".to_owned(),
+            "" => "service shop/web: none of its 1 endpoints is accepting requests; its pods are busy, or do not listen on the Service's targetPort\n".to_owned(),
             why => format!("service shop/web: the pod at {}:80 {why}\n", cluster.pod_addr(1)),
         };
         assert_eq!(get(&client, addr).await, (StatusCode::from_u16(status).unwrap(), expected));

@@ -99,17 +99,17 @@ async fn what_leads_nowhere_says_why() {
         ("http://web:81/".to_owned(), "cannot connect to web:81: service shop/web has no port 81; it has 80"),
         (
             "http://example.com/".to_owned(),
-            "egress to example.com:80 is denied: it is not a name or address in the cluster, and no egress rule allows it",
+            "egress to example.com:80 is denied: allow it in the pod's annotation isopod.dev/egress, or with `isopod run --egress`",
         ),
         (
             "https://outside/".to_owned(),
-            "egress to db.example.com:443 is denied: it is not a name or address in the cluster, and no egress rule \
-             allows it",
+            "egress to db.example.com:443 is denied: allow it in the pod's annotation isopod.dev/egress, or with \
+             `isopod run --egress`",
         ),
         (
             "http://169.254.169.254/".to_owned(),
-            "egress to 169.254.169.254:80 is denied: it is not a name or address in the cluster, and no egress rule \
-             allows it",
+            "egress to 169.254.169.254:80 is denied: allow it in the pod's annotation isopod.dev/egress, or with \
+             `isopod run --egress`",
         ),
     ];
     for (uri, expected) in table {

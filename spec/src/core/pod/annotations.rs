@@ -95,6 +95,11 @@ pub fn egress(annotations: Option<&Annotations>) -> Result<Egress, BadAnnotation
         .map_err(|error: InvalidEgressRule| BadAnnotation { annotation: EGRESS, detail: error.to_string() })
 }
 
+/// Warns of egress rules that have no effect.
+pub(crate) fn warnings(annotations: Option<&Annotations>) -> Vec<String> {
+    egress(annotations).map(|rules| rules.warnings()).unwrap_or_default()
+}
+
 /// Checks the annotations of a pod, or of the template of one.
 pub(crate) fn validate(annotations: Option<&Annotations>, path: &Path<'_>, errors: &mut FieldErrors) {
     let wrong = [instances(annotations).err(), request_timeout(annotations).err(), egress(annotations).err()];

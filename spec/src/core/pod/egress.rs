@@ -1,8 +1,20 @@
 //! Which hosts outside the cluster pods may reach. None, unless a rule says so.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
+
+/// The name by which a pod reaches 127.0.0.1 of its node's machine. Only a rule with this exact name allows it.
+pub const NODE_HOST: &str = "host.isopod.internal";
+
+/// What [`NODE_HOST`] resolves to for pods. The proxy translates it; no interface has it.
+pub const NODE_HOST_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 77, 1);
+
+/// Whether a host, as in a URI, is [`NODE_HOST`] or its address.
+pub fn is_node_host(host: &str) -> bool {
+    let host = host.strip_suffix('.').unwrap_or(host);
+    host.eq_ignore_ascii_case(NODE_HOST) || host.parse() == Ok(NODE_HOST_ADDRESS)
+}
 
 /// The hosts that pods may reach outside.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -60,6 +72,23 @@ impl Egress {
         self.rules.iter().any(|rule| rule.host.matches(host))
     }
 
+    /// A warning for each rule that names localhost, which in a pod is the pod itself.
+    pub fn warnings(&self) -> Vec<String> {
+        let is_localhost = |rule: &&EgressRule| match &rule.host {
+            Hosts::Addr(addr) => *addr == Ipv4Addr::LOCALHOST || (addr.is_ipv6() && addr.is_loopback()),
+            Hosts::Name(name) => name.eq_ignore_ascii_case("localhost"),
+            Hosts::Any | Hosts::Below(_) => false,
+        };
+        let warning = |rule: &EgressRule| {
+            let instead = EgressRule { host: Hosts::Name(NODE_HOST.to_owned()), port: rule.port };
+            format!(
+                "the egress rule {rule} has no effect, because in a pod that host is the pod itself; to reach the \
+                 node's machine, allow and connect to {instead}"
+            )
+        };
+        self.rules.iter().filter(is_localhost).map(warning).collect()
+    }
+
     /// Whether a connection to this address may be made for an allowed name.
     pub fn allows_resolved(addr: IpAddr) -> bool {
         is_outside(addr)
@@ -69,6 +98,9 @@ impl Egress {
 impl Hosts {
     fn matches(&self, host: &str) -> bool {
         let host = host.strip_suffix('.').unwrap_or(host);
+        if is_node_host(host) {
+            return matches!(self, Hosts::Name(name) if is_node_host(name));
+        }
         match (self, host.parse::<IpAddr>()) {
             (Hosts::Addr(allowed), Ok(addr)) => *allowed == addr,
             (Hosts::Any, Ok(addr)) => is_outside(addr),
@@ -184,6 +216,12 @@ mod tests {
             ("*", "::ffff:127.0.0.1", 80, false),
             ("*", "0.0.0.0", 80, false),
             ("127.0.0.1:9000", "127.0.0.1", 9000, true),
+            ("*", NODE_HOST, 80, false),
+            ("*", "169.254.77.1", 80, false),
+            ("*.isopod.internal", "HOST.isopod.internal.", 80, false),
+            ("host.isopod.internal:5432", "HOST.isopod.internal.", 5432, true),
+            ("host.isopod.internal:5432", "169.254.77.1", 5432, true),
+            ("host.isopod.internal:5432", NODE_HOST, 22, false),
         ];
         for (rule, host, port, expected) in table {
             let parsed: EgressRule = rule.parse().unwrap();

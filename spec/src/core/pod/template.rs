@@ -38,5 +38,10 @@ pub(crate) fn validate_template(template: &PodTemplateSpec, path: &Path<'_>, err
 
 /// What the author of the template is warned of.
 pub(crate) fn template_warnings(template: &PodTemplateSpec, path: &Path<'_>) -> Vec<String> {
-    template.spec.as_ref().map(|spec| warnings::of(spec, &path.child("spec"))).unwrap_or_default()
+    let mut all =
+        template.spec.as_ref().map(|spec| warnings::of(spec, &path.child("spec"))).unwrap_or_default();
+    all.extend(super::annotations::warnings(
+        template.metadata.as_ref().and_then(|meta| meta.annotations.as_ref()),
+    ));
+    all
 }
