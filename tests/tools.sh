@@ -110,6 +110,11 @@ install_go() {
   conda_install go 'go-nocgo>=1.24'
 }
 
+# The servers behind the tests of host interfaces.
+install_servers() {
+  conda_install servers redis-server postgresql seaweedfs openssl
+}
+
 # Installs everything, and adds to `filters` what cannot run here. Sets `guests` to those that can be built.
 install_tools() {
   install_kubectl
@@ -119,6 +124,8 @@ install_tools() {
   else
     skip "tests marked 'needs root' need root, dockerd, busybox, ip, nft, dig and Python's grpc and websockets"
   fi
+  install_servers ||
+    skip "tests against Redis, PostgreSQL and S3 need micromamba" ::redis_server_ ::postgres_server_ ::s3_server_
   guests=(all)
   if ! install_go; then
     skip "tests of Go programs need Go 1.24 or micromamba" ::a_go_command_ _in_go_ _in_four_languages_

@@ -4,6 +4,7 @@ mod addresses;
 mod apply;
 mod bad_input;
 mod bombs;
+mod capabilities;
 mod charts;
 mod claims;
 mod cli;

@@ -1,6 +1,7 @@
 //! Starts one container: resolves its image, picks the runtime, and reports a failure as the container's waiting
 //! reason.
 
+mod bindings;
 mod compile;
 mod docker;
 mod ports;
@@ -12,6 +13,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use isopod_capabilities::key_value::BuiltInStores;
 use isopod_docker::Docker;
 use isopod_images::{ImageError, Images, Ready};
 use isopod_node_client::events::{Events, Kind};
@@ -72,6 +74,7 @@ pub struct Starter {
     /// Counts what is done.
     pub work: AgentMetrics,
     preparing: Preparing,
+    built_in_stores: Option<Arc<dyn BuiltInStores>>,
     turns: Semaphore,
 }
 
@@ -183,6 +186,7 @@ impl Starter {
             host,
             work: AgentMetrics::default(),
             preparing: Preparing::default(),
+            built_in_stores: None,
             turns,
         }
     }

@@ -45,6 +45,13 @@ pub struct Bindings {
     pub allowed_hosts: Option<HostFilter>,
 }
 
+/// Shows no values: they include credentials.
+impl std::fmt::Debug for Bindings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Bindings").field("namespace", &self.namespace).finish_non_exhaustive()
+    }
+}
+
 /// The backends of one component, shared by all its instances. Dropping it closes its idle connections.
 pub struct Capabilities {
     /// Configuration and variables.

@@ -84,6 +84,11 @@ impl Stream {
         Stream { connection: Either::Left(connection), pod }
     }
 
+    /// Wraps the end of a pipe whose other end acts for `pod` inside this process.
+    pub fn in_process(pipe: tokio::io::DuplexStream, pod: Arc<Traffic>) -> Stream {
+        Stream { connection: Either::Right(Box::new(pipe)), pod: Some(pod) }
+    }
+
     /// Wraps a tunnel to another node, which counts the traffic of its own pod.
     pub fn tunnel(tunnel: impl AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static) -> Stream {
         Stream { connection: Either::Right(Box::new(tunnel)), pod: None }

@@ -40,6 +40,7 @@ pub struct Artifact {
     /// See [`Code::weight`].
     pub(crate) weight: u32,
     pub(crate) has_gc_heap: bool,
+    pub(crate) imports_capabilities: bool,
 }
 
 /// Linked to everything but an instance.
@@ -281,7 +282,14 @@ impl Inner {
                 Entry::Command(Process::P1(self.engines.link_module(module).map_err(invalid)?))
             }
         };
-        Ok(Artifact { digest, entry, weight: code.weight(), has_gc_heap: code.has_gc_heap })
+        let imports_capabilities = matches!(&code.binary, Binary::Component(component) if crate::capabilities::are_imported_by(component));
+        Ok(Artifact {
+            digest,
+            entry,
+            imports_capabilities,
+            weight: code.weight(),
+            has_gc_heap: code.has_gc_heap,
+        })
     }
 
     fn link_component(&self, component: &Component) -> Result<Entry, PrepareError> {

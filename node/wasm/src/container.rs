@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_capabilities::Bindings;
 use isopod_node_net::local::{DatagramPort, HttpHandler, PodIdentity, Port};
 use isopod_node_pod::env::Variable;
 use isopod_node_pod::logs::LogSink;
@@ -65,6 +66,8 @@ pub struct ContainerSpec {
 pub struct ContainerOptions {
     /// The deadline of each request, including its response body. `None` limits only the wait for the response head.
     pub request_timeout: Option<Duration>,
+    /// The stores and databases that the component may reach. [`ContainerSpec::config`] is added to their configuration.
+    pub bindings: Bindings,
 }
 
 /// A container that was started. Dropping it ends it at once.

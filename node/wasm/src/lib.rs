@@ -4,10 +4,11 @@
 //! idle, and by default gets a fresh one for each request. A command runs once, in a task. Guests are preempted by epochs, held to
 //! their container's limits, and can reach only what their pod grants.
 //!
-//! Modules use only those listed after them: `interface`, `container`, `artifact`, `compile`, `http` and `command`, `linker`, `wasi`,
+//! Modules use only those listed after them: `interface`, `container`, `artifact`, `compile`, `http` and `command`, `linker`, `capabilities`, `wasi`,
 //! `resources`, `scheduling`. A host interface is a module of `wasi` and a line in `linker`.
 
 mod artifact;
+mod capabilities;
 mod command;
 mod compile;
 mod container;
@@ -31,12 +32,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use isopod_capabilities::Capabilities;
 use isopod_node_net::local::Outbound;
 use jiff::Timestamp;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 
 use self::artifact::{Artifacts, CompileSettings, Entry};
+use self::capabilities::PodAccess;
 use self::command::{Command, Report};
 use self::compile::cache::CodeCache;
 use self::container::Kind;
@@ -263,6 +266,13 @@ impl Runtime {
         let mut mounts = spec.mounts;
         // They stay as they are for the life of the container.
         mounts.shrink_to_fit();
+        let descriptors = self.host.descriptors.quota(logs.clone());
+        let capabilities = spec.artifact.imports_capabilities.then(|| {
+            let mut bindings = options.bindings;
+            bindings.config.extend(spec.config);
+            let pod = PodAccess::new(&spec.pod, &outbound, &descriptors, &logs);
+            Arc::new(Capabilities::new(bindings, Arc::new(pod)))
+        });
         let grants = Arc::new(Grants {
             pod: spec.pod,
             args,
@@ -273,12 +283,12 @@ impl Runtime {
             logs: spec.logs,
             log: RuntimeLog::new(logs.clone()),
             input,
-            config: spec.config.into_iter().collect(),
+            capabilities,
             ports: spec.ports.into(),
             datagram_ports: spec.datagram_ports.into(),
             open_mounts: OpenMounts::default(),
             sockets: OnceLock::new(),
-            descriptors: self.host.descriptors.quota(logs.clone()),
+            descriptors,
             outbound,
             scheduler: self.host.scheduler.clone(),
             meter: Arc::new(Meter::new(spec.cpu_limit_millis, spec.cpu_request_millis)),

@@ -12,7 +12,6 @@ use wasmtime::{Engine, Module};
 use wasmtime_wasi::p2::bindings::filesystem::preopens;
 use wasmtime_wasi::p2::bindings::sockets::ip_name_lookup;
 use wasmtime_wasi::p3::bindings as p3;
-use wasmtime_wasi_config::WasiConfig;
 
 use crate::engine::{Abi, engine};
 use crate::wasi::guest::{Guest, HasGuest, add_environment};
@@ -99,9 +98,7 @@ fn linker(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
         add_preview_3(&mut linker)?;
     }
     linker.allow_shadowing(false);
-    wasmtime_wasi_config::add_to_linker(&mut linker, |guest: &mut Guest| {
-        WasiConfig::new(&guest.grants.config)
-    })?;
+    crate::capabilities::add_to_linker(&mut linker)?;
     Ok(linker)
 }
 
@@ -194,6 +191,14 @@ mod tests {
             "tcp-socket",
         ],
         &["get"],
+        &["get-container", "container", "outgoing-value", "get", "get", "increment", "get-many", "open"],
+        &["swap", "get-many", "open"],
+        &["get"],
+        &["log"],
+        &["store", "connection", "", "connection", "connection", "get"],
+        &["store", "connection", "connection", "get"],
+        &["connection"],
+        &["connection"],
     ];
 
     #[test]

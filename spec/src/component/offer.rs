@@ -78,6 +78,47 @@ pub const OFFERS: &[Offer] = &[
         ],
     },
     Offer { version: "0.2.0-rc.1", interfaces: &["wasi:config/store"] },
+    Offer {
+        version: "0.2.0-draft",
+        interfaces: &[
+            "wasi:blobstore/blobstore",
+            "wasi:blobstore/container",
+            "wasi:blobstore/types",
+            "wasi:config/runtime",
+            "wasi:config/store",
+            "wasi:keyvalue/atomics",
+            "wasi:keyvalue/batch",
+            "wasi:keyvalue/store",
+        ],
+    },
+    Offer {
+        version: "0.2.0-draft2",
+        interfaces: &["wasi:keyvalue/atomics", "wasi:keyvalue/batch", "wasi:keyvalue/store"],
+    },
+    Offer { version: "0.2.0-draft-2024-09-27", interfaces: &["wasi:config/store"] },
+    Offer { version: "0.1.0-draft", interfaces: &["wasi:logging/logging"] },
+    Offer {
+        version: "2.0.0",
+        interfaces: &[
+            "fermyon:spin/key-value",
+            "fermyon:spin/postgres",
+            "fermyon:spin/rdbms-types",
+            "fermyon:spin/redis",
+            "fermyon:spin/sqlite",
+            "fermyon:spin/variables",
+        ],
+    },
+    Offer {
+        version: "3.0.0",
+        interfaces: &[
+            "spin:key-value/key-value",
+            "spin:postgres/postgres",
+            "spin:redis/redis",
+            "spin:variables/variables",
+        ],
+    },
+    Offer { version: "3.1.0", interfaces: &["spin:sqlite/sqlite"] },
+    Offer { version: "4.2.0", interfaces: &["spin:postgres/postgres"] },
 ];
 
 /// The annotation in which a node says what it offers, as [`offered`] spells it.
@@ -132,9 +173,9 @@ fn compatible(wanted: &str, offered: &str) -> bool {
             && wanted.matches('.').count() == 2)
 }
 
-/// The first two numbers of a version.
+/// The part of a version that compatible releases share: the first number, and before 1.0 also the second.
 fn line(version: &str) -> &str {
-    match version.match_indices('.').nth(1) {
+    match version.match_indices('.').nth(version.starts_with("0.").into()) {
         Some((end, _)) => &version[..end],
         None => version,
     }
@@ -168,9 +209,11 @@ mod tests {
             ("wasi:http/handler@0.3.0", near("wasi:http/outgoing-handler@0.2.12")),
             ("wasi:clocks/wall-clock@0.3.0", near("wasi:clocks/wall-clock@0.2.12")),
             ("wasi:config/store@0.2.0-rc.1", Ok(())),
-            ("wasi:config/runtime@0.2.0-draft", Err(None)),
-            ("wasi:config/store@0.2.0-draft", near("wasi:config/store@0.2.0-rc.1")),
-            ("wasi:keyvalue/store@0.2.0-draft", Err(None)),
+            ("wasi:config/store@0.2.0-draft", Ok(())),
+            ("wasi:keyvalue/store@0.2.0-draft3", near("wasi:keyvalue/store@0.2.0-draft")),
+            ("spin:postgres/postgres@4.0.0", Ok(())),
+            ("spin:sqlite/sqlite@4.0.0", near("spin:sqlite/sqlite@3.1.0")),
+            ("wasi:messaging/producer@0.2.0-draft", Err(None)),
             ("my-host-function", Err(None)),
         ];
         for (import, expected) in cases {

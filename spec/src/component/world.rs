@@ -156,8 +156,8 @@ mod tests {
         let cases = [
             (component(&["wasi:io/poll@0.2.3"]), ""),
             (
-                component(&["wasi:http/types@0.1.0", "wasi:keyvalue/store@0.2.0-draft"]),
-                "wasi:http/types@0.1.0 (offered: wasi:http/types@0.2.12), wasi:keyvalue/store@0.2.0-draft",
+                component(&["wasi:http/types@0.1.0", "wasi:messaging/types@0.2.0-draft"]),
+                "wasi:http/types@0.1.0 (offered: wasi:http/types@0.2.12), wasi:messaging/types@0.2.0-draft",
             ),
             (module(&[("wasi_snapshot_preview1", "fd_write"), ("wasi:io/poll@0.2.3", "poll")]), ""),
             (module(&[("wasi_unstable", "fd_write")]), ""),

@@ -1,11 +1,10 @@
 //! Builds a container's command line, environment and mounts, for either runtime.
 
 use isopod_node_client::events::Kind;
-use isopod_node_pod::env::{self, Inputs, Objects, Variable};
+use isopod_node_pod::env::{self, Inputs, Variable};
 use isopod_node_pod::mount::Mount;
 use isopod_node_pod::state::{WaitingReason, spec};
 use isopod_node_volumes::MountSupport;
-use k8s_openapi::api::core::v1::Container as Declared;
 
 use super::{Request, StartError, Starter};
 use crate::services::Links;
@@ -22,7 +21,6 @@ pub(super) struct Prepared {
     /// The variables of Services that `env` does not have.
     pub links: Vec<Variable>,
     pub mounts: Vec<Mount>,
-    pub config: Vec<(String, String)>,
 }
 
 impl Starter {
@@ -60,9 +58,8 @@ impl Starter {
         .map_err(|error| not_configured(error.to_string()))?;
         let mounts = self.volumes.mounts(&inputs, &variables, takes).await;
         let mounts = mounts.map_err(|error| self.not_mounted(request, &error))?;
-        let config = config_values(&request.declared, &objects);
         links.retain(|link| !variables.contains_key(&link.0));
-        Ok(Prepared { program, args, env: variables.into_iter().collect(), links, mounts, config })
+        Ok(Prepared { program, args, env: variables.into_iter().collect(), links, mounts })
     }
 
     fn links(&self, request: &Request, image_env: &[(String, String)], takes: MountSupport) -> Links {
@@ -89,17 +86,4 @@ impl Starter {
         }
         links
     }
-}
-
-/// What a component reads through `wasi:config`: the text of the ConfigMaps that the container takes its environment
-/// from, also under names that no variable can have. As in the environment, the last one wins.
-fn config_values(declared: &Declared, objects: &Objects) -> Vec<(String, String)> {
-    let mut values = Vec::new();
-    for source in declared.env_from.iter().flatten() {
-        let map = source.config_map_ref.as_ref().and_then(|map| objects.config_maps.get(&map.name));
-        let prefix = source.prefix.as_deref().unwrap_or_default();
-        let data = map.and_then(|map| map.data.as_ref()).into_iter().flatten();
-        values.extend(data.map(|(key, value)| (format!("{prefix}{key}"), value.clone())));
-    }
-    values
 }

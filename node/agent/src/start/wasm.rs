@@ -29,6 +29,10 @@ impl Starter {
         turn: SemaphorePermit<'_>,
     ) -> Result<Started, StartError> {
         let spec = self.container_spec(request, image, artifact).await?;
+        let options = self
+            .container_options(request, &spec.mounts)
+            .await
+            .map_err(|message| StartError { reason: WaitingReason::CreateContainerConfigError, message })?;
         let mark = request.once.then(|| RunMarker::new(&self.volumes, request.uid(), &request.declared.name));
         if let Some(mark) = &mark {
             mark.set().await.map_err(|error| StartError {
@@ -36,7 +40,7 @@ impl Starter {
                 message: format!("failed to write the container's run marker: {error}"),
             })?;
         }
-        let started = self.run_wasm(request, spec, image);
+        let started = self.run_wasm(request, spec, options, image);
         if let Some(mark) = mark.filter(|_| started.is_err()) {
             mark.clear().await;
         }
@@ -48,18 +52,36 @@ impl Starter {
         Ok(started)
     }
 
-    fn run_wasm(&self, request: &Request, spec: ContainerSpec, image: &Image) -> Result<Started, StartError> {
+    fn run_wasm(
+        &self,
+        request: &Request,
+        spec: ContainerSpec,
+        options: ContainerOptions,
+        image: &Image,
+    ) -> Result<Started, StartError> {
         self.tell(request, Kind::Normal, "Created", format!("Created container: {}", request.declared.name));
         let container =
-            self.runtime.start_with_options(spec, options(request)?, self.outbound.clone()).map_err(
-                |error| StartError { reason: WaitingReason::RunContainerError, message: error.to_string() },
-            )?;
+            self.runtime.start_with_options(spec, options, self.outbound.clone()).map_err(|error| {
+                StartError { reason: WaitingReason::RunContainerError, message: error.to_string() }
+            })?;
         let (registrations, open_ports) = match container.handler() {
             Some(handler) => (self.register(request, &handler)?, Vec::new()),
             None => (Vec::new(), self.open_own(request)),
         };
         let (container, image_id) = (Workload::Wasm(container), image.id.clone());
         Ok(Started { container, image_id, registrations, open_ports })
+    }
+
+    async fn container_options(
+        &self,
+        request: &Request,
+        mounts: &[Mount],
+    ) -> Result<ContainerOptions, String> {
+        let mut options = ContainerOptions::default();
+        options.request_timeout = annotations::request_timeout(request.pod.metadata.annotations.as_ref())
+            .map_err(|error| error.to_string())?;
+        options.bindings = self.bindings(&request.pod, mounts).await?;
+        Ok(options)
     }
 
     async fn container_spec(
@@ -74,6 +96,7 @@ impl Starter {
         let instances = instances.map_err(|error| not_configured(error.to_string()))?;
         let mut prepared =
             self.prepare(request, &image.env, &image.entrypoint, &image.cmd, MountSupport::Folders).await?;
+        let config = prepared.env.clone();
         // As the daemon gives it to a Docker container: `$(HOSTNAME)` in the pod does not know it.
         if !prepared.env.iter().any(|(name, _)| name == "HOSTNAME") {
             prepared.env.push(("HOSTNAME".to_owned(), hostname(&request.pod)));
@@ -97,7 +120,7 @@ impl Starter {
             memory_limit_bytes: memory_limit(&request.declared).map_err(not_configured)?,
             cpu_limit_millis: cpu_limit(&request.declared).map_err(not_configured)?,
             cpu_request_millis: cpu_request(&request.declared).map_err(not_configured)?,
-            config: prepared.config,
+            config,
             ports,
             datagram_ports,
             instances,
@@ -113,15 +136,6 @@ impl Starter {
         let made = made.map_err(std::io::Error::other).flatten();
         made.map_err(|error| format!("failed to create the directory for the termination message: {error}"))
     }
-}
-
-fn options(request: &Request) -> Result<ContainerOptions, StartError> {
-    let mut options = ContainerOptions::default();
-    options.request_timeout =
-        annotations::request_timeout(request.pod.metadata.annotations.as_ref()).map_err(|error| {
-            StartError { reason: WaitingReason::CreateContainerConfigError, message: error.to_string() }
-        })?;
-    Ok(options)
 }
 
 /// What a container wants of its standard streams.

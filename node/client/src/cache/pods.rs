@@ -12,7 +12,7 @@ use futures::StreamExt as _;
 use isopod_node_pod::env::{self, Reference};
 use isopod_node_pod::state::each_container;
 use isopod_node_pod::volume_refs;
-use isopod_spec::core::pod::is_finished;
+use isopod_spec::core::pod::{is_finished, stores};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
 use kube::runtime::watcher::Event;
@@ -103,6 +103,7 @@ fn needed_by(pod: &Pod, log: &Log) -> io::Result<Vec<String>> {
     let references = each_container(spec)
         .flat_map(|(container, _)| env::references(container))
         .chain(spec.volumes.iter().flatten().flat_map(volume_refs::references))
+        .chain(stores::secrets(pod.metadata.annotations.as_ref()).map(Reference::Secret))
         .chain(spec.image_pull_secrets.iter().flatten().map(|secret| Reference::Secret(secret.name.clone())));
     keys.extend(references.map(|reference| match reference {
         Reference::ConfigMap(name) => format!("{namespace}/configmaps/{name}"),

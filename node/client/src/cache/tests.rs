@@ -72,6 +72,16 @@ fn a_sweep_erases_what_no_pod_needs() {
     assert!(!text.contains("b2xk") && !text.contains("uid-deleted"), "{text}");
 }
 
+#[test]
+fn a_sweep_keeps_the_secret_of_a_bound_store() {
+    let directory = directory_with(FORMAT_1);
+    let mut log = Log::open(directory.path(), "owner").unwrap();
+    let pod = r#"{"metadata": {"namespace": "ns", "annotations": {"isopod.dev/key-value-stores": "a=secret:unused"}}, "spec": {"containers": []}}"#;
+    log.write(&Batch::from([("pods/ns/bound".to_owned(), Some(pod.to_owned()))])).unwrap();
+    pods::sweep(&mut log).unwrap();
+    assert!(log.get("/api/v1/namespaces/ns/secrets/unused").unwrap().is_some());
+}
+
 fn batch(pods: usize, version: usize) -> Batch {
     (0..pods).map(|pod| (format!("pods/ns/{pod:05}"), Some(format!("{version:0200}")))).collect()
 }

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use isopod_capabilities::Capabilities;
 use isopod_node_net::local::{DatagramPort, Outbound, PodIdentity, Port};
 use isopod_node_pod::env::Variable;
 use isopod_node_pod::logs::{LogSink, Stream};
@@ -17,7 +18,6 @@ use wasmtime_wasi::filesystem::{Descriptor, FsPerms};
 use wasmtime_wasi::p2::bindings::filesystem::preopens;
 use wasmtime_wasi::p3::bindings as p3;
 use wasmtime_wasi::{WasiCtx, WasiCtxBuilder, WasiCtxView, WasiView};
-use wasmtime_wasi_config::WasiConfigVariables;
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
 use crate::engine::Abi;
@@ -70,7 +70,8 @@ pub(crate) struct Grants {
     pub(crate) log: RuntimeLog,
     /// Of a command, where there is one.
     pub(crate) input: Option<Arc<Input>>,
-    pub(crate) config: WasiConfigVariables,
+    /// Its stores, databases and configuration, if its artifact imports any.
+    pub(crate) capabilities: Option<Arc<Capabilities>>,
     /// Where its command may listen.
     pub(crate) ports: Arc<[Port]>,
     /// Where it may take datagrams.
