@@ -11,9 +11,10 @@ use std::sync::Arc;
 
 use raft::eraftpb::ConfState;
 
+use crate::command::Procedure;
 use crate::config::Config;
 use crate::disk::{Disk, LocalDisk, file_to_read};
-use crate::error::{BackupError, ReadError};
+use crate::error::{BackupError, OpenError, ReadError};
 use crate::machine::Machine;
 use crate::membership::{ClusterId, MemberId};
 use crate::open;
@@ -89,6 +90,33 @@ pub fn restore(dir: &Path, file: &Path, member: MemberId) -> Result<Saved, Backu
     found(&disk, machine, new_cluster(), member)
 }
 
+/// Creates the directory of `config` as a new cluster whose only voter is `config.member`. It starts empty, or with
+/// everything in the log of the directory `source`, as after [`recover`]. `source` may have belonged to any member and
+/// keeps its data; `procedure` is the one it was opened with. Blocks.
+pub fn create_from(
+    config: &Config,
+    source: Option<&Path>,
+    procedure: Option<Procedure>,
+) -> Result<Saved, BackupError> {
+    let machine = match source {
+        None => Machine::new(),
+        Some(source) => {
+            let disk: Arc<dyn Disk> = Arc::new(LocalDisk::open(source)?);
+            let read = |member| open::read_all_of_it(&Config { member, ..config.clone() }, procedure, &disk);
+            let state = match read(config.member) {
+                Err(OpenError::OtherMember { found, .. }) => read(found)?,
+                state => state?,
+            };
+            state.ok_or_else(|| BackupError::Nothing { dir: source.to_owned() })?.1
+        }
+    };
+    let disk = LocalDisk::open(&config.dir)?;
+    if open::holds_a_store(&disk.list()?) {
+        return Err(BackupError::NotEmpty { dir: config.dir.clone() });
+    }
+    found(&disk, machine, config.cluster.unwrap_or_else(new_cluster), config.member)
+}
+
 /// Begins a cluster of one member, with these entries.
 pub(crate) fn found(
     disk: &dyn Disk,
@@ -116,7 +144,7 @@ pub(crate) fn recover_on(
     cluster: ClusterId,
 ) -> Result<Saved, BackupError> {
     let nothing = || BackupError::Nothing { dir: config.dir.clone() };
-    let (position, machine) = open::read_all_of_it(config, &disk)?.ok_or_else(nothing)?;
+    let (position, machine) = open::read_all_of_it(config, None, &disk)?.ok_or_else(nothing)?;
     let machine = machine.moved_on(REVISIONS_SKIPPED);
     let meta = Meta { cluster, position, conf_state: only_voter(config.member) };
     snapshot_file::write(&*disk, &meta, &machine)?;

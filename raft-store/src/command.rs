@@ -4,7 +4,15 @@ pub(crate) mod codec;
 
 use bytes::Bytes;
 
-use crate::state::{KeyRange, Revision};
+use crate::state::{KeyRange, Revision, Snapshot};
+
+/// Computes the changes of a transaction when it is applied, from the current state and the ops that were proposed.
+///
+/// With a procedure, the proposed ops are commands in the caller's own encoding, so a read-modify-write needs no
+/// compare and never conflicts. It runs on every member and again on replay: it must be deterministic, must not panic,
+/// and must treat a logged command alike in every release. Such a store keeps no record of deletions, so
+/// [`Compare::RangeUnchanged`] holds only if nothing at all has changed.
+pub type Procedure = fn(&Snapshot, Vec<Op>) -> Vec<Op>;
 
 /// All compares must hold when it is applied; then all ops happen at one revision. Otherwise nothing happens.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

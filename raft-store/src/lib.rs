@@ -86,8 +86,8 @@ pub mod watch;
 mod wire;
 mod worker;
 
-pub use backup::{Saved, inspect, recover, restore};
-pub use command::{Compare, Op, Txn, TxnResponse};
+pub use backup::{Saved, create_from, inspect, recover, restore};
+pub use command::{Compare, Op, Procedure, Txn, TxnResponse};
 pub use config::Config;
 pub use driver::Driver;
 pub use error::{

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::command::{Compare, Op, Txn, TxnResponse};
+use crate::command::{Compare, Op, Procedure, Txn, TxnResponse};
 use crate::event::Event;
 use crate::index::{Index, IndexFn};
 use crate::mutant::{self, Mutant};
@@ -32,6 +32,7 @@ pub(crate) struct Machine {
     /// Of all entries.
     state_hash: u64,
     index: Index,
+    procedure: Option<Procedure>,
 }
 
 /// What one transaction did.
@@ -53,12 +54,21 @@ impl Machine {
         let newest = map.values().map(|entry| entry.modified).max().unwrap_or(Revision::FIRST);
         let revision = if mutant::planted(Mutant::RevisionReused) { newest } else { revision };
         let state_hash = count(&map);
-        Self { map, revision, deletes, data_bytes, state_hash, index: Index::new(|_, _, _| {}) }
+        Self { map, revision, deletes, data_bytes, state_hash, index: Index::new(|_, _, _| {}), procedure: None }
     }
 
     /// The same, where keys are found by what `terms` says of their values.
     pub(crate) fn indexed(self, terms: IndexFn) -> Self {
         Self { index: Index::of(terms, &self.map), ..self }
+    }
+
+    /// The same state, with the ops of each transaction passed through `procedure`.
+    pub(crate) fn with_procedure(self, procedure: Option<Procedure>) -> Self {
+        Self { procedure, ..self }
+    }
+
+    pub(crate) fn procedure(&self) -> Option<Procedure> {
+        self.procedure
     }
 
     pub(crate) fn revision(&self) -> Revision {
@@ -111,8 +121,12 @@ impl Machine {
         let mut events = Vec::new();
         if failed.is_none() {
             let revision = self.revision.next();
-            events.reserve_exact(txn.ops.len());
-            events.extend(txn.ops.into_iter().filter_map(|op| self.change(op, revision)).map(Arc::new));
+            let ops = match self.procedure {
+                Some(procedure) => procedure(&self.snapshot(), txn.ops),
+                None => txn.ops,
+            };
+            events.reserve_exact(ops.len());
+            events.extend(ops.into_iter().filter_map(|op| self.change(op, revision)).map(Arc::new));
             if !events.is_empty() {
                 self.revision = revision;
                 self.forget_old_deletes();
@@ -158,7 +172,9 @@ impl Machine {
         self.data_bytes -= size_of_pair(&key, &previous);
         self.state_hash = self.state_hash.wrapping_sub(state_hash::of_entry(&key, &previous));
         self.index.change(&key, Some(&previous.value), None);
-        self.deletes.push_back((revision, key.clone()));
+        if self.procedure.is_none() {
+            self.deletes.push_back((revision, key.clone()));
+        }
         Some(Event { key, revision, entry: None, previous: Some(previous) })
     }
 
@@ -190,7 +206,7 @@ impl Machine {
         if since >= self.revision || range.is_empty() {
             return true;
         }
-        if since < self.deletes_floor() {
+        if since < self.deletes_floor() || self.procedure.is_some() {
             return false;
         }
         let mut late_deletes = self.deletes.iter().rev().take_while(|(revision, _)| *revision > since);

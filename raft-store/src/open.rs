@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raft::eraftpb::{ConfState, EntryType};
 
-use crate::command::codec;
+use crate::command::{Procedure, codec};
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::error::OpenError;
@@ -38,6 +38,7 @@ const REPLAY_BYTES: u64 = 4 << 20;
 pub(crate) fn open(
     config: &Config,
     timing: crate::Timing,
+    procedure: Option<Procedure>,
     disk: Arc<dyn Disk>,
     run: u64,
 ) -> Result<(Arc<Shared>, Member), OpenError> {
@@ -50,7 +51,7 @@ pub(crate) fn open(
         Some(name) => restore(config, &disk, &names, name)?,
         None => create(config, &disk, &names)?,
     };
-    let mut machine = machine.indexed(config.terms);
+    let mut machine = machine.indexed(config.terms).with_procedure(procedure);
     let shared = Arc::new(Shared::new(config, meta.cluster, machine.snapshot()));
     let start = (meta.position, meta.conf_state.clone());
     let (applied, conf_state) = replay(&mut machine, &log, start, &shared, &*disk)?;
@@ -232,11 +233,13 @@ pub(crate) fn holds_a_store(names: &[String]) -> bool {
 /// The state after everything that is in the log, known to be committed or not; `None` when there is no state.
 pub(crate) fn read_all_of_it(
     config: &Config,
+    procedure: Option<Procedure>,
     disk: &Arc<dyn Disk>,
 ) -> Result<Option<(Position, Machine)>, OpenError> {
     let names = disk.list()?;
     let Some(newest) = newest_snapshot(&names).filter(|_| !is_joining(&names)) else { return Ok(None) };
-    let (meta, mut machine, log) = restore(config, disk, &names, newest)?;
+    let (meta, machine, log) = restore(config, disk, &names, newest)?;
+    let mut machine = machine.with_procedure(procedure);
     if meta.position == NOTHING {
         return Ok(None);
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 
-use crate::command::{Txn, TxnResponse};
+use crate::command::{Procedure, Txn, TxnResponse};
 use crate::config::Config;
 use crate::disk::{Disk, LocalDisk};
 use crate::driver::Driver;
@@ -91,9 +91,29 @@ impl Store {
         timing: Timing,
         transport: Arc<dyn Transport>,
     ) -> Result<(Self, Driver), OpenError> {
+        Self::open_local(config, timing, None, transport).await
+    }
+
+    /// As [`open_timed`](Self::open_timed), for a store whose transactions are computed by a [`Procedure`]. Every member
+    /// must always open its directory with the same one.
+    pub async fn open_with_procedure(
+        config: Config,
+        timing: Timing,
+        procedure: Procedure,
+        transport: Arc<dyn Transport>,
+    ) -> Result<(Self, Driver), OpenError> {
+        Self::open_local(config, timing, Some(procedure), transport).await
+    }
+
+    async fn open_local(
+        config: Config,
+        timing: Timing,
+        procedure: Option<Procedure>,
+        transport: Arc<dyn Transport>,
+    ) -> Result<(Self, Driver), OpenError> {
         let opening = tokio::task::spawn_blocking(move || {
             let disk = LocalDisk::open(&config.dir)?;
-            Self::assemble(&config, timing, Arc::new(disk), transport)
+            Self::assemble(&config, timing, procedure, Arc::new(disk), transport)
         });
         opening.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
     }
@@ -104,16 +124,17 @@ impl Store {
         disk: Arc<dyn Disk>,
         transport: Arc<dyn Transport>,
     ) -> Result<(Self, Driver), OpenError> {
-        Self::assemble(config, Timing::DEFAULT, disk, transport)
+        Self::assemble(config, Timing::DEFAULT, None, disk, transport)
     }
 
     fn assemble(
         config: &Config,
         timing: Timing,
+        procedure: Option<Procedure>,
         disk: Arc<dyn Disk>,
         transport: Arc<dyn Transport>,
     ) -> Result<(Self, Driver), OpenError> {
-        let (shared, member) = open::open(config, timing, disk.clone(), rand::random())?;
+        let (shared, member) = open::open(config, timing, procedure, disk.clone(), rand::random())?;
         let driver = Driver::new(shared.clone(), member, disk, transport);
         Ok((Self { shared }, driver))
     }

@@ -206,7 +206,7 @@ impl Member {
 
     fn jump_to(&mut self, meta: Meta, machine: Machine) {
         tracing::info!(index = meta.position.index, revision = %machine.revision(), "installing a snapshot");
-        self.machine = machine;
+        self.machine = machine.with_procedure(self.machine.procedure());
         self.applied = meta.position;
         self.conf_state = meta.conf_state.clone();
         self.proposals.jumped(meta.position.index);
