@@ -23,6 +23,7 @@ pub mod exposition;
 pub mod field_error;
 pub mod flowcontrol;
 pub mod helpers;
+pub mod key_value;
 pub mod managed;
 pub mod meta;
 pub mod metrics;
