@@ -255,6 +255,7 @@ pub struct Member {
     driver: Driver,
     follower: Follower,
     singletons: Singletons,
+    key_value: isopod_kv::Supervisor,
     handlers: Arc<Handlers>,
     /// Ends the API's watches and makes `/readyz` fail: cancelled first when the member stops.
     draining: CancellationToken,
@@ -301,6 +302,7 @@ impl Member {
         parts.spawn(part("the controllers", self.singletons.run(serving.clone())));
         parts.spawn(part("the node connection monitor", self.disconnect_reporter.run(serving.clone())));
         parts.spawn(part("the membership", self.follower.run(serving.clone())));
+        parts.spawn(part("the key-value store", self.key_value.run(serving.clone())));
         let mut has_store = true;
         // Cancel-safe: the handles are polled again below.
         let mut outcome = tokio::select! {

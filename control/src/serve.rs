@@ -6,6 +6,7 @@
 mod activity;
 mod coalesce;
 mod connection;
+mod key_value;
 mod stall;
 mod write_timeout;
 
@@ -49,6 +50,7 @@ pub(crate) struct Handlers {
     pub(crate) api: Arc<Api>,
     pub(crate) access: Access,
     pub(crate) registry: Registry,
+    pub(crate) key_value: isopod_kv::KeyValue,
     pub(crate) membership: Arc<Membership>,
     /// The routes under `/isopod/v1/`.
     pub(crate) routes: Router,
@@ -148,6 +150,10 @@ where
         && !Tunnels::is_requested(request.headers())
     {
         return std::future::ready(membership::serve::isolated()).boxed();
+    }
+    if let Some(route) = isopod_kv::Route::parse(request.method(), path) {
+        let (access, api) = (handlers.access.clone(), handlers.key_value.clone());
+        return key_value::handle(access, api, identity, route, request).boxed();
     }
     if !is_registry && !is_membership {
         if identity.node().is_some()

@@ -54,7 +54,15 @@ impl Machine {
         let newest = map.values().map(|entry| entry.modified).max().unwrap_or(Revision::FIRST);
         let revision = if mutant::planted(Mutant::RevisionReused) { newest } else { revision };
         let state_hash = count(&map);
-        Self { map, revision, deletes, data_bytes, state_hash, index: Index::new(|_, _, _| {}), procedure: None }
+        Self {
+            map,
+            revision,
+            deletes,
+            data_bytes,
+            state_hash,
+            index: Index::new(|_, _, _| {}),
+            procedure: None,
+        }
     }
 
     /// The same, where keys are found by what `terms` says of their values.

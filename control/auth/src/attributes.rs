@@ -50,7 +50,7 @@ pub struct ResourceAttributes<'a> {
 }
 
 /// The API group by which roles name the routes below [`PREFIX`].
-pub(crate) const GROUP: &str = "isopod.dev";
+pub const GROUP: &str = "isopod.dev";
 
 /// The prefix of Isopod's own API routes.
 pub const PREFIX: &str = "/isopod/v1/";

@@ -36,6 +36,7 @@ const RULES: &[(&str, &str, &str, &[&str])] = &[
     ("authorization.k8s.io", "selfsubjectaccessreviews", "", &["create"]),
     (GROUP, "nodes", "connection", &["get"]),
     (GROUP, "nodes", "certificates", &["create"]),
+    (GROUP, "keyvaluestores", "", &["get", "update"]),
 ];
 
 /// Whether the node's agent needs this.
@@ -69,6 +70,7 @@ fn is_own(pods: &Pods, node: &str, on: &ResourceAttributes<'_>) -> bool {
         ("leases", _) => on.namespace == "kube-node-lease" && (on.verb == "create" || on.name == node),
         ("pods", "") if lists => on.of_node == node,
         ("pods", _) => pods.uses(node, "pods", on.namespace, on.name),
+        ("keyvaluestores", _) => pods.uses(node, "namespaces", "", on.namespace),
         ("configmaps" | "secrets", _) if lists && on.metadata_only => true,
         ("configmaps" | "secrets" | "serviceaccounts" | "persistentvolumeclaims", _) => {
             pods.uses(node, on.resource, on.namespace, on.name)
@@ -207,7 +209,8 @@ fn used(pod: Pod) -> Option<Used> {
     let Pod { metadata, spec } = pod;
     let node = spec.node_name.clone().filter(|node| !node.is_empty())?;
     let namespace = &metadata.namespace;
-    let mut objects = BTreeSet::from([format!("pods/{namespace}/{}", metadata.name)]);
+    let mut objects =
+        BTreeSet::from([format!("pods/{namespace}/{}", metadata.name), format!("namespaces//{namespace}")]);
     let mut add = |resource: &str, name: &str| {
         objects.insert(format!("{resource}/{namespace}/{name}"));
     };

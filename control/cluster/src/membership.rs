@@ -9,6 +9,7 @@ pub mod allocations;
 mod changes;
 pub mod data_dir;
 pub mod follow;
+pub mod holds;
 pub mod join;
 mod join_checks;
 pub mod local;

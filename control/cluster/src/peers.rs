@@ -9,6 +9,7 @@
 
 mod frames;
 mod incoming;
+mod key_value;
 mod metrics;
 mod outgoing;
 mod queue;
@@ -28,6 +29,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use self::key_value::Handover;
 pub use self::metrics::PeerMetrics;
 use self::queue::{Full, Queue};
 
@@ -86,6 +88,9 @@ pub struct Peers {
 struct Shared {
     own: MemberId,
     tls: PeerTls,
+    /// The path of the message stream.
+    path: &'static str,
+    handover: Handover,
     /// Where this member is reached, as it tells its peers.
     advertised: String,
     /// The peers that have an address. Read by the store's thread for every message.
@@ -114,9 +119,21 @@ struct Peer {
 impl Peers {
     /// No peer is known before [`set_addresses`](Peers::set_addresses), nothing is sent before [`run`](Peers::run).
     pub fn new(own: MemberId, tls: PeerTls, advertised: String) -> Peers {
+        Peers::with_path(own, tls, advertised, PATH, Handover::default())
+    }
+
+    fn with_path(
+        own: MemberId,
+        tls: PeerTls,
+        advertised: String,
+        path: &'static str,
+        handover: Handover,
+    ) -> Peers {
         let shared = Shared {
             own,
             tls,
+            path,
+            handover,
             advertised,
             peers: ArcSwap::default(),
             changed: watch::Sender::new(0),

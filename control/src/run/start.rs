@@ -90,6 +90,7 @@ impl Member {
         let (queues, tunnels) = (WorkQueues::default(), presence.tunnels());
         let parts =
             Parts { config: &config, options, store, authority, peers, service_range, queues, tunnels };
+        let (handlers, key_value) = parts.handlers(objects.clone(), &api, presence, draining.clone())?;
         Ok(Member {
             own: directory.member,
             name: directory.name,
@@ -101,7 +102,8 @@ impl Member {
             driver,
             follower,
             singletons: parts.singletons(objects.clone(), &api)?,
-            handlers: parts.handlers(objects.clone(), &api, presence, draining.clone())?,
+            handlers,
+            key_value,
             objects,
             listener: api.listener,
             peer_listener: listening.map(|listening| listening.listener),
@@ -185,7 +187,7 @@ impl Parts<'_> {
         api: &Listening,
         presence: Presence,
         draining: CancellationToken,
-    ) -> Result<Arc<Handlers>, StartError> {
+    ) -> Result<(Arc<Handlers>, isopod_kv::Supervisor), StartError> {
         let issuer = Arc::clone(&self.authority);
         let own = RenewingCertificate::new(ca::LIFE, move || issuer.issue_client(&Subject::member()))?;
         let tls = tls::client(self.authority.certificate_pem(), own)?;
@@ -209,7 +211,16 @@ impl Parts<'_> {
         let mut metrics = Metrics::default();
         metrics.register_collector(Box::new(PeerMetrics(self.peers.clone())));
         self.queues.register(&mut metrics);
-        Ok(Arc::new(Handlers {
+        let key_value = isopod_kv::Config {
+            data_dir: self.config.data_dir.clone(),
+            control: self.store.clone(),
+            peers: self.peers.for_key_value(),
+            timing: self.options.timing,
+            reseed: self.config.beginning == StartMode::Reseed,
+        };
+        let (key_value, supervisor) = isopod_kv::new(key_value, &mut metrics);
+        let handlers = Handlers {
+            key_value,
             registry,
             api: Arc::new(Api::new(api::Config {
                 objects,
@@ -225,7 +236,8 @@ impl Parts<'_> {
             access,
             routes: isopod_cluster::membership::serve::router(Arc::clone(&membership)),
             membership,
-        }))
+        };
+        Ok((Arc::new(handlers), supervisor))
     }
 }
 

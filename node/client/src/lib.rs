@@ -7,6 +7,7 @@
 pub mod cache;
 pub mod coalesce;
 mod deadline;
+pub mod direct;
 pub mod events;
 pub mod members;
 pub mod persist;
@@ -156,7 +157,21 @@ pub fn api_client(
         return Err(TlsError::NoServer);
     }
     let shown = Arc::new(CertResolver::new(identity, CLIENT_CERTIFICATE)?);
-    let http = HttpClient::builder(TokioExecutor::new())
+    let http = http_client(authority_pem, shown.clone())?;
+    let servers = ServerList::new(servers.to_vec());
+    let client = kube::Client::new(Servers { list: servers.clone(), http, beside }, "default");
+    Ok(ApiClient { client, servers, shown })
+}
+
+/// An HTTP/2 client with a connection pool of its own.
+fn http_client<B>(
+    authority_pem: &str,
+    shown: Arc<CertResolver>,
+) -> Result<HttpClient<TimeoutConnector, B>, TlsError>
+where
+    B: http_body::Body<Data = Bytes> + Send,
+{
+    Ok(HttpClient::builder(TokioExecutor::new())
         .timer(TokioTimer::new())
         .http2_only(true)
         .http2_initial_stream_window_size(STREAM_WINDOW)
@@ -164,10 +179,7 @@ pub fn api_client(
         .http2_keep_alive_interval(KEEP_ALIVE)
         .http2_keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .http2_keep_alive_while_idle(true)
-        .build(TimeoutConnector::new(authority_pem, shown.clone(), b"h2")?);
-    let servers = ServerList::new(servers.to_vec());
-    let client = kube::Client::new(Servers { list: servers.clone(), http, beside }, "default");
-    Ok(ApiClient { client, servers, shown })
+        .build(TimeoutConnector::new(authority_pem, shown, b"h2")?))
 }
 
 /// Connects, or fails after [`CONNECT_TIMEOUT`].

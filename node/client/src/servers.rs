@@ -61,6 +61,12 @@ impl ServerList {
         });
     }
 
+    /// The server at this index, modulo their number.
+    pub(crate) fn nth(&self, index: usize) -> Uri {
+        let list = self.0.borrow();
+        index.checked_rem(list.all.len()).map(|index| list.all[index].clone()).unwrap_or_default()
+    }
+
     /// Notifies of new lists and of failovers.
     pub fn subscribe(&self) -> watch::Receiver<List> {
         self.0.subscribe()
@@ -147,7 +153,7 @@ impl Service<Request<Body>> for Servers {
 }
 
 /// The path and query of `uri` at this server.
-fn at(server: &Uri, uri: &Uri) -> Uri {
+pub(crate) fn at(server: &Uri, uri: &Uri) -> Uri {
     let mut parts = server.clone().into_parts();
     parts.path_and_query = uri.path_and_query().cloned();
     Uri::from_parts(parts).unwrap_or_else(|_| server.clone())

@@ -101,8 +101,13 @@ impl Node {
 
     pub(super) fn start(&mut self, now: Micros, random: &mut StdRng) -> Result<(), OpenError> {
         self.life += 1;
-        let (shared, member) =
-            open::open(&self.config, crate::Timing::DEFAULT, None, Arc::new(self.disk.clone()), random.next_u64())?;
+        let (shared, member) = open::open(
+            &self.config,
+            crate::Timing::DEFAULT,
+            None,
+            Arc::new(self.disk.clone()),
+            random.next_u64(),
+        )?;
         self.running = Some(Running {
             store: Store::of(shared.clone()),
             shared,

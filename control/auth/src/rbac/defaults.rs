@@ -224,6 +224,7 @@ fn edit() -> Vec<PolicyRule> {
         rule(WRITE, "networking.k8s.io", "ingresses networkpolicies"),
         rule(WRITE, "policy", "poddisruptionbudgets"),
         rule(READ_WRITE, "coordination.k8s.io", "leases"),
+        rule("get list update", crate::attributes::GROUP, "keyvaluestores"),
     ]
 }
 

@@ -8,6 +8,7 @@ use isopod_raft_store::{
 };
 use tokio_util::sync::CancellationToken;
 
+use super::holds;
 use super::record::{DesiredState, MemberStore, Record};
 
 /// A learner that lacks no more than this many entries has caught up: they arrive within a round trip or two.
@@ -67,9 +68,13 @@ pub async fn run(own: MemberId, term: u64, store: Store, shutdown: CancellationT
             // The state moved on between the two.
             Err(_) => continue,
         };
-        let records = member_store.all(&state);
+        let (mut records, progress) = (member_store.all(&state), store.progress());
+        let count = records.len();
+        records.retain(|member, record| {
+            record.standing == DesiredState::Stays || !holds::delays_removal(&state, &progress, *member)
+        });
         let now = members.borrow_and_update().clone();
-        let step = plan(own, &records, &now, &store.progress());
+        let step = plan(own, &records, &now, &progress);
         if let Some(step) = step {
             tracing::info!(?step, "changing Raft membership");
             match carry_out(step, term, &store).await {
@@ -77,7 +82,7 @@ pub async fn run(own: MemberId, term: u64, store: Store, shutdown: CancellationT
                 Err(error) => tracing::warn!(?step, error, "failed to change Raft membership; retrying"),
             }
         }
-        let is_settled = step.is_none() && now.learners.is_empty();
+        let is_settled = step.is_none() && now.learners.is_empty() && records.len() == count;
         let pause = async {
             if is_settled { std::future::pending().await } else { tokio::time::sleep(PERIOD).await }
         };

@@ -25,9 +25,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
 use super::frames::Parser;
-use super::{ADDRESS_HEADER, Admission, Inbound, PATH, Peers};
+use super::{ADDRESS_HEADER, Admission, Inbound, Peers, key_value};
 use crate::unauthenticated::{UnauthenticatedLimit, UnauthenticatedSlot, is_transient};
 
 /// Connections at once: each member has one, and may have a few that it does not know to be dead yet.
@@ -49,7 +50,7 @@ type PeerResponseBody = UnsyncBoxBody<Bytes, hyper::Error>;
 
 /// Accepts until it is dropped or the listener fails.
 pub(super) async fn run(listener: TcpListener, peers: Peers, inbound: Arc<dyn Inbound>) -> io::Error {
-    let acceptor = TlsAcceptor::from(Arc::clone(&peers.shared.tls.server));
+    let acceptor = TlsAcceptor::from(key_value::server_config(&peers.shared.tls));
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let unauthenticated = UnauthenticatedLimit::new(UNAUTHENTICATED_MAX);
     let mut connections = JoinSet::new();
@@ -109,6 +110,19 @@ async fn connection(
     let Some(member) = identity.and_then(|identity| identity.member()).map(MemberId) else {
         return tracing::warn!(%from, "closed a peer connection: the certificate does not identify a member");
     };
+    if tls.get_ref().1.alpn_protocol() == Some(key_value::ALPN) {
+        return peers.shared.handover.send(member, tls);
+    }
+    serve(tls, member, peers, inbound).await;
+}
+
+/// Receives messages on an authenticated connection until it ends.
+pub(super) async fn serve(
+    tls: TlsStream<TcpStream>,
+    member: MemberId,
+    peers: Peers,
+    inbound: Arc<dyn Inbound>,
+) {
     let service = service_fn(move |request| {
         let answered = answer(&peers, &inbound, member, request);
         std::future::ready(Ok::<_, std::convert::Infallible>(answered))
@@ -122,7 +136,7 @@ async fn connection(
         .max_frame_size(FRAME_BYTES)
         .keep_alive_interval(KEEP_ALIVE);
     if let Err(error) = builder.serve_connection(TokioIo::new(tls), service).await {
-        tracing::debug!(%from, %member, %error, "peer connection closed");
+        tracing::debug!(%member, %error, "peer connection closed");
     }
 }
 
@@ -132,7 +146,7 @@ fn answer(
     member: MemberId,
     request: Request<Incoming>,
 ) -> Response<PeerResponseBody> {
-    if request.method() != Method::POST || request.uri().path() != PATH {
+    if request.method() != Method::POST || request.uri().path() != peers.shared.path {
         return refusal(StatusCode::NOT_FOUND, "unsupported peer stream");
     }
     if inbound.admit(member) == Admission::Removed {

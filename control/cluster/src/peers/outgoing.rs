@@ -22,7 +22,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::frames::Outbox;
-use super::{ADDRESS_HEADER, PATH, Peer, Shared};
+use super::{ADDRESS_HEADER, Peer, Shared};
 
 /// First wait before a connection is tried again; it doubles up to the greatest. A peer that is heard from is tried at
 /// once: a member that comes back may be the one that the next write needs.
@@ -79,7 +79,7 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, shutdown: Cancella
             (failures, said) = (0, HashSet::new());
         }
         peer.queue.clear();
-        report(&peer, &target, &error, &mut said);
+        report(&peer, &target, shared.path, &error, &mut said);
         if matches!(error, Error::Removed) {
             shared.removed_by.send_replace(Some(peer.member));
         }
@@ -96,13 +96,13 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, shutdown: Cancella
 }
 
 /// Each kind is said once until there was a connection: a peer that is down for a day must not fill the log.
-fn report(peer: &Peer, address: &str, error: &Error, said: &mut HashSet<Discriminant<Error>>) {
+fn report(peer: &Peer, address: &str, stream: &str, error: &Error, said: &mut HashSet<Discriminant<Error>>) {
     let is_new = said.insert(discriminant(error));
     let (member, error) = (peer.member, error as &dyn std::error::Error);
     if is_new {
-        tracing::warn!(peer = %member, address, error, "failed to connect to peer; retrying");
+        tracing::warn!(peer = %member, address, stream, error, "failed to connect to peer; retrying");
     } else {
-        tracing::debug!(peer = %member, address, error, "failed to connect to peer");
+        tracing::debug!(peer = %member, address, stream, error, "failed to connect to peer");
     }
 }
 
@@ -135,7 +135,7 @@ async fn send(shared: &Shared, peer: &Peer, stream: TlsStream<TcpStream>) -> Res
     let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
     let request = Request::builder()
         .method(Method::POST)
-        .uri(format!("https://{}{PATH}", ca::peer_name(peer.member.0)))
+        .uri(format!("https://{}{}", ca::peer_name(peer.member.0), shared.path))
         .header(ADDRESS_HEADER, &shared.advertised)
         .body(Outbox::new(Arc::clone(&peer.queue)))?;
     let talk = async {
@@ -146,7 +146,7 @@ async fn send(shared: &Shared, peer: &Peer, stream: TlsStream<TcpStream>) -> Res
             StatusCode::GONE => return Err(Error::Removed),
             other => return Err(Error::Refused(other)),
         }
-        tracing::info!(peer = %peer.member, "connected to peer");
+        tracing::info!(peer = %peer.member, stream = shared.path, "connected to peer");
         peer.connected.store(true, Ordering::Relaxed);
         // The other side says nothing more; the answer ends when it wants no more messages.
         let mut body = answer.into_body();

@@ -1,0 +1,92 @@
+//! The built-in key-value store: application data that the members replicate in a Raft group of its own.
+//!
+//! | module | what |
+//! |---|---|
+//! | `routes`, `budget`, `service` | a request: its rights, its share of the member, its read or write |
+//! | `command`, `data` | the stored formats, and what a write does to the data |
+//! | `descriptor`, `supervisor` | which group exists, and running it on this member |
+//! | `members`, `sweeper` | the leader's duties: following the control plane's members and namespaces |
+//!
+//! The wire types are in [`isopod_spec::key_value`].
+
+mod budget;
+mod changes;
+mod command;
+mod data;
+mod descriptor;
+mod members;
+mod metrics;
+mod namespace;
+mod routes;
+mod service;
+mod supervisor;
+mod sweeper;
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use isopod_cluster::peers::Peers;
+use isopod_raft_store::{Store, Timing};
+use prometheus_client::registry::Registry;
+use tokio::sync::{Notify, mpsc, watch};
+
+pub use self::routes::{Route, error_response};
+pub use self::supervisor::Supervisor;
+use self::supervisor::{Group, State};
+
+/// The subdirectory of a member's data directory that holds the key-value data.
+pub const DIRECTORY: &str = "kv";
+
+/// What the store needs of its member.
+pub struct Config {
+    /// The member's data directory.
+    pub data_dir: PathBuf,
+    /// The control plane's store.
+    pub control: Store,
+    /// The group's own transport: see [`Peers::for_key_value`].
+    pub peers: Peers,
+    /// Raft's heartbeat interval and election timeout.
+    pub timing: Timing,
+    /// Set the local data aside and fetch it from the other members.
+    pub reseed: bool,
+}
+
+/// The key-value API of one member. Cloning costs a pointer.
+#[derive(Clone)]
+pub struct KeyValue(Arc<routes::Handler>);
+
+/// Returns the API, and the supervisor that must run for it to work. Touches no file.
+pub fn new(config: Config, registry: &mut Registry) -> (KeyValue, Supervisor) {
+    let Config { data_dir, control, peers, timing, reseed } = config;
+    let (state, observed) = watch::channel(State::Stopped("the key-value group is starting".into()));
+    let (wanted, (orders, recoveries)) = (Arc::new(Notify::new()), mpsc::channel(1));
+    registry.register_collector(Box::new(metrics::GroupMetrics(observed.clone())));
+    let service = service::Service {
+        control: control.clone(),
+        state: observed,
+        wanted: Arc::clone(&wanted),
+        recoveries: orders,
+    };
+    let handler = routes::Handler {
+        service,
+        budget: budget::Budget::new(),
+        requests: metrics::Requests::register(registry),
+    };
+    let group = Group { control, peers, directory: data_dir.join(DIRECTORY), timing, reseed, state, wanted };
+    (KeyValue(Arc::new(handler)), Supervisor { group, recoveries })
+}
+
+impl KeyValue {
+    /// Responds to a request whose caller has the rights that `route` names.
+    pub async fn handle<B>(&self, route: &Route, request: Request<B>) -> Response<Bytes>
+    where
+        B: http_body::Body<Data = Bytes> + Send,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        self.0.handle(route, request).await
+    }
+}

@@ -1,0 +1,61 @@
+//! Requests to a member of the caller's choice, for the key-value store.
+//!
+//! They have connections of their own and do not count in the [`ServerList`], so neither application data nor a failure of
+//! key-value affects the node's use of the API.
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use hyper_util::client::legacy::Client as HttpClient;
+use isopod_node_pod::errors::chain;
+use tower::BoxError;
+
+use crate::servers::at;
+use crate::{ApiClient, InProcessApi, ResponseBody, ServerList, TimeoutConnector, TlsError, http_client};
+
+/// Connects to a member when it is first used.
+pub struct DirectClient {
+    servers: ServerList,
+    http: HttpClient<TimeoutConnector, Full<Bytes>>,
+    in_process: Option<InProcessApi>,
+}
+
+impl DirectClient {
+    /// A client with the members and the certificate of `api`.
+    pub fn new(
+        api: &ApiClient,
+        in_process: Option<InProcessApi>,
+        authority_pem: &str,
+    ) -> Result<Self, TlsError> {
+        let http = http_client(authority_pem, api.shown.clone())?;
+        Ok(DirectClient { servers: api.servers.clone(), http, in_process })
+    }
+
+    /// Sends a request to the member at this index, modulo their number, and reads the whole response.
+    pub fn send(
+        &self,
+        member: usize,
+        request: Request<Bytes>,
+    ) -> BoxFuture<'static, Result<Response<Bytes>, String>> {
+        let mut request = request.map(Full::new);
+        if let Some(in_process) = &self.in_process {
+            let response = in_process(request);
+            return async { collect(response.await).await.map_err(|error| chain(&*error)) }.boxed();
+        }
+        let server = self.servers.nth(member);
+        *request.uri_mut() = at(&server, request.uri());
+        let response = self.http.request(request);
+        let response =
+            async { collect(response.await?.map(|body| body.map_err(BoxError::from).boxed_unsync())).await };
+        response
+            .map(move |response| response.map_err(|error| format!("{server}: {}", chain(&*error))))
+            .boxed()
+    }
+}
+
+async fn collect(response: Response<ResponseBody>) -> Result<Response<Bytes>, BoxError> {
+    let (parts, body) = response.into_parts();
+    Ok(Response::from_parts(parts, body.collect().await?.to_bytes()))
+}
