@@ -21,6 +21,7 @@ mod error;
 mod get;
 mod inspect;
 mod kinds;
+mod kv;
 mod logs;
 mod manifest;
 mod new;
@@ -72,6 +73,8 @@ enum Command {
     Delete(delete::Args),
     /// Explain the state of an object
     Why(why::Args),
+    /// Read and change the built-in key-value stores
+    Kv(kv::Args),
     #[command(flatten)]
     Admin(Box<admin::Command>),
     /// Print version information
@@ -93,6 +96,7 @@ fn main() -> ExitCode {
         Command::Logs(args) => block_on(logs::run(args)),
         Command::Delete(args) => block_on(delete::run(args)),
         Command::Why(args) => block_on(why::run(args)),
+        Command::Kv(args) => block_on(kv::run(args)),
         Command::Admin(command) => return admin::run(*command, &matches),
         Command::Version(args) => version::run(&args, admin::WASMTIME_VERSION),
         Command::Completion(args) => completion::run::<Cli>(&args),

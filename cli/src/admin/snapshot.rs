@@ -96,6 +96,7 @@ fn note_missing(data_dir: &Path) -> anyhow::Result<()> {
             "all kubeconfigs and tokens become invalid and every node must join again",
         ),
         ("registry", "pushed artifacts", "they must be pushed again"),
+        ("kv", "key-value data", "all key-value stores start empty"),
     ] {
         let path = data_dir.join(name);
         if !path.exists() {
