@@ -4,7 +4,7 @@ use std::process::Command;
 
 use isopod_tests::command::{isopod, run};
 use isopod_tests::eventually;
-use isopod_tests::lan::{CLIENT, Lan};
+use isopod_tests::lan::{CLIENT, Lan, succeeded};
 
 /// Log 1, snapshot 2, entry 1, `member.json` 1, `node.json` 1, and the layouts of the registry and of volumes.
 #[test]
@@ -26,6 +26,11 @@ fn a_cluster_stored_by_release_0db391a_resumes() {
         assert_eq!(lan.k("get secret early -o go-template={{.data.value|base64decode}}"), "in-the-snapshot");
         assert_eq!(lan.k("get configmap late -o jsonpath={.data.value}"), "in-the-log");
     }
+    // That release had no key-value store. One member founds it, and the other joins.
+    assert_eq!(eventually("the stores are listed", || succeeded(lan.isopod(&["kv", "list"]))), "");
+    eventually("a key is set", || succeeded(lan.isopod(&["kv", "set", "store", "key", "value"])));
+    lan.api = 1;
+    assert_eq!(eventually("it is read", || succeeded(lan.isopod(&["kv", "get", "store", "key"]))), "value");
     let file = eventually("the volume is read", || lan.curl(CLIENT, &["127.43.0.50/read?/data/file"]));
     assert_eq!(file, "written\n");
     assert_eq!(

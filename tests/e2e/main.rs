@@ -37,6 +37,7 @@ mod hosting;
 mod images;
 mod instances;
 mod joining;
+mod key_value;
 mod kinds;
 mod kubectl;
 mod lagging;
