@@ -26,6 +26,7 @@ use isopod_agent::{health, pressure};
 use isopod_docker::{Choice, Docker};
 use isopod_images::Images;
 use isopod_node_client::cache::Cache;
+use isopod_node_client::direct::DirectClient;
 use isopod_node_client::events::{EventWriter, Events};
 use isopod_node_client::members::Members;
 use isopod_node_client::persist::{PersistFn, PersistedState, Persister};
@@ -271,6 +272,7 @@ impl Node {
         )
         .with_docker(docker.clone())
         .with_consoles(consoles)
+        .with_built_in_stores(Arc::new(key_value_client(&config, &api)?))
         .with_work(work.clone());
         let monitor =
             monitor(&config, (&health, &events), (usage.clone(), ask), pressure::Files::of(&starter)).await;
@@ -410,6 +412,11 @@ async fn open_cache(config: &Config, api: &ApiClient, directory: PathBuf) -> Res
     let (path, servers) = (directory.clone(), api.servers.clone());
     let opened = tokio::task::spawn_blocking(move || Cache::open(&directory, &owner, servers)).await;
     opened.map_err(io::Error::other).flatten().map_err(|source| Error::Data { path, source })
+}
+
+fn key_value_client(config: &Config, api: &ApiClient) -> Result<isopod_kv_client::Client, Error> {
+    let members = DirectClient::new(api, config.beside.clone(), &config.authority_pem)?;
+    Ok(isopod_kv_client::Client::new(Box::new(move |member, request| members.send(member, request))))
 }
 
 async fn open_images(config: &Config, client: kube::Client) -> Result<Images, Error> {
