@@ -1,19 +1,43 @@
-//! Habits of the house, as a test: what a reviewer would otherwise have to look for.
+//! Checks the repository's layout and conventions, so that a reviewer need not.
 
+mod cycles;
+
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// A source file longer than this holds two ideas.
 const FILE_LINES_MAX: usize = 600;
 
-/// Which of our crates a crate may use (ARCHITECTURE.md).
-const ARROWS: &[(&str, &[&str])] = &[
+/// For each top-level directory, the others whose crates its own may use (ARCHITECTURE.md).
+const LAYERS: &[(&str, &[&str])] = &[
     ("spec", &[]),
     ("raft-store", &[]),
     ("control", &["spec", "raft-store"]),
     ("node", &["spec"]),
     ("cli", &["spec", "raft-store", "control", "node"]),
 ];
+
+/// Libraries that only one crate may use, by the prefix of their names.
+const CONFINED: &[(&str, &str)] =
+    &[("raft", "raft-store"), ("wasmtime", "node/wasm"), ("wiggle", "node/wasm"), ("bollard", "node/docker")];
+
+/// The product's crates: directory from the root, and manifest.
+fn product_crates() -> Vec<(PathBuf, String)> {
+    let crates = tracked("/Cargo.toml").into_iter().map(|manifest| {
+        let directory = manifest.parent().and_then(|path| path.strip_prefix(root()).ok());
+        (directory.expect("a manifest is below the root").to_owned(), read(&manifest))
+    });
+    let is_product = |directory: &Path| LAYERS.iter().any(|(layer, _)| directory.starts_with(layer));
+    crates
+        .filter(|(directory, manifest)| is_product(directory) && manifest.contains("name = \"isopod"))
+        .collect()
+}
+
+/// The names that a manifest takes from the workspace's dependencies.
+fn dependencies(manifest: &str) -> impl Iterator<Item = &str> {
+    manifest.lines().filter_map(|line| Some(line.split_once(" = { workspace")?.0))
+}
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace").to_owned()
@@ -58,17 +82,64 @@ fn source_files_stay_readable_in_one_sitting() {
 }
 
 #[test]
-fn crates_depend_only_along_the_arrows() {
+fn crates_depend_only_on_lower_layers() {
+    let crates = product_crates();
+    let directories: BTreeMap<&str, &Path> = crates
+        .iter()
+        .filter_map(|(directory, manifest)| Some((manifest.split('"').nth(1)?, directory.as_path())))
+        .collect();
+    assert_eq!(directories["isopod-wasm"], Path::new("node/wasm"));
     let mut wrong = Vec::new();
-    for (krate, allowed) in ARROWS {
-        let manifest = read(&root().join(krate).join("Cargo.toml"));
-        let used =
-            manifest.lines().filter_map(|line| line.strip_prefix("isopod-")?.split([' ', '=', '.']).next());
-        wrong.extend(
-            used.filter(|other| !allowed.contains(other)).map(|other| format!("{krate} uses {other}")),
-        );
+    for (directory, manifest) in &crates {
+        let (layer, lower) = LAYERS.iter().find(|(layer, _)| directory.starts_with(layer)).expect("a layer");
+        for used in dependencies(manifest).filter_map(|name| directories.get(name)) {
+            if !lower.iter().chain([layer]).any(|allowed| used.starts_with(allowed)) {
+                wrong.push(format!("{} uses {}", directory.display(), used.display()));
+            }
+        }
     }
-    complain("arrows that ARCHITECTURE.md does not have", &wrong);
+    complain("dependencies that ARCHITECTURE.md does not allow", &wrong);
+}
+
+#[test]
+fn raft_wasmtime_and_bollard_are_each_used_by_one_crate() {
+    let mut wrong = Vec::new();
+    for (directory, manifest) in product_crates() {
+        for name in dependencies(&manifest) {
+            if CONFINED
+                .iter()
+                .any(|(prefix, owner)| name.starts_with(prefix) && directory != Path::new(owner))
+            {
+                wrong.push(format!("{} uses {name}", directory.display()));
+            }
+        }
+    }
+    complain("libraries outside the crate that wraps them", &wrong);
+}
+
+#[test]
+fn top_level_modules_have_no_cycles() {
+    let mut found = Vec::new();
+    for (directory, _) in product_crates() {
+        let source = root().join(&directory).join("src");
+        let files = tracked(".rs").into_iter().filter(|path| path.starts_with(&source));
+        let files = files.map(|path| (path.strip_prefix(&source).expect("filtered").to_owned(), read(&path)));
+        found.extend(cycles::find(files).map(|cycle| format!("{}: {cycle}", directory.display())));
+    }
+    complain("import cycles", &found);
+}
+
+#[test]
+fn no_test_passes_without_running() {
+    let notices =
+        [concat!("not tested ", "here"), concat!("nothing is ", "tested"), concat!("return ", "eprintln!")];
+    let silent =
+        tracked(".rs").into_iter().filter(|path| notices.iter().any(|notice| read(path).contains(notice)));
+    let silent: Vec<_> = silent.map(|path| path.display().to_string()).collect();
+    complain(
+        "tests that return early; mark them #[ignore = \"needs root\"] or skip them in tests/tools.sh",
+        &silent,
+    );
 }
 
 /// What reads a clock, draws by chance, waits or reaches outside. Rules get all that as arguments.
@@ -104,12 +175,13 @@ fn every_dependency_is_used() {
     let mut unused = Vec::new();
     for manifest in tracked("/Cargo.toml") {
         let folder = manifest.parent().expect("a file lies in a folder");
-        if folder.starts_with(root().join("samples")) || folder.starts_with(root().join("tests/guests")) {
+        let text = read(&manifest);
+        if !text.contains("name = \"isopod") {
             continue;
         }
-        let sources = tracked(".rs").into_iter().filter(|path| path.starts_with(folder));
-        let code: String = sources.map(|path| read(&path)).collect();
-        let text = read(&manifest);
+        let is_own =
+            |path: &PathBuf| ["src", "tests", "e2e"].iter().any(|own| path.starts_with(folder.join(own)));
+        let code: String = tracked(".rs").into_iter().filter(is_own).map(|path| read(&path)).collect();
         let sections = text.split("\n[").filter(|section| section.contains("dependencies]\n"));
         let names =
             sections.flat_map(|section| section.lines().skip(1)).filter_map(|line| line.split_once(" = "));
@@ -139,30 +211,6 @@ fn nothing_is_left_for_later_without_an_issue() {
             .collect::<Vec<_>>()
     });
     complain("left-overs", &bare.collect::<Vec<_>>());
-}
-
-#[test]
-fn raft_wasmtime_and_http_types_stay_in_their_rooms() {
-    let rooms =
-        [("raft::", "raft-store/"), ("wasmtime::", "node/src/runtime"), ("bollard::", "node/src/docker")];
-    let mut wrong = Vec::new();
-    for path in tracked(".rs") {
-        let shown = path.strip_prefix(root()).expect("below the root").display().to_string();
-        if shown.starts_with("tests/") || shown.starts_with("bench/") || shown.starts_with("samples/") {
-            continue;
-        }
-        let text = read(&path);
-        let uses = |name: &str| {
-            text.lines().any(|l| l.contains(&format!("use {name}")) || l.contains(&format!(" {name}")))
-        };
-        wrong.extend(
-            rooms
-                .iter()
-                .filter(|(name, room)| uses(name) && !shown.starts_with(room))
-                .map(|(name, _)| format!("{shown} uses {name}")),
-        );
-    }
-    complain("types outside their room", &wrong);
 }
 
 #[test]
