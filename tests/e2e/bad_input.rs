@@ -153,39 +153,57 @@ fn a_registry_that_never_answers_is_unavailable_and_asked_again() {
 }
 
 #[test]
-fn a_component_of_another_world_is_refused_when_it_is_applied() {
+fn a_missing_import_gets_a_warning_and_traps_only_when_it_is_called() {
     let cluster = Cluster::start();
     cluster.push_guest("stranger");
-    let pod = "apiVersion: v1\nkind: Pod\nmetadata: {name: other}\nspec: {containers: [{name: c, image: registry.local/stranger:v1}]}";
-    let why = "container \"c\" has imports that no node provides: elsewhere:things/store@1.2.0";
-    apply_fails(
-        &cluster,
-        pod,
-        &["spec.containers[0].image: Invalid value: \"registry.local/stranger:v1\"", why],
+    push_hello(&cluster, "v1");
+    let warning = "nodes do not provide these imports, and a call to one traps: elsewhere:things/store@1.2.0";
+    let created = cluster.kubectl(&["run", "other", "--image=registry.local/stranger:v1", "--restart=Never"]);
+    assert!(created.success && created.stderr.contains(warning), "{created:?}");
+    cluster.await_field("pod/other", "{.status.phase}", "Failed");
+    let log = cluster.kubectl(&["logs", "other"]).ok();
+    assert!(log.contains("called elsewhere:things/store@1.2.0#get"), "{log}");
+
+    cluster.kubectl(&["create", "deployment", "web", "--image=registry.local/hello:v1", "--replicas=0"]).ok();
+    let changed = cluster.kubectl(&["set", "image", "deployment/web", "hello=registry.local/stranger:v1"]);
+    assert!(
+        changed.stderr.contains(&format!("spec.template.spec.containers[0].image: {warning}")),
+        "{changed:?}"
     );
 
-    // A workload too, at the field that has to change; what runs already can still be scaled.
-    push_hello(&cluster, "v1");
-    cluster.kubectl(&["create", "deployment", "web", "--image=registry.local/hello:v1"]).ok();
-    let refused =
-        cluster.kubectl(&["set", "image", "deployment/web", "hello=registry.local/stranger:v1"]).err();
-    assert!(refused.contains("spec.template.spec.containers[0].image: Invalid value"), "{refused}");
-    cluster.kubectl(&["scale", "deployment/web", "--replicas=2"]).ok();
-
-    // While a node of another version is there, that one might offer it: the pod waits for a node that does.
-    let node = r#"{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "newer"}}"#;
-    cluster.apply(node);
-    let newer = r#"{"status": {"nodeInfo": {"kubeletVersion": "v1.99.0"}}}"#;
-    cluster.kubectl(&["patch", "node", "newer", "--subresource=status", "-p", newer]).ok();
-    cluster.kubectl(&["cordon", "newer"]).ok();
-    cluster.apply(pod);
-    cluster.await_event("other", "1 node(s) didn't offer elsewhere:things/store@1.2.0");
-
-    // Without a word of what it offers, the node gets the pod, and tells it by an event.
-    cluster.kubectl(&["annotate", "nodes", "--all", "isopod.dev/interfaces-"]).ok();
-    cluster.await_event("other", "this node does not support: elsewhere:things/store@1.2.0");
-    let why = cluster.isopod(&["why", "pod/other"]).ok();
-    assert!(why.contains("import"), "{why}");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let component = |import: &str| {
+        format!(
+            r#"(component {import}
+                (core module $m (func (export "run") (result i32) (i32.const 0)))
+                (core instance $i (instantiate $m))
+                (func $run (result (result)) (canon lift (core func $i "run")))
+                (instance $cli (export "run" (func $run)))
+                (export "wasi:cli/run@0.2.0-rc-2023-11-10" (instance $cli)))"#
+        )
+    };
+    let unused = r#"(import "wasi:io/poll@0.2.0" (instance $poll (export "pollable" (type (sub resource)))))
+        (alias export $poll "pollable" (type $pollable))
+        (import "elsewhere:things/db@1.0.0" (instance
+            (export "pollable" (type (eq $pollable))) (export "row" (type (sub resource))) (export "get" (func))))"#;
+    let random = |version: &str| {
+        format!(
+            r#"(import "wasi:random/random@{version}" (instance (export "get-random-u64" (func (result u64)))))"#
+        )
+    };
+    let candidates = ["0.3.0-rc-2026-03-15", "0.2.0-rc-2023-10-18", "0.2.0"].map(random).concat();
+    let module = r#"(module (import "env" "unused" (func)) (func (export "_start")))"#;
+    for (name, text) in
+        [("unused", component(unused)), ("candidates", component(&candidates)), ("module", module.into())]
+    {
+        let file = directory.path().join(name);
+        std::fs::write(&file, wat::parse_str(text).expect("it is valid")).expect("it can be written");
+        cluster.isopod(&["push", &file.display().to_string(), &format!("registry.local/{name}:v1")]).ok();
+        let created =
+            cluster.kubectl(&["run", name, &format!("--image=registry.local/{name}:v1"), "--restart=Never"]);
+        assert!(name != "candidates" || created.stderr.is_empty(), "{created:?}");
+        cluster.await_field(&format!("pod/{name}"), "{.status.phase}", "Succeeded");
+    }
 
     // An older node lacks what this version offers.
     cluster.kubectl(&["annotate", "nodes", "--all", "isopod.dev/interfaces=wasi:io/poll@0.1.0"]).ok();

@@ -191,7 +191,11 @@ async fn platform(blobs: &Blobs, manifest: &[u8]) -> Option<String> {
 async fn imports(registry: &Registry, manifest: &[u8]) -> Vec<String> {
     let named = serde_json::from_slice::<serde_json::Value>(manifest).unwrap_or_default();
     let config = &named["config"];
-    if config["mediaType"] != WASM_CONFIG
+    let has_wasm_layer = || {
+        let mut layers = named["layers"].as_array().into_iter().flatten();
+        layers.any(|layer| layer["mediaType"].as_str().is_some_and(isopod_spec::artifact::is_wasm_layer))
+    };
+    if (config["mediaType"] != WASM_CONFIG && !has_wasm_layer())
         || config["size"].as_u64().is_none_or(|size| size > CONFIG_BYTES_MAX)
     {
         return Vec::new();

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use isopod_spec::component::{is_among, listed};
+use isopod_spec::component::{is_among, is_offered, listed};
 
 use crate::requirements::{Candidate, PodRequirements, Shortfall};
 
@@ -32,6 +32,9 @@ pub(super) fn compare(pods: &mut [Candidate], offers: &Offers, imports_of: impl 
 }
 
 fn shortfalls_of(image: &str, imports: &[String], offers: &Offers) -> Vec<Shortfall> {
+    // An import that no node has, or would have after an upgrade, traps when it is called: there is no node to wait for.
+    let exists = |import: &&String| is_offered(import) || offers.keys().any(|offer| is_among(import, offer));
+    let imports: Vec<&String> = imports.iter().filter(exists).collect();
     let short = offers.keys().filter_map(|offer| {
         let missing: Vec<_> = imports.iter().filter(|import| !is_among(import, offer)).collect();
         let words = || format!("{}, which image {image:?} imports", listed(missing.iter())).into();

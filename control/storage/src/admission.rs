@@ -9,7 +9,7 @@ mod default_class;
 mod definitions;
 mod ephemeral;
 mod hooks;
-mod imports;
+pub mod imports;
 mod ingress;
 mod limits;
 pub mod no_effect;
@@ -111,14 +111,13 @@ impl Additions {
     }
 }
 
-/// What is asked of new and changed objects alike: of all that make pods, then of the kind.
+/// Runs the kind's check, for new and changed objects alike.
 fn check(
     hooks: &Hooks,
     write: &Write<'_>,
     object: &dyn Object,
     old: Option<&dyn Object>,
 ) -> Result<(), Status> {
-    imports::refuse(write.snapshot, write.kind, object, old)?;
     hooks.check.map_or(Ok(()), |check| check(write, object, old))
 }
 

@@ -103,6 +103,11 @@ pub trait Outbound: Send + Sync {
         req: Request<Body>,
     ) -> BoxFuture<'static, Result<Response<Body>, OutboundError>>;
 
+    /// The authority of requests that name none. Without one, such requests are invalid.
+    fn default_authority(&self) -> Option<&'static str> {
+        None
+    }
+
     /// The addresses of a name of the cluster, or of a host outside that the pod may reach; `None` if there is none.
     fn resolve(&self, from: &PodIdentity, name: &str) -> BoxFuture<'static, Option<Vec<IpAddr>>>;
 

@@ -1,5 +1,6 @@
 //! Turns untrusted WebAssembly into native code in a resource-limited subprocess, and caches the result on disk.
 
+mod aliases;
 pub(crate) mod cache;
 pub(crate) mod code;
 pub(crate) mod compiler;

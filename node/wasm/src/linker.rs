@@ -2,10 +2,13 @@
 //!
 //! A test compares them with `isopod_spec::component::OFFERS`.
 
+mod candidates;
+mod stubs;
+
 use std::hash::Hash;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use isopod_spec::component::{WASI_VERSION, WASI3_VERSION};
+use isopod_spec::component::{WASI_VERSION, WASI3_VERSION, is_offered};
 use wasmtime::component::{Component, InstancePre, Linker};
 use wasmtime::error::Context as _;
 use wasmtime::{Engine, Module};
@@ -59,12 +62,28 @@ impl Engines {
         &self,
         module: &Module,
     ) -> wasmtime::Result<wasmtime::InstancePre<ModuleGuest>> {
-        self.preview1.instantiate_pre(module)
+        if module.imports().all(|import| preview1::MODULES.contains(&import.module())) {
+            return self.preview1.instantiate_pre(module);
+        }
+        let mut linker = self.preview1.clone();
+        linker.define_unknown_imports_as_traps(module)?;
+        linker.instantiate_pre(module)
     }
 
     /// Links a loaded component to everything but an instance.
     pub(crate) fn link(&self, component: &Component) -> wasmtime::Result<InstancePre<Guest>> {
-        self.linker(Abi::of(component.engine()))?.instantiate_pre(component)
+        let (shared, declared) = (self.linker(Abi::of(component.engine()))?, component.component_type());
+        let imports = || declared.imports(component.engine()).map(|(name, _)| name);
+        if imports().all(|import| is_offered(import) && candidates::parse(import).is_none()) {
+            return shared.instantiate_pre(component);
+        }
+        let mut linker = shared.clone();
+        linker.allow_shadowing(true);
+        for (interface, candidate) in imports().filter_map(candidates::parse) {
+            candidates::adapt(&mut linker, interface, candidate)?;
+        }
+        stubs::define(&mut linker, component)?;
+        linker.instantiate_pre(component)
     }
 
     /// Makes every guest that runs give way.

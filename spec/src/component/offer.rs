@@ -13,6 +13,31 @@ pub struct Offer {
     pub interfaces: &'static [&'static str],
 }
 
+/// The version that WASI 0.2's release candidate of 18 October 2023 is linked as. See [`release_alias`].
+pub const CANDIDATE_2023_10_18: &str = "0.2.20231018";
+/// The same for that of 10 November 2023.
+pub const CANDIDATE_2023_11_10: &str = "0.2.20231110";
+/// The same for that of 5 December 2023.
+pub const CANDIDATE_2023_12_05: &str = "0.2.20231205";
+
+/// The release candidates that are linked to a release. Each has a patch number of its own, because one component may
+/// import an interface in several versions.
+const CANDIDATES: [(&str, &str); 4] = [
+    ("0.2.0-rc-2023-10-18", CANDIDATE_2023_10_18),
+    ("0.2.0-rc-2023-11-10", CANDIDATE_2023_11_10),
+    ("0.2.0-rc-2023-12-05", CANDIDATE_2023_12_05),
+    ("0.3.0-rc-2026-03-15", "0.3.20260315"),
+];
+
+/// The name under which an interface of a supported release candidate of WASI is linked.
+pub fn release_alias(name: &str) -> Option<String> {
+    let (interface, version) = name.split_once('@')?;
+    let (_, alias) = CANDIDATES.iter().find(|(candidate, _)| *candidate == version)?;
+    // Sockets were redesigned after the first candidate.
+    let is_redesigned = *alias == CANDIDATE_2023_10_18 && interface.starts_with("wasi:sockets/");
+    (interface.starts_with("wasi:") && !is_redesigned).then(|| format!("{interface}@{alias}"))
+}
+
 /// What a component may import.
 pub const OFFERS: &[Offer] = &[
     Offer {
@@ -133,6 +158,8 @@ pub fn offered() -> String {
 
 /// Whether a node of any version, which says that it has `offered`, can satisfy an import of this name.
 pub fn is_among(import: &str, offered: &str) -> bool {
+    let alias = release_alias(import);
+    let import = alias.as_deref().unwrap_or(import);
     let (interface, wanted) = import.split_once('@').unwrap_or((import, ""));
     let mut versions = offered.split(',').filter_map(|one| one.strip_prefix(interface)?.strip_prefix('@'));
     versions.any(|version| compatible(wanted, version))
@@ -145,6 +172,8 @@ pub fn is_offered(import: &str) -> bool {
 
 /// Whether an import of this name can be satisfied, and if not, what is nearest to it among what is offered.
 pub(super) fn find(import: &str) -> Result<(), Option<String>> {
+    let alias = release_alias(import);
+    let import = alias.as_deref().unwrap_or(import);
     let (interface, version) = import.split_once('@').unwrap_or((import, ""));
     let named = |offer: &&Offer| offer.interfaces.contains(&interface);
     if OFFERS.iter().filter(named).any(|offer| compatible(version, offer.version)) {
@@ -204,7 +233,9 @@ mod tests {
             ("wasi:http/types@0.3.1", Ok(())),
             ("wasi:http/types@0.4.0", near("wasi:http/types@0.2.12")),
             ("wasi:http/types@0.3.0-rc-2025-09-16", near("wasi:http/types@0.3.0")),
-            ("wasi:http/types@0.2.0-rc-2023-12-05", near("wasi:http/types@0.2.12")),
+            ("wasi:http/types@0.2.0-rc-2023-12-05", Ok(())),
+            ("wasi:http/types@0.3.0-rc-2026-03-15", Ok(())),
+            ("wasi:sockets/tcp@0.2.0-rc-2023-10-18", near("wasi:sockets/tcp@0.2.12")),
             ("wasi:http/types", near("wasi:http/types@0.2.12")),
             ("wasi:http/handler@0.3.0", near("wasi:http/outgoing-handler@0.2.12")),
             ("wasi:clocks/wall-clock@0.3.0", near("wasi:clocks/wall-clock@0.2.12")),

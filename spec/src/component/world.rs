@@ -56,7 +56,8 @@ pub enum Preview {
 /// toolchains for WASI 0.3 also export a stub for 0.2.
 pub fn of_exports<'a>(exports: impl Iterator<Item = &'a str>) -> Option<(World, Preview)> {
     let entry = |export: &str| {
-        let (interface, version) = export.split_once('@')?;
+        let alias = offer::release_alias(export);
+        let (interface, version) = alias.as_deref().unwrap_or(export).split_once('@')?;
         let preview = match version {
             _ if version.starts_with("0.2.") => Preview::P2,
             _ if version.starts_with("0.3.") && !version.contains('-') => Preview::P3,
@@ -73,6 +74,20 @@ pub fn of_exports<'a>(exports: impl Iterator<Item = &'a str>) -> Option<(World, 
     exports
         .filter_map(entry)
         .min_by_key(|(world, preview)| (*world == World::Command, *preview == Preview::P2))
+}
+
+/// What to do about a binary for which [`is_spin_1`] holds.
+pub const SPIN_1_ADVICE: &str = "it is built for the ABI of Spin 1, which is not supported; rebuild it with a Spin SDK that exports wasi:http";
+
+/// Whether the binary handles requests only through the ABI of Spin 1. Its `_start`, if it has one, does nothing.
+pub fn is_spin_1(outline: &Outline) -> bool {
+    let is_handler = |name: &String| {
+        ["handle-http-request", "handle-redis-message", "fermyon:spin/inbound-"]
+            .iter()
+            .any(|it| name.starts_with(it))
+    };
+    outline.exports.iter().any(is_handler)
+        && !outline.exports.iter().any(|name| name.starts_with("wasi:http/"))
 }
 
 /// The imports that nothing here satisfies, in the component's order.
@@ -128,6 +143,7 @@ mod tests {
             (&["wasi:cli/run@0.2.6", "wasi:cli/run@0.3.0"], command(Preview::P3)),
             (&["wasi:cli/run@0.2.6", "wasi:http/handler@0.3.0"], http(Preview::P3)),
             (&["wasi:http/handler@0.3.0-rc-2025-09-16"], None),
+            (&["wasi:http/handler@0.3.0-rc-2026-03-15"], http(Preview::P3)),
             (&["wasi:http/handler@0.2.0"], None),
             (&["wasi:http/incoming-handler@0.3.0"], None),
             (&["run", "docs:adder/add@0.1.0"], None),

@@ -34,7 +34,7 @@ pub fn built_in() -> impl Iterator<Item = RuntimeClass> {
 /// What nodes call the runtime that a class names as its handler: the usual names of other clusters mean ours.
 pub fn runtime(handler: &str) -> &str {
     match handler {
-        "wasmtime" => WASM,
+        "wasmtime" | "spin" => WASM,
         "runc" => DOCKER,
         other => other,
     }

@@ -24,6 +24,7 @@ fn imports_of(image: &str) -> Vec<String> {
     match image {
         "old:v1" => vec!["wasi:http/types@0.2.3".to_owned()],
         "new:v1" => vec!["wasi:http/types@0.2.3".to_owned(), "wasi:http/types@0.3.0".to_owned()],
+        "foreign:v1" => vec!["elsewhere:things/store@1.2.0".to_owned()],
         _ => Vec::new(),
     }
 }
@@ -39,6 +40,7 @@ fn a_component_waits_for_a_node_that_offers_its_imports() {
     let mut cache = cache(&[offering("n1", OLD)], &[]);
     assert_eq!(place(&mut cache, "a", "old:v1"), "n1");
     assert_eq!(place(&mut cache, "b", "unknown:v1"), "n1");
+    assert_eq!(place(&mut cache, "f", "foreign:v1"), "n1", "no node is better");
     expect![[r#"0/1 nodes are available: 1 node(s) didn't offer wasi:http/types@0.3.0, which image "new:v1" imports. preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling."#]].assert_eq(&place(&mut cache, "c", "new:v1"));
     let upgraded = offering("n1", NEW);
     assert!(cache.observe_node(&created(&upgraded.metadata, &upgraded)), "that helps those who wait");

@@ -36,7 +36,6 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const HELLO: &[u8] = include_bytes!("../../../../samples/hello/hello.wasm");
 const TOOL: &[u8] = include_bytes!("../../../../tests/guests/tool/tool.wasm");
 const UNRULY: &[u8] = include_bytes!("../../../../tests/guests/unruly/unruly.wasm");
-const STRANGER: &[u8] = include_bytes!("../../../../tests/guests/stranger/stranger.wasm");
 
 struct NoWayOut;
 
@@ -75,7 +74,6 @@ impl Fixture {
         let (api, address) = Api::start().await;
         api.push("hello", HELLO);
         api.push("tool", TOOL);
-        api.push("stranger", STRANGER);
         api.push("unruly", UNRULY);
         api.push("broken", b"\0asm but nothing else");
         let folder = tempfile::tempdir().unwrap();
@@ -299,12 +297,6 @@ async fn images_that_cannot_be_run_say_why() {
         ("missing", "registry.local/none:v1", "ErrImagePull", "not found"),
         ("invalid", "registry.local/UPPER:v1", "InvalidImageName", "must be lowercase"),
         ("broken", "registry.local/broken:v1", "CreateContainerError", "cannot be run: "),
-        (
-            "stranger",
-            "registry.local/stranger:v1",
-            "CreateContainerError",
-            "imports that this node does not support",
-        ),
     ] {
         fixture.api.create_pod(name, pod(image));
         let pod = fixture.api.pod(name, waits_for(reason)).await;

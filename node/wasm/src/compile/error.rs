@@ -32,7 +32,7 @@ pub enum PrepareError {
     /// Broken, or beyond a limit of the format or of compilation.
     #[error("invalid WebAssembly: {0}")]
     Invalid(String),
-    /// It needs what is not offered.
+    /// Not returned any more: an import that is not offered traps when it is called.
     #[error("the component has imports that this node does not support: {}; rebuild it against supported interfaces", component::listed(.0.iter()))]
     MissingImports(Vec<MissingImport>),
     /// It has no entry point that is known here.

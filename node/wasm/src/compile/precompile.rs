@@ -5,13 +5,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use isopod_spec::component::{
-    Form, InspectError, MissingImport, Outline, inspect, missing_imports, of_exports,
-};
+use isopod_spec::component::{Form, InspectError, Outline, SPIN_1_ADVICE, inspect, is_spin_1, of_exports};
 use serde::{Deserialize, Serialize};
 use wasmparser::{ElementItems, ElementKind, Parser, Payload, Validator, WasmFeatures};
 use wasmtime::{Engine, OutOfMemory, ensure};
 
+use crate::compile::aliases;
 use crate::compile::code::Trailer;
 use crate::compile::componentize::componentize;
 use crate::compile::error::PrepareError;
@@ -34,8 +33,7 @@ const REPORTED_BYTES: usize = 1000;
 pub(crate) enum Rejection {
     NotWasm,
     Invalid(String),
-    /// Each name, with the nearest that is offered.
-    MissingImports(Vec<(String, Option<String>)>),
+    Spin1,
     /// What it exports instead.
     NoEntryPoint(Vec<String>),
     OutOfMemory,
@@ -46,9 +44,7 @@ impl From<Rejection> for PrepareError {
         match rejection {
             Rejection::NotWasm => Self::NotWasm,
             Rejection::Invalid(why) => Self::Invalid(why),
-            Rejection::MissingImports(imports) => Self::MissingImports(
-                imports.into_iter().map(|(name, nearest)| MissingImport { name, nearest }).collect(),
-            ),
+            Rejection::Spin1 => Self::Invalid(SPIN_1_ADVICE.into()),
             Rejection::NoEntryPoint(exports) => Self::NoEntryPoint { exports },
             Rejection::OutOfMemory => Self::Invalid("the compiler ran out of memory".into()),
         }
@@ -62,11 +58,14 @@ pub(crate) fn compile_artifact(binary: &[u8], functions: Option<&Path>) -> Resul
         InspectError::NotWasm => Rejection::NotWasm,
         other => Rejection::Invalid(truncated(&other.to_string())),
     })?;
-    if uses_component_interfaces(&outline) && missing_imports(&outline).is_empty() {
+    if is_spin_1(&outline) {
+        return Err(Rejection::Spin1);
+    }
+    if uses_component_interfaces(&outline) {
         let invalid = |why: String| Rejection::Invalid(truncated(&why.replace('\n', " ")));
         return compile_artifact(&componentize(binary, &outline).map_err(invalid)?, functions);
     }
-    check_interface(&outline)?;
+    check_entry_point(&outline)?;
     precompile_with(binary, functions).map_err(|error| match error.is::<OutOfMemory>() {
         true => Rejection::OutOfMemory,
         false => Rejection::Invalid(truncated(&format!("{error:#}").replace('\n', " "))),
@@ -75,7 +74,7 @@ pub(crate) fn compile_artifact(binary: &[u8], functions: Option<&Path>) -> Resul
 
 fn uses_component_interfaces(outline: &Outline) -> bool {
     outline.form == Form::CoreModule
-        && (outline.imports.iter().any(|import| !preview1::MODULES.contains(&import.module.as_str()))
+        && (outline.imports.iter().any(|import| import.module.contains(':'))
             || outline.exports.iter().any(|export| export.starts_with("wasi:")))
 }
 
@@ -83,12 +82,7 @@ fn truncated(text: &str) -> String {
     first_lines(text, REPORTED_BYTES).to_owned()
 }
 
-fn check_interface(outline: &Outline) -> Result<(), Rejection> {
-    let missing = missing_imports(outline);
-    if !missing.is_empty() {
-        let names = missing.into_iter().map(|import| (truncated(&import.name), import.nearest));
-        return Err(Rejection::MissingImports(names.take(REPORTED_NAMES).collect()));
-    }
+fn check_entry_point(outline: &Outline) -> Result<(), Rejection> {
     let exports = || outline.exports.iter().map(String::as_str);
     let has_entry_point = match outline.form {
         Form::Component => of_exports(exports()).is_some(),
@@ -120,6 +114,8 @@ fn precompile_with(binary: &[u8], functions: Option<&Path>) -> wasmtime::Result<
     let mut code = match trailer.form {
         Form::CoreModule => engine.precompile_module(binary)?,
         Form::Component => {
+            let renamed = aliases::apply(binary)?;
+            let binary = renamed.as_deref().unwrap_or(binary);
             engine.precompile_component(nesting::with_padding(binary)?.as_deref().unwrap_or(binary))?
         }
     };

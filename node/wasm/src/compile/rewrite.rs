@@ -6,7 +6,7 @@ mod bulk;
 mod checks;
 #[cfg(test)]
 mod differential;
-mod sections;
+pub(super) mod sections;
 
 pub(crate) use self::bulk::make_interruptible;
 

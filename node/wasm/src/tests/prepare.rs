@@ -25,10 +25,6 @@ async fn what_cannot_run_says_why() {
             "invalid WebAssembly: corrupt WebAssembly binary: unexpected end-of-file",
         ),
         (&damaged, "invalid WebAssembly: "),
-        (
-            &wasm("stranger"),
-            "the component has imports that this node does not support: elsewhere:things/store@1.2.0",
-        ),
         // `(component)`
         (
             b"\0asm\x0d\0\x01\0",

@@ -17,7 +17,7 @@ type Named = (Resource<FieldMap>, String);
 type Valued = (Resource<FieldMap>, String, Vec<Vec<u8>>);
 
 /// Does `change`, and gives back the room of the values that it took out. `tell` makes its error one for the guest, or a trap.
-fn compacting<'a, T, E, GuestError>(
+pub(crate) fn compacting<'a, T, E, GuestError>(
     guest: &'a mut Guest,
     fields: Resource<FieldMap>,
     change: impl FnOnce(&mut WasiHttpCtxView<'a>, Resource<FieldMap>) -> Result<T, E>,

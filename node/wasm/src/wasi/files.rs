@@ -126,7 +126,7 @@ pub(crate) fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     })
 }
 
-async fn open_2(
+pub(crate) async fn open_2(
     guest: &mut Guest,
     (folder, follow, path, how, flags): (
         Resource<Descriptor>,

@@ -1,7 +1,8 @@
 //! Passes a guest's outgoing HTTP requests to the proxy, which routes them and applies the pod's egress rules.
 
-mod preview2;
+pub(crate) mod preview2;
 
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -199,6 +200,13 @@ fn error_code(error: &OutboundError) -> ErrorCode {
             ErrorCode::DnsError(DnsErrorPayload { rcode: Some("NXDOMAIN".into()), info_code: None })
         }
         OutboundError::Denied { .. } => ErrorCode::HttpRequestDenied,
+        OutboundError::Connect { source, .. }
+            if source
+                .downcast_ref::<io::Error>()
+                .is_some_and(|error| error.kind() == io::ErrorKind::PermissionDenied) =>
+        {
+            ErrorCode::HttpRequestDenied
+        }
         OutboundError::Connect { .. } => ErrorCode::ConnectionRefused,
         OutboundError::NoResponse { .. } => ErrorCode::ConnectionTerminated,
         OutboundError::Timeout { .. } => ErrorCode::ConnectionTimeout,

@@ -79,7 +79,7 @@ pub(super) fn is_debug_information(id: u8, data: &[u8]) -> Result<bool, BinaryRe
 }
 
 /// The id and the bytes of each section of a module or a component, in order.
-pub(super) fn sections(binary: &[u8]) -> Result<Vec<(u8, &[u8])>, BinaryReaderError> {
+pub(crate) fn sections(binary: &[u8]) -> Result<Vec<(u8, &[u8])>, BinaryReaderError> {
     let mut reader = BinaryReader::new(binary, 0);
     reader.read_bytes(PREAMBLE_BYTES)?;
     let mut sections = Vec::new();

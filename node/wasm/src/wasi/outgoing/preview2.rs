@@ -19,7 +19,7 @@ use super::{DEFAULT_SCHEME, Sent, send};
 use crate::wasi::guest::Guest;
 
 /// A `future-incoming-response`. Dropped, it gives its request up.
-struct Awaited(MaybeDone<Sent>);
+pub(crate) struct Awaited(MaybeDone<Sent>);
 
 /// What its `get` says: nothing while there is no outcome, and `Err(())` once that has been taken.
 type Got = Option<Result<Result<Resource<HostIncomingResponse>, ErrorCode>, ()>>;
@@ -52,7 +52,7 @@ pub(crate) fn add_preview_2(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     })
 }
 
-fn handle(
+pub(crate) fn handle(
     guest: &mut Guest,
     request: Resource<HostOutgoingRequest>,
     options: Option<Resource<RequestOptions>>,
@@ -60,14 +60,18 @@ fn handle(
     // The guest has given both away.
     let table = guest.http().table;
     let options = options.map(|options| table.delete(options)).transpose()?;
-    let sent = match as_http(table.delete(request)?) {
+    let mut request = table.delete(request)?;
+    if request.authority.as_ref().is_none_or(String::is_empty) {
+        request.authority = guest.grants.outbound.default_authority().map(str::to_owned);
+    }
+    let sent = match as_http(request) {
         Ok(request) => send(&guest.grants, request, options.unwrap_or_default()),
         Err(code) => return Ok(Err(code)),
     };
     Ok(Ok(guest.table.push(Awaited(MaybeDone::Future(sent)))?))
 }
 
-fn get(guest: &mut Guest, awaited: &Resource<Awaited>) -> wasmtime::Result<Got> {
+pub(crate) fn get(guest: &mut Guest, awaited: &Resource<Awaited>) -> wasmtime::Result<Got> {
     let http = guest.http();
     let Awaited(sent) = http.table.get_mut(awaited)?;
     if !sent.is_terminated() && (&mut *sent).now_or_never().is_none() {
