@@ -2,11 +2,13 @@
 //! reason.
 
 mod bindings;
+mod bundle;
 mod compile;
 mod docker;
 mod ports;
 mod prepare;
 mod resources;
+mod spin;
 mod wasm;
 
 use std::net::IpAddr;
@@ -234,10 +236,10 @@ impl Starter {
         match source {
             Source::Wasm(ready) => {
                 self.tell_pulled(request, &ready);
-                let artifact = Box::pin(request.while_wanted(self.component(request, &ready.image))).await;
-                let artifact = artifact.ok_or_else(given_up)??;
+                let artifacts = Box::pin(request.while_wanted(self.artifacts(request, &ready.image))).await;
+                let artifacts = artifacts.ok_or_else(given_up)??;
                 let turn = self.turns.acquire().await.expect("the semaphore is never closed");
-                Box::pin(self.start_wasm(request, &ready.image, artifact, turn)).await
+                Box::pin(self.start_wasm(request, &ready.image, artifacts, turn)).await
             }
             Source::Docker(image) => Box::pin(self.start_docker(request, &image)).await,
         }

@@ -3,26 +3,19 @@
 //! Supported are the OCI Wasm artifact (config `application/vnd.wasm.config.v0+json`, one layer `application/wasm`),
 //! its older media types, and container images for `wasi/wasm` whose file system holds the module.
 
+use std::collections::BTreeMap;
+
 use isopod_spec::artifact::{is_wasm_layer, wasm_rank};
 use oci_client::manifest::{
-    IMAGE_DOCKER_LAYER_GZIP_MEDIA_TYPE, IMAGE_DOCKER_LAYER_TAR_MEDIA_TYPE, IMAGE_LAYER_GZIP_MEDIA_TYPE,
-    IMAGE_LAYER_MEDIA_TYPE, OciDescriptor, OciImageIndex, OciImageManifest,
+    IMAGE_CONFIG_MEDIA_TYPE, IMAGE_DOCKER_CONFIG_MEDIA_TYPE, IMAGE_DOCKER_LAYER_GZIP_MEDIA_TYPE,
+    IMAGE_DOCKER_LAYER_TAR_MEDIA_TYPE, IMAGE_LAYER_GZIP_MEDIA_TYPE, IMAGE_LAYER_MEDIA_TYPE, OciDescriptor,
+    OciImageIndex, OciImageManifest,
 };
 use serde::Deserialize;
-
-/// Where the bytes are.
-#[derive(Debug, PartialEq)]
-pub(crate) enum Content {
-    /// The layer is the component or module.
-    Layer { digest: String },
-    /// A file in the image's file system.
-    File { layers: Vec<Tar>, entrypoint: Vec<String>, cmd: Vec<String>, env: Vec<(String, String)> },
-}
 
 /// A layer of a file system.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Tar {
-    pub digest: String,
     /// In bytes, as the manifest says.
     pub size: u64,
     pub compression: Compression,
@@ -49,48 +42,59 @@ pub(crate) enum LayoutError {
 pub(crate) struct ImageConfig {
     architecture: String,
     os: String,
-    config: Process,
+    pub(crate) config: Option<Process>,
 }
 
+/// How the image wants to be run.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Process {
-    entrypoint: Option<Vec<String>>,
-    cmd: Option<Vec<String>>,
+pub(crate) struct Process {
+    pub(crate) entrypoint: Option<Vec<String>>,
+    pub(crate) cmd: Option<Vec<String>>,
+    pub(crate) working_dir: Option<String>,
     env: Option<Vec<String>>,
+    exposed_ports: Option<BTreeMap<String, serde::de::IgnoredAny>>,
 }
 
-/// The layer that is WebAssembly by its type; `None` when the image's configuration must tell.
-pub(crate) fn wasm_layer(manifest: &OciImageManifest) -> Result<Option<Content>, LayoutError> {
+impl Process {
+    pub(crate) fn variables(&self) -> Vec<(String, String)> {
+        let pairs = self.env.iter().flatten().filter_map(|pair| pair.split_once('='));
+        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    pub(crate) fn tcp_ports(&self) -> Vec<u16> {
+        let ports = self.exposed_ports.iter().flat_map(BTreeMap::keys);
+        let ports = ports.filter_map(|port| port.strip_suffix("/tcp").unwrap_or(port).parse().ok());
+        ports.filter(|port| *port != 0).take(EXPOSED_PORTS_MAX).collect()
+    }
+}
+
+/// Each costs the node a listener.
+const EXPOSED_PORTS_MAX: usize = 16;
+
+/// The digest of the layer that is WebAssembly by its type; `None` when the image's configuration must tell.
+pub(crate) fn wasm_layer(manifest: &OciImageManifest) -> Result<Option<String>, LayoutError> {
     let mut layers = manifest.layers.iter().filter(|layer| is_wasm_layer(&layer.media_type));
     match (layers.next(), layers.next()) {
-        (Some(layer), None) => Ok(Some(Content::Layer { digest: layer.digest.clone() })),
         (Some(_), Some(_)) => Err(LayoutError::Unclear("it has more than one WebAssembly layer".to_owned())),
-        (None, _) => Ok(None),
+        (layer, _) => Ok(layer.map(|layer| layer.digest.clone())),
     }
 }
 
-/// What an image without such a layer holds, by its configuration.
-pub(crate) fn image_content(
-    manifest: &OciImageManifest,
-    config: ImageConfig,
-) -> Result<Content, LayoutError> {
-    if wasm_rank(&config.os, &config.architecture).is_none() {
-        return Err(LayoutError::NotWasm(match (config.os.as_str(), config.architecture.as_str()) {
-            ("", "") => format!("its config is {}", manifest.config.media_type),
-            (os, architecture) => format!("its platform is {os}/{architecture}"),
-        }));
+/// Whether the config is that of a container image, which can hold a [`Process`].
+pub(crate) fn has_image_config(manifest: &OciImageManifest) -> bool {
+    [IMAGE_CONFIG_MEDIA_TYPE, IMAGE_DOCKER_CONFIG_MEDIA_TYPE].contains(&manifest.config.media_type.as_str())
+}
+
+/// Checks that an image without a Wasm layer is for a WebAssembly runtime.
+pub(crate) fn check_platform(manifest: &OciImageManifest, config: &ImageConfig) -> Result<(), LayoutError> {
+    if wasm_rank(&config.os, &config.architecture).is_some() {
+        return Ok(());
     }
-    let layers = manifest.layers.iter().map(tar).collect::<Result<Vec<_>, _>>()?;
-    let process = config.config;
-    let env = process.env.unwrap_or_default();
-    let env = env
-        .iter()
-        .filter_map(|pair| pair.split_once('='))
-        .map(|(k, v)| (k.to_owned(), v.to_owned()))
-        .collect();
-    let (entrypoint, cmd) = (process.entrypoint.unwrap_or_default(), process.cmd.unwrap_or_default());
-    Ok(Content::File { layers, entrypoint, cmd, env })
+    Err(LayoutError::NotWasm(match (config.os.as_str(), config.architecture.as_str()) {
+        ("", "") => format!("its config is {}", manifest.config.media_type),
+        (os, architecture) => format!("its platform is {os}/{architecture}"),
+    }))
 }
 
 /// How a layer of a file system is packed.
@@ -100,7 +104,7 @@ pub(crate) fn tar(layer: &OciDescriptor) -> Result<Tar, LayoutError> {
         IMAGE_LAYER_GZIP_MEDIA_TYPE | IMAGE_DOCKER_LAYER_GZIP_MEDIA_TYPE => Compression::Gzip,
         other => return Err(LayoutError::Unclear(format!("its layer has the unknown type {other}"))),
     };
-    Ok(Tar { digest: layer.digest.clone(), size: u64::try_from(layer.size).unwrap_or(0), compression })
+    Ok(Tar { size: u64::try_from(layer.size).unwrap_or(0), compression })
 }
 
 /// The image in an index that is for WebAssembly.
@@ -127,29 +131,6 @@ pub(crate) fn choose(index: &OciImageIndex) -> Result<String, LayoutError> {
     }
 }
 
-/// The file to run, of all in the image: the entrypoint's, or else the only WebAssembly file there is.
-pub(crate) fn file_of<'a>(
-    files: &'a [String],
-    entrypoint: &[String],
-    cmd: &[String],
-) -> Result<&'a str, LayoutError> {
-    let bare = |path: &str| path.trim_start_matches("./").trim_start_matches('/').to_owned();
-    if let Some(program) = entrypoint.first().or(cmd.first()) {
-        let found = files.iter().find(|file| bare(file) == bare(program));
-        if let Some(file) = found {
-            return Ok(file);
-        }
-    }
-    let mut modules = files.iter().filter(|file| file.ends_with(".wasm"));
-    match (modules.next(), modules.next()) {
-        (Some(only), None) => Ok(only),
-        (None, _) => Err(LayoutError::Unclear("it contains no .wasm file".to_owned())),
-        (Some(_), Some(_)) => Err(LayoutError::Unclear(
-            "it contains several .wasm files, and its entrypoint names none of them".to_owned(),
-        )),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -167,7 +148,7 @@ mod tests {
     }
 
     fn config(os: &str, architecture: &str) -> ImageConfig {
-        let process = json!({"Entrypoint": ["/app.wasm"], "Cmd": ["x"], "Env": ["A=b=c"]});
+        let process = json!({"Entrypoint": ["/app.wasm"], "Cmd": ["x"], "Env": ["A=b=c"], "ExposedPorts": {"8080/tcp": {}, "53/udp": {}}});
         serde_json::from_value(json!({"os": os, "architecture": architecture, "config": process})).unwrap()
     }
 
@@ -183,7 +164,7 @@ mod tests {
             ),
         ] {
             let found = wasm_layer(&manifest(config, &[layer])).unwrap();
-            assert_eq!(found, Some(Content::Layer { digest: "sha256:0".into() }), "{config} {layer}");
+            assert_eq!(found, Some("sha256:0".into()), "{config} {layer}");
         }
     }
 
@@ -197,17 +178,18 @@ mod tests {
     fn an_image_of_a_wasm_platform_gives_its_file_system() {
         let image = manifest("application/vnd.oci.image.config.v1+json", &[IMAGE_LAYER_GZIP_MEDIA_TYPE]);
         assert_eq!(wasm_layer(&image).unwrap(), None);
-        let layers = vec![Tar { digest: "sha256:0".into(), size: 1, compression: Compression::Gzip }];
-        let want = Content::File {
-            layers,
-            entrypoint: vec!["/app.wasm".into()],
-            cmd: vec!["x".into()],
-            env: vec![("A".into(), "b=c".into())],
-        };
         for (os, architecture) in [("wasi", "wasm"), ("wasip1", "wasm"), ("linux", "wasm")] {
-            assert_eq!(image_content(&image, config(os, architecture)).unwrap(), want);
+            assert_eq!(check_platform(&image, &config(os, architecture)), Ok(()));
         }
-        let linux = image_content(&image, config("linux", "amd64"));
+        let process = config("wasi", "wasm").config.unwrap();
+        assert_eq!(
+            (process.variables(), process.tcp_ports()),
+            (vec![("A".into(), "b=c".into())], vec![8080])
+        );
+        let bare =
+            serde_json::from_value(json!({"os": "wasi", "architecture": "wasm", "config": null})).unwrap();
+        assert_eq!(check_platform(&image, &bare), Ok(()));
+        let linux = check_platform(&image, &config("linux", "amd64"));
         assert_eq!(linux, Err(LayoutError::NotWasm("its platform is linux/amd64".into())));
     }
 
@@ -227,14 +209,5 @@ mod tests {
             choose(&linux),
             Err(LayoutError::NotWasm("its platforms are linux/amd64, linux/arm64".into()))
         );
-    }
-
-    #[test]
-    fn the_entrypoint_chooses_the_file() {
-        let files = ["lib.wasm".to_owned(), "./bin/app.wasm".to_owned()];
-        assert_eq!(file_of(&files, &["/bin/app.wasm".to_owned()], &[]).unwrap(), "./bin/app.wasm");
-        assert_eq!(file_of(&files[..1], &[], &[]).unwrap(), "lib.wasm");
-        assert!(matches!(file_of(&files, &[], &[]), Err(LayoutError::Unclear(_))));
-        assert!(matches!(file_of(&[], &[], &[]), Err(LayoutError::Unclear(_))));
     }
 }

@@ -9,6 +9,7 @@
 
 pub mod archive;
 mod blobs;
+mod bundle;
 mod cluster;
 mod credentials;
 pub mod daemon;
@@ -41,6 +42,7 @@ pub use credentials::{Credentials, CredentialsError};
 
 use self::blobs::Blobs;
 pub(crate) use self::blobs::digest_of;
+pub use self::bundle::Bundle;
 use self::cluster::ClusterRegistry;
 pub use self::credentials::Login;
 use self::daemon::Loaded;
@@ -88,6 +90,8 @@ struct Inner {
     archives: Semaphore,
     /// Images that are volumes.
     trees: Trees,
+    /// By [`Image::id`].
+    bundles: Mutex<HashMap<String, Arc<Bundle>>>,
     unpacking: Coalesce<(String, Credentials), Result<PathBuf, Arc<ImageError>>>,
 }
 
@@ -296,6 +300,7 @@ impl Images {
             in_memory: Arc::new(Semaphore::new(IN_MEMORY)),
             loads: Coalesce::default(),
             archives: Semaphore::new(ARCHIVES),
+            bundles: Mutex::new(Bundle::load_all(trees.all()?)),
             trees,
             unpacking: Coalesce::default(),
         };

@@ -1,12 +1,12 @@
 //! Pulls one image: fetches the manifest and the WebAssembly, and records what the reference resolved to.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek};
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::stream::{self, BoxStream};
+use futures::stream::BoxStream;
 use oci_client::Reference;
 use oci_client::manifest::{OciDescriptor, OciImageManifest, OciManifest};
 use tokio::sync::OwnedSemaphorePermit;
@@ -14,8 +14,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::blobs::{WriteError, digest_of};
 use crate::cluster::ClusterRegistry;
 use crate::distribution::{MANIFEST_BYTES, RegistryError};
-use crate::layer::{LAYERS_MAX, each_entry};
-use crate::layout::{self, Compression, Content, ImageConfig, LayoutError, Tar};
+use crate::layer::LAYERS_MAX;
+use crate::layout::{self, ImageConfig, LayoutError, Process};
 use crate::permits::PullPermit;
 use crate::remote::RemoteRegistry;
 use crate::{CLUSTER_REGISTRY, Credentials, Image, ImageError, Images, lock};
@@ -71,7 +71,7 @@ impl Images {
     }
 
     /// Waits for room to hold a module in memory. Who has it must not wait for a registry.
-    async fn room(&self) -> OwnedSemaphorePermit {
+    pub(crate) async fn room(&self) -> OwnedSemaphorePermit {
         self.inner.in_memory.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
@@ -174,34 +174,42 @@ impl Pull<'_> {
     }
 
     async fn content(&self, manifest: &OciImageManifest, id: String) -> Result<Image, ImageError> {
-        let by_type = layout::wasm_layer(manifest).map_err(|problem| self.problem(problem))?;
-        let content = match by_type {
-            Some(content) => content,
+        let (reference, secrets) = (self.name.to_owned(), Vec::from_iter(self.secret()));
+        let (mut process, mut digest) = (Process::default(), None);
+        let bundle = match self.unpack_spin(&id, manifest).await? {
+            Some(bundle) => Some(bundle),
             None => {
-                let config = self.config(&manifest.config.digest).await?;
-                layout::image_content(manifest, config).map_err(|problem| self.problem(problem))?
+                digest = layout::wasm_layer(manifest).map_err(|problem| self.problem(problem))?;
+                if let Some(digest) = &digest {
+                    self.keep_blob(manifest, digest).await?;
+                }
+                if digest.is_none() || layout::has_image_config(manifest) {
+                    let config = self.config(&manifest.config.digest).await?;
+                    if digest.is_none() {
+                        layout::check_platform(manifest, &config).map_err(|problem| self.problem(problem))?;
+                    }
+                    process = config.config.unwrap_or_default();
+                    Some(self.unpack_filesystem(&id, manifest, &process, digest.clone()).await?)
+                } else {
+                    None
+                }
             }
         };
-        let (reference, secrets) = (self.name.to_owned(), Vec::from_iter(self.secret()));
-        match content {
-            Content::Layer { digest } => {
-                let size = self.keep_blob(manifest, &digest).await?;
-                let (entrypoint, cmd, env) = (vec![], vec![], vec![]);
-                Ok(Image { reference, id, digest, size, entrypoint, cmd, env, secrets })
-            }
-            Content::File { layers, entrypoint, cmd, env } => {
-                let (bytes, _room) = self.file(layers, entrypoint.clone(), cmd.clone()).await?;
-                let (digest, size) = (digest_of(&bytes), bytes.len() as u64);
-                self.keep(&digest, stream::iter([Ok(bytes)]), size).await?;
-                Ok(Image { reference, id, digest, size, entrypoint, cmd, env, secrets })
-            }
-        }
+        let digest = digest.or_else(|| bundle?.digests().next().cloned()).unwrap_or_default();
+        let stored = self.images.inner.blobs.path(&digest).and_then(|path| path.metadata().ok());
+        let (size, env) = (stored.map_or(0, |stored| stored.len()), process.variables());
+        let (entrypoint, cmd) = (process.entrypoint.unwrap_or_default(), process.cmd.unwrap_or_default());
+        Ok(Image { reference, id, digest, size, entrypoint, cmd, env, secrets })
     }
 
     /// A config in memory, checked.
     pub(crate) async fn config_bytes(&self, digest: &str) -> Result<Vec<u8>, ImageError> {
+        self.collect_blob(digest, MANIFEST_BYTES as u64).await
+    }
+
+    pub(crate) async fn collect_blob(&self, digest: &str, limit: u64) -> Result<Vec<u8>, ImageError> {
         let stream = self.registry.blob(self.parsed, digest).await.map_err(|error| self.refused(error))?;
-        self.collect(stream, digest, MANIFEST_BYTES as u64).await
+        self.collect(stream, digest, limit).await
     }
 
     async fn config(&self, digest: &str) -> Result<ImageConfig, ImageError> {
@@ -211,7 +219,11 @@ impl Pull<'_> {
     }
 
     /// Makes sure that a blob is kept, and returns its size.
-    async fn keep_blob(&self, manifest: &OciImageManifest, digest: &str) -> Result<u64, ImageError> {
+    pub(crate) async fn keep_blob(
+        &self,
+        manifest: &OciImageManifest,
+        digest: &str,
+    ) -> Result<u64, ImageError> {
         let layer = manifest.layers.iter().find(|layer| layer.digest == digest);
         let size = layer.map_or(Ok(0), |layer| self.size_of(layer))?;
         if let Some(size) = self.kept_size(digest).await {
@@ -226,8 +238,11 @@ impl Pull<'_> {
         let blobs = &self.images.inner.blobs;
         // Any registry can name a digest: what came from another repository has to be shown again.
         let repository = self.id_of("");
-        let is_own = |image: &Arc<Image>| image.digest == digest && image.id.starts_with(&repository);
-        if !self.images.all().iter().any(is_own) {
+        let in_bundle =
+            |image| self.images.bundle(image).is_some_and(|it| it.digests().any(|own| own == digest));
+        let all = self.images.all();
+        let mut own = all.iter().filter(|image| image.id.starts_with(&repository));
+        if !own.any(|image| image.digest == digest || in_bundle(image)) {
             return None;
         }
         let _room = self.images.room().await;
@@ -263,7 +278,7 @@ impl Pull<'_> {
         fetched.map_err(|error| self.too_long(self.not_kept(error, digest), digest, size))
     }
 
-    async fn keep<S>(&self, digest: &str, stream: S, limit: u64) -> Result<u64, ImageError>
+    pub(crate) async fn keep<S>(&self, digest: &str, stream: S, limit: u64) -> Result<u64, ImageError>
     where
         S: futures::Stream<Item = io::Result<Bytes>> + Unpin,
     {
@@ -318,29 +333,6 @@ impl Pull<'_> {
         Ok(())
     }
 
-    /// The module out of an image's file system, and the room that it takes.
-    async fn file(
-        &self,
-        layers: Vec<Tar>,
-        entrypoint: Vec<String>,
-        cmd: Vec<String>,
-    ) -> Result<(Bytes, OwnedSemaphorePermit), ImageError> {
-        let limit = self.images.inner.max_bytes;
-        let sizes: Vec<u64> = layers.iter().map(|layer| layer.size).collect();
-        self.check_layers(&sizes, limit)?;
-        let mut archives = Vec::new();
-        for layer in layers {
-            archives.push((self.fetch(&layer.digest, layer.size).await?, layer.compression));
-        }
-        let room = self.images.room().await;
-        // The room goes with the work, which does not end when the pull is given up.
-        let find = move || unpack(&archives, &entrypoint, &cmd, limit).map(|found| (found.into(), room));
-        let found = tokio::task::spawn_blocking(find).await;
-        let found = found
-            .unwrap_or_else(|error| Err(LayoutError::Unclear(format!("failed to read its layers: {error}"))));
-        found.map_err(|problem| self.problem(problem))
-    }
-
     fn refused(&self, error: RegistryError) -> ImageError {
         refused(self.name, error)
     }
@@ -349,7 +341,7 @@ impl Pull<'_> {
         ImageError::Untrue { image: self.name.to_owned(), what }
     }
 
-    fn problem(&self, problem: LayoutError) -> ImageError {
+    pub(crate) fn problem(&self, problem: LayoutError) -> ImageError {
         let image = self.name.to_owned();
         match problem {
             LayoutError::NotWasm(found) => ImageError::NotWasm { image, found },
@@ -366,64 +358,4 @@ fn refused(name: &str, error: RegistryError) -> ImageError {
         RegistryError::Unavailable(source) => ImageError::Unavailable { image, source },
         RegistryError::Other(source) => ImageError::Registry { image, source },
     }
-}
-
-/// Of the names of all files in the layers that a module is looked for in.
-const NAMES_BYTES_MAX: usize = 32 << 20;
-
-/// Finds the module in the layers: of two files of one name that of the later layer counts.
-fn unpack(
-    archives: &[(File, Compression)],
-    entrypoint: &[String],
-    cmd: &[String],
-    limit: u64,
-) -> Result<Vec<u8>, LayoutError> {
-    let unreadable = |error: io::Error| LayoutError::Unclear(format!("failed to read its layers: {error}"));
-    let (mut names, mut names_bytes) = (Vec::new(), 0);
-    for (archive, compression) in archives {
-        each_file(archive, *compression, limit, |name, _| {
-            names_bytes += name.len() + size_of::<String>();
-            if names_bytes > NAMES_BYTES_MAX {
-                return Err(io::Error::other(format!(
-                    "the file names exceed {NAMES_BYTES_MAX} bytes in total"
-                )));
-            }
-            names.push(name.to_owned());
-            Ok(())
-        })
-        .map_err(unreadable)?;
-    }
-    names.sort();
-    names.dedup();
-    let wanted = layout::file_of(&names, entrypoint, cmd)?.to_owned();
-    let mut found = Vec::new();
-    for (archive, compression) in archives {
-        each_file(archive, *compression, limit, |name, file| {
-            if name == wanted {
-                found.clear();
-                file.read_to_end(&mut found)?;
-            }
-            Ok(())
-        })
-        .map_err(unreadable)?;
-    }
-    Ok(found)
-}
-
-/// Goes through the files of a layer. What unpacks to more than `limit` bytes is cut there, which ends in an error.
-fn each_file(
-    mut archive: &File,
-    compression: Compression,
-    limit: u64,
-    mut visit: impl FnMut(&str, &mut dyn Read) -> io::Result<()>,
-) -> io::Result<()> {
-    archive.rewind()?;
-    let packed = BufReader::new(archive);
-    each_entry(packed, compression, limit, |entry| match entry.header().entry_type().is_file() {
-        true => {
-            let name = entry.path()?.to_string_lossy().into_owned();
-            visit(&name, entry)
-        }
-        false => Ok(()),
-    })
 }

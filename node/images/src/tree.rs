@@ -51,6 +51,11 @@ impl Trees {
         secrets.find_map(|secret| fs::canonicalize(self.name(reference, secret)).ok())
     }
 
+    /// Where the image with this id is unpacked.
+    pub(crate) fn path_of(&self, id: &str) -> PathBuf {
+        self.trees.join(file_name(&digest_of(id.as_bytes())))
+    }
+
     fn name(&self, reference: &str, secret: Option<&str>) -> PathBuf {
         // No reference has a space.
         let key = secret.map_or_else(|| reference.to_owned(), |secret| format!("{reference} {secret}"));
@@ -116,7 +121,7 @@ impl Images {
     async fn unpack(&self, pull: &Pull<'_>) -> Result<PathBuf, ImageError> {
         let disk = |source| ImageError::Disk { image: pull.name.to_owned(), source };
         let (manifest, digest) = pull.manifest_for(machine::architecture()).await?;
-        let tree = self.inner.trees.trees.join(file_name(&digest_of(pull.id_of(&digest).as_bytes())));
+        let tree = self.inner.trees.path_of(&pull.id_of(&digest));
         if !tree.exists() {
             let partial = self.inner.blobs.partial();
             fs::create_dir(&partial).map_err(disk)?;
@@ -145,7 +150,7 @@ fn file_name(digest: &str) -> String {
 }
 
 /// The kernel's errors are the disk's; all others are about what came.
-fn unpacked(pull: &Pull<'_>, source: io::Error) -> ImageError {
+pub(crate) fn unpacked(pull: &Pull<'_>, source: io::Error) -> ImageError {
     let image = pull.name.to_owned();
     match source.raw_os_error() {
         Some(_) => ImageError::Disk { image, source },
@@ -154,7 +159,7 @@ fn unpacked(pull: &Pull<'_>, source: io::Error) -> ImageError {
 }
 
 /// Puts a layer over what is in `root`. Returns how many of the `left` bytes may still come.
-fn add(root: &Path, layer: &OciDescriptor, mut file: File, left: u64) -> io::Result<u64> {
+pub(crate) fn add(root: &Path, layer: &OciDescriptor, mut file: File, left: u64) -> io::Result<u64> {
     // What is compared with it has no links either.
     let root = &fs::canonicalize(root)?;
     let Ok(archive) = layout::tar(layer) else {
@@ -167,7 +172,7 @@ fn add(root: &Path, layer: &OciDescriptor, mut file: File, left: u64) -> io::Res
         let size = io::copy(&mut file, &mut create_over(root, &name)?)?;
         return left
             .checked_sub(size + name.components().count() as u64 * ENTRY_BYTES)
-            .ok_or_else(|| io::Error::other(format!("more than {TREE_BYTES_MAX} bytes")));
+            .ok_or_else(|| io::Error::other(format!("more than {left} bytes")));
     };
     // What is gone of the layers below goes first, wherever in the archive that is said.
     each_entry(&mut file, archive.compression, left, |entry| match entry.path() {
@@ -181,7 +186,7 @@ fn add(root: &Path, layer: &OciDescriptor, mut file: File, left: u64) -> io::Res
         let made = path.ancestors().take_while(|part| fs::symlink_metadata(root.join(part)).is_err()).count();
         taken = entry.size().saturating_add(made as u64 * ENTRY_BYTES).saturating_add(taken);
         if taken > left {
-            return Err(io::Error::other(format!("more than {TREE_BYTES_MAX} bytes")));
+            return Err(io::Error::other(format!("more than {left} bytes")));
         }
         let is_hidden = is_marker(&path);
         let kind = entry.header().entry_type();

@@ -27,8 +27,12 @@ impl Images {
     pub fn remove_unused(&self, used: &ImagesInUse) -> io::Result<u64> {
         let mut freed = 0;
         let has_just_come = |digest: &str| self.inner.blobs.path(digest).is_some_and(|path| is_young(&path));
+        let is_needed = |digest: &String| used.components.contains(digest) || has_just_come(digest);
+        // A bundle that shares a module with a running container stays too.
+        lock(&self.inner.bundles).retain(|_, it| it.digests().any(is_needed) || is_young(it.directory()));
+        let bundles = lock(&self.inner.bundles).clone();
         let gone: Vec<_> = lock(&self.inner.known)
-            .extract_if(|_, image| !used.components.contains(&image.digest) && !has_just_come(&image.digest))
+            .extract_if(|_, image| !is_needed(&image.digest) && !bundles.contains_key(&image.id))
             .map(|(_, image)| image)
             .collect();
         for image in &gone {
@@ -37,11 +41,14 @@ impl Images {
         // By what is on the disk, since no reference leads to what a tag meant before it was moved.
         let named = self.all();
         let kept = named.iter().map(|image| &image.digest).chain(&used.components);
+        let kept = kept.chain(bundles.values().flat_map(|bundle| bundle.digests()));
         let kept: HashSet<PathBuf> = kept.filter_map(|digest| self.inner.blobs.path(digest)).collect();
         let blobs =
             self.inner.blobs.all()?.into_iter().filter(|blob| !kept.contains(blob) && !is_young(blob));
         let trees = self.inner.trees.all()?;
-        let trees = trees.into_iter().filter(|tree| !used.trees.contains(tree) && !is_young(tree));
+        let bundles: HashSet<&Path> = bundles.values().map(|bundle| bundle.directory()).collect();
+        let trees = trees.into_iter().filter(|tree| !bundles.contains(tree.as_path()));
+        let trees = trees.filter(|tree| !used.trees.contains(tree) && !is_young(tree));
         for path in blobs.chain(trees) {
             freed += size(&path);
             remove(&path)?;

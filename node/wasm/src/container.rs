@@ -23,6 +23,8 @@ use crate::wasi::guest::Grants;
 
 /// Exit code of a process that `SIGKILL` ended: the grace period was not enough.
 const KILLED: i32 = 137;
+/// How often a stopping [`Group`] checks whether it is idle.
+const IDLE_POLL: Duration = Duration::from_millis(10);
 
 /// What to start.
 pub struct ContainerSpec {
@@ -84,7 +86,35 @@ pub struct Container {
 /// What runs it.
 pub(crate) enum Kind {
     Http(Arc<HttpContainer>),
+    /// Several HTTP components, which may call each other.
+    Group(Box<Group>),
     Command(Command),
+}
+
+pub(crate) struct Group {
+    containers: Vec<Arc<HttpContainer>>,
+    handlers: Vec<Arc<dyn HttpHandler>>,
+}
+
+impl Group {
+    pub(crate) fn new(containers: Vec<Arc<HttpContainer>>) -> Self {
+        Self {
+            handlers: containers.iter().map(|it| Arc::new(Handler(it.clone())) as _).collect(),
+            containers,
+        }
+    }
+
+    /// All components take requests until all are idle, because a request in flight may still call another.
+    async fn drain(&self, grace: Duration) -> bool {
+        let began = tokio::time::Instant::now();
+        while began.elapsed() < grace && self.containers.iter().any(|container| container.is_busy()) {
+            tokio::time::sleep(IDLE_POLL).await;
+        }
+        let left = grace.saturating_sub(began.elapsed());
+        let drained =
+            futures::future::join_all(self.containers.iter().map(|container| container.drain(left)));
+        !drained.await.contains(&false)
+    }
 }
 
 impl Container {
@@ -108,8 +138,14 @@ impl Container {
     pub fn handler(&self) -> Option<Arc<dyn HttpHandler>> {
         match &self.kind {
             Kind::Http(container) => Some(Arc::new(Handler(container.clone()))),
+            Kind::Group(group) => group.handlers.first().cloned(),
             Kind::Command(_) => None,
         }
+    }
+
+    /// The handlers of its HTTP components in their order, if it was started from a list of them.
+    pub fn component_handlers(&self) -> &[Arc<dyn HttpHandler>] {
+        if let Kind::Group(group) = &self.kind { &group.handlers } else { &[] }
     }
 
     /// Its state now and from now on.
@@ -147,6 +183,7 @@ impl Container {
                 let drained = container.drain(grace).await;
                 self.end(drained);
             }
+            Kind::Group(group) => self.end(group.drain(grace).await),
             Kind::Command(command) => {
                 command.cancel();
                 let mut state = self.state.subscribe();
@@ -179,6 +216,7 @@ impl Drop for Container {
     fn drop(&mut self) {
         match &self.kind {
             Kind::Http(container) => container.abandon(),
+            Kind::Group(group) => group.containers.iter().for_each(|container| container.abandon()),
             Kind::Command(command) => command.cancel(),
         }
         self.console.logs.close();

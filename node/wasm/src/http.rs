@@ -125,6 +125,11 @@ impl HttpContainer {
         drained
     }
 
+    /// Whether a fresh instance is at work.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.pool.is_none() && !self.guests.is_empty()
+    }
+
     /// Ends everything at once.
     pub(crate) fn abandon(&self) {
         self.refuse();

@@ -21,40 +21,29 @@ mod linker;
 mod resources;
 mod runtime_log;
 mod scheduling;
+mod start;
 mod traps;
 mod wasi;
 
 use std::collections::HashSet;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use isopod_capabilities::Capabilities;
 use isopod_node_net::local::Outbound;
-use jiff::Timestamp;
 use prometheus_client::registry::Registry;
-use tokio::sync::watch;
 
-use self::artifact::{Artifacts, CompileSettings, Entry};
-use self::capabilities::PodAccess;
-use self::command::{Command, Report};
+use self::artifact::{Artifacts, CompileSettings};
 use self::compile::cache::CodeCache;
-use self::container::Kind;
 use self::host::Host;
-use self::http::HttpContainer;
 use self::linker::Engines;
 use self::resources::descriptors::Descriptors;
 use self::resources::pool::ResourcePool;
 use self::resources::system::{self, HostLimits};
-use self::runtime_log::RuntimeLog;
 use self::scheduling::Scheduler;
-use self::traps::TrapLog;
-use self::wasi::console::Input;
-use self::wasi::files::OpenMounts;
-use self::wasi::guest::Grants;
 
 pub use isopod_spec::component::{MissingImport, World};
 pub use isopod_spec::core::pod::annotations::{Instances, Reuse};
@@ -66,6 +55,7 @@ pub use self::container::{Container, ContainerOptions, ContainerSpec};
 pub use self::failure::first_lines;
 pub use self::resources::meter::Meter;
 pub use self::scheduling::Scheduling;
+pub use self::start::ComponentSpec;
 pub use self::wasi::console::{Console, Stdin, StdioOptions};
 pub use isopod_node_pod::env::Variable;
 pub use isopod_node_pod::mount::{Access, LazyFill, Mount};
@@ -247,79 +237,6 @@ impl Runtime {
     /// Starts a container. One that serves is ready at once; a command begins to run.
     pub fn start(&self, spec: ContainerSpec, outbound: Arc<dyn Outbound>) -> Result<Container, StartError> {
         self.start_with_options(spec, ContainerOptions::default(), outbound)
-    }
-
-    /// Like [`Self::start`], with other options than the defaults.
-    pub fn start_with_options(
-        &self,
-        spec: ContainerSpec,
-        options: ContainerOptions,
-        outbound: Arc<dyn Outbound>,
-    ) -> Result<Container, StartError> {
-        let logs = spec.logs.clone();
-        let mut args = vec![spec.name];
-        args.extend(spec.args);
-        let input = match &spec.artifact.entry {
-            Entry::Http(_) => None,
-            Entry::Command(_) => Input::new(spec.standard),
-        };
-        let mut mounts = spec.mounts;
-        // They stay as they are for the life of the container.
-        mounts.shrink_to_fit();
-        let descriptors = self.host.descriptors.quota(logs.clone());
-        let capabilities = spec.artifact.imports_capabilities.then(|| {
-            let mut bindings = options.bindings;
-            bindings.config.extend(spec.config);
-            let pod = PodAccess::new(&spec.pod, &outbound, &descriptors, &logs);
-            Arc::new(Capabilities::new(bindings, Arc::new(pod)))
-        });
-        let grants = Arc::new(Grants {
-            pod: spec.pod,
-            args,
-            env: spec.env.into_iter().map(Arc::new).chain(spec.shared_env).collect(),
-            mounts,
-            memory_limit_bytes: spec.memory_limit_bytes,
-            has_gc_heap: spec.artifact.has_gc_heap,
-            logs: spec.logs,
-            log: RuntimeLog::new(logs.clone()),
-            input,
-            capabilities,
-            ports: spec.ports.into(),
-            datagram_ports: spec.datagram_ports.into(),
-            open_mounts: OpenMounts::default(),
-            sockets: OnceLock::new(),
-            descriptors,
-            outbound,
-            scheduler: self.host.scheduler.clone(),
-            meter: Arc::new(Meter::new(spec.cpu_limit_millis, spec.cpu_request_millis)),
-        });
-        let state = watch::Sender::new(State::Running { started_at: Timestamp::now() });
-        let log = TrapLog::new(logs.clone());
-        let traps = log.subscribe();
-        let weight = spec.artifact.weight;
-        let kind = match &spec.artifact.entry {
-            Entry::Http(component) => {
-                let (host, component, grants) = (self.host.clone(), component.clone(), grants.clone());
-                Kind::Http(HttpContainer::new(
-                    host,
-                    component,
-                    grants,
-                    log,
-                    spec.instances,
-                    weight,
-                    options.request_timeout,
-                ))
-            }
-            Entry::Command(component) => {
-                let Some(instance) = self.host.instances.share(weight).try_take() else {
-                    return Err(StartError::AtCapacity { live_instances: self.live_instances });
-                };
-                let (host, component) = (self.host.clone(), component.clone());
-                let report = Report::new(state.clone(), log, logs);
-                Kind::Command(Command::start(host, component, grants.clone(), report, instance))
-            }
-        };
-        Ok(Container::new(kind, state, traps, &grants))
     }
 
     /// Instances that live now: of commands that run, and of requests that are being answered.

@@ -20,6 +20,11 @@ impl TrapLog {
         Self { traps: watch::Sender::default(), log: RuntimeLog::new(logs) }
     }
 
+    /// The log of another component of the same container. They share the counts.
+    pub(crate) fn share(&self, logs: LogSink) -> Self {
+        Self { traps: self.traps.clone(), log: RuntimeLog::new(logs) }
+    }
+
     /// Takes down that `what` (a request, a command) failed, unless it was ended from outside.
     pub(crate) fn record(&self, what: &dyn Display, failure: &Failure) {
         let (text, out_of_memory) = match failure {

@@ -24,6 +24,7 @@ impl Starter {
         &self,
         request: &Request,
         handler: &Arc<dyn HttpHandler>,
+        exposed: &[u16],
     ) -> Result<Vec<Registration>, StartError> {
         self.tell_unopened(request, |port| !is_tcp(port));
         let pod = identity(&request.pod, request.address, &self.local);
@@ -37,6 +38,12 @@ impl Starter {
                 return Err(taken(port, if pod.addr == request.address { "pod" } else { "machine" }));
             }
             registrations.push(self.local.register(Arc::new(pod), port, handler.clone()));
+        }
+        // An image's `EXPOSE` counts only for a container that declares no port, and only where the port is free.
+        for &port in exposed.iter().filter(|_| tcp_ports(&request.declared).is_empty()) {
+            if !self.local.is_taken(SocketAddr::new(pod.addr, port)) {
+                registrations.push(self.local.register(Arc::new(pod.clone()), port, handler.clone()));
+            }
         }
         Ok(registrations)
     }

@@ -16,7 +16,8 @@ use k8s_openapi::api::core::v1::Container as Declared;
 use tokio::sync::SemaphorePermit;
 
 use super::resources::{cpu_limit, cpu_request, memory_limit};
-use super::{Request, StartError, Started, Starter};
+use super::spin::Spin;
+use super::{Request, StartError, Started, Starter, bundle};
 use crate::run_marker::RunMarker;
 use crate::workload::Workload;
 
@@ -25,10 +26,10 @@ impl Starter {
         &self,
         request: &Request,
         image: &Image,
-        artifact: Arc<Artifact>,
+        artifacts: Vec<Arc<Artifact>>,
         turn: SemaphorePermit<'_>,
     ) -> Result<Started, StartError> {
-        let spec = self.container_spec(request, image, artifact).await?;
+        let spec = self.container_spec(request, image, artifacts[0].clone()).await?;
         let options = self
             .container_options(request, &spec.mounts)
             .await
@@ -40,7 +41,7 @@ impl Starter {
                 message: format!("failed to write the container's run marker: {error}"),
             })?;
         }
-        let started = self.run_wasm(request, spec, options, image);
+        let started = self.run_wasm(request, spec, options, image, artifacts);
         if let Some(mark) = mark.filter(|_| started.is_err()) {
             mark.clear().await;
         }
@@ -55,17 +56,38 @@ impl Starter {
     fn run_wasm(
         &self,
         request: &Request,
-        spec: ContainerSpec,
+        mut spec: ContainerSpec,
         options: ContainerOptions,
         image: &Image,
+        artifacts: Vec<Arc<Artifact>>,
     ) -> Result<Started, StartError> {
         self.tell(request, Kind::Normal, "Created", format!("Created container: {}", request.declared.name));
-        let container =
-            self.runtime.start_with_options(spec, options, self.outbound.clone()).map_err(|error| {
-                StartError { reason: WaitingReason::RunContainerError, message: error.to_string() }
-            })?;
-        let (registrations, open_ports) = match container.handler() {
-            Some(handler) => (self.register(request, &handler)?, Vec::new()),
+        let not_started = |error: isopod_wasm::StartError| StartError {
+            reason: WaitingReason::RunContainerError,
+            message: error.to_string(),
+        };
+        let (bundle, outbound) = (self.images.bundle(image), self.outbound.clone());
+        let spin = bundle
+            .as_deref()
+            .and_then(|bundle| Some(Spin { bundle, application: bundle.application.as_ref()?, artifacts }));
+        let (container, handler) = if let Some(spin) = spin {
+            let (router, components) = self.spin_components(request, spin, &spec, &options.bindings)?;
+            let container =
+                self.runtime.start_components(spec, &options, components, outbound).map_err(not_started)?;
+            router.connect(container.component_handlers());
+            let handler = container.handler().map(|_| router as _);
+            (container, handler)
+        } else {
+            if let Some(bundle) = &bundle {
+                bundle::apply(bundle, request, image, &mut spec);
+            }
+            let container = self.runtime.start_with_options(spec, options, outbound).map_err(not_started)?;
+            let handler = container.handler();
+            (container, handler)
+        };
+        let exposed = bundle.as_ref().map_or(&[][..], |bundle| &bundle.exposed_ports);
+        let (registrations, open_ports) = match handler {
+            Some(handler) => (self.register(request, &handler, exposed)?, Vec::new()),
             None => (Vec::new(), self.open_own(request)),
         };
         let (container, image_id) = (Workload::Wasm(container), image.id.clone());
