@@ -1,198 +1,120 @@
-//! The API of one member without nodes, under the loads that kube-apiserver was measured with, or is in the same run.
+//! The API of one member without nodes, compared with kube-apiserver and etcd.
+//!
+//! Both run at the same time and take each load in alternating rounds, because the speed of a shared machine drifts.
 
+mod control_plane;
 mod lists;
-mod plane;
-mod watching;
+mod watches;
 
 use std::time::Duration;
 
 use anyhow::Context as _;
 
-pub(crate) use self::plane::Kubernetes;
-use self::plane::Plane;
+use self::control_plane::ControlPlane;
+pub(crate) use self::control_plane::Kubernetes;
+use crate::baseline_server::BaselineServer;
 use crate::bench::Bench;
 use crate::connection::{ApiRequest, Connection, delete, get, merge, post};
-use crate::figure::{Figure, Unit, median};
-use crate::load::{Outcome, Until, drive};
-use crate::plain_server::PlainServer;
-use crate::reference::{self, KUBERNETES, Load};
+use crate::figure::{Figure, Unit, compare, median};
+use crate::load::Load;
+use crate::smoke;
 use crate::workload::{namespace, pods};
 
-/// How long reads are measured.
-const READ_TIME: Duration = Duration::from_secs(4);
-/// How often a member and a plain server are watched in turn.
-const FLOOR_TURNS: usize = 3;
-/// How often a member and Kubernetes are written to in turn.
-const WRITE_TURNS: usize = 5;
-/// What one of them has left to do after its turn is not to slow the other.
-const REST: Duration = Duration::from_secs(1);
+const KUBERNETES: &str = "Kubernetes";
+const ROUNDS: usize = 5;
+/// Pods created per round: 10,000 in all.
+const CREATES: usize = 2_000;
+/// Pause before a round, so that the other server's background work does not slow it.
+const PAUSE: Duration = Duration::from_millis(300);
 
-/// Measures everything on one member with a new folder, and on Kubernetes if its programs are given.
 pub(crate) async fn run(bench: &Bench, kubernetes: &Kubernetes) -> anyhow::Result<Vec<Figure>> {
-    let mut figures = measure(Plane::member(bench).await?).await?;
-    let mut floors = Vec::new();
-    for watchers in [1, watching::MANY] {
-        floors.push(floor(bench, watchers).await.context("a plain server")?);
-    }
-    if let Some(plane) = Plane::kubernetes(bench, kubernetes).await? {
-        eprintln!("  the same of Kubernetes …");
-        let theirs = measure(plane).await.context("Kubernetes")?;
-        let both = figures.into_iter().zip(&theirs);
-        figures = both.map(|(ours, theirs)| ours.measured_beside(KUBERNETES, theirs)).collect();
-    }
-    figures.extend(floors);
-    if let Some(theirs) = Plane::kubernetes(bench, kubernetes).await? {
-        figures.extend(in_turns([Plane::member(bench).await?, theirs]).await.context("in turns")?);
-    }
-    Ok(figures)
-}
-
-async fn measure(plane: Plane) -> anyhow::Result<Vec<Figure>> {
-    let endpoint = plane.endpoint.clone();
-    let mut connection = Connection::open(&endpoint).await?;
-    let ready = plane.took.as_secs_f64() * 1000.0;
-    let mut figures = vec![
-        Figure::new("member, exec to /readyz, empty", ready, Unit::Milliseconds)
-            .beside(KUBERNETES, reference::READY_MS)
-            .fixed_goal(500.0),
-    ];
-    namespace(&mut connection).await?;
-    figures.extend(watching::run(&endpoint).await.context("watch")?);
-    figures.extend(creates(&plane).await.context("creates")?);
-    figures.push(
-        Figure::new("member with 10,000 pods, resident memory", plane.resident_mib()?, Unit::Mebibytes)
-            .beside(KUBERNETES, reference::PODS_MIB)
-            .goal(reference::PODS_MIB / 4.0),
-    );
-    figures.extend(lists::run(&endpoint).await.context("lists")?);
-    figures.extend(others(&plane).await?);
-    figures.push(
-        Figure::new("member, after this load, resident memory", plane.resident_mib()?, Unit::Mebibytes)
-            .beside(KUBERNETES, reference::LOADED_MIB)
-            .fixed_goal(200.0),
-    );
-    plane.stop().await?;
-    Ok(figures)
-}
-
-/// The part of a watch's latency that is not ours: what a server takes that only writes down and passes on.
-async fn floor(bench: &Bench, watchers: usize) -> anyhow::Result<Figure> {
-    // Side by side, each after the other went: a machine's disk and its clocks have moods.
-    let (plane, plain) = (Plane::member(bench).await?, PlainServer::start(bench).await?);
-    namespace(&mut Connection::open(&plane.endpoint).await?).await?;
-    let mut p50 = [const { Vec::new() }; 2];
-    for _ in 0..FLOOR_TURNS {
-        for (times, endpoint) in p50.iter_mut().zip([&plane.endpoint, &plain.endpoint]) {
-            times.push(watching::events(endpoint, watchers).await?.p50_ms());
-        }
-    }
-    plane.stop().await?;
-    let [ours, theirs] = p50.map(median);
-    let what = format!("watch, create to event, {watchers} watching, p50 of {FLOOR_TURNS} turns");
-    Ok(Figure::new(what, ours, Unit::Milliseconds).beside("a plain server", theirs))
-}
-
-/// Creates and patches once more, both planes in turn: a member is done with one such load in half a second, which says as much of
-/// that moment as of the member.
-async fn in_turns(planes: [Plane; 2]) -> anyhow::Result<[Figure; 2]> {
-    let Load { connections, count, .. } = reference::PATCHES;
-    let [mut creates, mut patches] = [const { [const { Vec::new() }; 2] }; 2];
-    for plane in &planes {
+    let mut planes = vec![ControlPlane::member(bench).await?];
+    planes.extend(ControlPlane::kubernetes(bench, kubernetes).await?);
+    let planes = &planes[..];
+    let mut figures = each(planes, async |plane| {
         namespace(&mut Connection::open(&plane.endpoint).await?).await?;
-    }
-    for turn in 0..WRITE_TURNS {
-        for (at, Plane { endpoint, .. }) in planes.iter().enumerate() {
-            tokio::time::sleep(REST).await;
-            let create = move |index| post(&pods(), minimal_pod(&format!("t{turn}-{index}")));
-            creates[at].push(drive(endpoint, connections, Until::Count(count), create).await?.per_second);
-            let patch = move |index| label(&format!("{}/t{turn}-{index}", pods()), index);
-            patches[at].push(drive(endpoint, connections, Until::Count(count), patch).await?.per_second);
-        }
-    }
-    for plane in planes {
-        plane.stop().await?;
-    }
-    Ok([("creates", creates, 6.0), ("patches", patches, 10.0)].map(|(what, rates, times)| {
-        let [ours, theirs] = rates.map(median);
-        let what = format!("{what}, {connections} connections, median of {WRITE_TURNS} turns");
-        Figure::new(what, ours, Unit::PerSecond).beside(KUBERNETES, theirs).goal(times * theirs)
-    }))
-}
+        let startup = plane.startup.as_secs_f64() * 1000.0;
+        Ok(vec![Figure::new("Process start to /readyz", startup, Unit::Milliseconds)])
+    })
+    .await?;
+    figures.extend(memory(planes, "Resident memory, empty").await?);
+    figures.extend(each(planes, async |plane| watches::run(&plane.endpoint).await).await.context("watches")?);
+    let floor = watches::events(&BaselineServer::start(bench).await?.endpoint, 1).await?;
+    let name = "Watch latency of a server that only syncs and forwards, p50";
+    figures.push(Figure::new(name, floor.p50_ms(), Unit::Milliseconds));
 
-/// A merge patch of one label.
-fn label(path: &str, value: usize) -> ApiRequest {
-    merge(path, format!(r#"{{"metadata":{{"labels":{{"r":"{value}"}}}}}}"#))
-}
-
-async fn creates(plane: &Plane) -> anyhow::Result<Vec<Figure>> {
-    let mut figures = Vec::new();
-    for load in &reference::CREATES {
-        let (path, prefix) = (pods(), load.prefix);
-        let make = move |index| post(&path, minimal_pod(&format!("{prefix}-{index}")));
-        let (outcome, figure) = measured(plane, ("creates", load), Until::Count(load.count), make).await?;
-        figures.extend(figure);
-        if load.connections == 1 {
-            figures.push(
-                Figure::new("creates, 1 connection, p50", outcome.latencies.p50_ms(), Unit::Milliseconds)
-                    .beside(KUBERNETES, reference::CREATE_P50_MS)
-                    .fixed_goal(0.4),
-            );
-        }
-    }
+    let create = |index| post(&pods(), minimal_pod(&format!("p-{index}")));
+    let [rate, cpu] = alternate(planes, "Pod creates, 64 connections", 64, CREATES, create).await?;
+    figures.extend([rate.aim_ratio(6.0), cpu]);
+    figures.extend(memory(planes, "Resident memory, 10,000 pods").await?);
+    figures.extend(each(planes, async |plane| lists::run(&plane.endpoint).await).await.context("lists")?);
+    figures.extend(other_verbs(planes).await?);
+    figures.extend(memory(planes, "Resident memory, after all loads").await?);
     Ok(figures)
 }
 
-/// Reads, patches and deletes of what [`creates`] left.
-async fn others(plane: &Plane) -> anyhow::Result<Vec<Figure>> {
-    let path = |load: &Load| {
-        let (pods, prefix, count) = (pods(), load.prefix, load.count);
-        move |index: usize| format!("{pods}/{prefix}-{}", index % count)
-    };
-    let load = &reference::GETS;
-    let name = path(load);
-    let read = move |index| get(&name(index));
-    let reads = measured(plane, ("gets", load), Until::Elapsed(READ_TIME), read).await;
-
-    let load = &reference::PATCHES;
-    let name = path(load);
-    let patch = move |index| label(&name(index), index);
-    let patches = measured(plane, ("patches", load), Until::Count(load.count), patch).await;
-
-    let load = &reference::DELETES;
-    let name = path(load);
-    let remove = move |index| delete(&name(index));
-    let deletes = measured(plane, ("deletes", load), Until::Count(load.count), remove).await;
-
-    let parts = [reads.context("gets")?, patches.context("patches")?, deletes.context("deletes")?];
-    Ok(parts.into_iter().flat_map(|(_, figures)| figures).collect())
+/// Reads, patches and deletes of the existing pods, and sequential creates.
+async fn other_verbs(planes: &[ControlPlane]) -> anyhow::Result<Vec<Figure>> {
+    fn path(index: usize) -> String {
+        format!("{}/p-{}", pods(), index % (smoke::count(ROUNDS) * smoke::count(CREATES)))
+    }
+    let patch = |index| merge(&path(index), format!(r#"{{"metadata":{{"labels":{{"r":"{index}"}}}}}}"#));
+    let create = |index| post(&pods(), minimal_pod(&format!("s-{index}")));
+    let [gets, _] =
+        alternate(planes, "Pod gets, 64 connections", 64, 3_000, |index| get(&path(index))).await?;
+    let [patches, cpu] = alternate(planes, "Merge patches, 64 connections", 64, 1_500, patch).await?;
+    let [deletes, _] =
+        alternate(planes, "Pod deletes, 16 connections", 16, 500, |index| delete(&path(index))).await?;
+    let [creates, _] = alternate(planes, "Pod creates, 1 connection", 1, 200, create).await?;
+    Ok(vec![gets, patches.aim_ratio(10.0), cpu, deletes, creates])
 }
 
-/// Drives a load; the figures are its rate, and what one request took of the member's processor time, which says more
-/// than the rate when the machine is not idle.
-async fn measured(
-    plane: &Plane,
-    (what, load): (&str, &Load),
-    until: Until,
-    make: impl Fn(usize) -> ApiRequest + Send + Sync + 'static,
-) -> anyhow::Result<(Outcome, [Figure; 2])> {
-    let before = plane.cpu_time()?;
-    let outcome = drive(&plane.endpoint, load.connections, until, make).await?;
-    let each = (plane.cpu_time()? - before).as_secs_f64() * 1e6 / outcome.latencies.count() as f64;
-    let what = match load.connections {
-        1 => format!("{what}, 1 connection"),
-        many => format!("{what}, {many} connections"),
-    };
-    let rate = Figure::new(&*what, outcome.per_second, Unit::PerSecond).beside(KUBERNETES, load.per_second);
-    let rate = match load.goal {
-        Some(goal) => rate.goal(goal),
-        None => rate,
-    };
-    let time = Figure::new(format!("{what}, processor time of the member for one"), each, Unit::Microseconds);
-    Ok((outcome, [rate, time]))
+/// Measures Isopod, then Kubernetes if it runs, and pairs the figures.
+async fn each(
+    planes: &[ControlPlane],
+    measure: impl AsyncFn(&ControlPlane) -> anyhow::Result<Vec<Figure>>,
+) -> anyhow::Result<Vec<Figure>> {
+    let ours = measure(&planes[0]).await?;
+    let Some(kubernetes) = planes.get(1) else { return Ok(ours) };
+    Ok(compare(ours, KUBERNETES, &measure(kubernetes).await.context(KUBERNETES)?))
 }
 
-/// As small as a pod can be that no scheduler looks at: kube-apiserver has none, and ours would say of each pod that it found no
-/// node. Defaults make it grow to about 2 KB.
+async fn memory(planes: &[ControlPlane], name: &str) -> anyhow::Result<Vec<Figure>> {
+    each(planes, async |plane| Ok(vec![Figure::new(name, plane.resident_mib()?, Unit::Mebibytes)])).await
+}
+
+/// Sends `count` requests per round to each server in turn. Returns the median rate and the CPU time per request.
+async fn alternate(
+    planes: &[ControlPlane],
+    name: &'static str,
+    connections: usize,
+    count: usize,
+    request: fn(usize) -> ApiRequest,
+) -> anyhow::Result<[Figure; 2]> {
+    let (rounds, count) = (smoke::count(ROUNDS), smoke::count(count));
+    let mut results = vec![(Vec::new(), Duration::ZERO); planes.len()];
+    for round in 0..rounds {
+        for (plane, (rates, cpu)) in planes.iter().zip(&mut results) {
+            tokio::time::sleep(smoke::time(PAUSE)).await;
+            let next = move |index| request(round * count + index);
+            let load = Load::connect(&plane.endpoint, connections.min(count)).await.context(name)?;
+            let before = plane.cpu_time()?;
+            rates.push(load.run(count, next).await.context(name)?.per_second);
+            *cpu += plane.cpu_time()?.saturating_sub(before);
+        }
+    }
+    let figure = |name: String, unit, value: &dyn Fn(&(Vec<f64>, Duration)) -> f64| {
+        Figure::new(name, value(&results[0]), unit).baseline(KUBERNETES, results.get(1).map(value))
+    };
+    let micros_each = |cpu: &Duration| cpu.as_secs_f64() * 1e6 / (rounds * count) as f64;
+    Ok([
+        figure(name.to_owned(), Unit::PerSecond, &|(rates, _)| median(rates.clone())),
+        figure(format!("{name}, CPU time each"), Unit::Microseconds, &|(_, cpu)| micros_each(cpu)),
+    ])
+}
+
+/// The smallest pod that no scheduler handles: kube-apiserver runs without one, and Isopod's would record an event for each
+/// pod. Defaulting grows it to about 2 KB.
 fn minimal_pod(name: &str) -> String {
     format!(
         r#"{{"apiVersion":"v1","kind":"Pod","metadata":{{"name":"{name}"}},"spec":{{"schedulerName":"none","containers":[{{"name":"c","image":"x"}}]}}}}"#

@@ -1,11 +1,8 @@
-//! What every measurement needs to know: the binary under test, the folder to work in, the machine.
+//! The binary under test, the working directory, and CPU steal.
 
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
-
-use crate::disk;
-use crate::figure::number;
 
 /// One run of the benchmarks.
 pub(crate) struct Bench {
@@ -24,25 +21,10 @@ impl Bench {
         };
         ensure!(
             isopod.is_file(),
-            "there is no {}: build it with `cargo build --release`, or name a binary in $ISOPOD_BIN",
+            "{} not found: use bench/run, or set ISOPOD_BIN to the binary to measure",
             isopod.display()
         );
         Ok(Bench { isopod, dir: dir.unwrap_or_else(std::env::temp_dir) })
-    }
-
-    /// Two lines on the machine, for whoever reads the figures later: its cores, how busy it is, how fast its disk.
-    pub(crate) async fn machine(&self) -> anyhow::Result<String> {
-        let cores = std::thread::available_parallelism()?;
-        let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
-        let load = load.split(' ').next().unwrap_or("unknown").to_owned();
-        let dir = self.dir.clone();
-        let syncs = tokio::task::spawn_blocking(move || disk::syncs_per_second(&dir)).await??;
-        Ok(format!(
-            "{}\n{cores} cores, load {load} before the run; {} does {} fdatasync/s of 256 bytes\n",
-            self.isopod.display(),
-            self.dir.display(),
-            number(syncs)
-        ))
     }
 }
 
@@ -67,19 +49,10 @@ impl Ticks {
         Ticks { all: ticks.iter().sum(), stolen: ticks.get(7).copied().unwrap_or(0) }
     }
 
-    /// A line on what the host took meanwhile, if anything: with 1 % and more a p99 may be the host's.
-    pub(crate) fn stolen_since(&self) -> String {
-        let line = |percent| {
-            format!("\nthe machine's host took {} % of the processors' time (steal)\n", number(percent))
-        };
-        self.percent_stolen_since().map(line).unwrap_or_default()
-    }
-
-    /// What the host took meanwhile of all processors' time, if anything.
-    pub(crate) fn percent_stolen_since(&self) -> Option<f64> {
+    /// The share of all CPU time since `self` that the hypervisor took.
+    pub(crate) fn steal_percent(&self) -> f64 {
         let now = Ticks::now();
-        let stolen = now.stolen.saturating_sub(self.stolen);
-        (stolen > 0).then(|| 100.0 * stolen as f64 / now.all.saturating_sub(self.all) as f64)
+        100.0 * now.stolen.saturating_sub(self.stolen) as f64 / now.all.saturating_sub(self.all).max(1) as f64
     }
 }
 

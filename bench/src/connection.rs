@@ -32,7 +32,7 @@ impl Connection {
         stream.set_nodelay(true)?;
         let name = ServerName::IpAddress(endpoint.address.ip().into());
         let tls = TlsConnector::from(endpoint.tls.clone()).connect(name, stream).await;
-        let tls = tls.context("TLS with the API failed")?;
+        let tls = tls.context("TLS handshake with the API failed")?;
         let (sender, driver) = handshake(TokioIo::new(tls)).await?;
         // Its error comes to whoever waits for an answer.
         let driver = tokio::spawn(async move { drop(driver.await) });
@@ -40,15 +40,15 @@ impl Connection {
         Ok(Connection { sender, host, _driver: AbortOnDropHandle::new(driver) })
     }
 
-    /// Sends a request; the answer's body is still to be read.
+    /// Sends a request; the response's body is still to be read.
     pub(crate) async fn send(&mut self, mut request: ApiRequest) -> anyhow::Result<Response<Incoming>> {
         request.headers_mut().insert(HOST, self.host.clone());
         self.sender.ready().await.context("the API closed the connection")?;
-        self.sender.send_request(request).await.context("the API did not answer")
+        self.sender.send_request(request).await.context("the API request failed")
     }
 
-    /// Sends a request and reads the whole answer, whatever its status.
-    pub(crate) async fn answer(&mut self, request: ApiRequest) -> anyhow::Result<(StatusCode, Bytes)> {
+    /// Sends a request and reads the whole response, whatever its status.
+    pub(crate) async fn fetch(&mut self, request: ApiRequest) -> anyhow::Result<(StatusCode, Bytes)> {
         let response = self.send(request).await?;
         let status = response.status();
         Ok((status, response.into_body().collect().await?.to_bytes()))
@@ -57,12 +57,12 @@ impl Connection {
     /// Sends a request that must succeed.
     pub(crate) async fn expect(&mut self, request: ApiRequest) -> anyhow::Result<Bytes> {
         let what = format!("{} {}", request.method(), request.uri());
-        let (status, body) = self.answer(request).await?;
+        let (status, body) = self.fetch(request).await?;
         ensure!(status.is_success(), "{what}: {status}: {}", String::from_utf8_lossy(&body).trim());
         Ok(body)
     }
 
-    /// Sends a request that must succeed and lets `take` have each piece of the answer as it comes.
+    /// Sends a request that must succeed and lets `take` have each piece of the response as it comes.
     pub(crate) async fn stream(
         &mut self,
         request: ApiRequest,
@@ -84,9 +84,9 @@ impl Connection {
     /// Creates an object that may be there already.
     pub(crate) async fn ensure(&mut self, request: ApiRequest) -> anyhow::Result<()> {
         let what = request.uri().to_string();
-        let (status, body) = self.answer(request).await?;
-        let there = status.is_success() || status == StatusCode::CONFLICT;
-        ensure!(there, "POST {what}: {status}: {}", String::from_utf8_lossy(&body).trim());
+        let (status, body) = self.fetch(request).await?;
+        let exists = status.is_success() || status == StatusCode::CONFLICT;
+        ensure!(exists, "POST {what}: {status}: {}", String::from_utf8_lossy(&body).trim());
         Ok(())
     }
 }

@@ -22,8 +22,8 @@ pub(crate) struct Neighbour(pub(crate) Arc<dyn HttpHandler>);
 
 impl Neighbour {
     /// Leads them nowhere.
-    pub(crate) fn nobody() -> Arc<Neighbour> {
-        Arc::new(Neighbour(Arc::new(Nobody)))
+    pub(crate) fn none() -> Arc<Neighbour> {
+        Arc::new(Neighbour(Arc::new(Unavailable)))
     }
 }
 
@@ -48,9 +48,9 @@ impl Outbound for Neighbour {
 }
 
 /// Answers no request.
-struct Nobody;
+struct Unavailable;
 
-impl HttpHandler for Nobody {
+impl HttpHandler for Unavailable {
     fn call(&self, _: Caller, _: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, CallError>> {
         Box::pin(std::future::ready(Err(CallError::Unavailable)))
     }
@@ -98,8 +98,8 @@ pub(crate) async fn start(
     Ok(runtime.start(spec, outbound)?)
 }
 
-/// Asks for a path, and takes the whole answer.
-pub(crate) async fn ask(handler: &dyn HttpHandler, path: &str) -> anyhow::Result<()> {
+/// Requests a path and reads the whole response.
+pub(crate) async fn request(handler: &dyn HttpHandler, path: &str) -> anyhow::Result<()> {
     let caller = Caller { addr: IpAddr::from([127, 0, 0, 1]) };
     let request = Request::get(path).header("host", "bench").body(empty_body())?;
     let response = handler.call(caller, request).await.map_err(|error| anyhow::anyhow!("{error}"))?;
@@ -109,5 +109,5 @@ pub(crate) async fn ask(handler: &dyn HttpHandler, path: &str) -> anyhow::Result
 
 /// What answers requests to it.
 pub(crate) fn handler(container: &Container) -> anyhow::Result<Arc<dyn HttpHandler>> {
-    container.handler().context("an HTTP component")
+    container.handler().context("the component does not handle HTTP")
 }

@@ -1,5 +1,4 @@
-//! Ten thousand idle pods on one node: how soon they are ready, what each of them takes, how soon one that nobody asked
-//! before answers, and how soon all are back when the cluster was killed.
+//! 10,000 idle pods on one node: startup time, memory, CPU, first-request latency, and recovery after SIGKILL.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -15,67 +14,64 @@ use crate::figure::{Figure, Unit};
 use crate::http_load;
 use crate::latency::Latencies;
 use crate::process::Server;
+use crate::smoke;
 use crate::watch::{Event, Watch};
 use crate::workload::{HELLO, PORT, namespace, pods, push, remove, replicate};
 
 /// Pods of the one node.
-const PODS: u32 = 10_000;
+const PODS: usize = 10_000;
 /// Files that the cluster may have open: what many systems allow.
 const FILES: u32 = 20_000;
 /// They may take so long before it counts as a failure.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// The cluster may still be busy with what just happened for so long.
-const SETTLE: Duration = Duration::from_secs(20);
+const SETTLE: Duration = Duration::from_secs(4);
 /// How long the idle cluster is looked at.
-const IDLE: Duration = Duration::from_secs(20);
+const IDLE: Duration = Duration::from_secs(6);
 /// Pods that are asked for the first time, one after the other.
-const ASKED: u32 = 500;
+const SAMPLE: u32 = 500;
 
 /// Measures one cluster from empty to full.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
-    let server = Server::dev_within(bench, FILES).await?;
+    let server = Server::dev_with_file_limit(bench, FILES).await?;
     let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
     push(bench, &server.banner.kubeconfig).await?;
     let mut connection = Connection::open(&endpoint).await?;
     namespace(&mut connection).await?;
     // By the first pod the component is compiled, and what all pods share is there: it counts for none of them.
-    replicate(&mut connection, &HELLO, 1, PATIENCE).await?;
-    remove(&mut connection, &HELLO, PATIENCE).await?;
-    tokio::time::sleep(SETTLE).await;
+    replicate(&mut connection, &HELLO, 1, TIMEOUT).await?;
+    remove(&mut connection, &HELLO, TIMEOUT).await?;
+    tokio::time::sleep(smoke::time(SETTLE)).await;
     let empty = server.resident_mib()?;
 
     let applied = Instant::now();
-    replicate(&mut connection, &HELLO, PODS, PATIENCE).await?;
+    replicate(&mut connection, &HELLO, smoke::count(PODS), TIMEOUT).await?;
     let ready = applied.elapsed().as_secs_f64();
-    let busy = server.resident_mib()?;
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(smoke::time(SETTLE)).await;
     let (before, looked) = (server.cpu_time()?, Instant::now());
-    tokio::time::sleep(IDLE).await;
+    tokio::time::sleep(smoke::time(IDLE)).await;
     let cpu = server.cpu_time()?.saturating_sub(before).as_secs_f64() / looked.elapsed().as_secs_f64();
     let full = server.resident_mib()?;
     // The API closes connections that have nothing to do for so long.
-    let (first, again) = ask(&mut Connection::open(&endpoint).await?).await?;
+    let (first, again) = first_requests(&mut Connection::open(&endpoint).await?).await?;
 
     let killed = Instant::now();
-    let server = server.dev_again(bench, FILES).await?;
-    let back = tokio::time::timeout(PATIENCE, back(&Endpoint::read(&server.banner.kubeconfig)?)).await;
-    back.with_context(|| format!("the pods were not back after {} s", PATIENCE.as_secs()))??;
+    let server = server.restart_dev(bench, FILES).await?;
+    let back = tokio::time::timeout(TIMEOUT, back(&Endpoint::read(&server.banner.kubeconfig)?)).await;
+    back.with_context(|| format!("the pods did not recover within {} s", TIMEOUT.as_secs()))??;
     let (back, peak) = (killed.elapsed().as_secs_f64(), server.peak_mib()?);
     server.stop().await?;
 
-    let each = (full - empty) * 1024.0 / f64::from(PODS);
-    let what = |what: &str| format!("10,000 idle pods, {what}");
+    let each = (full - empty) * 1024.0 / smoke::count(PODS) as f64;
     Ok(vec![
-        Figure::new(what("apply to all ready"), ready, Unit::Seconds).goal(30.0),
-        Figure::new(what("resident memory when they are ready"), busy, Unit::Mebibytes),
-        Figure::new(what("resident memory"), full, Unit::Mebibytes),
-        Figure::new(what("resident memory of each"), each, Unit::Kibibytes).goal(48.0),
-        Figure::new(what("of one core"), 100.0 * cpu, Unit::Percent).goal(2.0),
-        Figure::new("first request to a pod, p50", first * 1000.0, Unit::Microseconds),
-        Figure::new("first request, more than the second", (first - again) * 1000.0, Unit::Microseconds)
-            .goal(200.0),
-        Figure::new(what("from a kill to all ready again"), back, Unit::Seconds),
-        Figure::new(what("most resident memory until then"), peak, Unit::Mebibytes),
+        Figure::new("Deployment created to all pods ready", ready, Unit::Seconds).aim(30.0),
+        Figure::new("Resident memory, whole process", full, Unit::Mebibytes),
+        Figure::new("Resident memory per pod", each, Unit::Kibibytes).aim(48.0),
+        Figure::new("Idle CPU, of one core", 100.0 * cpu, Unit::Percent).aim(2.0),
+        Figure::new("First request to a pod, p50", first * 1000.0, Unit::Microseconds)
+            .baseline("second request", again * 1000.0),
+        Figure::new("SIGKILL to all pods ready again", back, Unit::Seconds),
+        Figure::new("Peak resident memory during recovery", peak, Unit::Mebibytes),
     ])
 }
 
@@ -84,7 +80,7 @@ async fn back(endpoint: &Endpoint) -> anyhow::Result<()> {
     let all = "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let mut watch = Watch::open(endpoint, &format!("{}?{all}", pods())).await?;
     let mut back = HashSet::new();
-    while back.len() < PODS as usize {
+    while back.len() < smoke::count(PODS) {
         let event: Event = serde_json::from_slice(&watch.next().await?.context("the watch ended")?)?;
         if event.object.is_ready_again() {
             back.insert(event.object.metadata.name);
@@ -94,11 +90,11 @@ async fn back(endpoint: &Endpoint) -> anyhow::Result<()> {
 }
 
 /// Milliseconds that the first request to a pod takes, and the second, each over a connection of its own; medians.
-async fn ask(connection: &mut Connection) -> anyhow::Result<(f64, f64)> {
+async fn first_requests(connection: &mut Connection) -> anyhow::Result<(f64, f64)> {
     let list: Value =
-        serde_json::from_slice(&connection.expect(get(&format!("{}?limit={ASKED}", pods()))).await?)?;
+        serde_json::from_slice(&connection.expect(get(&format!("{}?limit={SAMPLE}", pods()))).await?)?;
     let (mut first, mut again) = (Vec::new(), Vec::new());
-    for pod in list["items"].as_array().context("a list of pods has items")? {
+    for pod in list["items"].as_array().context("the pod list has no items")? {
         let address = pod["status"]["podIP"].as_str().context("a pod has no address")?.parse()?;
         let address = SocketAddr::new(address, PORT);
         first.push(http_load::once(address).await?);

@@ -1,4 +1,4 @@
-//! What the disk itself does: the floor under every write, and the figure to read others' writes with.
+//! The synchronous write rate of the disk, which bounds every durable write.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 
 /// How long it is measured.
-const TIME: Duration = Duration::from_secs(2);
+const TIME: Duration = Duration::from_millis(500);
 /// A file as logs are: allocated before it is written.
 const FILE_BYTES: u64 = 64 << 20;
 /// One small entry of a log.
@@ -22,8 +22,8 @@ pub(crate) struct Log {
 
 impl Log {
     pub(crate) fn create(dir: &Path) -> anyhow::Result<Log> {
-        let file =
-            tempfile::tempfile_in(dir).with_context(|| format!("cannot make a file in {}", dir.display()))?;
+        let file = tempfile::tempfile_in(dir)
+            .with_context(|| format!("cannot create a file in {}", dir.display()))?;
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, FILE_BYTES)?;
         file.sync_all()?;
         Ok(Log { file, end: 0 })
@@ -43,7 +43,7 @@ impl Log {
 pub(crate) fn syncs_per_second(dir: &Path) -> anyhow::Result<f64> {
     let mut log = Log::create(dir)?;
     let (started, mut count) = (Instant::now(), 0u64);
-    while started.elapsed() < TIME {
+    while started.elapsed() < crate::smoke::time(TIME) {
         log.append(&[0x5a; WRITE_BYTES])?;
         count += 1;
     }

@@ -1,4 +1,4 @@
-//! From sending the create of a Docker pod to its readiness, beside `docker run` of the same image, in turn.
+//! Latency from the create of a Docker pod to its Ready event, alternating with `docker run` of the same image.
 
 use std::time::{Duration, Instant};
 
@@ -12,21 +12,21 @@ use crate::connection::Connection;
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit};
 use crate::latency::Latencies;
-use crate::pods::{Readies, start};
+use crate::pods::{ReadyEvents, start};
 use crate::process::{Cores, Server};
 use crate::workload::namespace;
 
-/// What `docker run` may take, for a pod to take no longer than our goal.
-const GOAL: f64 = 1.3;
+/// The start of a pod, as a multiple of `docker run`.
+const AIM: f64 = 1.3;
 
 /// Which image, and how often.
 #[derive(Arguments)]
 pub(crate) struct Args {
-    /// An image that the daemon at $DOCKER_HOST has, with a program `sleep`
+    /// An image with `sleep` that is present in the daemon at $DOCKER_HOST
     #[arg(long, value_name = "IMAGE")]
     image: String,
-    /// Pods, and as many containers by `docker run`
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    /// Number of pods, and of `docker run` containers
+    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..=1000))]
     count: u32,
 }
 
@@ -36,21 +36,24 @@ pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure
     let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
     let mut connection = Connection::open(&endpoint).await?;
     namespace(&mut connection).await?;
-    let mut readies = Readies::watch(&endpoint, &mut connection).await?;
-    start(&mut connection, &mut readies, "first", pod("first", &args.image)).await?;
+    let mut ready_events = ReadyEvents::watch(&endpoint, &mut connection).await?;
+    start(&mut connection, &mut ready_events, "first", pod("first", &args.image)).await?;
     let (mut pods, mut runs) = (Vec::new(), Vec::new());
-    for index in 0..args.count {
+    for index in 0..crate::smoke::count(args.count as usize) {
         runs.push(by_docker(&args.image).await?);
         let name = format!("pod-{index}");
-        pods.push(start(&mut connection, &mut readies, &name, pod(&name, &args.image)).await?);
+        pods.push(start(&mut connection, &mut ready_events, &name, pod(&name, &args.image)).await?);
     }
     server.stop().await?;
     let (pods, runs) = (Latencies::new(pods), Latencies::new(runs));
     let figure = |percentile: &str, pod: f64, run: f64| {
-        let what = format!("Docker pod, create to Ready, {percentile}");
-        Figure::new(what, pod, Unit::Milliseconds).beside("docker run", run).goal(run * GOAL)
+        let what = format!("Create to Ready, {percentile}");
+        Figure::new(what, pod, Unit::Milliseconds).baseline("docker run", run)
     };
-    Ok(vec![figure("p50", pods.p50_ms(), runs.p50_ms()), figure("p99", pods.p99_ms(), runs.p99_ms())])
+    Ok(vec![
+        figure("median", pods.p50_ms(), runs.p50_ms()).aim_ratio(AIM),
+        figure("longest", pods.max_ms(), runs.max_ms()),
+    ])
 }
 
 fn pod(name: &str, image: &str) -> String {

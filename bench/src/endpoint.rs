@@ -1,4 +1,4 @@
-//! Where the API is and who we are to it, from a kubeconfig.
+//! The address of an API server and the credentials for it, from a kubeconfig.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -54,7 +54,7 @@ impl Endpoint {
     pub(crate) fn read(path: &Path) -> anyhow::Result<Endpoint> {
         let text =
             std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-        parse(&text).with_context(|| format!("{} is not a kubeconfig that can be used", path.display()))
+        parse(&text).with_context(|| format!("invalid kubeconfig {}", path.display()))
     }
 }
 

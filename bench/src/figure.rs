@@ -1,8 +1,6 @@
-//! Figures, and the table that they are printed as.
+//! Measured values, and the Markdown table in which they are printed.
 
-use std::fmt::Write as _;
-
-/// What a figure counts, and with it whether more is better.
+/// The unit of a figure. More is better for a rate, less for everything else.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unit {
     PerSecond,
@@ -12,8 +10,7 @@ pub(crate) enum Unit {
     Kibibytes,
     Mebibytes,
     Percent,
-    /// A plain number of things.
-    Pieces,
+    Count,
 }
 
 impl Unit {
@@ -26,125 +23,120 @@ impl Unit {
             Unit::Kibibytes => " KiB",
             Unit::Mebibytes => " MiB",
             Unit::Percent => " %",
-            Unit::Pieces => "",
+            Unit::Count => "",
         }
-    }
-
-    fn more_is_better(self) -> bool {
-        self == Unit::PerSecond
     }
 }
 
-/// The value in the middle, or between the two there; NaN where there is none.
+/// NaN if there are no values.
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     let middle = |at: usize| values.get(at).copied().unwrap_or(f64::NAN);
     f64::midpoint(middle(values.len().saturating_sub(1) / 2), middle(values.len() / 2))
 }
 
-/// One measured value, with what stands beside it.
+/// One row of a table.
 #[derive(Debug, Clone)]
 pub(crate) struct Figure {
-    what: String,
+    name: String,
     unit: Unit,
     measured: f64,
-    beside: Option<(&'static str, f64)>,
-    goal: Option<f64>,
-    /// Whether the goal stays what it is, however others do.
-    is_goal_fixed: bool,
+    baseline: Option<(&'static str, f64)>,
+    aim: Option<Aim>,
+}
+
+/// A lower bound for a rate, an upper bound for everything else.
+#[derive(Debug, Clone, Copy)]
+enum Aim {
+    Value(f64),
+    Ratio(f64),
 }
 
 impl Figure {
-    pub(crate) fn new(what: impl Into<String>, measured: f64, unit: Unit) -> Figure {
-        Figure { what: what.into(), unit, measured, beside: None, goal: None, is_goal_fixed: false }
+    pub(crate) fn new(name: impl Into<String>, measured: f64, unit: Unit) -> Figure {
+        Figure { name: name.into(), unit, measured, baseline: None, aim: None }
     }
 
-    /// The same, as somebody else does it.
-    pub(crate) fn beside(self, whose: &'static str, value: f64) -> Figure {
-        Figure { beside: Some((whose, value)), ..self }
+    /// Adds the value that `name` achieved in the same run, if it was measured.
+    pub(crate) fn baseline(self, name: &'static str, value: impl Into<Option<f64>>) -> Figure {
+        let value = value.into().filter(|value| !value.is_nan());
+        Figure { baseline: value.map(|value| (name, value)), ..self }
     }
 
-    /// What we want it to be at least, or at most.
-    pub(crate) fn goal(self, goal: f64) -> Figure {
-        Figure { goal: Some(goal), ..self }
+    pub(crate) fn aim(self, value: f64) -> Figure {
+        Figure { aim: Some(Aim::Value(value)), ..self }
     }
 
-    /// The same for a goal that is no multiple of what is beside it.
-    pub(crate) fn fixed_goal(self, goal: f64) -> Figure {
-        Figure { is_goal_fixed: true, ..self.goal(goal) }
+    /// An aim for the ratio to the baseline.
+    pub(crate) fn aim_ratio(self, ratio: f64) -> Figure {
+        Figure { aim: Some(Aim::Ratio(ratio)), ..self }
     }
 
-    /// The same beside what was measured of somebody else in the same run. A goal that was so many times another figure is as
-    /// many times this one. What could not be measured leaves it as it is.
-    pub(crate) fn measured_beside(self, whose: &'static str, theirs: &Figure) -> Figure {
-        if theirs.measured.is_nan() {
-            return self;
-        }
-        let goal = match (self.goal, self.beside) {
-            (Some(goal), Some((_, before))) if !self.is_goal_fixed => Some(goal / before * theirs.measured),
-            (goal, _) => goal,
-        };
-        Figure { goal, beside: Some((whose, theirs.measured)), ..self }
-    }
-
-    /// How many times better than what is beside it; below 1 it is worse.
     fn ratio(&self) -> Option<f64> {
-        let (_, other) = self.beside?;
-        Some(if self.unit.more_is_better() { self.measured / other } else { other / self.measured })
+        self.baseline.map(|(_, baseline)| self.measured / baseline)
     }
 
-    fn cells(&self) -> [String; 6] {
-        let value = |value: f64| format!("{}{}", number(value), self.unit.suffix());
-        let (sign, reached) = match self.goal {
-            Some(goal) if self.unit.more_is_better() => ("≥", self.measured >= goal),
-            Some(goal) => ("≤", self.measured <= goal),
-            None => ("", false),
+    fn verdict(&self) -> Option<String> {
+        let (value, bound, suffix) = match self.aim? {
+            Aim::Value(bound) => (self.measured, bound, self.unit.suffix()),
+            Aim::Ratio(bound) => (self.ratio()?, bound, " ×"),
         };
-        let verdict = if reached { "reached" } else { "missed" };
+        let (sign, is_met) =
+            if self.unit == Unit::PerSecond { ("≥", value >= bound) } else { ("≤", value <= bound) };
+        let bound = if bound < 100.0 { bound.to_string() } else { number(bound) };
+        Some(format!("{sign} {bound}{suffix}: {}", if is_met { "met" } else { "**missed**" }))
+    }
+
+    fn cells(&self) -> [Option<String>; 5] {
+        let value = |value: f64| format!("{}{}", number(value), self.unit.suffix());
         [
-            self.what.clone(),
-            value(self.measured),
-            self.beside.map(|(_, other)| value(other)).unwrap_or_default(),
-            self.beside.map(|(whose, _)| whose.to_owned()).unwrap_or_default(),
-            self.ratio().map(|ratio| format!("{ratio:.2} ×")).unwrap_or_default(),
-            self.goal.map(|goal| format!("{sign} {} {verdict}", value(goal))).unwrap_or_default(),
+            Some(self.name.clone()),
+            Some(value(self.measured)),
+            self.baseline.map(|(name, baseline)| format!("{} ({name})", value(baseline))),
+            self.ratio().map(number),
+            self.verdict(),
         ]
     }
 }
 
-/// An aligned table; numbers to the right, words to the left.
-pub(crate) fn table(figures: &[Figure]) -> String {
-    let head = ["what", "isopod", "beside", "of", "better", "goal"].map(str::to_owned);
-    let rows: Vec<[String; 6]> = std::iter::once(head).chain(figures.iter().map(Figure::cells)).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: [usize; 6] = std::array::from_fn(width);
-    let mut text = String::new();
-    for row in &rows {
-        let mut line = String::new();
-        for (column, cell) in row.iter().enumerate() {
-            let width = widths[column];
-            let written = match column {
-                1 | 2 | 4 => write!(line, "{cell:>width$}  "),
-                _ => write!(line, "{cell:<width$}  "),
-            };
-            written.expect("writing to a string");
-        }
-        text.push_str(line.trim_end());
-        text.push('\n');
-    }
-    text
+/// Gives each of `ours` the figure of the same name in `theirs` as its baseline.
+pub(crate) fn compare(ours: Vec<Figure>, name: &'static str, theirs: &[Figure]) -> Vec<Figure> {
+    let with_baseline = |figure: Figure| {
+        let other = theirs.iter().find(|other| other.name == figure.name);
+        figure.baseline(name, other.map(|other| other.measured))
+    };
+    ours.into_iter().map(with_baseline).collect()
 }
 
-/// A number with as many digits as mean something, in groups of three.
+/// A Markdown table without the columns that would be empty.
+pub(crate) fn table(figures: &[Figure]) -> String {
+    const HEAD: [&str; 5] = ["Measurement", "Isopod", "Baseline", "Ratio", "Aim"];
+    let rows: Vec<_> = figures.iter().map(Figure::cells).collect();
+    let mut lines = vec!["|".to_owned(); rows.len() + 2];
+    for (column, head) in HEAD.into_iter().enumerate() {
+        if rows.iter().all(|row| row[column].is_none()) {
+            continue;
+        }
+        let cells = rows.iter().map(|row| row[column].as_deref().unwrap_or_default());
+        let width = cells.clone().chain([head]).map(|cell| cell.chars().count()).max().unwrap_or(0);
+        let rule = "-".repeat(width);
+        for (line, cell) in lines.iter_mut().zip([head, rule.as_str()].into_iter().chain(cells)) {
+            line.push_str(&format!(" {cell:<width$} |"));
+        }
+    }
+    lines.join("\n")
+}
+
+/// About three significant digits, with thousands separators.
 pub(crate) fn number(value: f64) -> String {
-    if value < 10.0 {
-        return format!("{value:.2}");
+    match value.abs() {
+        0.001..0.1 => return format!("{value:.3}"),
+        ..10.0 => return format!("{value:.2}"),
+        10.0..100.0 => return format!("{value:.1}"),
+        _ => {}
     }
-    if value < 100.0 {
-        return format!("{value:.1}");
-    }
-    let digits = format!("{value:.0}");
-    let mut text = String::new();
+    let digits = format!("{:.0}", value.abs());
+    let mut text = String::from(if value < 0.0 { "-" } else { "" });
     for (index, digit) in digits.chars().enumerate() {
         if index > 0 && (digits.len() - index) % 3 == 0 {
             text.push(',');
@@ -159,44 +151,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_have_the_digits_that_mean_something() {
-        let cases = [
+    fn numbers_are_rounded_and_grouped() {
+        for (value, expected) in [
             (0.0, "0.00"),
+            (0.0521, "0.052"),
             (3.456, "3.46"),
             (42.16, "42.2"),
-            (198.4, "198"),
-            (2167.0, "2,167"),
+            (-198.4, "-198"),
             (1234567.0, "1,234,567"),
-        ];
-        for (value, expected) in cases {
+        ] {
             assert_eq!(number(value), expected);
         }
     }
 
     #[test]
-    fn ratios_say_how_many_times_better() {
-        let rate = Figure::new("creates", 6500.0, Unit::PerSecond).beside("k", 2000.0);
-        assert_eq!(rate.ratio(), Some(3.25));
-        let time = Figure::new("list", 50.0, Unit::Milliseconds).beside("k", 200.0);
-        assert_eq!(time.ratio(), Some(4.0));
-        assert_eq!(Figure::new("alone", 1.0, Unit::Milliseconds).ratio(), None);
-        let theirs = Figure::new("list", 400.0, Unit::Milliseconds);
-        let measured = time.clone().goal(20.0).measured_beside("k", &theirs);
-        assert_eq!((measured.ratio(), measured.goal), (Some(8.0), Some(40.0)));
-        assert_eq!(time.fixed_goal(20.0).measured_beside("k", &theirs).goal, Some(20.0));
+    fn aims_are_lower_bounds_for_rates_and_upper_bounds_for_times() {
+        let ours = vec![
+            Figure::new("Creates", 6500.0, Unit::PerSecond).aim_ratio(6.0),
+            Figure::new("p99", 3.0, Unit::Milliseconds).aim_ratio(3.0),
+            Figure::new("List", 40.0, Unit::Milliseconds).aim(30.0),
+        ];
+        let theirs =
+            [Figure::new("p99", 1.0, Unit::Milliseconds), Figure::new("Creates", 2e3, Unit::PerSecond)];
+        let expected = "\
+| Measurement | Isopod  | Baseline    | Ratio | Aim                 |
+| ----------- | ------- | ----------- | ----- | ------------------- |
+| Creates     | 6,500/s | 2,000/s (k) | 3.25  | ≥ 6 ×: **missed**   |
+| p99         | 3.00 ms | 1.00 ms (k) | 3.00  | ≤ 3 ×: met          |
+| List        | 40.0 ms |             |       | ≤ 30 ms: **missed** |";
+        assert_eq!(table(&compare(ours, "k", &theirs)), expected);
     }
 
     #[test]
-    fn columns_line_up() {
-        let figures = [
-            Figure::new("creates/s", 6500.0, Unit::PerSecond).beside("Kubernetes", 2167.0).goal(7000.0),
-            Figure::new("list", 40.0, Unit::Milliseconds).goal(50.0),
-        ];
-        let expected = "\
-what        isopod   beside  of          better  goal
-creates/s  6,500/s  2,167/s  Kubernetes  3.00 ×  ≥ 7,000/s missed
-list       40.0 ms                               ≤ 50.0 ms reached
-";
-        assert_eq!(table(&figures), expected);
+    fn an_aim_for_a_ratio_needs_a_baseline() {
+        let figure = Figure::new("Creates", 10.0, Unit::PerSecond).aim_ratio(6.0).baseline("k", None);
+        assert_eq!(
+            table(&[figure]),
+            "| Measurement | Isopod |\n| ----------- | ------ |\n| Creates     | 10.0/s |"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Many applications in one namespace, each a Deployment of one pod with a Service: whether the last cost more than the first.
+//! Many applications in one namespace, each a one-pod Deployment with a Service: the cost of each should stay flat.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -9,7 +9,8 @@ use crate::bench::Bench;
 use crate::connection::{Connection, post};
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit};
-use crate::pods::{Readies, warm_cluster};
+use crate::pods::{ReadyEvents, warm_cluster};
+use crate::smoke;
 use crate::workload::{HELLO, deployments, service, services};
 
 /// Applications that are measured together.
@@ -17,36 +18,38 @@ const ROUND: usize = 1000;
 /// Connections that create them.
 const CREATORS: usize = 8;
 /// The cluster may still be busy with what just happened for so long; as long it is looked at then.
-const SETTLE: Duration = Duration::from_secs(15);
+const SETTLE: Duration = Duration::from_secs(3);
 
-/// How many there are to be.
+/// How many first are to be.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Thousands of applications
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=9))]
+    /// Number of applications, in thousands
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     thousands: u8,
 }
 
 /// Measures one cluster as it fills.
 pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure>> {
-    let (server, endpoint, mut readies) = warm_cluster(bench).await?;
-    let (empty, all, began) = (server.resident_mib()?, usize::from(args.thousands) * ROUND, Instant::now());
+    let (server, endpoint, mut ready_events) = warm_cluster(bench).await?;
+    let (round, settle) = (smoke::count(ROUND), smoke::time(SETTLE));
+    let (empty, all, began) = (server.resident_mib()?, usize::from(args.thousands) * round, Instant::now());
     let mut figures = Vec::new();
-    for there in (0..all).step_by(ROUND) {
+    for first in (0..all).step_by(round) {
         let before = server.cpu_time()?;
-        tokio::try_join!(create(&endpoint, there..there + ROUND), ready(&mut readies))?;
-        let each = server.cpu_time()?.saturating_sub(before).as_secs_f64() * 1000.0 / ROUND as f64;
-        let what = format!("processor time to bring up an application, after {there} others");
+        tokio::try_join!(create(&endpoint, first..first + round), ready(&mut ready_events))?;
+        let each = server.cpu_time()?.saturating_sub(before).as_secs_f64() * 1000.0 / round as f64;
+        let what =
+            format!("CPU time to start an application, batch {} of {}", first / round + 1, args.thousands);
         figures.push(Figure::new(what, each, Unit::Milliseconds));
     }
-    figures.push(Figure::new("until all are ready", began.elapsed().as_secs_f64(), Unit::Seconds));
-    tokio::time::sleep(SETTLE).await;
+    figures.push(Figure::new("Time until all are ready", began.elapsed().as_secs_f64(), Unit::Seconds));
+    tokio::time::sleep(settle).await;
     let before = server.cpu_time()?;
-    tokio::time::sleep(SETTLE).await;
-    let idle = server.cpu_time()?.saturating_sub(before).div_duration_f64(SETTLE);
+    tokio::time::sleep(settle).await;
+    let idle = server.cpu_time()?.saturating_sub(before).div_duration_f64(settle);
     let each = (server.resident_mib()? - empty) * 1024.0 / all as f64;
-    figures.push(Figure::new("resident memory of each, with all its objects", each, Unit::Kibibytes));
-    figures.push(Figure::new("all of them idle, of one core", 100.0 * idle, Unit::Percent));
+    figures.push(Figure::new("Resident memory per application", each, Unit::Kibibytes));
+    figures.push(Figure::new("Idle CPU, of one core", 100.0 * idle, Unit::Percent));
     server.stop().await?;
     Ok(figures)
 }
@@ -64,9 +67,9 @@ async fn create(endpoint: &Endpoint, numbers: Range<usize>) -> anyhow::Result<()
     try_join_all((0..CREATORS).map(creator)).await.map(drop)
 }
 
-async fn ready(readies: &mut Readies) -> anyhow::Result<()> {
-    for _ in 0..ROUND {
-        readies.next().await?;
+async fn ready(ready_events: &mut ReadyEvents) -> anyhow::Result<()> {
+    for _ in 0..smoke::count(ROUND) {
+        ready_events.next().await?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! A lean load of HTTP/1.1 requests over connections that are kept: one thread, requests as ready-made bytes,
-//! answers looked at only as far as their end must be found, so that what is measured is the server.
+//! A light HTTP/1.1 load generator: one thread, persistent connections and prebuilt requests. Responses are parsed only
+//! far enough to find their end, so that the server is the bottleneck.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -12,10 +12,10 @@ use tokio::task::JoinSet;
 use crate::latency::Latencies;
 use crate::load::Outcome;
 
-/// Bytes of one answer at most; those of hello have about 200.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
-/// How long one answer may take.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Bytes of one response at most; those of hello have about 200.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+/// How long one response may take.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends GET / to `address` over so many connections for so long.
 pub(crate) async fn run(
@@ -32,7 +32,7 @@ pub(crate) async fn run(
     tokio::task::spawn_blocking(load).await?
 }
 
-/// Sends GET / to `address` over a new connection; says how long the answer took, without connecting.
+/// Sends GET / to `address` over a new connection; says how long the response took, without connecting.
 pub(crate) async fn once(address: SocketAddr) -> anyhow::Result<Duration> {
     let mut stream =
         TcpStream::connect(address).await.with_context(|| format!("cannot connect to {address}"))?;
@@ -40,9 +40,9 @@ pub(crate) async fn once(address: SocketAddr) -> anyhow::Result<Duration> {
     let request = format!("GET / HTTP/1.1\r\nhost: {address}\r\n\r\n");
     let sent = Instant::now();
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::with_capacity(4096);
-    let read = tokio::time::timeout(ANSWER_TIMEOUT, read(&mut stream, &mut answer)).await;
-    read.context("an answer did not come")??;
+    let mut response = Vec::with_capacity(4096);
+    let read = tokio::time::timeout(RESPONSE_TIMEOUT, read(&mut stream, &mut response)).await;
+    read.context("the request timed out")??;
     Ok(sent.elapsed())
 }
 
@@ -75,64 +75,64 @@ async fn drive(
 
 async fn work(mut stream: TcpStream, request: &[u8], end: Instant) -> anyhow::Result<Vec<Duration>> {
     let mut durations = Vec::new();
-    let mut answer = Vec::with_capacity(4096);
+    let mut response = Vec::with_capacity(4096);
     loop {
         let sent = Instant::now();
         if sent >= end {
             return Ok(durations);
         }
         stream.write_all(request).await?;
-        answer.clear();
-        tokio::time::timeout(ANSWER_TIMEOUT, read(&mut stream, &mut answer))
+        response.clear();
+        tokio::time::timeout(RESPONSE_TIMEOUT, read(&mut stream, &mut response))
             .await
-            .context("an answer did not come")??;
+            .context("the request timed out")??;
         durations.push(sent.elapsed());
     }
 }
 
-async fn read(stream: &mut TcpStream, answer: &mut Vec<u8>) -> anyhow::Result<()> {
+async fn read(stream: &mut TcpStream, response: &mut Vec<u8>) -> anyhow::Result<()> {
     loop {
-        if stream.read_buf(answer).await? == 0 {
+        if stream.read_buf(response).await? == 0 {
             bail!("the server closed the connection");
         }
-        match progress(answer) {
-            Progress::Whole => return Ok(()),
-            Progress::Refused => {
-                bail!("answered: {}", String::from_utf8_lossy(answer).lines().next().unwrap_or(""))
+        match progress(response) {
+            Progress::Complete => return Ok(()),
+            Progress::Failed => {
+                bail!("unexpected status: {}", String::from_utf8_lossy(response).lines().next().unwrap_or(""))
             }
-            Progress::Partial if answer.len() > ANSWER_BYTES_MAX => {
-                bail!("an answer of over {ANSWER_BYTES_MAX} bytes")
+            Progress::Partial if response.len() > RESPONSE_BYTES_MAX => {
+                bail!("the response exceeds {RESPONSE_BYTES_MAX} bytes")
             }
             Progress::Partial => {}
         }
     }
 }
 
-/// How much of an answer is there.
+/// How much of a response is there.
 #[derive(Debug, PartialEq, Eq)]
 enum Progress {
     Partial,
-    Whole,
+    Complete,
     /// Not 200.
-    Refused,
+    Failed,
 }
 
-fn progress(answer: &[u8]) -> Progress {
+fn progress(response: &[u8]) -> Progress {
     const OK: &[u8] = b"HTTP/1.1 200";
     const LAST_CHUNK: &[u8] = b"\r\n0\r\n\r\n";
-    let known = answer.len().min(OK.len());
-    if answer[..known] != OK[..known] {
-        return Progress::Refused;
+    let known = response.len().min(OK.len());
+    if response[..known] != OK[..known] {
+        return Progress::Failed;
     }
-    let Some(end) = answer.windows(4).position(|window| window == b"\r\n\r\n") else {
+    let Some(end) = response.windows(4).position(|window| window == b"\r\n\r\n") else {
         return Progress::Partial;
     };
-    let (head, body) = (&answer[..end], &answer[end + 4..]);
+    let (head, body) = (&response[..end], &response[end + 4..]);
     let whole = match content_length(head) {
         Some(length) => body.len() >= length,
         None => body.ends_with(LAST_CHUNK) || body == &LAST_CHUNK[2..],
     };
-    if whole { Progress::Whole } else { Progress::Partial }
+    if whole { Progress::Complete } else { Progress::Partial }
 }
 
 fn content_length(head: &[u8]) -> Option<usize> {
@@ -149,19 +149,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_an_answer_is_found() {
+    fn the_end_of_a_response_is_found() {
         let cases = [
             ("", Progress::Partial),
             ("HTTP/1.1 2", Progress::Partial),
-            ("HTTP/1.1 503 Service Unavailable\r\n", Progress::Refused),
+            ("HTTP/1.1 503 Service Unavailable\r\n", Progress::Failed),
             ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nh", Progress::Partial),
-            ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi", Progress::Whole),
+            ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi", Progress::Complete),
             ("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n", Progress::Partial),
-            ("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n", Progress::Whole),
-            ("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", Progress::Whole),
+            ("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n", Progress::Complete),
+            ("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", Progress::Complete),
         ];
-        for (answer, expected) in cases {
-            assert_eq!(progress(answer.as_bytes()), expected, "{answer:?}");
+        for (response, expected) in cases {
+            assert_eq!(progress(response.as_bytes()), expected, "{response:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Many times of the same thing.
+//! Percentiles of measured durations.
 
 use std::time::Duration;
 
@@ -11,24 +11,9 @@ impl Latencies {
         Latencies(durations)
     }
 
-    /// How many there are.
-    pub(crate) fn count(&self) -> usize {
-        self.0.len()
-    }
-
-    /// The time that 99 of 100 took at most.
-    pub(crate) fn p99(&self) -> Duration {
-        self.percentile(99).unwrap_or_default()
-    }
-
-    /// The longest.
-    pub(crate) fn max(&self) -> Duration {
-        self.0.last().copied().unwrap_or_default()
-    }
-
-    /// The shortest, in milliseconds.
-    pub(crate) fn min_ms(&self) -> f64 {
-        self.percentile_ms(0)
+    /// The longest, in milliseconds.
+    pub(crate) fn max_ms(&self) -> f64 {
+        self.percentile_ms(100)
     }
 
     /// The time that half of them took at most, in milliseconds.
@@ -57,7 +42,7 @@ mod tests {
     #[test]
     fn percentiles_are_values_that_were_measured() {
         let latencies = Latencies::new((1..=101).rev().map(Duration::from_millis).collect());
-        assert_eq!((latencies.min_ms(), latencies.p50_ms(), latencies.p99_ms()), (1.0, 51.0, 100.0));
+        assert_eq!((latencies.max_ms(), latencies.p50_ms(), latencies.p99_ms()), (101.0, 51.0, 100.0));
         assert_eq!(Latencies::new(vec![Duration::from_millis(7)]).p99_ms(), 7.0);
         assert!(Latencies::new(vec![]).p50_ms().is_nan());
     }

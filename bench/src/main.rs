@@ -1,33 +1,33 @@
-//! `isopod-bench`: figures of Isopod beside those of its peers, printed as tables. Nothing is asserted: a figure is
-//! for people to judge, on the machine it was taken on.
+//! `isopod-bench`: measures Isopod and its peers and prints Markdown tables. `bench/run` drives it; see
+//! `docs/benchmarks.md`. A missed aim is reported, and is not an error.
 //!
-//! Every measurement is bounded in count and time, works in a temporary folder of its own, and ends the processes
-//! that it started, also on Ctrl-C.
+//! Every benchmark is bounded in count and time, works in a temporary directory, and kills the processes that it
+//! started, also on Ctrl-C.
 
 mod api;
+mod baseline_host;
+mod baseline_server;
 mod bench;
 mod connection;
 mod container;
-mod crowd;
 mod density;
 mod disk;
 mod docker;
 mod endpoint;
 mod figure;
-mod hostile;
 mod hosting;
 mod http_load;
 mod in_process;
 mod latency;
 mod load;
+mod neighbours;
 mod overload;
-mod plain_host;
-mod plain_server;
 mod pods;
 mod process;
-mod reference;
+mod scale;
 mod scheduler;
 mod serve;
+mod smoke;
 mod soak;
 mod start;
 mod store;
@@ -42,70 +42,85 @@ use anyhow::Context as _;
 use clap::{Parser, Subcommand};
 
 use crate::bench::{Bench, Ticks};
-use crate::figure::{Figure, table};
+use crate::figure::{Figure, Unit, table};
 
-/// As the binary under test has it, so that the plain host is no weaker for its allocator.
+/// The allocator of the binary under test, so that the baselines are not at a disadvantage.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Measures Isopod: figures, what they are beside, and the goals.
+/// Benchmarks for Isopod. Tests the `isopod` binary next to this program, or $ISOPOD_BIN
 #[derive(Parser)]
 #[command(name = "isopod-bench")]
 struct Cli {
-    /// What to measure [default: all]
+    /// The benchmark to run [default: all]
     #[command(subcommand)]
-    what: Option<Measurement>,
-    /// Folder on the disk to measure, for the clusters' data [default: the system's temporary folder]
-    #[arg(long, global = true, value_name = "D")]
+    command: Option<Command>,
+    /// Directory for the clusters' data, on the disk to measure [default: the system's temporary directory]
+    #[arg(long, global = true, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// Shrink counts and durations to check that a benchmark works; the results mean nothing
+    #[arg(long, global = true)]
+    smoke: bool,
 }
 
 #[derive(Subcommand)]
-enum Measurement {
-    /// `isopod demo` from exec to its first answer; what an idle `isopod dev` takes
+enum Command {
+    #[command(flatten)]
+    Benchmark(Benchmark),
+    /// Run start, api, scale, scheduler, pods, density, serve and in-process, without peers
+    All,
+    /// Serve a component with plain wasmtime until standard input closes (the baseline of `serve`)
+    #[command(alias = "plain-host")]
+    BaselineHost(baseline_host::Args),
+    /// Sync posted objects to disk and forward them to watchers until standard input closes (a baseline of `api`)
+    #[command(alias = "plain-server")]
+    BaselineServer(baseline_server::Args),
+    /// Serve one store member over etcd's gRPC API until standard input closes (used by `store` and `failover`)
+    StoreMember(store::member::Args),
+}
+
+#[derive(Subcommand)]
+enum Benchmark {
+    /// Startup time of `isopod demo` and `isopod dev`, and the cost of an idle cluster
     Start,
-    /// The API: creates, reads, patches, deletes, lists and watches on a member without nodes
+    /// API creates, gets, patches, deletes, lists and watches, compared with kube-apiserver
     Api(api::Kubernetes),
     /// The API with 100,000 objects and with 10,000 watchers
-    Crowd,
-    /// From the create of a pod to its binding, on a member whose nodes are objects only
+    #[command(alias = "crowd")]
+    Scale,
+    /// Scheduling latency and throughput on simulated nodes
     Scheduler,
-    /// From the create of a pod to its readiness, as a watcher sees it
+    /// Latency and throughput of starting Wasm pods
     Pods,
-    /// Ten thousand idle pods on one node: when they are ready, what each takes, how soon one answers
+    /// 10,000 idle pods on one node: startup, memory, CPU and recovery
     Density,
-    /// Thousands of Deployments, each with a Service: whether the last cost more than the first
+    /// The cost per application of thousands of Deployments with a Service each
     Hosting(hosting::Args),
-    /// Two thousand pods that come and go again and again, and what is left of them
+    /// Create and delete 2,000 pods repeatedly to detect leaks
     Soak(soak::Args),
-    /// From the create of a Docker pod to its readiness, beside `docker run` of the same image
+    /// Start latency of a Docker pod, compared with `docker run`
     Docker(docker::Args),
-    /// Requests per second through a Service, beside the same component in a plain wasmtime host
+    /// HTTP throughput of Wasm pods, compared with plain wasmtime
     Serve,
-    /// What a request costs without sockets, beside a plain wasmtime host
+    /// The cost of a request without sockets, compared with plain wasmtime
     InProcess,
-    /// Ten times as many requests as a member can answer: what is left of its throughput, and how long others wait
+    /// API throughput and latency at ten times the saturating load
     Overload,
-    /// How long a pod's callers wait beside a neighbour that means harm
-    Hostile(hostile::Args),
-    /// The replicated store alone, with one and three members, beside etcd
+    /// Latency of a quiet pod next to a misbehaving one
+    #[command(alias = "hostile")]
+    Neighbours(neighbours::Args),
+    /// The replicated store with one and three members, compared with etcd
     Store(store::Args),
-    /// All of these but the store, Docker, hosting, the overload, the soak and the hostile neighbour, one table
-    All,
-    /// Serve a component from wasmtime and nothing else, until standard input ends (the baseline of `serve`)
-    PlainHost(plain_host::Args),
-    /// Write what is posted to a log and pass it on to watchers, until standard input ends (the floor of `api`'s watches)
-    PlainServer(plain_server::Args),
-    /// One member of the store, asked through etcd's calls, until standard input ends (our side of `store`)
-    StoreMember(store::member::Args),
+    /// Write outage after the loss of the leader, compared with etcd at equal and at default timers
+    Failover(store::failover::Args),
 }
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let outcome = runtime.context("cannot start the runtime").and_then(|runtime| {
+    let outcome = runtime.context("cannot start the async runtime").and_then(|runtime| {
         let outcome = runtime.block_on(async {
-            // Cancel-safe: dropping a measurement ends its processes and removes its folders.
+            // Cancel-safe: dropping a benchmark kills its processes and removes its directories.
             tokio::select! {
                 outcome = run(cli) => outcome,
                 () = interrupted() => Err(anyhow::anyhow!("interrupted")),
@@ -124,70 +139,71 @@ fn main() -> ExitCode {
 }
 
 async fn run(cli: Cli) -> anyhow::Result<()> {
-    let what = cli.what.unwrap_or(Measurement::All);
-    match what {
-        Measurement::PlainHost(args) => return plain_host::run(args).await,
-        Measurement::PlainServer(args) => return plain_server::run(args).await,
-        Measurement::StoreMember(args) => return store::member::run(args).await,
-        _ => {}
+    if cli.smoke {
+        smoke::enable();
     }
-    let bench = Bench::new(cli.dir)?;
-    say(&bench.machine().await?)?;
-    let before = Ticks::now();
-    let figures = match what {
-        Measurement::Start => start::run(&bench).await?,
-        Measurement::Api(kubernetes) => api::run(&bench, &kubernetes).await?,
-        Measurement::Crowd => crowd::run(&bench).await?,
-        Measurement::Scheduler => scheduler::run(&bench).await?,
-        Measurement::Pods => pods::run(&bench).await?,
-        Measurement::Density => density::run(&bench).await?,
-        Measurement::Hosting(args) => hosting::run(&bench, &args).await?,
-        Measurement::Soak(args) => soak::run(&bench, &args).await?,
-        Measurement::Docker(args) => docker::run(&bench, &args).await?,
-        Measurement::Serve => serve::run(&bench).await?,
-        Measurement::InProcess => in_process::run(&bench).await?,
-        Measurement::Overload => overload::run(&bench).await?,
-        Measurement::Hostile(args) => hostile::run(&bench, &args).await?,
-        Measurement::Store(args) => store::run(&bench, &args).await?,
-        Measurement::All => return all(&bench).await,
-        Measurement::PlainHost(_) | Measurement::PlainServer(_) | Measurement::StoreMember(_) => {
-            unreachable!("handled above")
-        }
-    };
-    say(&(table(&figures) + &before.stolen_since()))
+    match cli.command.unwrap_or(Command::All) {
+        Command::Benchmark(benchmark) => report(&Bench::new(cli.dir)?, benchmark).await,
+        Command::All => all(&Bench::new(cli.dir)?).await,
+        Command::BaselineHost(args) => baseline_host::run(args).await,
+        Command::BaselineServer(args) => baseline_server::run(args).await,
+        Command::StoreMember(args) => store::member::run(args).await,
+    }
 }
 
-/// Runs everything, also when a part fails, and prints one table of what could be measured.
+/// Runs one benchmark and prints its table.
+async fn report(bench: &Bench, benchmark: Benchmark) -> anyhow::Result<()> {
+    let before = Ticks::now();
+    let mut figures = Box::pin(measure(bench, benchmark)).await?;
+    figures.push(Figure::new("CPU steal during the run", before.steal_percent(), Unit::Percent));
+    print(&table(&figures))
+}
+
+async fn measure(bench: &Bench, benchmark: Benchmark) -> anyhow::Result<Vec<Figure>> {
+    match benchmark {
+        Benchmark::Start => start::run(bench).await,
+        Benchmark::Api(kubernetes) => api::run(bench, &kubernetes).await,
+        Benchmark::Scale => scale::run(bench).await,
+        Benchmark::Scheduler => scheduler::run(bench).await,
+        Benchmark::Pods => pods::run(bench).await,
+        Benchmark::Density => density::run(bench).await,
+        Benchmark::Hosting(args) => hosting::run(bench, &args).await,
+        Benchmark::Soak(args) => soak::run(bench, &args).await,
+        Benchmark::Docker(args) => docker::run(bench, &args).await,
+        Benchmark::Serve => serve::run(bench).await,
+        Benchmark::InProcess => in_process::run(bench).await,
+        Benchmark::Overload => overload::run(bench).await,
+        Benchmark::Neighbours(args) => neighbours::run(bench, &args).await,
+        Benchmark::Store(args) => store::run(bench, &args).await,
+        Benchmark::Failover(args) => store::failover::run(bench, &args).await,
+    }
+}
+
+/// Continues after a failed benchmark.
 async fn all(bench: &Bench) -> anyhow::Result<()> {
-    let mut figures: Vec<Figure> = Vec::new();
-    let (mut failed, before) = (Vec::new(), Ticks::now());
-    for part in ["start", "api", "crowd", "scheduler", "pods", "density", "serve", "in-process"] {
-        eprintln!("measuring {part} …");
-        let outcome = match part {
-            "start" => start::run(bench).await,
-            "api" => api::run(bench, &api::Kubernetes::default()).await,
-            "crowd" => crowd::run(bench).await,
-            "scheduler" => scheduler::run(bench).await,
-            "pods" => pods::run(bench).await,
-            "density" => density::run(bench).await,
-            "serve" => serve::run(bench).await,
-            _ => in_process::run(bench).await,
-        };
-        match outcome {
-            Ok(measured) => figures.extend(measured),
-            Err(error) => {
-                eprintln!("error: {part}: {error:#}");
-                failed.push(part);
-            }
+    let mut failed = Vec::new();
+    for (name, benchmark) in [
+        ("start", Benchmark::Start),
+        ("api", Benchmark::Api(api::Kubernetes::default())),
+        ("scale", Benchmark::Scale),
+        ("scheduler", Benchmark::Scheduler),
+        ("pods", Benchmark::Pods),
+        ("density", Benchmark::Density),
+        ("serve", Benchmark::Serve),
+        ("in-process", Benchmark::InProcess),
+    ] {
+        print(&format!("\n## {name}\n"))?;
+        if let Err(error) = report(bench, benchmark).await {
+            eprintln!("error: {name}: {error:#}");
+            failed.push(name);
         }
     }
-    say(&(table(&figures) + &before.stolen_since()))?;
-    anyhow::ensure!(failed.is_empty(), "could not measure {}", failed.join(", "));
+    anyhow::ensure!(failed.is_empty(), "benchmarks failed: {}", failed.join(", "));
     Ok(())
 }
 
-fn say(text: &str) -> anyhow::Result<()> {
-    writeln!(std::io::stdout().lock(), "{text}").context("standard output is closed")
+fn print(text: &str) -> anyhow::Result<()> {
+    writeln!(std::io::stdout().lock(), "{text}").context("cannot write to standard output")
 }
 
 /// Resolves at Ctrl-C or SIGTERM.
@@ -198,5 +214,19 @@ async fn interrupted() {
     tokio::select! {
         _ = tokio::signal::ctrl_c() => {}
         _ = terminate.recv() => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_names_of_commands_and_flags_still_parse() {
+        for line in ["crowd", "hostile memory --turns 9", "plain-host", "plain-server d", "store --kills 30"]
+        {
+            let parsed = Cli::try_parse_from(["isopod-bench"].into_iter().chain(line.split(' ')));
+            assert!(parsed.is_ok(), "{line}");
+        }
     }
 }

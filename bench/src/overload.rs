@@ -1,5 +1,4 @@
-//! What is left when ten times as much is asked as can be done: throughput of those who flood, and the waiting time of
-//! somebody who does not.
+//! The API at ten times its saturating load: the throughput that remains, and the latency for a well-behaved client.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,29 +15,31 @@ use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit};
 use crate::latency::Latencies;
 use crate::process::Server;
+use crate::smoke;
 use crate::workload::{NAMESPACE, namespace};
 
 /// Connections at which a member does about as much as it can.
 const PEAK: usize = 64;
+const BASELINE: &str = "64 connections";
 /// Ten times that.
 const FLOOD: usize = 10 * PEAK;
 /// Callers who flood.
 const CALLERS: usize = 10;
 /// How long each load lasts.
-const TIME: Duration = Duration::from_secs(3);
+const TIME: Duration = Duration::from_millis(1500);
 /// The loads in their order, in which a store that grows and a machine that slows down favour neither.
-const TURNS: [usize; 4] = [PEAK, FLOOD, FLOOD, PEAK];
+const ROUNDS: [usize; 4] = [PEAK, FLOOD, FLOOD, PEAK];
 /// What is left of the peak should be at least this part of it.
-const KEPT: f64 = 0.8;
+const AIM: f64 = 0.8;
 
 /// Seats for as many requests of these callers as the peak has, so that half of the flood finds the queues full.
-const FEW_SEATS: [&str; 2] = ["--max-requests-inflight=256", "--max-mutating-requests-inflight=256"];
+const LOW_LIMITS: [&str; 2] = ["--max-requests-inflight=256", "--max-mutating-requests-inflight=256"];
 /// What `Retry-After` says, and what client libraries wait.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// What the flood does.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum What {
+enum Workload {
     Creates,
     Lists,
 }
@@ -48,7 +49,7 @@ enum What {
 struct Outcome {
     time: Duration,
     done: usize,
-    turned_away: usize,
+    rejected: usize,
     other: Vec<Duration>,
     health: Vec<Duration>,
 }
@@ -56,52 +57,45 @@ struct Outcome {
 /// Measures a member that has room for the flood to wait, then one that turns much of it away.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let mut figures = Vec::new();
-    for (case, flags, pause) in [
-        ("", &[][..], Duration::ZERO),
-        (", few seats", &FEW_SEATS, RETRY_AFTER),
-        (", few seats, Retry-After ignored", &FEW_SEATS, Duration::ZERO),
+    for (case, what, flags, pause) in [
+        ("Lists of 100", Workload::Lists, &[][..], Duration::ZERO),
+        ("Creates", Workload::Creates, &[], Duration::ZERO),
+        ("Creates, short queues", Workload::Creates, &LOW_LIMITS, RETRY_AFTER),
+        ("Creates, short queues, Retry-After ignored", Workload::Creates, &LOW_LIMITS, Duration::ZERO),
     ] {
-        figures.extend(measure(Server::member_with(bench, flags).await?, case, pause).await?);
+        let server = Server::member_with(bench, flags).await?;
+        figures.extend(measure(server, case, what, smoke::time(pause)).await?);
     }
     Ok(figures)
 }
 
-/// `pause` is how long those wait who were turned away.
-async fn measure(server: Server, case: &str, pause: Duration) -> anyhow::Result<Vec<Figure>> {
+/// `pause` is how long those wait who were rejected.
+async fn measure(server: Server, case: &str, what: Workload, pause: Duration) -> anyhow::Result<Vec<Figure>> {
     let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
     let mut connection = Connection::open(&endpoint).await?;
     prepare(&mut connection).await?;
-    let mut figures = Vec::new();
-    for (what, name) in [(What::Creates, "creates"), (What::Lists, "lists of 100")] {
-        let (mut peak, mut flood) = (Outcome::default(), Outcome::default());
-        for connections in TURNS {
-            let outcome = if connections == PEAK { &mut peak } else { &mut flood };
-            load(&endpoint, what, connections, pause, outcome)
-                .await
-                .with_context(|| format!("{name} over {connections} connections"))?;
-        }
-        let rate = |outcome: &Outcome| outcome.done as f64 / outcome.time.as_secs_f64();
-        figures.push(
-            Figure::new(format!("{name}, {FLOOD} connections{case}"), rate(&flood), Unit::PerSecond)
-                .beside("64 connections", rate(&peak))
-                .goal(KEPT * rate(&peak)),
-        );
-        let turned_away = flood.turned_away as f64 / flood.time.as_secs_f64();
-        figures.push(Figure::new(format!("{name}, turned away meanwhile"), turned_away, Unit::PerSecond));
-        for (whose, flood, peak) in
-            [("another caller's get", flood.other, peak.other), ("/readyz", flood.health, peak.health)]
-        {
-            let figure = Figure::new(
-                format!("{whose} meanwhile, p99"),
-                Latencies::new(flood).p99_ms(),
-                Unit::Milliseconds,
-            );
-            figures.push(figure.beside("64 connections", Latencies::new(peak).p99_ms()).goal(1000.0));
-        }
+    let (mut peak, mut flood) = (Outcome::default(), Outcome::default());
+    for connections in ROUNDS {
+        let outcome = if connections == PEAK { &mut peak } else { &mut flood };
+        load(&endpoint, what, smoke::count(connections), pause, outcome)
+            .await
+            .with_context(|| format!("{case}, {connections} connections"))?;
     }
-    figures.push(Figure::new("member, after this, resident memory", server.resident_mib()?, Unit::Mebibytes));
     server.stop().await?;
-    Ok(figures)
+    let rate = |count: usize, time: Duration| count as f64 / time.as_secs_f64();
+    let p99 = |name: &str, flood, peak| {
+        Figure::new(format!("{case}: {name}, p99"), Latencies::new(flood).p99_ms(), Unit::Milliseconds)
+            .baseline(BASELINE, Latencies::new(peak).p99_ms())
+            .aim(1000.0)
+    };
+    Ok(vec![
+        Figure::new(format!("{case}: succeeded"), rate(flood.done, flood.time), Unit::PerSecond)
+            .baseline(BASELINE, rate(peak.done, peak.time))
+            .aim_ratio(AIM),
+        Figure::new(format!("{case}: rejected"), rate(flood.rejected, flood.time), Unit::PerSecond),
+        p99("another client's get", flood.other, peak.other),
+        p99("/readyz", flood.health, peak.health),
+    ])
 }
 
 /// The namespace, what is read in it, and the right of its service accounts to do everything.
@@ -133,7 +127,7 @@ async fn prepare(connection: &mut Connection) -> anyhow::Result<()> {
 /// So many connections of [`CALLERS`] callers who ask again at once, one of another caller, and one of a health check.
 async fn load(
     endpoint: &Endpoint,
-    what: What,
+    what: Workload,
     connections: usize,
     pause: Duration,
     outcome: &mut Outcome,
@@ -149,37 +143,43 @@ async fn load(
         let caller = format!("caller-{}", index % CALLERS);
         let run = rand::random::<u32>();
         let make = move |round: usize| match what {
-            What::Creates => {
+            Workload::Creates => {
                 let object = json!({
                     "apiVersion": "v1", "kind": "ConfigMap",
                     "metadata": { "name": format!("c-{run:x}-{index}-{round}") }, "data": { "k": "v" },
                 });
                 post(&format!("/api/v1/namespaces/{NAMESPACE}/configmaps"), object.to_string())
             }
-            What::Lists => get(&format!("/api/v1/namespaces/{NAMESPACE}/secrets")),
+            Workload::Lists => get(&format!("/api/v1/namespaces/{NAMESPACE}/secrets")),
         };
-        flood.spawn(ask(connection, caller, Arc::clone(&stop), pause, make));
+        flood.spawn(send_until_stopped(connection, caller, Arc::clone(&stop), pause, make));
     }
     let path = format!("/api/v1/namespaces/{NAMESPACE}/secrets/read-1");
-    let other = tokio::spawn(ask(other, "other".to_owned(), Arc::clone(&stop), pause, move |_| get(&path)));
-    let health = tokio::spawn(ask(health, "other".to_owned(), Arc::clone(&stop), pause, |_| get("/readyz")));
-    tokio::time::sleep(TIME).await;
+    let other =
+        tokio::spawn(send_until_stopped(other, "other".to_owned(), Arc::clone(&stop), pause, move |_| {
+            get(&path)
+        }));
+    let health =
+        tokio::spawn(send_until_stopped(health, "other".to_owned(), Arc::clone(&stop), pause, |_| {
+            get("/readyz")
+        }));
+    tokio::time::sleep(smoke::time(TIME)).await;
     stop.store(true, Ordering::Relaxed);
-    outcome.time += TIME;
+    outcome.time += smoke::time(TIME);
     while let Some(worker) = flood.join_next().await {
-        let (done, turned_away) = worker??;
+        let (done, rejected) = worker??;
         outcome.done += done.len();
-        outcome.turned_away += turned_away;
+        outcome.rejected += rejected;
     }
     let ((other, refused), (health, _)) = (other.await??, health.await??);
-    ensure!(refused == 0, "a caller who asks one thing at a time was turned away {refused} times");
+    ensure!(refused == 0, "the well-behaved client was rejected {refused} times");
     outcome.other.extend(other);
     outcome.health.extend(health);
     Ok(())
 }
 
-/// Asks until it is told to stop; how long the answers took, and how often it was turned away.
-async fn ask(
+/// Asks until it is told to stop; how long the responses took, and how often it was rejected.
+async fn send_until_stopped(
     mut connection: Connection,
     caller: String,
     stop: Arc<AtomicBool>,
@@ -187,7 +187,7 @@ async fn ask(
     make: impl Fn(usize) -> ApiRequest,
 ) -> anyhow::Result<(Vec<Duration>, usize)> {
     let user = HeaderValue::from_str(&format!("system:serviceaccount:{NAMESPACE}:{caller}"))?;
-    let (mut done, mut turned_away) = (Vec::new(), 0);
+    let (mut done, mut rejected) = (Vec::new(), 0);
     for round in 0.. {
         if stop.load(Ordering::Relaxed) {
             break;
@@ -195,10 +195,10 @@ async fn ask(
         let mut request = make(round);
         request.headers_mut().insert("impersonate-user", user.clone());
         let sent = Instant::now();
-        let (status, body) = connection.answer(request).await?;
+        let (status, body) = connection.fetch(request).await?;
         match status {
             StatusCode::TOO_MANY_REQUESTS => {
-                turned_away += 1;
+                rejected += 1;
                 if !pause.is_zero() {
                     tokio::time::sleep(pause).await;
                 }
@@ -207,5 +207,5 @@ async fn ask(
             status => anyhow::bail!("{status}: {}", String::from_utf8_lossy(&body).trim()),
         }
     }
-    Ok((done, turned_away))
+    Ok((done, rejected))
 }

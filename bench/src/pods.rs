@@ -1,4 +1,4 @@
-//! From sending the create of a pod to its readiness, as a watcher sees it, with the component cached.
+//! Latency from the create of a Wasm pod to its Ready event, with the component cached.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -9,13 +9,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval_at, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::bench::{Bench, Ticks};
+use crate::bench::Bench;
 use crate::connection::{Connection, delete, post};
 use crate::endpoint::Endpoint;
-use crate::figure::{Figure, Unit};
+use crate::figure::{Figure, Unit, number};
 use crate::latency::Latencies;
 use crate::process::{Cores, Server};
-use crate::reference;
+use crate::smoke;
 use crate::watch::{Event, Watch, version_of};
 use crate::workload::{namespace, pod, pods, push};
 
@@ -24,122 +24,79 @@ const COUNT: usize = 200;
 /// Connections that create pods at a rate, in turn, and as many that delete them.
 const CREATORS: u32 = 8;
 /// One pod at most, the first with its compilation.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pods that come at a rate.
 struct Rate {
     per_second: u32,
-    count: u32,
+    count: usize,
     /// What it should take at most, in milliseconds: half of them, and 99 of 100.
-    goals: Option<(f64, f64)>,
+    aims: Option<(f64, f64)>,
 }
 
-/// Each lasts some seconds.
-const RATES: [Rate; 3] = [
-    Rate { per_second: 50, count: 200, goals: None },
-    Rate { per_second: 200, count: 1_000, goals: Some((5.0, 25.0)) },
-    Rate { per_second: 1_000, count: 5_000, goals: None },
+const RATES: [Rate; 2] = [
+    Rate { per_second: 200, count: 800, aims: Some((5.0, 25.0)) },
+    Rate { per_second: 1_000, count: 4_000, aims: None },
 ];
 
-/// More than two cores manage, which shows how many they do.
-const SATURATION: Rate = Rate { per_second: 3_000, count: 20_000, goals: None };
+/// More than two cores can sustain.
+const SATURATION: Rate = Rate { per_second: 3_000, count: 8_000, aims: None };
 
-/// From an empty node to a full one.
-const FILLING: Rate = Rate { per_second: 1_000, count: 10_000, goals: None };
-
-/// What becomes of a pod that is ready.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Then {
-    Deleted,
-    Stays,
-}
-
-/// Where the processors' time goes at one rate. The mean of a whole run would hide what the host of a virtual machine takes: most
-/// while processors idle in between, for it wakes them late.
-struct Costs<'a> {
-    server: &'a Server,
-    spent: Duration,
-    ticks: Ticks,
-}
-
-impl<'a> Costs<'a> {
-    fn from_now(server: &'a Server) -> anyhow::Result<Self> {
-        Ok(Self { server, spent: server.cpu_time()?, ticks: Ticks::now() })
+impl Rate {
+    fn count(&self) -> usize {
+        smoke::count(self.count)
     }
-
-    fn of(self, rate: &Rate) -> anyhow::Result<[Figure; 2]> {
-        let each = self.server.cpu_time()?.saturating_sub(self.spent) / rate.count;
-        let stolen = self.ticks.percent_stolen_since().unwrap_or_default();
-        Ok([
-            Figure::new(
-                "  processor time of a pod's whole life",
-                each.as_secs_f64() * 1000.0,
-                Unit::Milliseconds,
-            ),
-            Figure::new("  taken by the machine's host meanwhile", stolen, Unit::Percent),
-        ])
-    }
-}
-
-/// Measures pods that come and go, and pods that stay.
-pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
-    let mut figures = churn(bench).await?;
-    let (server, endpoint, mut readies) = warm_cluster(bench).await?;
-    let (durations, kept_up) = paced(&endpoint, &mut readies, &FILLING, Then::Stays).await?;
-    let how = format!("{} a second that stay", FILLING.per_second);
-    figures.extend(latencies(&how, durations, FILLING.goals));
-    figures.push(Figure::new(format!("pods ready, asked for {how}"), kept_up, Unit::PerSecond));
-    server.stop().await?;
-    Ok(figures)
 }
 
 /// A new cluster whose node has compiled the component.
-pub(crate) async fn warm_cluster(bench: &Bench) -> anyhow::Result<(Server, Endpoint, Readies)> {
+pub(crate) async fn warm_cluster(bench: &Bench) -> anyhow::Result<(Server, Endpoint, ReadyEvents)> {
     let server = Server::dev(bench, Cores::All).await?;
     let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
     push(bench, &server.banner.kubeconfig).await?;
     let mut connection = Connection::open(&endpoint).await?;
     namespace(&mut connection).await?;
-    let mut readies = Readies::watch(&endpoint, &mut connection).await?;
-    start(&mut connection, &mut readies, "first", pod("first")).await?;
-    Ok((server, endpoint, readies))
+    let mut ready_events = ReadyEvents::watch(&endpoint, &mut connection).await?;
+    start(&mut connection, &mut ready_events, "first", pod("first")).await?;
+    Ok((server, endpoint, ready_events))
 }
 
 /// Pods one after the other, then at rates. Each is deleted once it is ready.
-async fn churn(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
-    let (server, endpoint, mut readies) = warm_cluster(bench).await?;
+pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
+    let (server, endpoint, mut ready_events) = warm_cluster(bench).await?;
     let mut connection = Connection::open(&endpoint).await?;
     let mut one_by_one = Vec::with_capacity(COUNT);
-    for index in 0..COUNT {
+    for index in 0..smoke::count(COUNT) {
         let name = format!("single-{index}");
-        one_by_one.push(start(&mut connection, &mut readies, &name, pod(&name)).await?);
+        one_by_one.push(start(&mut connection, &mut ready_events, &name, pod(&name)).await?);
     }
-    let mut figures = latencies("one after the other", one_by_one, None);
+    let mut figures = latencies("one at a time", one_by_one, None);
     for rate in &RATES {
-        let costs = Costs::from_now(&server)?;
-        let (durations, kept_up) = paced(&endpoint, &mut readies, rate, Then::Deleted).await?;
-        let how = format!("{} a second", rate.per_second);
-        figures.extend(latencies(&how, durations, rate.goals));
-        figures.push(Figure::new(format!("pods ready, asked for {how}"), kept_up, Unit::PerSecond));
-        figures.extend(costs.of(rate)?);
+        let (durations, _) = paced(&endpoint, &mut ready_events, rate).await?;
+        figures.extend(latencies(
+            &format!("{} pods/s", number(rate.per_second.into())),
+            durations,
+            rate.aims,
+        ));
     }
-    let costs = Costs::from_now(&server)?;
-    let (_, most) = paced(&endpoint, &mut readies, &SATURATION, Then::Deleted).await?;
-    figures
-        .push(Figure::new("pods created, ready and deleted, at most", most, Unit::PerSecond).goal(1_000.0));
-    figures.extend(costs.of(&SATURATION)?);
+    let before = server.cpu_time()?;
+    let (_, most) = paced(&endpoint, &mut ready_events, &SATURATION).await?;
+    let cpu_ms = server.cpu_time()?.saturating_sub(before).as_secs_f64() * 1000.0 / SATURATION.count() as f64;
+    figures.extend([
+        Figure::new("Pods created, ready and deleted, at saturation", most, Unit::PerSecond).aim(1_000.0),
+        Figure::new("CPU time of a pod's lifecycle, at saturation", cpu_ms, Unit::Milliseconds),
+    ]);
     server.stop().await?;
     Ok(figures)
 }
 
-fn latencies(how: &str, durations: Vec<Duration>, goals: Option<(f64, f64)>) -> Vec<Figure> {
+fn latencies(load: &str, durations: Vec<Duration>, aims: Option<(f64, f64)>) -> Vec<Figure> {
     let latencies = Latencies::new(durations);
-    let figure =
-        |part: &str, ms| Figure::new(format!("pod, create to Ready, {how}, {part}"), ms, Unit::Milliseconds);
+    let figure = |percentile: &str, ms| {
+        Figure::new(format!("Create to Ready, {load}, {percentile}"), ms, Unit::Milliseconds)
+    };
     let (p50, p99) = (figure("p50", latencies.p50_ms()), figure("p99", latencies.p99_ms()));
-    let p99 = p99.beside("Kubernetes' objective", reference::POD_START_P99_MS);
-    match goals {
-        Some((half, most)) => vec![p50.goal(half), p99.goal(most)],
+    match aims {
+        Some((p50_aim, p99_aim)) => vec![p50.aim(p50_aim), p99.aim(p99_aim)],
         None => vec![p50, p99],
     }
 }
@@ -147,14 +104,14 @@ fn latencies(how: &str, durations: Vec<Duration>, goals: Option<(f64, f64)>) -> 
 /// Creates one pod, waits until it is ready, deletes it; says how long it took to be ready.
 pub(crate) async fn start(
     connection: &mut Connection,
-    readies: &mut Readies,
+    ready_events: &mut ReadyEvents,
     name: &str,
     pod: String,
 ) -> anyhow::Result<Duration> {
     let sent = Instant::now();
     connection.expect(post(&pods(), pod)).await?;
     loop {
-        let (seen, at) = readies.next().await?;
+        let (seen, at) = ready_events.next().await?;
         connection.expect(delete(&format!("{}/{seen}", pods()))).await?;
         if seen == name {
             return Ok(at.duration_since(sent));
@@ -166,9 +123,8 @@ pub(crate) async fn start(
 /// and how many became ready per second from the first to the last.
 async fn paced(
     endpoint: &Endpoint,
-    readies: &mut Readies,
+    ready_events: &mut ReadyEvents,
     rate: &Rate,
-    then: Then,
 ) -> anyhow::Result<(Vec<Duration>, f64)> {
     let mut creators = JoinSet::new();
     let began = tokio::time::Instant::now();
@@ -176,7 +132,7 @@ async fn paced(
         let connection = Connection::open(endpoint).await?;
         let first = began + Duration::from_secs(1) * creator / rate.per_second;
         let pace = interval_at(first, Duration::from_secs(1) * CREATORS / rate.per_second);
-        let names = (creator..rate.count).step_by(CREATORS as usize);
+        let names = (creator as usize..rate.count()).step_by(CREATORS as usize);
         let names = names.map(|index| format!("paced-{}-{index}", rate.per_second)).collect();
         creators.spawn(create(connection, pace, names));
     }
@@ -186,19 +142,17 @@ async fn paced(
         deleters.spawn(remove(Connection::open(endpoint).await?, names));
         ended.push(sender);
     }
-    let mut ready = Vec::with_capacity(rate.count as usize);
-    while ready.len() < rate.count as usize {
-        let (name, at) = readies.next().await?;
-        if then == Then::Deleted {
-            ended[ready.len() % ended.len()].send(name.clone()).context("pods are no longer deleted")?;
-        }
+    let mut ready = Vec::with_capacity(rate.count());
+    while ready.len() < rate.count() {
+        let (name, at) = ready_events.next().await?;
+        ended[ready.len() % ended.len()].send(name.clone()).context("a task that deletes pods failed")?;
         ready.push((name, at));
     }
     drop(ended);
     while let Some(deleted) = deleters.join_next().await {
         deleted??;
     }
-    let [(_, first), .., (_, last)] = &ready[..] else { anyhow::bail!("a rate needs two pods at least") };
+    let [(_, first), .., (_, last)] = &ready[..] else { anyhow::bail!("a rate needs at least two pods") };
     let per_second = (ready.len() - 1) as f64 / last.duration_since(*first).as_secs_f64();
     let mut sent = HashMap::with_capacity(ready.len());
     while let Some(created) = creators.join_next().await {
@@ -236,14 +190,17 @@ async fn remove(
 }
 
 /// Pods that have become ready, and when that was seen.
-pub(crate) struct Readies {
+pub(crate) struct ReadyEvents {
     seen: mpsc::Receiver<(String, Instant)>,
     watcher: AbortOnDropHandle<anyhow::Result<()>>,
 }
 
-impl Readies {
+impl ReadyEvents {
     /// Of those created from now on.
-    pub(crate) async fn watch(endpoint: &Endpoint, connection: &mut Connection) -> anyhow::Result<Readies> {
+    pub(crate) async fn watch(
+        endpoint: &Endpoint,
+        connection: &mut Connection,
+    ) -> anyhow::Result<ReadyEvents> {
         let version = version_of(connection, &pods()).await?;
         let mut watch =
             Watch::open(endpoint, &format!("{}?watch=true&resourceVersion={version}", pods())).await?;
@@ -261,14 +218,14 @@ impl Readies {
             }
             Ok(())
         });
-        Ok(Readies { seen, watcher: AbortOnDropHandle::new(watcher) })
+        Ok(ReadyEvents { seen, watcher: AbortOnDropHandle::new(watcher) })
     }
 
     /// The next pod that has become ready, and when.
     pub(crate) async fn next(&mut self) -> anyhow::Result<(String, Instant)> {
-        let next = timeout(PATIENCE, self.seen.recv()).await;
+        let next = timeout(TIMEOUT, self.seen.recv()).await;
         if let Some(next) =
-            next.with_context(|| format!("no pod became ready in {} s", PATIENCE.as_secs()))?
+            next.with_context(|| format!("no pod became ready within {} s", TIMEOUT.as_secs()))?
         {
             return Ok(next);
         }

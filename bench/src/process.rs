@@ -1,4 +1,4 @@
-//! Processes under test: started with a folder of their own, watched through `/proc`, ended by their id.
+//! Processes under test: each has its own directory, is observed through `/proc`, and is killed by its ID.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -59,13 +59,13 @@ pub(crate) struct Banner {
     pub(crate) ingress: Option<String>,
 }
 
-/// A running cluster or member. Its process ends with this, and its folder is removed.
+/// A running cluster or member. Its process ends with this, and its directory is removed.
 pub(crate) struct Server {
     child: Child,
     pub(crate) banner: Banner,
     /// When the process was started.
     pub(crate) started: Instant,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Server {
@@ -75,14 +75,14 @@ impl Server {
     }
 
     /// The same, with so many open files at most.
-    pub(crate) async fn dev_within(bench: &Bench, files: u32) -> anyhow::Result<Server> {
-        Server::start(bench, within(bench, files), &DEV).await
+    pub(crate) async fn dev_with_file_limit(bench: &Bench, files: u32) -> anyhow::Result<Server> {
+        Server::start(bench, with_file_limit(bench, files), &DEV).await
     }
 
-    /// Kills such a cluster, and starts it again with the folder that it has.
-    pub(crate) async fn dev_again(mut self, bench: &Bench, files: u32) -> anyhow::Result<Server> {
-        self.child.kill().await.context("cannot end isopod")?;
-        Server::start_in(self.folder, within(bench, files), &DEV).await
+    /// Kills such a cluster, and starts it again with the directory that it has.
+    pub(crate) async fn restart_dev(mut self, bench: &Bench, files: u32) -> anyhow::Result<Server> {
+        self.child.kill().await.context("cannot kill isopod")?;
+        Server::start_in(self.directory, with_file_limit(bench, files), &DEV).await
     }
 
     /// `isopod server` on a free port: a member of the control plane without a node.
@@ -95,27 +95,27 @@ impl Server {
         Server::start(bench, command(&bench.isopod, Cores::All), &[&MEMBER, flags].concat()).await
     }
 
-    /// Kills a member, and starts it again with the folder that it has.
-    pub(crate) async fn member_again(mut self, bench: &Bench) -> anyhow::Result<Server> {
-        self.child.kill().await.context("cannot end isopod")?;
-        Server::start_in(self.folder, command(&bench.isopod, Cores::All), &MEMBER).await
+    /// Kills a member, and starts it again with the directory that it has.
+    pub(crate) async fn restart_member(mut self, bench: &Bench) -> anyhow::Result<Server> {
+        self.child.kill().await.context("cannot kill isopod")?;
+        Server::start_in(self.directory, command(&bench.isopod, Cores::All), &MEMBER).await
     }
 
     async fn start(bench: &Bench, command: Command, args: &[&str]) -> anyhow::Result<Server> {
-        Server::start_in(folder(&bench.dir)?, command, args).await
+        Server::start_in(directory(&bench.dir)?, command, args).await
     }
 
-    async fn start_in(folder: TempDir, mut command: Command, args: &[&str]) -> anyhow::Result<Server> {
-        let stderr = folder.path().join("stderr");
-        command.args(args).arg("--data-dir").arg(folder.path().join("data")).stdin(Stdio::null());
+    async fn start_in(directory: TempDir, mut command: Command, args: &[&str]) -> anyhow::Result<Server> {
+        let stderr = directory.path().join("stderr");
+        command.args(args).arg("--data-dir").arg(directory.path().join("data")).stdin(Stdio::null());
         let started = Instant::now();
         let mut child = command.stderr(File::create(&stderr)?).spawn().context("cannot start isopod")?;
-        let said = first_line(&mut child).await.and_then(|line| Ok(serde_json::from_str(&line)?));
-        let banner = said.with_context(|| {
+        let parsed = first_line(&mut child).await.and_then(|line| Ok(serde_json::from_str(&line)?));
+        let banner = parsed.with_context(|| {
             let stderr = std::fs::read_to_string(&stderr).unwrap_or_default();
-            format!("isopod {} did not become ready; it said: {}", args[0], stderr.trim())
+            format!("isopod {} did not become ready; its standard error: {}", args[0], stderr.trim())
         })?;
-        Ok(Server { child, banner, started, folder })
+        Ok(Server { child, banner, started, directory })
     }
 
     /// Resident memory, in MiB.
@@ -145,16 +145,16 @@ impl Server {
 
     /// Ends the process and waits until it is gone.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
-        self.child.kill().await.context("cannot end isopod")
+        self.child.kill().await.context("cannot kill isopod")
     }
 
     /// The number of its process.
     pub(crate) fn id(&self) -> anyhow::Result<u32> {
-        self.child.id().context("isopod has ended")
+        self.child.id().context("isopod has exited")
     }
 }
 
-fn within(bench: &Bench, files: u32) -> Command {
+fn with_file_limit(bench: &Bench, files: u32) -> Command {
     let mut command = command(Path::new(PRLIMIT), Cores::All);
     command.arg(format!("--nofile={files}")).arg(&bench.isopod);
     command
@@ -175,14 +175,14 @@ fn memory_mib(process: u32, field: &'static str) -> anyhow::Result<f64> {
 /// Time that the threads of a process have run so far.
 pub(crate) fn cpu_time(process: u32) -> anyhow::Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
-    let ticks = cpu_ticks(&stat).context("/proc/PID/stat is not as proc(5) says")?;
+    let ticks = cpu_ticks(&stat).context("/proc/PID/stat has an unexpected format")?;
     Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }
 
-/// A folder that is removed when it is dropped.
-pub(crate) fn folder(dir: &Path) -> anyhow::Result<TempDir> {
+/// A directory that is removed when it is dropped.
+pub(crate) fn directory(dir: &Path) -> anyhow::Result<TempDir> {
     let made = tempfile::Builder::new().prefix("isopod-bench-").tempdir_in(dir);
-    made.with_context(|| format!("cannot make a folder in {}", dir.display()))
+    made.with_context(|| format!("cannot create a directory in {}", dir.display()))
 }
 
 /// A command whose process is killed when its [`Child`] is dropped.
@@ -221,9 +221,9 @@ pub(crate) async fn first_line(child: &mut Child) -> anyhow::Result<String> {
     let mut reader = BufReader::new(stdout);
     let read = tokio::time::timeout(START_TIMEOUT, reader.read_line(&mut line)).await;
     match read {
-        Ok(Ok(0)) => bail!("it ended without a word"),
-        Ok(read) => read.map(|_| line).context("its standard output cannot be read"),
-        Err(_) => bail!("it said nothing for {} s", START_TIMEOUT.as_secs()),
+        Ok(Ok(0)) => bail!("the process exited without output"),
+        Ok(read) => read.map(|_| line).context("cannot read the process's output"),
+        Err(_) => bail!("the process printed nothing for {} s", START_TIMEOUT.as_secs()),
     }
 }
 

@@ -1,5 +1,5 @@
-//! The scheduler and the controllers that feed it, on a member whose nodes are objects only: what is measured is the
-//! way from a create through the API until the binding is seen by a watcher.
+//! The scheduler and the controllers that feed it, on a member whose nodes are only API objects. Times run from the
+//! create until a watcher sees the binding.
 
 use std::time::{Duration, Instant};
 
@@ -11,9 +11,9 @@ use crate::connection::{ApiRequest, Connection, merge, post};
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit};
 use crate::latency::Latencies;
-use crate::load::{Until, drive};
+use crate::load::drive;
 use crate::process::Server;
-use crate::reference::{self, KUBERNETES};
+use crate::smoke;
 use crate::watch::{Watch, version_of};
 use crate::workload::{NAMESPACE, namespace, pods};
 
@@ -22,7 +22,7 @@ const CONNECTIONS: usize = 64;
 /// Pods that are created one after the other.
 const SINGLES: usize = 100;
 /// No measurement takes longer.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How the pods of a measurement stand to each other.
 #[derive(Debug, Clone, Copy)]
@@ -30,7 +30,7 @@ enum Rules {
     /// They ask for cpu and memory.
     Plain,
     /// Besides, no two may be on one node.
-    Apart,
+    AntiAffinity,
 }
 
 /// Measures each load on a member of its own.
@@ -38,36 +38,26 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let small = Cluster::start(bench, 20).await?;
     let mut figures = vec![small.single().await.context("single pods")?];
     let rate = small.bind(2_000, Rules::Plain).await.context("2,000 pods")?;
-    figures.push(
-        Figure::new("2,000 pods on 20 nodes, created and bound", rate, Unit::PerSecond)
-            .beside(KUBERNETES, reference::BOUND_PER_SECOND)
-            .goal(3_000.0),
-    );
+    figures
+        .push(Figure::new("2,000 pods on 20 nodes, created and bound", rate, Unit::PerSecond).aim(3_000.0));
     small.server.stop().await?;
 
     let cluster = Cluster::start(bench, 20).await?;
-    for (replicas, goal, beside) in [(500, 250.0, Some(reference::DEPLOYMENT_500_MS)), (1_000, 1_000.0, None)]
-    {
-        let took = cluster.deploy(replicas).await.with_context(|| format!("{replicas} replicas"))?;
-        let what = format!("Deployment of {replicas}, until its pods exist");
-        let figure = Figure::new(what, took.as_secs_f64() * 1000.0, Unit::Milliseconds).goal(goal);
-        figures.push(match beside {
-            Some(value) => figure.beside(KUBERNETES, value),
-            None => figure,
-        });
-    }
+    let took = cluster.deploy(smoke::count(1_000)).await.context("Deployment")?.as_secs_f64() * 1000.0;
+    figures.push(
+        Figure::new("Deployment of 1,000, until its pods exist", took, Unit::Milliseconds).aim(1_000.0),
+    );
     cluster.server.stop().await?;
 
     let large = Cluster::start(bench, 1_000).await?;
-    let rate = large.bind(1_000, Rules::Apart).await.context("pods that are apart")?;
+    let rate = large.bind(1_000, Rules::AntiAffinity).await.context("pods with anti-affinity")?;
     figures.push(
         Figure::new("1,000 pods with required anti-affinity on 1,000 nodes", rate, Unit::PerSecond)
-            .beside("Kubernetes' floor", reference::APART_PER_SECOND)
-            .goal(1_000.0),
+            .aim(1_000.0),
     );
     let rate = large.bind(10_000, Rules::Plain).await.context("10,000 pods")?;
     figures.push(
-        Figure::new("10,000 pods on 1,000 nodes, created and bound", rate, Unit::PerSecond).goal(3_000.0),
+        Figure::new("10,000 pods on 1,000 nodes, created and bound", rate, Unit::PerSecond).aim(3_000.0),
     );
     large.server.stop().await?;
     Ok(figures)
@@ -86,13 +76,13 @@ impl Cluster {
         let mut connection = Connection::open(&endpoint).await?;
         namespace(&mut connection).await?;
         let create = |index| post("/api/v1/nodes", node(index).to_string());
-        drive(&endpoint, 16, Until::Count(nodes), create).await.context("nodes")?;
+        drive(&endpoint, 16, smoke::count(nodes), create).await.context("nodes")?;
         let report = |index: usize| {
             let path = format!("/api/v1/nodes/node-{index}/status");
             let status = json!({ "status": node_status() }).to_string();
             merge(&path, status)
         };
-        drive(&endpoint, 16, Until::Count(nodes), report).await.context("the status of nodes")?;
+        drive(&endpoint, 16, smoke::count(nodes), report).await.context("the status of nodes")?;
         Ok(Cluster { server, endpoint })
     }
 
@@ -101,25 +91,25 @@ impl Cluster {
         let mut connection = Connection::open(&self.endpoint).await?;
         let mut bound = Seen::watch(&self.endpoint, &mut connection).await?;
         let mut took = Vec::with_capacity(SINGLES);
-        for index in 0..SINGLES {
+        for index in 0..smoke::count(SINGLES) {
             let sent = Instant::now();
             connection.expect(pod("single", index, Rules::Plain)).await?;
             bound.until(is_bound, 1).await?;
             took.push(sent.elapsed());
         }
         let p50 = Latencies::new(took).p50_ms();
-        let figure = Figure::new("one pod, create to bound, p50", p50, Unit::Milliseconds);
-        Ok(figure.beside(KUBERNETES, reference::FIRST_BOUND_MS).goal(5.0))
+        let figure = Figure::new("One pod, create to bound, p50", p50, Unit::Milliseconds);
+        Ok(figure.aim(5.0))
     }
 
     /// Creates so many pods as fast as it goes; how many are bound per second, from the first create on.
     async fn bind(&self, count: usize, rules: Rules) -> anyhow::Result<f64> {
         let mut connection = Connection::open(&self.endpoint).await?;
         let mut bound = Seen::watch(&self.endpoint, &mut connection).await?;
-        let prefix = format!("pod-{count}");
+        let (prefix, count) = (format!("pod-{count}"), smoke::count(count));
         let make = move |index| pod(&prefix, index, rules);
         let started = Instant::now();
-        let creates = drive(&self.endpoint, CONNECTIONS, Until::Count(count), make);
+        let creates = drive(&self.endpoint, CONNECTIONS, count, make);
         let (created, all_bound) = tokio::join!(creates, bound.until(is_bound, count));
         created.context("creates")?;
         all_bound?;
@@ -167,8 +157,10 @@ impl Seen {
             }
             anyhow::Ok(())
         };
-        let waited = tokio::time::timeout(PATIENCE, seen).await;
-        waited.with_context(|| format!("not all of {count} pods came to it in {} s", PATIENCE.as_secs()))?
+        let waited = tokio::time::timeout(TIMEOUT, seen).await;
+        waited.with_context(|| {
+            format!("the events of {count} pods did not arrive within {} s", TIMEOUT.as_secs())
+        })?
     }
 }
 
@@ -210,7 +202,7 @@ fn pod_spec(rules: Rules, colour: &str) -> Value {
     let containers = json!([{ "name": "c", "image": "x", "resources": { "requests": requests } }]);
     match rules {
         Rules::Plain => json!({ "containers": containers }),
-        Rules::Apart => json!({
+        Rules::AntiAffinity => json!({
             "containers": containers,
             "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [{
                 "topologyKey": "kubernetes.io/hostname",

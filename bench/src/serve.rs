@@ -1,5 +1,5 @@
-//! Requests through a Service, beside the same component in a host that does nothing else, in turns of one run; what
-//! a call from one component to another adds to a request; and what a pod under full load and a quiet one cost each other.
+//! HTTP throughput of Wasm pods compared with plain wasmtime, the cost of a call through a Service, and the latency of
+//! a quiet pod next to a saturated one.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -17,50 +17,51 @@ use crate::http_load;
 use crate::latency::Latencies;
 use crate::load::Outcome;
 use crate::process::{Cores, Server, can_pin, command, first_line};
+use crate::smoke;
 use crate::workload::{App, GREETER, HELLO, NAMESPACE, PORT, deploy, namespace, pods, push, push_as};
 
 /// Pods behind the Service.
-const REPLICAS: u32 = 3;
+const REPLICAS: usize = 3;
 /// Connections of the load.
 const CONNECTIONS: usize = 32;
-/// Turns of each server; the median is taken.
-const TURNS: usize = 45;
-/// One turn: short, as a shared machine changes its speed from second to second, and all are to meet the same.
-const TURN: Duration = Duration::from_millis(200);
+/// Rounds of each server; the median is taken.
+const ROUNDS: usize = 11;
+/// One round: short, as a shared machine changes its speed from second to second, and all are to meet the same.
+const ROUND: Duration = Duration::from_millis(200);
 /// What comes before the first.
-const WARM_UP: Duration = Duration::from_millis(500);
-/// What must be reached of the plain host: through a Service, by a pod itself, and by one with reused instances.
-const GOALS: [f64; 3] = [0.8, 0.95, 0.9];
-/// What a call from component to component may add to a request, in microseconds.
-const CALL_GOAL: f64 = 40.0;
+const WARM_UP: Duration = Duration::from_millis(200);
+/// What must be reached of the baseline host: through a Service, by a pod itself, and by one with reused instances.
+const AIMS: [f64; 3] = [0.8, 0.95, 0.9];
 /// Connections of a load that fills the node, and how often and for how long it comes.
-const FLOOD: (usize, usize, Duration) = (256, 5, Duration::from_secs(1));
+const FLOOD: (usize, usize, Duration) = (256, 3, Duration::from_millis(600));
 /// Between two requests to a quiet pod.
 const PAUSE: Duration = Duration::from_millis(2);
-const PLAIN: &str = "plain wasmtime host";
+/// The quiet pod's p99, as a multiple of its p99 on a calm node.
+const QUIET_AIM: f64 = 3.0;
+const BASELINE: &str = "wasmtime";
 
 /// The hello sample with instances that are kept.
-const KEPT: App = App { name: "kept", reused: true, ..HELLO };
+const REUSED: App = App { name: "kept", reused: true, ..HELLO };
 /// Answers by itself.
 const BACK: App = App { name: "back", image: "registry.local/greeter:bench", ..HELLO };
 /// The same component: it asks the other one first.
 const FRONT: App = App { name: "front", env: &[("BACKEND", "back:8080")], ..BACK };
 /// Both with instances that are kept.
-const KEPT_BACK: App = App { name: "kept-back", reused: true, ..BACK };
-const KEPT_FRONT: App = App { name: "kept-front", env: &[("BACKEND", "kept-back:8080")], ..KEPT_BACK };
+const REUSED_BACK: App = App { name: "kept-back", reused: true, ..BACK };
+const REUSED_FRONT: App = App { name: "kept-front", env: &[("BACKEND", "kept-back:8080")], ..REUSED_BACK };
 
 /// One server, under the name that it is asked by.
 struct Contender {
     address: SocketAddr,
     host: String,
-    turns: Vec<Outcome>,
+    rounds: Vec<Outcome>,
 }
 
-/// Measures the plain host, the ingress address, the Service's own address and that of a pod; then components that call each
+/// Measures the baseline host, the ingress address, the Service's own address and that of a pod; then components that call each
 /// other.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     if !can_pin() {
-        eprintln!("servers and load share all cores: pinning needs two cores and util-linux");
+        eprintln!("warning: servers and clients share all cores; pinning needs two cores and taskset");
     }
     let server = Server::dev(bench, Cores::First).await?;
     let kubeconfig = &server.banner.kubeconfig;
@@ -73,90 +74,84 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let service = Contender::service(&mut connection, &HELLO).await?;
     let by_name = Contender::new(ingress, format!("hello.{NAMESPACE}.localhost:{}", ingress.port()));
     let pod = Contender::pod(&mut connection, &HELLO).await?;
-    deploy(&mut connection, &KEPT, 1).await?;
-    let kept = Contender::pod(&mut connection, &KEPT).await?;
+    deploy(&mut connection, &REUSED, 1).await?;
+    let kept = Contender::pod(&mut connection, &REUSED).await?;
     let mut callers = Vec::new();
-    for (what, back, front) in [("", BACK, FRONT), (", instances reused", KEPT_BACK, KEPT_FRONT)] {
+    for (what, back, front) in [("fresh", BACK, FRONT), ("reused", REUSED_BACK, REUSED_FRONT)] {
         let back = Contender::service(&mut connection, &back).await?;
         callers.push((what, back, Contender::service(&mut connection, &front).await?));
     }
-    let [(mut fresh_host, fresh), (mut kept_host, kept_plain)] =
-        [plain_host(&[]).await?, plain_host(&["--reuse"]).await?];
+    let [(mut fresh_host, fresh), (mut reused_host, reused_plain)] =
+        [baseline_host(&[]).await?, baseline_host(&["--reuse"]).await?];
 
     let mut figures = Vec::new();
-    let turns = take_turns([Contender::plain(fresh), by_name, service, pod], CONNECTIONS);
-    let [plain, by_name, service, pod] = turns.await?;
-    figures.extend(beside("hello, requests through the ingress address", &by_name, &plain, GOALS[0]));
-    figures.extend(beside("hello, requests through the Service's address", &service, &plain, GOALS[0]));
-    figures.extend(beside("hello, requests to a pod's address", &pod, &plain, GOALS[1]));
-    let [plain, kept] = take_turns([Contender::plain(kept_plain), kept], CONNECTIONS).await?;
-    figures.extend(beside("the same, instances reused by both", &kept, &plain, GOALS[2]));
-    for host in [&mut fresh_host, &mut kept_host] {
-        host.kill().await.context("cannot end the plain host")?;
+    let rounds = alternate([Contender::plain(fresh), by_name, service, pod], CONNECTIONS);
+    let [plain, by_name, service, pod] = rounds.await?;
+    figures.push(throughput("Requests through the ingress", &by_name, &plain, AIMS[0]));
+    figures.push(throughput("Requests through a Service", &service, &plain, AIMS[0]));
+    figures.push(throughput("Requests to a pod", &pod, &plain, AIMS[1]));
+    let [plain, kept] = alternate([Contender::plain(reused_plain), kept], CONNECTIONS).await?;
+    figures.push(throughput("Requests to a pod, reused instances", &kept, &plain, AIMS[2]));
+    for host in [&mut fresh_host, &mut reused_host] {
+        host.kill().await.context("cannot kill the baseline host")?;
     }
-    for (how, busy) in [("", &pod), (", instances reused", &kept)] {
+    for (how, busy) in [("fresh", &pod), ("reused", &kept)] {
         figures.extend(flood(how, busy, &callers[0].1).await?);
     }
     for (how, back, front) in callers {
-        let [back, front] = take_turns([back, front], 1).await?;
+        let [back, front] = alternate([back, front], 1).await?;
         let call = (front.p50_ms() - back.p50_ms()) * 1000.0;
-        let what = format!("a component that asks another one first, more than that one{how}");
-        figures.push(Figure::new(what, call, Unit::Microseconds).goal(CALL_GOAL));
+        let what = format!("Call between components through a Service, {how} instances");
+        figures.push(Figure::new(what, call, Unit::Microseconds));
     }
     server.stop().await?;
     Ok(figures)
 }
 
-/// Loads `busy` fully, in turns with and without a few requests to `quiet`.
+/// Loads `busy` fully, in rounds with and without a few requests to `quiet`.
 async fn flood(how: &str, busy: &Contender, quiet: &Contender) -> anyhow::Result<[Figure; 2]> {
-    let (connections, turns, time) = FLOOD;
+    let (connections, rounds, time) = (FLOOD.0, smoke::count(FLOOD.1), smoke::time(FLOOD.2));
     let [mut alone, mut together, mut calm, mut flooded] = [const { Vec::new() }; 4];
-    for _ in 0..turns {
-        calm.push(quiet.now_and_then(time).await?.p99_ms());
-        // Until the node no longer expects the quiet one.
-        busy.load(connections, time).await?;
+    for _ in 0..rounds {
+        calm.push(quiet.probe(time).await?.p99_ms());
         alone.push(busy.load(connections, time).await?.per_second);
-        let (load, waits) = tokio::try_join!(busy.load(connections, time), quiet.now_and_then(time))?;
+        let (load, waits) = tokio::try_join!(busy.load(connections, time), quiet.probe(time))?;
         together.push(load.per_second);
         flooded.push(waits.p99_ms());
     }
-    let what = format!("a quiet pod beside one with {connections} connections{how}, p99");
-    Ok([
-        Figure::new(what, median(flooded), Unit::Milliseconds).beside("calm", median(calm)),
-        Figure::new("  requests to that one", median(together), Unit::PerSecond)
-            .beside("alone", median(alone)),
-    ])
+    let busy = format!("{} connections, {how} instances", FLOOD.0);
+    let latency =
+        Figure::new(format!("Quiet pod next to one with {busy}, p99"), median(flooded), Unit::Milliseconds);
+    let rate = Figure::new(format!("Requests to the pod with {busy}"), median(together), Unit::PerSecond);
+    Ok([latency.baseline("calm", median(calm)).aim_ratio(QUIET_AIM), rate.baseline("alone", median(alone))])
 }
 
 /// Loads them one after the other, again and again.
-async fn take_turns<const N: usize>(
+async fn alternate<const N: usize>(
     mut contenders: [Contender; N],
     connections: usize,
 ) -> anyhow::Result<[Contender; N]> {
     for contender in &contenders {
-        contender.load(connections, WARM_UP).await?;
+        contender.load(connections, smoke::time(WARM_UP)).await?;
     }
-    for _ in 0..TURNS {
+    for _ in 0..smoke::count(ROUNDS) {
         for contender in &mut contenders {
-            let turn = contender.load(connections, TURN).await?;
-            contender.turns.push(turn);
+            let round = contender.load(connections, smoke::time(ROUND)).await?;
+            contender.rounds.push(round);
         }
     }
     Ok(contenders)
 }
 
-fn beside(what: &str, ours: &Contender, plain: &Contender, goal: f64) -> [Figure; 2] {
-    let rate = Figure::new(what, ours.per_second(), Unit::PerSecond);
-    let p99 = Figure::new(format!("{what}, p99"), ours.p99_ms(), Unit::Milliseconds);
-    [
-        rate.beside(PLAIN, plain.per_second()).goal(goal * plain.per_second()),
-        p99.beside(PLAIN, plain.p99_ms()),
-    ]
+fn throughput(name: &str, ours: &Contender, baseline: &Contender, aim: f64) -> Figure {
+    Figure::new(name, ours.per_second(), Unit::PerSecond)
+        .baseline(BASELINE, baseline.per_second())
+        .aim_ratio(aim)
 }
 
 impl Contender {
     fn new(address: SocketAddr, host: String) -> Contender {
-        Contender { address, host, turns: Vec::new() }
+        Contender { address, host, rounds: Vec::new() }
     }
 
     fn plain(address: SocketAddr) -> Contender {
@@ -178,12 +173,12 @@ impl Contender {
     }
 
     async fn load(&self, connections: usize, time: Duration) -> anyhow::Result<Outcome> {
-        let outcome = http_load::run(self.address, &self.host, connections, time).await;
+        let outcome = http_load::run(self.address, &self.host, smoke::count(connections), time).await;
         outcome.with_context(|| format!("load on {} ({})", self.host, self.address))
     }
 
     /// Asks it over one new connection after the other, for so long.
-    async fn now_and_then(&self, time: Duration) -> anyhow::Result<Latencies> {
+    async fn probe(&self, time: Duration) -> anyhow::Result<Latencies> {
         let (begin, mut waits) = (Instant::now(), Vec::new());
         while begin.elapsed() < time {
             waits.push(http_load::once(self.address).await?);
@@ -193,28 +188,24 @@ impl Contender {
     }
 
     fn per_second(&self) -> f64 {
-        median(self.turns.iter().map(|turn| turn.per_second).collect())
+        median(self.rounds.iter().map(|round| round.per_second).collect())
     }
 
     fn p50_ms(&self) -> f64 {
-        median(self.turns.iter().map(|turn| turn.latencies.p50_ms()).collect())
-    }
-
-    fn p99_ms(&self) -> f64 {
-        median(self.turns.iter().map(|turn| turn.latencies.p99_ms()).collect())
+        median(self.rounds.iter().map(|round| round.latencies.p50_ms()).collect())
     }
 }
 
-/// This program as the plain host. It ends with its standard input, so also when this process is killed.
-async fn plain_host(args: &[&str]) -> anyhow::Result<(Child, SocketAddr)> {
+/// This program as the baseline host. It ends with its standard input, so also when this process is killed.
+async fn baseline_host(args: &[&str]) -> anyhow::Result<(Child, SocketAddr)> {
     let own = std::env::current_exe().context("cannot find this program")?;
     let mut command = command(&own, Cores::First);
     let mut child = command
-        .arg("plain-host")
+        .arg("baseline-host")
         .args(args)
         .stdin(Stdio::piped())
         .spawn()
-        .context("cannot start the plain host")?;
-    let line = first_line(&mut child).await.context("the plain host did not start")?;
+        .context("cannot start the baseline host")?;
+    let line = first_line(&mut child).await.context("the baseline host did not start")?;
     Ok((child, line.trim().parse()?))
 }

@@ -1,4 +1,4 @@
-//! Pods that come and go again and again: whatever is left of them grows without end.
+//! Creates and deletes many pods repeatedly, to detect leaks of memory, descriptors, threads and tasks.
 
 use std::time::Duration;
 
@@ -9,15 +9,16 @@ use crate::connection::{Connection, delete, get};
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit, median};
 use crate::process::{Cores, Server};
+use crate::smoke;
 use crate::workload::{HELLO, NAMESPACE, namespace, push, remove, replicate};
 
 /// Pods that come and go together.
-const PODS: u32 = 2_000;
-/// Caches and pools have their size after so many. What is held then goes up and down by a tenth, so the median of the first
+const PODS: usize = 2_000;
+/// Caches and pools have their size after so many. What is usage then goes up and down by a tenth, so the median of the first
 /// half of the other rounds stands beside that of the second.
 const WARM: usize = 2;
 /// They may take so long to come, and to go.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// What is only slow to go is gone by then.
 const SETTLE: Duration = Duration::from_secs(15);
 /// What a cluster may have more in the end than when it was warm.
@@ -26,13 +27,13 @@ const SLACK: f64 = 1.05;
 /// How long it lasts.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// How often the pods come and go; a round takes about 20 seconds
+    /// Number of rounds; each takes about 20 seconds
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u8).range(4..))]
     rounds: u8,
 }
 
 /// What a cluster has while it has no pods.
-struct Held {
+struct Usage {
     memory_mib: f64,
     descriptors: f64,
     threads: f64,
@@ -50,42 +51,42 @@ pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure
     let events = format!("/api/v1/namespaces/{NAMESPACE}/events");
     let mut rounds = Vec::with_capacity(count);
     for round in 1..=count {
-        replicate(&mut connection, &HELLO, PODS, PATIENCE).await?;
-        remove(&mut connection, &HELLO, PATIENCE).await?;
+        replicate(&mut connection, &HELLO, smoke::count(PODS), TIMEOUT).await?;
+        remove(&mut connection, &HELLO, TIMEOUT).await?;
         // Events stay for an hour, as they should: what is looked for is what else does.
         connection.expect(delete(&events)).await?;
-        tokio::time::sleep(SETTLE).await;
-        let held = held(&server, &mut connection).await?;
+        tokio::time::sleep(smoke::time(SETTLE)).await;
+        let usage = usage(&server, &mut connection).await?;
         eprintln!(
             "round {round}: {:.1} MiB, {} descriptors, {} threads, {} tasks",
-            held.memory_mib, held.descriptors, held.threads, held.tasks
+            usage.memory_mib, usage.descriptors, usage.threads, usage.tasks
         );
-        rounds.push(held);
+        rounds.push(usage);
     }
     server.stop().await?;
 
     let (before, after) = rounds[WARM..].split_at((count - WARM) / 2);
-    let figure = |what: &str, unit, of: fn(&Held) -> f64| {
+    let figure = |what: &str, unit, of: fn(&Usage) -> f64| {
         let [before, after] = [before, after].map(|rounds| median(rounds.iter().map(of).collect()));
-        let what = format!("{what} after {PODS} pods came and went {count} times");
-        Figure::new(what, after, unit).beside("the same cluster before", before).goal(before * SLACK)
+        let what = format!("{what} after {count} rounds");
+        Figure::new(what, after, unit).baseline("earlier rounds", before).aim_ratio(SLACK)
     };
     Ok(vec![
-        figure("resident memory", Unit::Mebibytes, |held| held.memory_mib),
-        figure("open descriptors", Unit::Pieces, |held| held.descriptors),
-        figure("threads", Unit::Pieces, |held| held.threads),
-        figure("tasks", Unit::Pieces, |held| held.tasks),
+        figure("Resident memory", Unit::Mebibytes, |usage| usage.memory_mib),
+        figure("Open descriptors", Unit::Count, |usage| usage.descriptors),
+        figure("Threads", Unit::Count, |usage| usage.threads),
+        figure("Tasks", Unit::Count, |usage| usage.tasks),
     ])
 }
 
-async fn held(server: &Server, connection: &mut Connection) -> anyhow::Result<Held> {
+async fn usage(server: &Server, connection: &mut Connection) -> anyhow::Result<Usage> {
     let metrics = connection.expect(get("/metrics")).await?;
     let metrics = std::str::from_utf8(&metrics)?;
     let tasks = metrics.lines().find_map(|line| line.strip_prefix("isopod_tasks "));
-    Ok(Held {
+    Ok(Usage {
         memory_mib: server.resident_mib()?,
         descriptors: server.descriptors()? as f64,
         threads: server.threads()? as f64,
-        tasks: tasks.context("the metrics do not count tasks")?.trim().parse()?,
+        tasks: tasks.context("the metric isopod_tasks is missing")?.trim().parse()?,
     })
 }

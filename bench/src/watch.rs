@@ -86,7 +86,7 @@ pub(crate) struct Status {
     #[serde(default)]
     pub(crate) conditions: Vec<Condition>,
     #[serde(default)]
-    pub(crate) ready_replicas: u32,
+    pub(crate) ready_replicas: usize,
     #[serde(default)]
     pub(crate) container_statuses: Vec<ContainerStatus>,
 }

@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 use crate::bench::Bench;
 use crate::connection::{Connection, delete, get, post};
-use crate::process::folder;
+use crate::process::directory;
 use crate::watch::Object;
 
 /// The sample, built from `samples/hello`.
@@ -82,8 +82,8 @@ pub(crate) async fn push_as(
     component: &[u8],
     image: &str,
 ) -> anyhow::Result<()> {
-    let folder = folder(&bench.dir)?;
-    let file = folder.path().join("component.wasm");
+    let directory = directory(&bench.dir)?;
+    let file = directory.path().join("component.wasm");
     std::fs::write(&file, component)?;
     let mut command = Command::new(&bench.isopod);
     command.arg("push").arg(&file).args([image, "--kubeconfig"]).arg(kubeconfig).kill_on_drop(true);
@@ -103,7 +103,11 @@ pub(crate) fn pod(name: &str) -> String {
 }
 
 /// Runs so many pods behind a Service, waits until they are ready, and returns the Service's address.
-pub(crate) async fn deploy(connection: &mut Connection, app: &App, replicas: u32) -> anyhow::Result<String> {
+pub(crate) async fn deploy(
+    connection: &mut Connection,
+    app: &App,
+    replicas: usize,
+) -> anyhow::Result<String> {
     let made: Value =
         serde_json::from_slice(&connection.expect(post(&services(), service(app.name))).await?)?;
     let address = made["spec"]["clusterIP"].as_str().context("the Service has no address")?.to_owned();
@@ -115,8 +119,8 @@ pub(crate) async fn deploy(connection: &mut Connection, app: &App, replicas: u32
 pub(crate) async fn replicate(
     connection: &mut Connection,
     app: &App,
-    replicas: u32,
-    patience: Duration,
+    replicas: usize,
+    timeout: Duration,
 ) -> anyhow::Result<()> {
     let deployments = deployments();
     connection.expect(post(&deployments, app.deployment(app.name, replicas))).await?;
@@ -129,12 +133,12 @@ pub(crate) async fn replicate(
             tokio::time::sleep(POLL).await;
         }
     };
-    let waited = tokio::time::timeout(patience, ready).await;
-    waited.with_context(|| format!("the pods were not ready after {} s", patience.as_secs()))?
+    let waited = tokio::time::timeout(timeout, ready).await;
+    waited.with_context(|| format!("the pods did not become ready within {} s", timeout.as_secs()))?
 }
 
 /// Deletes what [`replicate`] made of `app`, and waits until there are no pods.
-pub(crate) async fn remove(connection: &mut Connection, app: &App, patience: Duration) -> anyhow::Result<()> {
+pub(crate) async fn remove(connection: &mut Connection, app: &App, timeout: Duration) -> anyhow::Result<()> {
     let deployment = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments/{}", app.name);
     connection.expect(delete(&deployment)).await?;
     let gone = async {
@@ -147,8 +151,8 @@ pub(crate) async fn remove(connection: &mut Connection, app: &App, patience: Dur
             tokio::time::sleep(POLL).await;
         }
     };
-    let waited = tokio::time::timeout(patience, gone).await;
-    waited.with_context(|| format!("the pods were not gone after {} s", patience.as_secs()))?
+    let waited = tokio::time::timeout(timeout, gone).await;
+    waited.with_context(|| format!("the pods were not deleted within {} s", timeout.as_secs()))?
 }
 
 /// A Service for the pods of the Deployment of that name.
@@ -162,7 +166,7 @@ pub(crate) fn service(name: &str) -> String {
 
 impl App {
     /// A Deployment of it, under any name.
-    pub(crate) fn deployment(&self, name: &str, replicas: u32) -> String {
+    pub(crate) fn deployment(&self, name: &str, replicas: usize) -> String {
         let labels = json!({ "app": name });
         let deployment = json!({
             "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": name },

@@ -1,4 +1,4 @@
-//! A pod that means harm fails alone: its neighbour answers all the while. `bench/src/hostile.rs` says how quickly.
+//! A pod that means harm fails alone: its neighbour answers all the while. `bench/src/neighbours.rs` says how quickly.
 
 use isopod_tests::{Cluster, eventually};
 

@@ -1,4 +1,4 @@
-//! A list of 10,000 pods in the forms that clients ask for.
+//! Lists of 10,000 pods in the forms that clients request.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
@@ -8,20 +8,21 @@ use bytes::Bytes;
 use flate2::write::GzDecoder;
 use http::header::{ACCEPT, ACCEPT_ENCODING};
 
+use super::{CREATES, ROUNDS};
 use crate::connection::{ApiRequest, Connection, get, get_as};
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit};
 use crate::latency::Latencies;
-use crate::reference::{self, KUBERNETES};
+use crate::smoke;
 use crate::watch::Watch;
 use crate::workload::pods;
 
 /// How often each form is asked for.
-const RUNS: usize = 5;
+const RUNS: usize = 3;
 /// Pods in a page.
 const PAGE: usize = 500;
-/// Less than this is not the list of 10,000 pods that is meant, but a page of it or an error.
-const LIST_BYTES_MIN: u64 = 2 << 20;
+/// With less per pod, a response is only a page of the list, or an error.
+const POD_BYTES_MIN: usize = 200;
 
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 
@@ -30,40 +31,33 @@ pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
     let mut connection = Connection::open(endpoint).await?;
     let whole = || get(&pods());
     let table = || get_as(&pods(), ACCEPT, TABLE);
-    let plain_ms = timed(&mut connection, whole).await.context("one answer")?;
+    let plain_ms = timed(&mut connection, whole).await.context("plain list")?;
     let table_ms = timed(&mut connection, table).await.context("table")?;
     let mut gzip = Vec::new();
     let mut pages = Vec::new();
     let mut stream = Vec::new();
-    for _ in 0..RUNS {
+    for _ in 0..smoke::count(RUNS) {
         gzip.push(compressed(&mut connection).await.context("gzip")?);
         pages.push(paged(&mut connection).await.context("pages")?);
         stream.extend(streamed(endpoint).await.context("streaming list")?);
     }
     let median = |durations| Latencies::new(durations).p50_ms();
-    let rows = [
-        ("in one answer", plain_ms, reference::LIST_MS, 25.0),
-        ("as a Table", table_ms, reference::LIST_TABLE_MS, 30.0),
-        ("gzip, with decompression", median(gzip), reference::LIST_GZIP_MS, 60.0),
-        ("in pages of 500", median(pages), reference::LIST_PAGES_MS, 25.0),
-        ("as a watch, to its bookmark", median(stream), reference::LIST_STREAM_MS, 30.0),
+    let mut rows = vec![
+        ("in one response", plain_ms),
+        ("as a Table", table_ms),
+        ("with gzip", median(gzip)),
+        ("in pages of 500", median(pages)),
+        ("filtered by a node that has none", by_node(&mut connection).await?),
     ];
-    let figure = |(form, measured, other, goal)| {
-        let figure = Figure::new(format!("list of 10,000 pods {form}"), measured, Unit::Milliseconds);
-        figure.beside(KUBERNETES, other).goal(goal)
-    };
-    let of_a_node = Figure::new(
-        "list of 10,000 pods by a node that has none of them",
-        of_a_node(&mut connection).await?,
-        Unit::Milliseconds,
-    );
-    Ok(rows.into_iter().map(figure).chain([of_a_node]).collect())
+    rows.extend((!stream.is_empty()).then(|| ("as a watch", median(stream))));
+    let figure = |(form, ms)| Figure::new(format!("List of 10,000 pods, {form}"), ms, Unit::Milliseconds);
+    Ok(rows.into_iter().map(figure).collect())
 }
 
 /// What a new node asks first, and `kubectl describe node`. In milliseconds.
-async fn of_a_node(connection: &mut Connection) -> anyhow::Result<f64> {
+async fn by_node(connection: &mut Connection) -> anyhow::Result<f64> {
     let mut durations = Vec::new();
-    for _ in 0..RUNS {
+    for _ in 0..smoke::count(RUNS) {
         let started = Instant::now();
         connection.expect(get(&format!("{}?fieldSelector=spec.nodeName%3Dnew", pods()))).await?;
         durations.push(started.elapsed());
@@ -71,10 +65,10 @@ async fn of_a_node(connection: &mut Connection) -> anyhow::Result<f64> {
     Ok(Latencies::new(durations).p50_ms())
 }
 
-/// The median time of one answer, to its last byte, in milliseconds.
+/// The median time of one response, to its last byte, in milliseconds.
 async fn timed(connection: &mut Connection, make: impl Fn() -> ApiRequest) -> anyhow::Result<f64> {
     let mut durations = Vec::new();
-    for _ in 0..RUNS {
+    for _ in 0..smoke::count(RUNS) {
         let (started, mut bytes) = (Instant::now(), 0);
         connection
             .stream(make(), |piece| {
@@ -154,7 +148,8 @@ fn contains(line: &[u8], word: &[u8]) -> bool {
 }
 
 fn check(bytes: u64) -> anyhow::Result<()> {
-    ensure!(bytes >= LIST_BYTES_MIN, "the answer has only {bytes} bytes");
+    let expected = smoke::count(ROUNDS) * smoke::count(CREATES) * POD_BYTES_MIN;
+    ensure!(bytes >= expected as u64, "the response has only {bytes} bytes");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Clusters under test: processes of etcd, or of this program's store members, that answer the same calls.
+//! Clusters under test: processes of etcd or of `isopod-bench store-member`.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -6,19 +6,43 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use isopod_control::security::CertificateAuthority;
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use super::{channel, kv};
-use crate::process::{self, Cores, first_line, folder, free_ports};
+use super::client::Client;
+use super::messages::StatusResponse;
+use crate::process::{self, Cores, directory, first_line, free_ports};
 
 /// How long a cluster may take until it has a leader.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Whose cluster.
+/// Raft's heartbeat interval and election timeout.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Timers {
+    pub(super) heartbeat_ms: u64,
+    pub(super) election_ms: u64,
+}
+
+impl Timers {
+    /// Isopod's defaults.
+    pub(super) const ISOPOD: Timers = Timers { heartbeat_ms: 40, election_ms: 200 };
+    /// etcd's defaults.
+    pub(super) const ETCD: Timers = Timers { heartbeat_ms: 100, election_ms: 1000 };
+
+    /// Both stores take the same flags.
+    fn flags(self) -> [String; 2] {
+        [
+            format!("--heartbeat-interval={}", self.heartbeat_ms),
+            format!("--election-timeout={}", self.election_ms),
+        ]
+    }
+}
+
+/// The store that a cluster runs.
 #[derive(Debug, Clone)]
 pub(super) enum Kind {
     /// Store members of this program.
@@ -28,6 +52,13 @@ pub(super) enum Kind {
 }
 
 impl Kind {
+    pub(super) fn default_timers(&self) -> Timers {
+        match self {
+            Kind::Isopod => Timers::ISOPOD,
+            Kind::Etcd(_) => Timers::ETCD,
+        }
+    }
+
     pub(super) fn name(&self) -> &'static str {
         match self {
             Kind::Isopod => "isopod",
@@ -36,11 +67,12 @@ impl Kind {
     }
 }
 
-/// A running cluster. Its processes end with it, and its folder is removed.
+/// A running cluster. Its processes end with it, and its directory is removed.
 pub(super) struct Cluster {
     kind: Kind,
+    timers: Timers,
     members: Vec<Member>,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 struct Member {
@@ -51,18 +83,23 @@ struct Member {
 
 impl Cluster {
     /// Starts `size` members that agree on a leader.
-    pub(super) async fn start(kind: &Kind, dir: &Path, size: usize) -> anyhow::Result<Cluster> {
-        let folder = folder(dir)?;
+    pub(super) async fn start(
+        kind: &Kind,
+        dir: &Path,
+        size: usize,
+        timers: Timers,
+    ) -> anyhow::Result<Cluster> {
+        let directory = directory(dir)?;
         let mut ports = free_ports(2 * size)?.into_iter();
         let members = std::iter::from_fn(|| {
             Some(Member { process: None, address: ports.next()?, peer: ports.next()? })
         });
-        let mut cluster = Cluster { kind: kind.clone(), members: members.collect(), folder };
-        // Made here, before members that start at once all make one.
+        let mut cluster = Cluster { kind: kind.clone(), timers, members: members.collect(), directory };
+        // Created here, because members that start together would each create one.
         CertificateAuthority::load_or_create(&cluster.authority())?;
-        // The first of ours takes the others in, so it is ready last.
+        // Isopod's first member adds the others, so it is ready last.
         for index in (0..size).rev() {
-            cluster.begin(index)?;
+            cluster.spawn(index)?;
         }
         for index in (0..size).rev() {
             cluster.ready(index).await?;
@@ -71,56 +108,54 @@ impl Cluster {
         Ok(cluster)
     }
 
-    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
-        self.members.iter().map(|member| member.address).collect()
+    pub(super) fn address(&self, index: usize) -> SocketAddr {
+        self.members[index].address
     }
 
-    /// The place of the leader, as it says itself.
+    pub(super) async fn client(&self, index: usize) -> anyhow::Result<Client> {
+        Client::connect(self.address(index)).await
+    }
+
+    /// The index of the member that reports itself as the leader.
     pub(super) async fn leader(&self) -> anyhow::Result<usize> {
         let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline {
             for (index, member) in self.members.iter().enumerate().filter(|(_, m)| m.process.is_some()) {
-                if matches!(status(member.address).await, Ok((id, leader)) if id == leader) {
+                if status(member.address).await.is_ok_and(|status| status.member_id() == status.leader) {
                     return Ok(index);
                 }
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        bail!("there was no leader within {} s", START_TIMEOUT.as_secs())
-    }
-
-    /// The identity of a member, as `MoveLeader` wants it.
-    pub(super) async fn id(&self, index: usize) -> anyhow::Result<u64> {
-        status(self.members[index].address).await.map(|(id, _)| id)
+        bail!("no leader was elected within {} s", START_TIMEOUT.as_secs())
     }
 
     /// SIGKILL; returns when the process is gone.
     pub(super) async fn kill(&mut self, index: usize) -> anyhow::Result<()> {
-        let mut process = self.members[index].process.take().context("the member does not run")?;
-        process.kill().await.context("cannot end a member")
+        let mut process = self.members[index].process.take().context("the member is not running")?;
+        process.kill().await.context("cannot kill a member")
     }
 
-    /// Asks a member to stop, each kind in its way; returns when the process is gone.
+    /// Shuts a member down gracefully; returns when the process is gone.
     pub(super) async fn stop(&mut self, index: usize) -> anyhow::Result<()> {
-        let mut process = self.members[index].process.take().context("the member does not run")?;
+        let mut process = self.members[index].process.take().context("the member is not running")?;
         match (&self.kind, process.id()) {
             // It serves until its standard input ends.
             (Kind::Isopod, _) => drop(process.stdin.take()),
-            (Kind::Etcd(_), Some(id)) => send("-TERM", id).await?,
-            (Kind::Etcd(_), None) => bail!("etcd has ended by itself"),
+            (Kind::Etcd(_), Some(id)) => send(Signal::TERM, id)?,
+            (Kind::Etcd(_), None) => bail!("etcd exited unexpectedly"),
         }
         process.wait().await.map(drop).context("cannot wait for a member")
     }
 
-    /// Sends a signal to the process of a member, by its name with a hyphen.
-    pub(super) async fn signal(&self, index: usize, name: &str) -> anyhow::Result<()> {
+    pub(super) fn signal(&self, index: usize, signal: Signal) -> anyhow::Result<()> {
         let process = self.members[index].process.as_ref().and_then(Child::id);
-        send(name, process.context("the member does not run")?).await
+        send(signal, process.context("the member is not running")?)
     }
 
-    /// Starts a member again on its data; it answers when this returns.
+    /// Starts a member again on its data; it responds when this returns.
     pub(super) async fn restart(&mut self, index: usize) -> anyhow::Result<()> {
-        self.begin(index)?;
+        self.spawn(index)?;
         self.ready(index).await
     }
 
@@ -148,40 +183,41 @@ impl Cluster {
         self.members.iter().filter_map(|member| member.process.as_ref()?.id())
     }
 
-    fn begin(&mut self, index: usize) -> anyhow::Result<()> {
+    fn spawn(&mut self, index: usize) -> anyhow::Result<()> {
         let mut command = match &self.kind {
             Kind::Isopod => self.isopod(index)?,
             Kind::Etcd(binary) => self.etcd(binary, index),
         };
-        let said = File::create(self.folder.path().join(format!("stderr-{index}")))?;
-        let process = command.stdin(Stdio::piped()).stderr(said).spawn().context("cannot start a member")?;
+        command.args(self.timers.flags());
+        let log = File::create(self.directory.path().join(format!("stderr-{index}")))?;
+        let process = command.stdin(Stdio::piped()).stderr(log).spawn().context("cannot start a member")?;
         self.members[index].process = Some(process);
         Ok(())
     }
 
-    /// Waits until a member answers.
+    /// Waits until a member responds.
     async fn ready(&mut self, index: usize) -> anyhow::Result<()> {
-        let said = self.folder.path().join(format!("stderr-{index}"));
+        let log = self.directory.path().join(format!("stderr-{index}"));
         let member = &mut self.members[index];
         let process = member.process.as_mut().context("the member was not started")?;
-        let ended = |what: String| {
-            let said = std::fs::read_to_string(&said).unwrap_or_default();
-            anyhow::anyhow!("{what}; it said: {}", said.trim())
+        let failed = |what: String| {
+            let log = std::fs::read_to_string(&log).unwrap_or_default();
+            anyhow::anyhow!("{what}; its standard error: {}", log.trim())
         };
         if matches!(self.kind, Kind::Isopod) {
-            return first_line(process).await.map(|_| ()).map_err(|error| ended(format!("{error:#}")));
+            return first_line(process).await.map(|_| ()).map_err(|error| failed(format!("{error:#}")));
         }
         let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline {
             if let Some(status) = process.try_wait()? {
-                return Err(ended(format!("etcd ended with {status}")));
+                return Err(failed(format!("etcd exited with {status}")));
             }
-            if status(member.address).await.is_ok_and(|(_, leader)| leader != 0) {
+            if status(member.address).await.is_ok_and(|status| status.leader != 0) {
                 return Ok(());
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(ended(format!("etcd did not answer within {} s", START_TIMEOUT.as_secs())))
+        Err(failed(format!("etcd did not respond within {} s", START_TIMEOUT.as_secs())))
     }
 
     fn isopod(&self, index: usize) -> anyhow::Result<Command> {
@@ -212,21 +248,19 @@ impl Cluster {
     }
 
     fn authority(&self) -> PathBuf {
-        self.folder.path().join("authority")
+        self.directory.path().join("authority")
     }
 
     fn data(&self, index: usize) -> PathBuf {
-        self.folder.path().join(format!("data-{index}"))
+        self.directory.path().join(format!("data-{index}"))
     }
 }
 
-async fn send(signal: &str, process: u32) -> anyhow::Result<()> {
-    let sent = Command::new("kill").args([signal, &process.to_string()]).status().await;
-    ensure!(sent.context("cannot run kill")?.success(), "process {process} could not be sent {signal}");
-    Ok(())
+fn send(signal: Signal, process: u32) -> anyhow::Result<()> {
+    let pid = Pid::from_raw(process.cast_signed()).context("invalid process ID")?;
+    kill_process(pid, signal).with_context(|| format!("cannot signal process {process}"))
 }
 
-async fn status(address: SocketAddr) -> anyhow::Result<(u64, u64)> {
-    let answer = channel::call(address, kv::STATUS, kv::empty()).await?;
-    kv::read_status(&answer).context("the answer is no StatusResponse")
+async fn status(address: SocketAddr) -> anyhow::Result<StatusResponse> {
+    Client::connect(address).await?.status().await
 }

@@ -1,161 +1,189 @@
-//! How long nobody can write when a leader is killed, or hands over.
+//! How long writes are unavailable when the leader of three members is killed, hands over, or shuts down.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::cell::Cell;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
+use futures::future::try_join_all;
 use tokio::task::JoinSet;
+use tokio::time::{interval, timeout};
 
-use super::channel::{self, Channel};
-use super::cluster::Cluster;
-use super::kv;
+use super::client::Client;
+use super::cluster::{Cluster, Kind, Timers};
+use crate::bench::Bench;
+use crate::figure::{Figure, Unit};
 use crate::latency::Latencies;
+use crate::smoke;
 
-/// After a kill, a new write is tried this often on each member that is left.
-const TRY_EVERY: Duration = Duration::from_millis(5);
-/// A try is given up after this long, as clients with a deadline do: a member that does not know yet that its leader
-/// is gone may sit on a write for seconds.
-const TRY_TIMEOUT: Duration = Duration::from_millis(100);
-/// All are given up after this long.
+/// After a kill, a new write is attempted this often on each remaining member.
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(5);
+/// A member that has not noticed the loss of its leader may hold a write for seconds, so attempts have a deadline.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
+const MEMBERS: usize = 3;
 
-/// Times without an acknowledged write.
-pub(super) struct Failover {
-    pub(super) kills: Latencies,
-    pub(super) transfers: Latencies,
-    pub(super) stops: Latencies,
+/// Arguments of `failover`.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// The etcd binary to compare with [default: measure Isopod only]
+    #[arg(long, value_name = "FILE", env = "ISOPOD_BENCH_ETCD")]
+    pub(super) etcd: Option<PathBuf>,
+    /// Leader kills per store and timer setting; half as many transfers and shutdowns
+    #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(super) kills: u16,
 }
 
-/// Kills leaders, moves leadership and stops leaders, each time under a writer that keeps trying.
-pub(super) async fn run(cluster: &mut Cluster, kills: usize) -> anyhow::Result<Failover> {
-    let (mut killed, mut moved, mut stopped) = (Vec::new(), Vec::new(), Vec::new());
+/// The outages of one store.
+struct Outages {
+    /// Kills with Isopod's default timers.
+    short_timers: Latencies,
+    /// Kills with etcd's default timers.
+    long_timers: Latencies,
+    transfers: Latencies,
+    shutdowns: Latencies,
+}
+
+pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure>> {
+    let kills = smoke::count(usize::from(args.kills));
+    let ours = measure(bench, &Kind::Isopod, kills).await?;
+    let theirs = match &args.etcd {
+        Some(binary) => Some(measure(bench, &Kind::Etcd(binary.clone()), kills).await.context("etcd")?),
+        None => None,
+    };
+    type Select = fn(&Outages) -> &Latencies;
+    let (short, long): (Select, Select) = (|all| &all.short_timers, |all| &all.long_timers);
+    let rows: [(&str, Select, Select); 5] = [
+        ("Leader killed, both with a 200 ms election timeout", short, short),
+        ("Leader killed, both with a 1,000 ms election timeout", long, long),
+        ("Leader killed, each with its defaults (200 and 1,000 ms)", short, long),
+        ("Leadership transfer", |all| &all.transfers, |all| &all.transfers),
+        ("Graceful shutdown of the leader", |all| &all.shutdowns, |all| &all.shutdowns),
+    ];
+    let mut figures = Vec::new();
+    for (name, select_ours, select_theirs) in rows {
+        let statistics: [(&str, fn(&Latencies) -> f64); 2] =
+            [("median", Latencies::p50_ms), ("longest", Latencies::max_ms)];
+        for (statistic, value) in statistics {
+            let baseline = theirs.as_ref().map(|theirs| value(select_theirs(theirs)));
+            let figure =
+                Figure::new(format!("{name}, {statistic}"), value(select_ours(&ours)), Unit::Milliseconds);
+            figures.push(figure.baseline("etcd", baseline));
+        }
+    }
+    Ok(figures)
+}
+
+async fn measure(bench: &Bench, kind: &Kind, kills: usize) -> anyhow::Result<Outages> {
+    eprintln!("  {}: killing leaders", kind.name());
+    let mut cluster = Cluster::start(kind, &bench.dir, MEMBERS, Timers::ISOPOD).await?;
+    let short_timers = kill_leaders(&mut cluster, kills).await?;
+    let (mut transfers, mut shutdowns) = (Vec::new(), Vec::new());
+    for _ in 0..kills.div_ceil(2) {
+        transfers.push(transfer(&cluster).await.context("leadership transfer")?);
+        shutdowns.push(shut_down(&mut cluster).await.context("graceful shutdown")?);
+    }
+    drop(cluster);
+    let mut cluster = Cluster::start(kind, &bench.dir, MEMBERS, Timers::ETCD).await?;
+    let long_timers = kill_leaders(&mut cluster, kills).await?;
+    let [transfers, shutdowns] = [transfers, shutdowns].map(Latencies::new);
+    Ok(Outages { short_timers, long_timers, transfers, shutdowns })
+}
+
+/// The times from SIGKILL to the next acknowledged write.
+async fn kill_leaders(cluster: &mut Cluster, kills: usize) -> anyhow::Result<Latencies> {
+    let mut outages = Vec::new();
     for _ in 0..kills {
         let leader = cluster.leader().await?;
+        let followers = (1..MEMBERS).map(|offset| cluster.client((leader + offset) % MEMBERS));
+        let followers = try_join_all(followers).await?;
+        next_write(&followers).await?;
+        let killed = Instant::now();
         cluster.kill(leader).await?;
-        let mut others = cluster.addresses();
-        others.remove(leader);
-        killed.push(next_put(&others).await?);
-        cluster.restart(leader).await?;
+        next_write(&followers).await?;
+        outages.push(killed.elapsed());
+        rejoin(cluster, leader).await?;
     }
-    for _ in 0..kills {
-        moved.push(transfer(cluster).await?);
-    }
-    for _ in 0..kills {
-        stopped.push(stop(cluster).await?);
-    }
-    let [kills, transfers, stops] = [killed, moved, stopped].map(Latencies::new);
-    Ok(Failover { kills, transfers, stops })
+    Ok(Latencies::new(outages))
 }
 
-/// How long from now until a write is acknowledged that was begun from now on, tried on all `addresses` at a time.
-async fn next_put(addresses: &[SocketAddr]) -> anyhow::Result<Duration> {
-    let (started, done) = (Instant::now(), Arc::new(AtomicBool::new(false)));
-    let mut tasks = JoinSet::new();
-    for address in addresses.iter().copied() {
-        let done = Arc::clone(&done);
-        tasks.spawn_blocking(move || try_until_done(address, started, &done));
-    }
-    let mut outcome = Ok(None);
-    while let Some(ended) = tasks.join_next().await {
-        match (ended?, &outcome) {
-            (Ok(Some(took)), Ok(Some(shortest))) if took >= *shortest => {}
-            (Ok(Some(took)), _) => outcome = Ok(Some(took)),
-            (Err(error), Ok(None)) => outcome = Err(error),
-            _ => {}
-        }
-    }
-    outcome?.with_context(|| format!("no write was acknowledged within {} s", FAILOVER_TIMEOUT.as_secs()))
+/// Restarts a member and waits until it has caught up, so that the next round starts with a healthy cluster.
+async fn rejoin(cluster: &mut Cluster, member: usize) -> anyhow::Result<()> {
+    cluster.restart(member).await?;
+    next_write(&[cluster.client(member).await?]).await
 }
 
-/// Writes through one member until a write is acknowledged, here (then how long it took) or elsewhere.
-fn try_until_done(
-    address: SocketAddr,
-    started: Instant,
-    done: &AtomicBool,
-) -> anyhow::Result<Option<Duration>> {
-    let (mut channel, mut answers) = (Channel::open(address)?, Vec::new());
-    channel.set_patience(TRY_EVERY)?;
-    let put = kv::put(b"/bench/next", b"again");
-    let mut next = started;
-    while !done.load(Ordering::Relaxed) && started.elapsed() < FAILOVER_TIMEOUT {
-        let now = Instant::now();
-        if now >= next {
-            channel.ask(kv::PUT, &put);
-            next = now + TRY_EVERY;
-        }
-        channel.cancel(now.checked_sub(TRY_TIMEOUT).context("the clock has just begun")?);
-        channel.wait(&mut answers)?;
-        if answers.drain(..).any(|answer| answer.result.is_ok()) {
-            done.store(true, Ordering::Relaxed);
-            return Ok(Some(started.elapsed()));
-        }
-    }
-    Ok(None)
+async fn attempt_write(client: Client) -> bool {
+    matches!(timeout(ATTEMPT_TIMEOUT, client.put("/bench/failover", b"value")).await, Ok(Ok(())))
 }
 
-/// Hands leadership to the next member: how long its writer waits.
+/// Attempts writes on all `members` until one is acknowledged.
+async fn next_write(members: &[Client]) -> anyhow::Result<()> {
+    let (mut attempts, mut ticks) = (JoinSet::new(), interval(ATTEMPT_INTERVAL));
+    let acknowledged = async {
+        loop {
+            // Cancel-safe: neither a tick nor a finished attempt is lost.
+            tokio::select! {
+                _ = ticks.tick() => {
+                    for member in members {
+                        attempts.spawn(attempt_write(member.clone()));
+                    }
+                }
+                Some(result) = attempts.join_next() => {
+                    if result? {
+                        return anyhow::Ok(());
+                    }
+                }
+            }
+        }
+    };
+    timeout(FAILOVER_TIMEOUT, acknowledged).await.context("no write was acknowledged")?
+}
+
 async fn transfer(cluster: &Cluster) -> anyhow::Result<Duration> {
-    let (leader, addresses) = (cluster.leader().await?, cluster.addresses());
-    let next = (leader + 1) % addresses.len();
-    let order = kv::move_leader(cluster.id(next).await?);
-    let moving = async {
-        channel::call(addresses[leader], kv::MOVE_LEADER, order).await?;
+    let leader = cluster.leader().await?;
+    let next = (leader + 1) % MEMBERS;
+    let (old, new) = (cluster.client(leader).await?, cluster.client(next).await?);
+    let target = new.status().await?.member_id();
+    let change = async {
+        old.move_leader(target).await?;
         while cluster.leader().await? != next {}
         Ok(())
     };
-    longest_wait(addresses[next], moving).await
+    longest_gap(new, change).await
 }
 
-/// Asks the process of the leader to stop: how long a writer of the next member waits.
-async fn stop(cluster: &mut Cluster) -> anyhow::Result<Duration> {
-    let (leader, addresses) = (cluster.leader().await?, cluster.addresses());
-    let wait = longest_wait(addresses[(leader + 1) % addresses.len()], cluster.stop(leader)).await?;
-    cluster.restart(leader).await?;
-    Ok(wait)
+async fn shut_down(cluster: &mut Cluster) -> anyhow::Result<Duration> {
+    let leader = cluster.leader().await?;
+    let writer = cluster.client((leader + 1) % MEMBERS).await?;
+    let gap = longest_gap(writer, cluster.stop(leader)).await?;
+    rejoin(cluster, leader).await?;
+    Ok(gap)
 }
 
-/// The longest time between two writes of one who writes through this member while leadership is `moving`.
-async fn longest_wait(
-    address: SocketAddr,
-    moving: impl Future<Output = anyhow::Result<()>>,
+/// The longest time between two acknowledged writes of a sequential writer during `change`.
+async fn longest_gap(
+    writer: Client,
+    change: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<Duration> {
-    let (moved, writing) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let writer = tokio::task::spawn_blocking({
-        let (moved, writing) = (Arc::clone(&moved), Arc::clone(&writing));
-        move || longest_pause(address, &writing, &moved)
-    });
-    while !writing.load(Ordering::Relaxed) && !writer.is_finished() {
-        tokio::time::sleep(TRY_EVERY).await;
-    }
-    let outcome = moving.await;
-    moved.store(true, Ordering::Relaxed);
-    let pause = writer.await??;
-    outcome.map(|()| pause)
-}
-
-/// Writes one after the other until leadership has moved, and once more.
-fn longest_pause(address: SocketAddr, writing: &AtomicBool, moved: &AtomicBool) -> anyhow::Result<Duration> {
-    let (mut channel, mut answers) = (Channel::open(address)?, Vec::new());
-    channel.set_patience(TRY_EVERY)?;
-    let put = kv::put(b"/bench/next", b"again");
-    let (begun, mut last, mut longest) = (Instant::now(), None::<Instant>, Duration::ZERO);
-    while begun.elapsed() < FAILOVER_TIMEOUT {
-        if channel.under_way() == 0 {
-            channel.ask(kv::PUT, &put);
-        }
-        channel.cancel(Instant::now().checked_sub(TRY_TIMEOUT).context("the clock has just begun")?);
-        channel.wait(&mut answers)?;
-        if answers.drain(..).any(|answer| answer.result.is_ok()) {
-            let now = Instant::now();
-            longest = last.map_or(longest, |last| longest.max(now - last));
-            last = Some(now);
-            writing.store(true, Ordering::Relaxed);
-            if moved.load(Ordering::Relaxed) {
-                return Ok(longest);
+    next_write(std::slice::from_ref(&writer)).await?;
+    let is_done = Cell::new(false);
+    let write = async {
+        let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
+        loop {
+            let is_last = is_done.get();
+            if attempt_write(writer.clone()).await {
+                (last, longest) = (Instant::now(), longest.max(last.elapsed()));
+                if is_last {
+                    return anyhow::Ok(longest);
+                }
+            } else {
+                tokio::task::yield_now().await;
             }
         }
-    }
-    bail!("no write was acknowledged within {} s", FAILOVER_TIMEOUT.as_secs())
+    };
+    let both = async { tokio::try_join!(write, async { change.await.map(|()| is_done.set(true)) }) };
+    let (longest, ()) =
+        timeout(FAILOVER_TIMEOUT, both).await.context("the leader change did not finish")??;
+    Ok(longest)
 }

@@ -1,149 +1,103 @@
-//! Clients that ask again as soon as they are answered: a closed loop, as etcd's own benchmark runs it.
+//! Closed-loop load on a store: each client sends its next request when it has the response to the previous one.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
-use bytes::Bytes;
+use futures::future::try_join_all;
 use tokio::task::JoinSet;
 
-use super::channel::{Answer, Channel};
-use super::kv;
+use super::client::Client;
 use crate::latency::Latencies;
 
-/// So many clients share a connection, as in the benchmarks that etcd publishes.
-const CLIENTS_A_CONNECTION: usize = 10;
-/// And there are so many connections at most, so that it is the stores that are measured.
+/// Clients that share a connection, as in the benchmarks that etcd publishes.
+const CLIENTS_PER_CONNECTION: usize = 10;
 const CONNECTIONS_MAX: usize = 32;
 
-const VALUE: [u8; 256] = [b'v'; 256];
-/// Keys that are written over and over.
+const VALUE: &[u8] = &[b'v'; 256];
+/// Size of the key space.
 const KEYS: u64 = 10_000;
 
-/// What clients ask for.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Ask {
-    /// A key is written.
+pub(super) enum Operation {
     Put,
-    /// A key is read, linearizably.
+    /// A linearizable read.
     Get,
 }
 
-impl Ask {
-    fn next(self) -> (&'static str, Bytes) {
-        let key = format!("/bench/{:08}", rand::random_range(0..KEYS));
-        match self {
-            Ask::Put => (kv::PUT, kv::put(key.as_bytes(), &VALUE)),
-            Ask::Get => (kv::RANGE, kv::range(key.as_bytes())),
-        }
-    }
-}
-
-/// When what happens counts.
+/// The time in which responses count. The load starts at once, so the time before `begin` is warm-up.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Window {
     pub(super) begin: Instant,
     pub(super) end: Instant,
 }
 
-/// What a load came to.
 pub(super) struct Outcome {
     pub(super) per_second: f64,
     pub(super) latencies: Latencies,
-    /// Everything that was answered, also outside the window.
-    pub(super) answered: u64,
+    /// All completed requests, including those outside the window.
+    pub(super) completed: u64,
 }
 
-/// So many clients until the end of the window.
+/// Runs `clients` clients until the end of the window.
 pub(super) async fn run(
     address: SocketAddr,
     clients: usize,
-    ask: Ask,
+    operation: Operation,
     window: Window,
 ) -> anyhow::Result<Outcome> {
-    let connections = clients.div_ceil(CLIENTS_A_CONNECTION).min(CONNECTIONS_MAX);
     let mut tasks = JoinSet::new();
-    for connection in 0..connections {
-        let share = clients / connections + usize::from(connection < clients % connections);
-        tasks.spawn_blocking(move || drive(address, share, ask, window));
+    for client in connect(address, clients).await? {
+        tasks.spawn(drive(client, operation, window));
     }
-    let (mut durations, mut answered) = (Vec::new(), 0);
-    while let Some(ended) = tasks.join_next().await {
-        let (more, all) = ended??;
-        durations.extend(more);
-        answered += all;
+    let (mut durations, mut completed) = (Vec::new(), 0);
+    while let Some(result) = tasks.join_next().await {
+        let (measured, all) = result??;
+        durations.extend(measured);
+        completed += all;
     }
     let per_second = durations.len() as f64 / (window.end - window.begin).as_secs_f64();
-    Ok(Outcome { per_second, latencies: Latencies::new(durations), answered })
+    Ok(Outcome { per_second, latencies: Latencies::new(durations), completed })
 }
 
-/// The clients of one connection: how long each call took that was answered in the window, and how many there were.
-fn drive(
-    address: SocketAddr,
-    clients: usize,
-    ask: Ask,
-    window: Window,
-) -> anyhow::Result<(Vec<Duration>, u64)> {
-    let mut channel = Channel::open(address)?;
-    let (mut durations, mut answered) = (Vec::new(), 0);
-    let mut answers: Vec<Answer> = Vec::new();
+async fn connect(address: SocketAddr, clients: usize) -> anyhow::Result<Vec<Client>> {
+    let count = clients.div_ceil(CLIENTS_PER_CONNECTION).min(CONNECTIONS_MAX);
+    let connections = try_join_all((0..count).map(|_| Client::connect(address))).await?;
+    Ok(connections.into_iter().cycle().take(clients).collect())
+}
+
+/// Returns the latencies inside the window, and the number of all completed requests.
+async fn drive(client: Client, operation: Operation, window: Window) -> anyhow::Result<(Vec<Duration>, u64)> {
+    let (mut durations, mut completed) = (Vec::new(), 0);
     loop {
-        let now = Instant::now();
-        if now < window.end {
-            while channel.under_way() < clients {
-                let (path, message) = ask.next();
-                if !channel.takes(&message) {
-                    break;
-                }
-                channel.ask(path, &message);
-            }
-        } else if channel.under_way() == 0 {
-            return Ok((durations, answered));
+        let key = format!("/bench/{:08}", rand::random_range(0..KEYS));
+        let sent = Instant::now();
+        match operation {
+            Operation::Put => client.put(key, VALUE).await?,
+            Operation::Get => drop(client.get(key).await?),
         }
-        channel.wait(&mut answers)?;
+        completed += 1;
         let now = Instant::now();
-        for answer in answers.drain(..) {
-            answered += 1;
-            if (window.begin..window.end).contains(&now) {
-                durations.push(now - answer.asked);
-            }
-            answer.message()?;
+        if now >= window.end {
+            return Ok((durations, completed));
+        }
+        if now >= window.begin {
+            durations.push(now - sent);
         }
     }
 }
 
-/// Writes `/objects/0` and so on, each once.
+/// Writes `value` to `/objects/0`, `/objects/1` and so on.
 pub(super) async fn fill(
     address: SocketAddr,
     clients: usize,
-    objects: u64,
-    value: Bytes,
+    objects: usize,
+    value: &'static [u8],
 ) -> anyhow::Result<()> {
-    let next = std::sync::Arc::new(AtomicU64::new(0));
-    let mut tasks = JoinSet::new();
-    for _ in 0..clients.div_ceil(CLIENTS_A_CONNECTION) {
-        let (next, value) = (std::sync::Arc::clone(&next), value.clone());
-        tasks.spawn_blocking(move || {
-            let (mut channel, mut answers) = (Channel::open(address)?, Vec::new());
-            loop {
-                while channel.under_way() < CLIENTS_A_CONNECTION {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= objects {
-                        break;
-                    }
-                    channel.ask(kv::PUT, &kv::put(format!("/objects/{number}").as_bytes(), &value));
-                }
-                if channel.under_way() == 0 {
-                    return anyhow::Ok(());
-                }
-                channel.wait(&mut answers)?;
-                answers.drain(..).try_for_each(|answer| answer.message().map(drop))?;
-            }
-        });
-    }
-    while let Some(ended) = tasks.join_next().await {
-        ended?.context("an object could not be written")?;
-    }
-    Ok(())
+    let write = async |(first, client): (usize, Client)| {
+        for number in (first..objects).step_by(clients) {
+            client.put(format!("/objects/{number}"), value).await?;
+        }
+        anyhow::Ok(())
+    };
+    try_join_all(connect(address, clients).await?.into_iter().enumerate().map(write)).await.map(drop)
 }

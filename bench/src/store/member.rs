@@ -1,5 +1,4 @@
-//! A member of the store in a process of its own, asked through the same calls as etcd: nothing of Kubernetes, so
-//! that the two stores are compared and nothing else.
+//! One store member in its own process, serving etcd's calls without the Kubernetes API.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,38 +11,45 @@ use isopod_control::peers::{Admission, Inbound, Peers};
 use isopod_control::security::tls::Own;
 use isopod_control::security::{CertificateAuthority, ca, tls};
 use isopod_raft_store::transport::MessageError;
-use isopod_raft_store::{ClusterId, Config, Founding, MemberId, MembershipChange, Progress, Store};
+use isopod_raft_store::{ClusterId, Config, Founding, MemberId, MembershipChange, Progress, Store, Timing};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use super::cluster::Timers;
 use super::service;
 
-/// All members of a run belong to this cluster; nobody else knows their authority.
+/// The cluster ID of every run.
 const CLUSTER: ClusterId = ClusterId(0x1507_0d00_be4c);
 
-/// How long a member may take to be taken in.
+/// How long a member may take to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Arguments of `store-member`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Who this member is; 1 founds the cluster and takes the others in
+    /// Member ID; member 1 creates the cluster and adds the others
     #[arg(long, value_name = "N")]
     id: u64,
-    /// Folder of its data
-    #[arg(long, value_name = "D")]
+    /// Data directory
+    #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Folder of the authority that all members share
-    #[arg(long, value_name = "D")]
+    /// Directory of the certificate authority that all members share
+    #[arg(long, value_name = "DIR")]
     authority: PathBuf,
-    /// Where it is asked
-    #[arg(long, value_name = "A")]
+    /// Address for clients
+    #[arg(long, value_name = "ADDRESS")]
     listen: SocketAddr,
-    /// Every member's address for the others, in the order of their numbers
-    #[arg(long, value_name = "A", value_delimiter = ',')]
+    /// Peer addresses of all members, ordered by ID
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     peers: Vec<SocketAddr>,
+    /// Raft heartbeat interval
+    #[arg(long, value_name = "MS", default_value_t = Timers::ISOPOD.heartbeat_ms)]
+    heartbeat_interval: u64,
+    /// Raft election timeout
+    #[arg(long, value_name = "MS", default_value_t = Timers::ISOPOD.election_ms)]
+    election_timeout: u64,
 }
 
 /// Serves until standard input ends, so that it does not outlive who started it.
@@ -51,25 +57,27 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let own = MemberId(args.id);
     let authority = Arc::new(CertificateAuthority::load_or_create(&args.authority)?);
     let issuer = Arc::clone(&authority);
-    let shown = Own::new(ca::LIFE, move || issuer.issue_peer(args.id))?;
-    let tls = tls::peers(&authority, shown)?;
+    let identity = Own::new(ca::LIFE, move || issuer.issue_peer(args.id))?;
+    let tls = tls::peers(&authority, identity)?;
     let addresses: BTreeMap<MemberId, String> =
         (1..).map(MemberId).zip(args.peers.iter().map(SocketAddr::to_string)).collect();
-    let advertised = addresses.get(&own).context("there is no address for this member")?.clone();
+    let advertised = addresses.get(&own).context("--peers has no address for this member")?.clone();
     let peer_listener = TcpListener::bind(&advertised).await?;
     let peers = Peers::new(own, tls, advertised);
     peers.set_addresses(&addresses);
     let founding = if args.id == 1 { Founding::Alone } else { Founding::Join };
     let config = Config { member: own, cluster: Some(CLUSTER), founding, ..Config::new(args.data_dir) };
-    let (store, driver) = Store::open_with(config, Arc::new(peers.clone())).await?;
+    let [heartbeat, election] = [args.heartbeat_interval, args.election_timeout].map(Duration::from_millis);
+    let timing = Timing::new(heartbeat, election)?;
+    let (store, driver) = Store::open_timed(config, timing, Arc::new(peers.clone())).await?;
     let stop = CancellationToken::new();
-    let talking = peers.run(peer_listener, Arc::new(ToStore(store.clone())));
-    let driver = driver.beside(async { eprintln!("the listener for members failed: {}", talking.await) });
+    let listening = peers.run(peer_listener, Arc::new(ToStore(store.clone())));
+    let driver = driver.beside(async { eprintln!("the peer listener failed: {}", listening.await) });
     let driver = tokio::spawn(driver.run(stop.clone()));
     let listener = TcpListener::bind(args.listen).await?;
     let serving = tokio::spawn(service::serve(listener, store.clone()));
-    take_in(store, addresses.len() as u64).await?;
-    crate::say("ready")?;
+    add_members(store, addresses.len() as u64).await?;
+    crate::print("ready")?;
     tokio::io::stdin().read_to_end(&mut Vec::new()).await?;
     serving.abort();
     stop.cancel();
@@ -78,7 +86,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Makes voters of all members, one after the other: the first member's work when the cluster is new.
-async fn take_in(store: Store, members: u64) -> anyhow::Result<()> {
+async fn add_members(store: Store, members: u64) -> anyhow::Result<()> {
     if store.id() != MemberId(1) {
         return Ok(());
     }
@@ -90,8 +98,8 @@ async fn take_in(store: Store, members: u64) -> anyhow::Result<()> {
         let has_caught_up = |progress: &Progress| progress.member == member && progress.behind == 0;
         let deadline = Instant::now() + JOIN_TIMEOUT;
         while !store.progress().iter().any(has_caught_up) {
-            ensure!(Instant::now() < deadline, "member {member} does not catch up");
-            tokio::time::sleep(LOOK_AGAIN).await;
+            ensure!(Instant::now() < deadline, "member {member} did not catch up");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         change(&store, MembershipChange::Promote(member)).await?;
     }
@@ -103,7 +111,7 @@ async fn change(store: &Store, change: MembershipChange) -> anyhow::Result<()> {
     let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
         match store.change_membership(change).await {
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(LOOK_AGAIN).await,
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
             changed => return Ok(changed?),
         }
     }

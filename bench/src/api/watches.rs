@@ -1,4 +1,4 @@
-//! From sending a create to the event of a watcher, when it is alone and when a hundred watch.
+//! Latency from sending a create to its event, with one watcher and with a hundred.
 
 use std::time::{Duration, Instant};
 
@@ -12,34 +12,33 @@ use crate::connection::{Connection, delete, post};
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit};
 use crate::latency::Latencies;
-use crate::reference::{self, KUBERNETES};
+use crate::smoke;
 use crate::watch::{Watch, version_of};
 use crate::workload::pods;
 
 /// Watchers, each with a connection of its own.
-pub(super) const MANY: usize = 100;
+const MANY: usize = 100;
 /// Pods that are created.
-const COUNT: usize = 300;
+const COUNT: usize = 120;
 /// Time from one create to the next.
 const PACE: Duration = Duration::from_millis(20);
 /// The events must come within this time after the last create.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Measures both, and removes the pods.
 pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
-    let alone = events(endpoint, 1).await?;
-    let many = events(endpoint, MANY).await.context("many watchers")?;
-    let figure = |what: &str, measured, other, goal| {
-        Figure::new(format!("watch, create to event, {what}"), measured, Unit::Milliseconds)
-            .beside(KUBERNETES, other)
-            .fixed_goal(goal)
-    };
-    Ok(vec![
-        figure("p50", alone.p50_ms(), reference::WATCH_P50_MS, 1.0),
-        figure("p99", alone.p99_ms(), reference::WATCH_P99_MS, 3.0),
-        figure("100 watchers, p50", many.p50_ms(), reference::WATCH_MANY_P50_MS, 3.0),
-        figure("100 watchers, p99", many.p99_ms(), reference::WATCH_MANY_P99_MS, 5.0),
-    ])
+    let mut figures = Vec::new();
+    for (watchers, label) in [(1, "1 watcher"), (MANY, "100 watchers")] {
+        let latencies = events(endpoint, watchers).await.context(label)?;
+        for (percentile, ms) in [("p50", latencies.p50_ms()), ("p99", latencies.p99_ms())] {
+            figures.push(Figure::new(
+                format!("Create to watch event, {label}, {percentile}"),
+                ms,
+                Unit::Milliseconds,
+            ));
+        }
+    }
+    Ok(figures)
 }
 
 /// How long each event took to each watcher.
@@ -48,13 +47,13 @@ pub(super) async fn events(endpoint: &Endpoint, watchers: usize) -> anyhow::Resu
     let version = version_of(&mut connection, &pods()).await?;
     let path = format!("{}?watch=true&resourceVersion={version}", pods());
     let mut watching = JoinSet::new();
-    for _ in 0..watchers {
+    for _ in 0..smoke::count(watchers) {
         watching.spawn(seen(Watch::open(endpoint, &path).await?));
     }
     let mut sent = Vec::with_capacity(COUNT);
     let mut pace = interval(PACE);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    for index in 0..COUNT {
+    for index in 0..smoke::count(COUNT) {
         pace.tick().await;
         sent.push(Instant::now());
         connection.expect(post(&pods(), minimal_pod(&format!("w-{index}")))).await?;
@@ -66,8 +65,8 @@ pub(super) async fn events(endpoint: &Endpoint, watchers: usize) -> anyhow::Resu
         }
         anyhow::Ok(())
     };
-    timeout(PATIENCE, all).await.context("not all events came")??;
-    for index in 0..COUNT {
+    timeout(TIMEOUT, all).await.context("timed out waiting for watch events")??;
+    for index in 0..smoke::count(COUNT) {
         connection.expect(delete(&format!("{}/w-{index}", pods()))).await?;
     }
     Ok(Latencies::new(durations))
@@ -78,7 +77,7 @@ pub(super) async fn events(endpoint: &Endpoint, watchers: usize) -> anyhow::Resu
 async fn seen(mut watch: Watch) -> anyhow::Result<Vec<(usize, Instant)>> {
     let name = Finder::new(br#""name":"w-"#);
     let mut seen = Vec::with_capacity(COUNT);
-    while seen.len() < COUNT {
+    while seen.len() < smoke::count(COUNT) {
         let line = watch.next().await?.context("the watch ended")?;
         let at = Instant::now();
         seen.extend(added(&line, &name).map(|index| (index, at)));

@@ -1,5 +1,4 @@
-//! One write, and the time until each of thousands of watchers has heard of it. The watchers share connections, as those
-//! of one program do.
+//! Latency from one write to its event at each of 10,000 watchers, which share HTTP/2 connections.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,60 +21,62 @@ use crate::connection::{Connection, get, post};
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit};
 use crate::latency::Latencies;
+use crate::smoke;
 use crate::watch::version_of;
 
 const CONNECTIONS: usize = 100;
 const WATCHES: usize = 100;
 /// Writes, one after the other.
 const WRITES: usize = 10;
-/// Time between two of them: all have heard of one long before the next.
-const PACE: Duration = Duration::from_millis(500);
-/// All must have heard of the last one by then.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Time between two of them: all have seen one long before the next.
+const PACE: Duration = Duration::from_millis(300);
+/// All must have seen the last one by then.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Measures ten thousand watchers of one namespace.
 pub(super) async fn run(endpoint: &Endpoint) -> anyhow::Result<Vec<Figure>> {
     let mut connection = Connection::open(endpoint).await?;
     // Every namespace gets this one soon after it is made; it is none of the writes.
     let given = format!("{}/kube-root-ca.crt", maps());
-    while !connection.answer(get(&given)).await?.0.is_success() {
+    while !connection.fetch(get(&given)).await?.0.is_success() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let path =
         format!("{}?watch=true&resourceVersion={}", maps(), version_of(&mut connection, &maps()).await?);
     let (mut watchers, mut drivers) = (JoinSet::new(), Vec::new());
-    for _ in 0..CONNECTIONS {
+    for _ in 0..smoke::count(CONNECTIONS) {
         let (bodies, driver) = open(endpoint, &path).await?;
         drivers.push(driver);
         for body in bodies {
-            watchers.spawn(hear(body));
+            watchers.spawn(receive(body));
         }
     }
     let mut sent = Vec::with_capacity(WRITES);
     for index in 0..WRITES {
-        tokio::time::sleep(PACE).await;
-        let map = format!(r#"{{"metadata":{{"name":"heard-{index}"}},"data":{{"k":"v"}}}}"#);
+        tokio::time::sleep(smoke::time(PACE)).await;
+        let map = format!(r#"{{"metadata":{{"name":"received-{index}"}},"data":{{"k":"v"}}}}"#);
         sent.push(Instant::now());
         connection.expect(post(&maps(), map)).await?;
     }
     let mut durations = Vec::with_capacity(CONNECTIONS * WATCHES * WRITES);
-    // Nobody leaves before all have heard of the last write.
+    // Nobody leaves before all have seen the last write.
     let mut open = Vec::with_capacity(CONNECTIONS * WATCHES);
     let all = async {
         while let Some(ended) = watchers.join_next().await {
-            let (heard, body) = ended??;
-            durations.extend(heard.iter().zip(&sent).map(|(heard, sent)| heard.duration_since(*sent)));
+            let (received, body) = ended??;
+            durations
+                .extend(received.iter().zip(&sent).map(|(received, sent)| received.duration_since(*sent)));
             open.push(body);
         }
         anyhow::Ok(())
     };
-    tokio::time::timeout(PATIENCE, all).await.context("not all watchers heard of all writes")??;
+    tokio::time::timeout(TIMEOUT, all).await.context("timed out waiting for watch events")??;
     drop(open);
     let latencies = Latencies::new(durations);
     Ok(vec![
-        Figure::new("one write, heard by 10,000 watchers, p50", latencies.p50_ms(), Unit::Milliseconds),
-        Figure::new("one write, heard by 10,000 watchers, p99", latencies.p99_ms(), Unit::Milliseconds)
-            .goal(60.0),
+        Figure::new("Create to watch event, 10,000 watchers, p50", latencies.p50_ms(), Unit::Milliseconds),
+        Figure::new("Create to watch event, 10,000 watchers, p99", latencies.p99_ms(), Unit::Milliseconds)
+            .aim(60.0),
     ])
 }
 
@@ -102,13 +103,13 @@ async fn open(endpoint: &Endpoint, path: &str) -> anyhow::Result<(Vec<Incoming>,
 }
 
 /// When each event came to its end, and the watch, which goes on.
-async fn hear(mut body: Incoming) -> anyhow::Result<(Vec<Instant>, Incoming)> {
-    let mut heard = Vec::with_capacity(WRITES);
-    while heard.len() < WRITES {
+async fn receive(mut body: Incoming) -> anyhow::Result<(Vec<Instant>, Incoming)> {
+    let mut received = Vec::with_capacity(WRITES);
+    while received.len() < WRITES {
         let frame = body.frame().await.context("the watch ended")??;
         let ended = frame.data_ref().map_or(0, |data| data.iter().filter(|byte| **byte == b'\n').count());
         let now = Instant::now();
-        heard.extend(std::iter::repeat_n(now, ended));
+        received.extend(std::iter::repeat_n(now, ended));
     }
-    Ok((heard, body))
+    Ok((received, body))
 }

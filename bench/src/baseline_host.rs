@@ -1,6 +1,5 @@
-//! The peer of the node's figures: the same component, served by plain `wasmtime-wasi-http` as its documentation
-//! shows it, with the settings that measured best: pools that keep memory, epochs, a fresh instance per request, or
-//! instances that are kept.
+//! The baseline for the node: the same component in plain `wasmtime-wasi-http`, with the settings that measured best
+//! (pooling that keeps memory resident, epochs) and either fresh or reused instances.
 
 mod reuse;
 
@@ -36,13 +35,13 @@ use crate::workload;
 /// How often running guests are interrupted.
 const TICK: Duration = Duration::from_millis(10);
 
-/// Arguments of `plain-host`.
+/// Arguments of `baseline-host`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Address to listen on; port 0 takes any free one
-    #[arg(long, value_name = "A", default_value = "127.0.0.1:0")]
+    /// Address to listen on; port 0 picks a free port
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
     listen: SocketAddr,
-    /// Let an instance answer more than one request
+    /// Reuse instances across requests
     #[arg(long)]
     reuse: bool,
     /// The component [default: the hello sample]
@@ -55,24 +54,24 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Some(file) => std::fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?,
         None => workload::COMPONENT.to_vec(),
     };
-    let host = PlainHost::new(&component, vec![("POD_NAME".into(), "plain".into())], None)?;
+    let host = BaselineHost::new(&component, vec![("POD_NAME".into(), "plain".into())], None)?;
     let listener = TcpListener::bind(args.listen).await?;
-    crate::say(&listener.local_addr()?.to_string())?;
+    crate::print(&listener.local_addr()?.to_string())?;
     // In a task, so that it runs where the connections do.
     let serving = if args.reuse {
         let handler = reuse::handler(host);
-        let answer = move |request: Request<Incoming>| {
+        let handle = move |request: Request<Incoming>| {
             let handler = handler.clone();
             let request = request.map(|body| body.map_err(Error::from).boxed_unsync());
             async move { handler.handle((), request).await }
         };
-        serve(listener, answer).boxed()
+        serve(listener, handle).boxed()
     } else {
-        let answer = move |request| {
+        let handle = move |request| {
             let host = host.clone();
             async move { host.handle(request).await }
         };
-        serve(listener, answer).boxed()
+        serve(listener, handle).boxed()
     };
     let serving = tokio::spawn(serving);
     tokio::io::stdin().read_to_end(&mut Vec::new()).await?;
@@ -81,10 +80,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// One component, ready to answer.
-pub(crate) struct PlainHost {
+pub(crate) struct BaselineHost {
     component: ProxyPre<State>,
     env: Vec<(String, String)>,
-    neighbour: Option<Arc<PlainHost>>,
+    neighbour: Option<Arc<BaselineHost>>,
 }
 
 pub(crate) struct State {
@@ -95,7 +94,7 @@ pub(crate) struct State {
 }
 
 /// Leads what a component sends to another one of this process, if there is one.
-struct Outgoing(Option<Arc<PlainHost>>);
+struct Outgoing(Option<Arc<BaselineHost>>);
 
 type Exchange = Box<dyn Future<Output = Result<(), Error>> + Send>;
 
@@ -109,8 +108,8 @@ impl WasiHttpHooks for Outgoing {
         let neighbour = self.0.clone();
         Box::new(async move {
             let neighbour = neighbour.ok_or(Error::HttpRequestDenied)?;
-            let answered = neighbour.handle(request).await;
-            let response = answered.map_err(|error| Error::InternalError(Some(error.to_string())))?;
+            let result = neighbour.handle(request).await;
+            let response = result.map_err(|error| Error::InternalError(Some(error.to_string())))?;
             Ok((response, Box::new(std::future::ready(Ok(()))) as Exchange))
         })
     }
@@ -128,12 +127,12 @@ impl WasiHttpView for State {
     }
 }
 
-impl PlainHost {
+impl BaselineHost {
     /// Compiles and links the component, whose requests go to `neighbour`.
     pub(crate) fn new(
         wasm: &[u8],
         env: Vec<(String, String)>,
-        neighbour: Option<Arc<PlainHost>>,
+        neighbour: Option<Arc<BaselineHost>>,
     ) -> anyhow::Result<Arc<Self>> {
         let mut pool = PoolingAllocationConfig::new();
         pool.linear_memory_keep_resident(64 * 1024).table_keep_resident(4096).pagemap_scan(Enabled::Auto);
@@ -188,7 +187,7 @@ impl PlainHost {
             Ok(response) => Ok(response?),
             Err(_) => {
                 task.await??;
-                None.context("the guest gave no response")
+                None.context("the guest sent no response")
             }
         }
     }
@@ -197,7 +196,7 @@ impl PlainHost {
 /// Serves HTTP/1.1 until dropped.
 async fn serve<F, B, E>(
     listener: TcpListener,
-    answer: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
+    handle: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
 ) -> std::io::Result<()>
 where
     F: Future<Output = Result<Response<B>, E>> + Send,
@@ -208,10 +207,10 @@ where
     loop {
         let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
-        let answer = answer.clone();
+        let handle = handle.clone();
         connections.spawn(async move {
             // A client that breaks off is no news to a benchmark.
-            let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(answer)).await;
+            let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(handle)).await;
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Whose API is measured: one member of ours, or kube-apiserver and its etcd, started in a folder of their own.
+//! The control planes under test: one Isopod member, or kube-apiserver with one etcd member.
 
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,7 +16,7 @@ use tokio::process::{Child, Command};
 use crate::bench::Bench;
 use crate::connection::{Connection, get};
 use crate::endpoint::Endpoint;
-use crate::process::{self, Cores, Server, command, folder, free_ports};
+use crate::process::{self, Cores, Server, command, directory, free_ports};
 
 /// How long an API may take to be ready at all.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -24,44 +24,47 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Kubernetes to measure in the same run.
 #[derive(Default, clap::Args)]
 pub(crate) struct Kubernetes {
-    /// The binary of kube-apiserver to measure beside; without one, its figures are those of an earlier day
+    /// The kube-apiserver binary to compare with [default: measure Isopod only]
     #[arg(long, value_name = "FILE", env = "ISOPOD_BENCH_KUBE_APISERVER", requires = "etcd")]
     kube_apiserver: Option<PathBuf>,
-    /// The binary of the etcd that it stores in
+    /// The etcd binary for kube-apiserver
     #[arg(long, value_name = "FILE", env = "ISOPOD_BENCH_ETCD")]
     etcd: Option<PathBuf>,
 }
 
-/// An API that answers.
-pub(super) struct Plane {
+/// A running API server. Dropping it kills its processes.
+pub(super) struct ControlPlane {
     pub(super) endpoint: Endpoint,
     /// From exec to readiness.
-    pub(super) took: Duration,
+    pub(super) startup: Duration,
     processes: Processes,
 }
 
-/// They end with this, and their folder is removed.
+/// They end with this, and their directory is removed.
 enum Processes {
     Member(Server),
-    Kubernetes { apiserver: Child, etcd: Child, _folder: TempDir },
+    Kubernetes { apiserver: Box<Child>, etcd: Box<Child>, _directory: TempDir },
 }
 
-impl Plane {
+impl ControlPlane {
     /// A member without nodes.
-    pub(super) async fn member(bench: &Bench) -> anyhow::Result<Plane> {
+    pub(super) async fn member(bench: &Bench) -> anyhow::Result<ControlPlane> {
         let server = Server::member(bench).await?;
         let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
-        let took = ready(&endpoint, server.started).await?;
-        Ok(Plane { endpoint, took, processes: Processes::Member(server) })
+        let startup = ready(&endpoint, server.started).await?;
+        Ok(ControlPlane { endpoint, startup, processes: Processes::Member(server) })
     }
 
     /// kube-apiserver over one member of etcd, if there are such programs.
-    pub(super) async fn kubernetes(bench: &Bench, programs: &Kubernetes) -> anyhow::Result<Option<Plane>> {
+    pub(super) async fn kubernetes(
+        bench: &Bench,
+        programs: &Kubernetes,
+    ) -> anyhow::Result<Option<ControlPlane>> {
         let (Some(apiserver), Some(etcd)) = (&programs.kube_apiserver, &programs.etcd) else {
             return Ok(None);
         };
-        let folder = folder(&bench.dir)?;
-        let files = Files::write(folder.path())?;
+        let directory = directory(&bench.dir)?;
+        let files = Files::write(directory.path())?;
         let ports = free_ports(3)?;
         let (client, peer) = (format!("http://{}", ports[0]), format!("http://{}", ports[1]));
         let mut etcd = command(etcd, Cores::All);
@@ -75,11 +78,11 @@ impl Plane {
         ]);
         etcd.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         etcd.args(["--initial-cluster", &format!("default={peer}"), "--data-dir"]);
-        etcd.arg(folder.path().join("etcd"));
-        let etcd = spawn(etcd, folder.path().join("etcd.log"))?;
+        etcd.arg(directory.path().join("etcd"));
+        let etcd = spawn(etcd, directory.path().join("etcd.log"))?;
         let started = Instant::now();
         while TcpStream::connect(ports[0]).await.is_err() {
-            ensure!(started.elapsed() < READY_TIMEOUT, "etcd does not listen");
+            ensure!(started.elapsed() < READY_TIMEOUT, "etcd did not start listening");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let mut api = command(apiserver, Cores::All);
@@ -87,17 +90,19 @@ impl Plane {
         api.args(["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1"]);
         api.args(["--service-cluster-ip-range=10.0.0.0/24", "--authorization-mode=RBAC"]);
         api.arg("--service-account-issuer=https://kubernetes.default.svc");
-        files.name_to(&mut api);
+        files.add_flags(&mut api);
         let started = Instant::now();
-        let apiserver = spawn(api, folder.path().join("kube-apiserver.log"))?;
+        let apiserver = spawn(api, directory.path().join("kube-apiserver.log"))?;
         std::fs::write(&files.kubeconfig, files.kubeconfig_for(&format!("https://{}", ports[2])))?;
         let endpoint = Endpoint::read(&files.kubeconfig)?;
-        let took = ready(&endpoint, started).await.with_context(|| {
-            let said = std::fs::read_to_string(folder.path().join("kube-apiserver.log")).unwrap_or_default();
-            format!("kube-apiserver said: {}", said.lines().last().unwrap_or_default())
+        let startup = ready(&endpoint, started).await.with_context(|| {
+            let log =
+                std::fs::read_to_string(directory.path().join("kube-apiserver.log")).unwrap_or_default();
+            format!("kube-apiserver's last log line: {}", log.lines().last().unwrap_or_default())
         })?;
-        let processes = Processes::Kubernetes { apiserver, etcd, _folder: folder };
-        Ok(Some(Plane { endpoint, took, processes }))
+        let processes =
+            Processes::Kubernetes { apiserver: apiserver.into(), etcd: etcd.into(), _directory: directory };
+        Ok(Some(ControlPlane { endpoint, startup, processes }))
     }
 
     /// Time that the threads of all its processes have run so far.
@@ -110,22 +115,11 @@ impl Plane {
         self.ids()?.into_iter().map(process::resident_mib).sum()
     }
 
-    /// Ends its processes.
-    pub(super) async fn stop(self) -> anyhow::Result<()> {
-        match self.processes {
-            Processes::Member(server) => server.stop().await,
-            Processes::Kubernetes { mut apiserver, mut etcd, _folder } => {
-                apiserver.kill().await.context("cannot end kube-apiserver")?;
-                etcd.kill().await.context("cannot end etcd")
-            }
-        }
-    }
-
     fn ids(&self) -> anyhow::Result<Vec<u32>> {
         match &self.processes {
             Processes::Member(server) => Ok(vec![server.id()?]),
             Processes::Kubernetes { apiserver, etcd, .. } => {
-                let id = |child: &Child| child.id().context("a process of Kubernetes has ended");
+                let id = |child: &Child| child.id().context("kube-apiserver or etcd has exited");
                 Ok(vec![id(apiserver)?, id(etcd)?])
             }
         }
@@ -135,12 +129,14 @@ impl Plane {
 /// Waits until the API says that it is ready; returns how long that took since `started`.
 async fn ready(endpoint: &Endpoint, started: Instant) -> anyhow::Result<Duration> {
     loop {
-        let asked = async { Connection::open(endpoint).await?.expect(get("/readyz")).await };
-        match asked.await {
+        let probe = async { Connection::open(endpoint).await?.expect(get("/readyz")).await };
+        match probe.await {
             Ok(_) => return Ok(started.elapsed()),
-            Err(error) => ensure!(started.elapsed() < READY_TIMEOUT, "the API is not ready: {error:#}"),
+            Err(error) => {
+                ensure!(started.elapsed() < READY_TIMEOUT, "the API did not become ready: {error:#}")
+            }
         }
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
@@ -160,16 +156,16 @@ struct Files {
 }
 
 impl Files {
-    fn write(folder: &Path) -> anyhow::Result<Files> {
+    fn write(directory: &Path) -> anyhow::Result<Files> {
         let authority = CertificateAuthority::generate()?;
         let server =
             authority.issue_server("apiserver", &[IpAddr::V4(Ipv4Addr::LOCALHOST)], &["localhost"])?;
         let files = Files {
             authority,
-            authority_file: folder.join("ca.crt"),
-            certificate: folder.join("apiserver.crt"),
-            key: folder.join("apiserver.key"),
-            kubeconfig: folder.join("admin.kubeconfig"),
+            authority_file: directory.join("ca.crt"),
+            certificate: directory.join("apiserver.crt"),
+            key: directory.join("apiserver.key"),
+            kubeconfig: directory.join("admin.kubeconfig"),
         };
         std::fs::write(&files.authority_file, files.authority.certificate_pem())?;
         std::fs::write(&files.certificate, server.certificate_pem)?;
@@ -183,7 +179,7 @@ impl Files {
     }
 
     /// One certificate serves for TLS and for the tokens of accounts, which nobody here asks for.
-    fn name_to(&self, apiserver: &mut Command) {
+    fn add_flags(&self, apiserver: &mut Command) {
         let files = [
             ("client-ca-file", &self.authority_file),
             ("tls-cert-file", &self.certificate),

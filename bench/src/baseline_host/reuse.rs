@@ -1,4 +1,4 @@
-//! The plain host with instances that answer more than one request, by the handler that `wasmtime-wasi-http` has for it.
+//! The baseline host with reused instances, through the handler that `wasmtime-wasi-http` provides for that.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -13,17 +13,17 @@ use wasmtime_wasi_http::handler::{
     HandlerState, Instance, Proxy, ProxyHandler, ShouldAccept, WorkerExpiration, WorkerState, WorkerStatus,
 };
 
-use super::{PlainHost, State};
+use super::{BaselineHost, State};
 use crate::workload::{REUSED_AT_A_TIME, REUSED_REQUESTS};
 
 /// What the handler asks for instances.
-pub(crate) struct Source(Arc<PlainHost>);
+pub(crate) struct Source(Arc<BaselineHost>);
 
 /// How long an instance answers: for so many requests, however long that takes.
 pub(crate) struct Life;
 
 /// Answers requests of `host` by instances that are kept.
-pub(super) fn handler(host: Arc<PlainHost>) -> ProxyHandler<Source> {
+pub(super) fn handler(host: Arc<BaselineHost>) -> ProxyHandler<Source> {
     ProxyHandler::new(Source(host))
 }
 

@@ -1,5 +1,4 @@
-//! What it costs that much is stored and that many watch: starting with it, selecting few objects among all, and one
-//! write of which thousands hear.
+//! The API at scale: restart with many objects, label selection among 100,000, and 10,000 watchers.
 
 mod watchers;
 
@@ -13,8 +12,9 @@ use crate::connection::{Connection, get, post};
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit};
 use crate::latency::Latencies;
-use crate::load::{Until, drive};
+use crate::load::drive;
 use crate::process::Server;
+use crate::smoke;
 use crate::workload::{NAMESPACE, namespace};
 
 /// Objects with which a member is started again.
@@ -28,7 +28,7 @@ const RUNS: usize = 20;
 /// How long a member may take to be ready at all.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Measures everything on one member with a new folder.
+/// Measures everything on one member with a new directory.
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let server = Server::member(bench).await?;
     let mut endpoint = Endpoint::read(&server.banner.kubeconfig)?;
@@ -36,30 +36,24 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     namespace(&mut Connection::open(&endpoint).await?).await?;
     let mut figures = watchers::run(&endpoint).await.context("watchers")?;
 
-    fill(&endpoint, 0..SOME).await?;
-    let server = server.member_again(bench).await?;
+    fill(&endpoint, 0..smoke::count(SOME)).await?;
+    let server = server.restart_member(bench).await?;
     endpoint = Endpoint::read(&server.banner.kubeconfig)?;
     let started = ready(&server, &endpoint).await?;
-    figures.push(
-        Figure::new("member with 10,000 objects, exec to /readyz", started, Unit::Milliseconds).goal(600.0),
-    );
+    figures.push(Figure::new("Restart to /readyz, 10,000 objects", started, Unit::Milliseconds).aim(600.0));
 
-    fill(&endpoint, SOME..ALL).await?;
+    fill(&endpoint, smoke::count(SOME)..smoke::count(ALL)).await?;
     let mut connection = Connection::open(&endpoint).await?;
     for (what, value, expected) in [("none", "none", 0), ("100", "v-7", ALIKE)] {
         let took = selected(&mut connection, value, expected).await?;
         let figure = Figure::new(
-            format!("label selector that {what} of 100,000 objects match"),
+            format!("Label selector that matches {what} of 100,000 objects"),
             took,
             Unit::Milliseconds,
         );
-        figures.push(figure.goal(2.0));
+        figures.push(figure.aim(2.0));
     }
-    figures.push(Figure::new(
-        "member with 100,000 objects, resident memory",
-        server.resident_mib()?,
-        Unit::Mebibytes,
-    ));
+    figures.push(Figure::new("Resident memory, 100,000 objects", server.resident_mib()?, Unit::Mebibytes));
     server.stop().await?;
     Ok(figures)
 }
@@ -68,7 +62,7 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
 async fn ready(server: &Server, endpoint: &Endpoint) -> anyhow::Result<f64> {
     let mut connection = Connection::open(endpoint).await?;
     while let Err(error) = connection.expect(get("/readyz")).await {
-        ensure!(server.started.elapsed() < READY_TIMEOUT, "the member is not ready: {error}");
+        ensure!(server.started.elapsed() < READY_TIMEOUT, "the member did not become ready: {error}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     Ok(server.started.elapsed().as_secs_f64() * 1000.0)
@@ -90,7 +84,7 @@ async fn fill(endpoint: &Endpoint, numbers: std::ops::Range<usize>) -> anyhow::R
         });
         post(&maps(), object.to_string())
     };
-    drive(endpoint, 64, Until::Count(numbers.len()), make).await.context("creates")?;
+    drive(endpoint, 64, numbers.len(), make).await.context("creates")?;
     Ok(())
 }
 
@@ -103,7 +97,7 @@ async fn selected(connection: &mut Connection, value: &str, expected: usize) -> 
         durations.push(started.elapsed());
         let list: serde_json::Value = serde_json::from_slice(&list)?;
         let found = list["items"].as_array().map_or(0, Vec::len);
-        ensure!(found == expected, "{found} objects were selected, not {expected}");
+        ensure!(found == expected, "the selector matched {found} objects, expected {expected}");
     }
     Ok(Latencies::new(durations).p50_ms())
 }

@@ -1,5 +1,4 @@
-//! The floor under every watch: a server that writes down what it is given, waits for the disk, and passes it on to those
-//! who watch. What it takes longer than that is the machine's: TLS, wake-ups and the disk.
+//! The lower bound for watch latency: a TLS server that only syncs a posted object to disk and forwards it to watchers.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -30,38 +29,38 @@ use tokio_rustls::TlsAcceptor;
 use crate::bench::Bench;
 use crate::disk::Log;
 use crate::endpoint::Endpoint;
-use crate::process::{Cores, command, first_line, folder};
+use crate::process::{Cores, command, directory, first_line};
 
 /// Events that a watcher may be behind.
 const WAITING: usize = 1_024;
 
-/// Arguments of `plain-server`.
+/// Arguments of `baseline-server`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Where its log is, and the kubeconfig by which it is reached
-    folder: PathBuf,
+    /// Directory for its log and its kubeconfig
+    directory: PathBuf,
 }
 
 type Body = UnsyncBoxBody<Bytes, std::convert::Infallible>;
 
 /// This program as such a server, and how it is reached.
-pub(crate) struct PlainServer {
+pub(crate) struct BaselineServer {
     pub(crate) endpoint: Endpoint,
     _process: Child,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
-impl PlainServer {
+impl BaselineServer {
     /// It ends with its standard input, so also when this process is killed.
-    pub(crate) async fn start(bench: &Bench) -> anyhow::Result<PlainServer> {
+    pub(crate) async fn start(bench: &Bench) -> anyhow::Result<BaselineServer> {
         let own = std::env::current_exe().context("cannot find this program")?;
-        let folder = folder(&bench.dir)?;
+        let directory = directory(&bench.dir)?;
         let mut command = command(&own, Cores::All);
-        command.arg("plain-server").arg(folder.path()).stdin(Stdio::piped());
-        let mut process = command.spawn().context("cannot start the plain server")?;
-        let kubeconfig = first_line(&mut process).await.context("the plain server did not start")?;
+        command.arg("baseline-server").arg(directory.path()).stdin(Stdio::piped());
+        let mut process = command.spawn().context("cannot start the baseline server")?;
+        let kubeconfig = first_line(&mut process).await.context("the baseline server did not start")?;
         let endpoint = Endpoint::read(Path::new(kubeconfig.trim()))?;
-        Ok(PlainServer { endpoint, _process: process, _folder: folder })
+        Ok(BaselineServer { endpoint, _process: process, _directory: directory })
     }
 }
 
@@ -77,11 +76,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         .with_single_cert(vec![identity.certificate_der()], identity.key_der())?;
     let client = authority.issue_client(&Subject::admin())?;
     let server = format!("https://{}", listener.local_addr()?);
-    let path = args.folder.join("plain.kubeconfig");
+    let path = args.directory.join("plain.kubeconfig");
     std::fs::write(&path, kubeconfig::render(&server, authority.certificate_pem(), &client))?;
-    let log = Mutex::new(Log::create(&args.folder)?);
+    let log = Mutex::new(Log::create(&args.directory)?);
     let service = Arc::new(Service { log, events: broadcast::Sender::new(WAITING) });
-    crate::say(&path.display().to_string())?;
+    crate::print(&path.display().to_string())?;
     let serving = tokio::spawn(service.serve(listener, Arc::new(tls).into()));
     tokio::io::stdin().read_to_end(&mut Vec::new()).await?;
     serving.abort();
@@ -106,12 +105,12 @@ impl Service {
 
     async fn connection(self: Arc<Self>, stream: TcpStream, tls: TlsAcceptor) -> anyhow::Result<()> {
         let stream = tls.accept(stream).await?;
-        let answer = |request| self.answer(request);
-        Ok(http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(answer)).await?)
+        let handle = |request| self.handle(request);
+        Ok(http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(handle)).await?)
     }
 
     /// Of the API as much as the measurement of watches asks for.
-    async fn answer(&self, request: Request<Incoming>) -> anyhow::Result<Response<Body>> {
+    async fn handle(&self, request: Request<Incoming>) -> anyhow::Result<Response<Body>> {
         let whole = |bytes: Bytes| Full::new(bytes).boxed_unsync();
         let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
         let body = match *request.method() {
