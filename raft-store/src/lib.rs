@@ -61,6 +61,8 @@ pub mod disk;
 mod driver;
 mod error;
 mod event;
+#[doc(hidden)]
+pub mod fuzz;
 mod history;
 mod inbox;
 mod index;

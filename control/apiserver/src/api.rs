@@ -16,6 +16,8 @@ mod discovery;
 mod dispatch;
 mod event_cache;
 mod fixed;
+#[doc(hidden)]
+pub mod fuzz;
 mod health;
 mod list;
 mod log;
@@ -278,7 +280,5 @@ fn method_word(method: &Method) -> &'static str {
 #[doc(hidden)]
 pub use self::Timeouts as Times;
 
-#[cfg(test)]
-mod fuzz;
 #[cfg(test)]
 mod tests;

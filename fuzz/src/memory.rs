@@ -1,9 +1,9 @@
-//! How much a piece of work has allocated at most, on the thread that does it.
+//! Measures the peak heap use of a function on the calling thread.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-/// The system's allocator, with an account for each thread.
+/// The system allocator, with a counter per thread.
 pub(crate) struct Counting;
 
 /// Far beyond what any target may hold.
@@ -15,14 +15,14 @@ thread_local! {
 }
 
 fn note(bytes: isize) {
-    // A thread that is ending has no account any more.
+    // A thread that is ending has lost its counters.
     let _ = HELD.try_with(|held| {
         held.set(held.get() + bytes);
         let _ = PEAK.try_with(|peak| peak.set(peak.get().max(held.get())));
     });
 }
 
-/// Whether a thread holds so much that something must have run away: then the test ends, and not the machine.
+/// Whether the allocation must fail, so that a runaway parser aborts before it exhausts the machine.
 fn runs_away(bytes: usize) -> bool {
     HELD.try_with(Cell::get).is_ok_and(|held| held.saturating_add(signed(bytes)) > HELD_MAX)
 }
@@ -59,10 +59,10 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// The most that was held at once while `work` ran, beyond what was held before.
-pub(crate) fn peak_of(work: impl FnOnce()) -> usize {
+/// The result of `work`, and the most bytes that it held at once.
+pub(crate) fn peak_of<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = HELD.get();
     PEAK.set(before);
-    work();
-    usize::try_from(PEAK.get() - before).unwrap_or(0)
+    let result = work();
+    (result, usize::try_from(PEAK.get() - before).unwrap_or(0))
 }

@@ -1,4 +1,4 @@
-//! What mutations begin with. Inputs that once did harm are here too, each in its list.
+//! The inputs that mutation starts from.
 
 /// A pod with most of what pods have.
 pub(crate) const POD: &[u8] = br#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"web-1","labels":{"app":"web"},"annotations":{"a/b":"c"},"ownerReferences":[{"apiVersion":"apps/v1","kind":"ReplicaSet","name":"web","uid":"1","controller":true}],"finalizers":["x.io/y"]},"spec":{"nodeName":"n1","containers":[{"name":"c","image":"registry.local/web:v1","args":["--a=$(B)"],"env":[{"name":"B","value":"1"},{"name":"C","valueFrom":{"configMapKeyRef":{"name":"m","key":"k"}}}],"ports":[{"containerPort":80,"protocol":"TCP","name":"http"}],"resources":{"limits":{"cpu":"250m","memory":"64Mi"},"requests":{"cpu":0.1}},"volumeMounts":[{"name":"v","mountPath":"/v","readOnly":true}],"livenessProbe":{"httpGet":{"path":"/","port":"http"},"periodSeconds":5},"lifecycle":{"preStop":{"sleep":{"seconds":1}}}}],"volumes":[{"name":"v","projected":{"sources":[{"secret":{"name":"s"}}]}},{"name":"e","emptyDir":{"sizeLimit":"1Gi"}}],"tolerations":[{"key":"k","operator":"Exists","effect":"NoExecute","tolerationSeconds":5}],"affinity":{"podAntiAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":[{"topologyKey":"zone","labelSelector":{"matchExpressions":[{"key":"app","operator":"In","values":["web"]}]}}]}},"topologySpreadConstraints":[{"maxSkew":1,"topologyKey":"zone","whenUnsatisfiable":"DoNotSchedule"}]},"status":{"phase":"Running","podIP":"127.42.0.1"}}"#;
@@ -42,7 +42,8 @@ pub(crate) fn definitions() -> Vec<Vec<u8>> {
 
 /// Rules about the objects of [`RULED`].
 pub(crate) fn rules() -> Vec<Vec<u8>> {
-    let functions = include_str!("../../src/apiextensions/cel/truths.txt").lines().map(|line| line.into());
+    let functions = crate::read("spec/src/apiextensions/cel/truths.txt");
+    let functions = functions.split(|byte| *byte == b'\n').map(<[u8]>::to_vec);
     let about_objects: [&[u8]; 10] = [
         b"self.min <= self.max && self.min >= oldSelf.min",
         b"!has(self.name) || self.name.matches('^x+$') || self.name == oldSelf.name",
@@ -58,13 +59,13 @@ pub(crate) fn rules() -> Vec<Vec<u8>> {
     functions.chain(about_objects.map(<[u8]>::to_vec)).collect()
 }
 
-/// The schema of what rules are about.
+/// The schema of [`RULED`].
 pub(crate) const RULED_SCHEMA: &str = r#"{"type":"object","properties":{"min":{"type":"integer"},"max":{"type":"integer"},"name":{"type":"string"},"share":{"type":"number"},"until":{"type":"string","format":"date-time"},"wait":{"type":"string","format":"duration"},"labels":{"type":"object","additionalProperties":{"type":"string"}},"ports":{"type":"array","items":{"type":"object","properties":{"name":{"type":"string"},"port":{"type":"integer"}}}}}}"#;
 
-/// An object that rules are asked about.
+/// The object that rules are evaluated on.
 pub(crate) const RULED: &[u8] = br#"{"apiVersion":"x.io/v1","kind":"Car","metadata":{"name":"a"},"spec":{"min":1,"max":9,"name":"xyx","share":0.5,"until":"2026-01-01T00:00:00Z","wait":"30m","labels":{"a":"b"},"ports":[{"name":"a","port":1},{"port":2},{"port":3}]}}"#;
 
-/// YAML with what JSON has not.
+/// YAML features that JSON lacks.
 pub(crate) fn yaml() -> Vec<Vec<u8>> {
     owned(&[&[
         b"apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a, labels: {x: 'y'}}\ndata:\n  text: |\n    one\n    two\n  folded: >-\n    a\n    b\n  n: \"1\"\n",
@@ -115,7 +116,7 @@ pub(crate) fn selectors() -> Vec<Vec<u8>> {
         b"metadata.name=a,spec.nodeName!=n1,status.phase==Running",
         b"example.io/name in (x,,y),",
         b"metadata.name=a\\,b\\=c",
-        // Was read for ever: a form feed ended words, and was no blank.
+        // A form feed ends a word but is not a blank.
         b"a=\x0cb",
     ]])
 }
