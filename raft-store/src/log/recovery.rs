@@ -16,6 +16,9 @@ use crate::disk::{self, Disk, DiskError, SECTOR_BYTES};
 use crate::error::OpenError;
 use crate::mutant::{self, Mutant};
 
+/// No log gets this far, and arithmetic on smaller indexes cannot overflow.
+const INDEX_MAX: u64 = u64::MAX / 2;
+
 /// A log that was read, and what must be done before it is written to.
 pub(crate) struct Recovered {
     pub(crate) log: Log,
@@ -194,8 +197,8 @@ impl Recovered {
 /// may reach back before it, into segments that are gone since `snapshot` holds what became of them.
 fn replay(log: &mut Log, frame: Frame, offset: usize, snapshot: Position) -> Result<(), &'static str> {
     let first = log.segments.back().is_some_and(|segment| segment.first_sequence == frame.sequence);
-    let begins_with_base = matches!(frame.items.first(), Some(Item::Base(_) | Item::Restart(_)));
-    if first != begins_with_base {
+    let is_base = |item: &Item| matches!(item, Item::Base(_) | Item::Restart(_));
+    if first != frame.items.first().is_some_and(is_base) || frame.items.iter().skip(1).any(is_base) {
         return Err("a frame is at the wrong offset");
     }
     let length = u32::try_from(frame.padded).map_err(|_| "a frame is too long")?;
@@ -203,6 +206,9 @@ fn replay(log: &mut Log, frame: Frame, offset: usize, snapshot: Position) -> Res
     for item in frame.items {
         match item {
             Item::HardState(state) => log.hard_state = state,
+            Item::Base(base) | Item::Restart(base) if base.index > INDEX_MAX => {
+                return Err("an index is out of range");
+            }
             Item::Base(base) if log.segments.len() == 1 => log.base = base,
             // The entries after it were about to be replaced.
             Item::Base(base) if log.holds(base) => log.slots.truncate((base.index - log.base.index) as usize),
