@@ -133,7 +133,7 @@ install_tools() {
   fi
   if ! install_guest_toolchains; then
     skip "tests that build guests need Rust's wasm32-wasip2 target, npm and Debian's clang, lld, wasi-libc and libclang-rt-dev-wasm32" \
-      samples:: _in_go_ _in_four_languages_
+      samples:: templates::the_ _in_go_ _in_four_languages_
     guests=()
   fi
   if [ "$(cat /proc/sys/net/ipv4/ip_unprivileged_port_start)" -le 443 ]; then

@@ -110,6 +110,21 @@ fn the_rust_template_serves_and_follows_the_tutorial() {
     fs::create_dir_all(cache().join("target")).unwrap();
     std::os::unix::fs::symlink(cache().join("target"), project.join("target")).unwrap();
     assert_greets(&deploy(&cluster, &project, &[]), "notes");
+
+    let tutorial = include_str!("../../docs/tutorial.md");
+    let blocks = |language| tutorial.split("```").filter_map(move |block| block.strip_prefix(language));
+    let code = blocks("rust\n").next().unwrap();
+    let versions = [code.to_owned(), code.replace("{body}", "Note: {body}")];
+    let sessions: Vec<&str> = blocks("console\n").skip(1).collect();
+    assert_eq!(sessions.len(), versions.len());
+    let port = cluster.fact("ingress").rsplit(':').next().unwrap().to_owned();
+    for (code, session) in versions.iter().zip(sessions) {
+        fs::write(project.join("src/lib.rs"), code).unwrap();
+        deploy(&cluster, &project, &[]);
+        for (line, expected) in session.split("$ ").filter_map(|step| step.split_once('\n')) {
+            assert_eq!(run(Command::new("sh").args(["-c", &line.replace("8080", &port)]), "").ok(), expected);
+        }
+    }
 }
 
 #[test]
