@@ -134,7 +134,7 @@ impl LocalCluster {
     }
 
     /// Waits for `end` or for a component to fail, then stops everything in order.
-    pub(crate) async fn run_until(mut self, end: impl Future<Format = ()>) -> anyhow::Result<()> {
+    pub(crate) async fn run_until(mut self, end: impl Future<Output = ()>) -> anyhow::Result<()> {
         // Cancel-safe: both branches end the loop.
         let failed = tokio::select! {
             () = end => None,

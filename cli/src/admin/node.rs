@@ -68,10 +68,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 
 /// Waits for the node to stop. `stop` resolves when shutdown begins; another signal aborts the wait.
 pub(crate) async fn run_until(
-    running: impl Future<Format = Result<(), isopod_node::run::Error>>,
+    running: impl Future<Output = Result<(), isopod_node::run::Error>>,
     name: &str,
     drains: bool,
-    stop: impl Future<Format = ()>,
+    stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let mut running = pin!(running);
     // Cancel-safe: the node is pinned outside and awaited to its end.

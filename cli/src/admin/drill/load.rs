@@ -225,7 +225,7 @@ enum Outcome {
     Refused(String),
 }
 
-async fn classify<T>(call: impl Future<Format = Result<T, kube::Error>>) -> Outcome {
+async fn classify<T>(call: impl Future<Output = Result<T, kube::Error>>) -> Outcome {
     match tokio::time::timeout(CALL_TIMEOUT, call).await {
         Ok(Ok(_)) => Outcome::Done,
         Ok(Err(kube::Error::Api(status))) if !matches!(status.code, 429 | 503 | 504) => {

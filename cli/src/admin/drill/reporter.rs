@@ -19,7 +19,7 @@ impl Reporter {
     pub(super) async fn step<T>(
         self,
         what: &str,
-        work: impl Future<Format = anyhow::Result<T>>,
+        work: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<T> {
         if self.quiet {
             return work.await.with_context(|| format!("cannot {what}"));
