@@ -14,7 +14,7 @@ const KINDS: [Instances; 2] = [Instances::Fresh, REUSED];
 async fn start(guest: &str, instances: Instances, request_timeout: Option<Duration>) -> (Node, Container) {
     let node = Node::with_options(Options { scheduling: Scheduling::Off }, |_| ());
     let spec = ContainerSpec { instances, ..node.spec(guest, node.artifact(guest).await) };
-    let options = ContainerOptions { request_timeout };
+    let options = ContainerOptions { request_timeout, ..ContainerOptions::default() };
     let container = node.runtime.start_with_options(spec, options, node.network.clone()).unwrap();
     pause();
     (node, container)

@@ -103,7 +103,7 @@ fn october_fields(types: Interface<'_, '_>) -> wasmtime::Result<()> {
             infallible(compacting(
                 guest,
                 fields,
-                |http, it| http.set(it, name, values),
+                |http, it| HostFields::set(http, it, name, values),
                 Host::convert_header_error,
             )?)
         },
