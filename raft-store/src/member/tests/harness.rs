@@ -76,7 +76,7 @@ impl Node {
 
     pub(super) fn open_timed(config: Config, timing: Timing, disk: MemoryDisk) -> Self {
         let (shared, member) =
-            open::open(&config, timing, Arc::new(disk.clone()), rand::random()).expect("it opens");
+            open::open(&config, timing, None, Arc::new(disk.clone()), rand::random()).expect("it opens");
         Self { config, disk, shared, member, cut_off: false, ended: None }
     }
 

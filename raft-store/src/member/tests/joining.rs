@@ -133,7 +133,7 @@ fn damaged() -> (Cluster, usize, Config) {
 fn a_damaged_member_is_refused_and_fetches_everything_anew_on_request() {
     let (mut cluster, odd, config) = damaged();
     let disk = cluster.nodes[odd].disk.clone();
-    let error = open::open(&config, Timing::DEFAULT, Arc::new(disk.clone()), 1).err();
+    let error = open::open(&config, Timing::DEFAULT, None, Arc::new(disk.clone()), 1).err();
     assert!(matches!(error, Some(OpenError::Damaged { .. })), "{error:?}");
     // The cluster is known from what there is.
     let config = Config { founding: Founding::Reseed, cluster: None, ..config };
@@ -158,7 +158,7 @@ fn a_member_that_is_killed_while_its_data_is_set_aside_comes_back_as_one_that_jo
         let before = disk.changes();
         disk.set_faults(Faults { killed_at: Some(before + killed_at - first), ..Faults::default() });
         let reseed = Config { founding: Founding::Reseed, ..config };
-        drop(open::open(&reseed, Timing::DEFAULT, Arc::new(disk.clone()), 1));
+        drop(open::open(&reseed, Timing::DEFAULT, None, Arc::new(disk.clone()), 1));
         cluster.nodes[odd] = Node::open(reseed, disk.crashed(killed_at));
         assert!(cluster.nodes[odd].member.is_mute(), "killed at {killed_at}");
         cluster.everyone_agrees();
