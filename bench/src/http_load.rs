@@ -24,7 +24,18 @@ pub(crate) async fn run(
     connections: usize,
     time: Duration,
 ) -> anyhow::Result<Outcome> {
-    let request: Box<[u8]> = format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n").into_bytes().into();
+    run_at(address, host, "/", connections, time).await
+}
+
+/// The same with another path.
+pub(crate) async fn run_at(
+    address: SocketAddr,
+    host: &str,
+    path: &str,
+    connections: usize,
+    time: Duration,
+) -> anyhow::Result<Outcome> {
+    let request: Box<[u8]> = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n\r\n").into_bytes().into();
     let load = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(drive(address, &request, connections, time))

@@ -18,6 +18,7 @@ mod figure;
 mod hosting;
 mod http_load;
 mod in_process;
+mod key_value;
 mod latency;
 mod load;
 mod neighbours;
@@ -104,6 +105,8 @@ enum Benchmark {
     Serve,
     /// The cost of a request without sockets, compared with plain wasmtime
     InProcess,
+    /// Key-value calls of a guest on the built-in store, compared with Redis; needs redis-server
+    KeyValue,
     /// API throughput and latency at ten times the saturating load
     Overload,
     /// Latency of a quiet pod next to a misbehaving one
@@ -172,6 +175,7 @@ async fn measure(bench: &Bench, benchmark: Benchmark) -> anyhow::Result<Vec<Figu
         Benchmark::Docker(args) => docker::run(bench, &args).await,
         Benchmark::Serve => serve::run(bench).await,
         Benchmark::InProcess => in_process::run(bench).await,
+        Benchmark::KeyValue => key_value::run(bench).await,
         Benchmark::Overload => overload::run(bench).await,
         Benchmark::Neighbours(args) => neighbours::run(bench, &args).await,
         Benchmark::Store(args) => store::run(bench, &args).await,
