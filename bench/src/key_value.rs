@@ -109,12 +109,14 @@ async fn start_redis(directory: &Path) -> anyhow::Result<(Child, SocketAddr)> {
 /// Runs one pod that has both stores, and returns its address.
 async fn deploy(connection: &mut Connection, redis: SocketAddr) -> anyhow::Result<SocketAddr> {
     namespace(connection).await?;
+    let host = format!("host.isopod.internal:{}", redis.port());
     let secret =
-        json!({ "metadata": { "name": "redis" }, "stringData": { "url": format!("redis://{redis}") } });
+        json!({ "metadata": { "name": "redis" }, "stringData": { "url": format!("redis://{host}") } });
     connection.expect(post(&format!("/api/v1/namespaces/{NAMESPACE}/secrets"), secret.to_string())).await?;
     let mut deployment: Value = serde_json::from_str(&APP.deployment(APP.name, 1))?;
     let annotations = &mut deployment["spec"]["template"]["metadata"]["annotations"];
     annotations["isopod.dev/key-value-stores"] = "redis=secret:redis".into();
+    annotations["isopod.dev/egress"] = host.into();
     connection.expect(post(&deployments(), deployment.to_string())).await?;
     let ready = async {
         loop {
