@@ -92,10 +92,18 @@ impl Artifact {
         self.outlines.iter().any(|outline| entry_point(outline) == Some(World::Http))
     }
 
+    /// The Spin application, if the artifact is one.
+    pub(crate) fn application(&self) -> Option<isopod_spin::Application> {
+        let layer = self.blobs.iter().find(|blob| blob.media_type == isopod_spin::MANIFEST_LAYER)?;
+        serde_json::from_slice(&layer.content).ok()
+    }
+
     /// The problems that the artifact would have on a node of this version.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.outlines.iter().any(|outline| entry_point(outline).is_none()) {
+        if self.outlines.iter().any(component::is_spin_1) {
+            warnings.push(component::SPIN_1_ADVICE.to_owned());
+        } else if self.outlines.iter().any(|outline| entry_point(outline).is_none()) {
             warnings.push(
                 "no entry point: a pod needs an export of wasi:http/incoming-handler, wasi:http/handler, wasi:cli/run or _start"
                     .to_owned(),

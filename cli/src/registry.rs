@@ -107,7 +107,7 @@ pub(crate) async fn pull(client: &Client, image: &Reference) -> anyhow::Result<O
     let mut blobs = Vec::new();
     for layer in parsed["layers"].as_array().into_iter().flatten() {
         let [media_type, digest] = ["mediaType", "digest"].map(|key| layer[key].as_str().unwrap_or_default());
-        if is_wasm_layer(media_type) {
+        if is_wasm_layer(media_type) || media_type == isopod_spin::MANIFEST_LAYER {
             let content = get(client, &format!("/v2/{}/blobs/{digest}", image.repository)).await?;
             blobs.push(Blob::new(media_type, content.into_body()));
         }

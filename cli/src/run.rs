@@ -81,11 +81,12 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 async fn emit(args: &Args, name: String, source: Option<&Source>) -> anyhow::Result<()> {
-    let mut workload = Workload { name, image: args.target.clone(), serves_http: false };
+    let mut workload = Workload { name, image: args.target.clone(), serves_http: false, application: None };
     if let Some(source) = source {
         let artifact = source.build().await?;
         workload.image = by_digest(&workload.name, &artifact).to_string();
         workload.serves_http = artifact.serves_http();
+        workload.application = artifact.application();
         output::note(format_args!(
             "note: the image is not pushed; run `isopod push {} {}`",
             args.target, workload.name
@@ -130,6 +131,7 @@ impl Deployer<'_> {
             name: self.name.clone(),
             image: image.to_string(),
             serves_http: artifact.serves_http(),
+            application: artifact.application(),
         })
     }
 
@@ -137,7 +139,8 @@ impl Deployer<'_> {
     /// Any other image is deployed as written; if it does not exist, the rollout reports that.
     async fn resolve(&self) -> Workload {
         let text = &self.args.target;
-        let mut workload = Workload { name: self.name.clone(), image: text.clone(), serves_http: false };
+        let mut workload =
+            Workload { name: self.name.clone(), image: text.clone(), serves_http: false, application: None };
         let is_local = text.split_once('/').is_some_and(|(host, _)| host == registry::HOST);
         let Some(image) = Reference::parse(text).ok().filter(|_| is_local) else {
             if Path::new(text).is_dir() {
@@ -152,6 +155,7 @@ impl Deployer<'_> {
                 workload.image =
                     Reference { digest: Some(artifact.digest().to_owned()), ..image }.to_string();
                 workload.serves_http = artifact.serves_http();
+                workload.application = artifact.application();
             }
             Ok(None) => {}
             Err(error) => output::note(format_args!("warning: deploying {image} by tag: {error:#}")),

@@ -1,6 +1,7 @@
 //! Turns a path into an artifact. Every kind of source that `run`, `push` and `inspect` accept is a variant of [`Source`].
 
 mod project;
+mod spin;
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -8,13 +9,14 @@ use std::process::Stdio;
 use anyhow::{Context as _, bail, ensure};
 
 use self::project::Project;
+use self::spin::SpinProject;
 use crate::artifact::Artifact;
 use crate::{output, registry};
 
 /// The largest file that is read. Nodes would not compile a larger one.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 /// The files that make a directory a project, in order of precedence.
-const MANIFESTS: [&str; 1] = [project::MANIFEST];
+const MANIFESTS: [&str; 2] = [project::MANIFEST, spin::MANIFEST];
 
 /// Something on disk that an artifact is made from.
 pub(crate) enum Source {
@@ -22,6 +24,8 @@ pub(crate) enum Source {
     Wasm(PathBuf),
     /// A directory with an `isopod.toml`.
     Project(Project),
+    /// A directory with a `spin.toml`.
+    Spin(Box<SpinProject>),
 }
 
 impl Source {
@@ -41,6 +45,9 @@ impl Source {
         if path.ends_with(project::MANIFEST) {
             return Project::read(path).map(Source::Project);
         }
+        if path.extension().is_some_and(|extension| extension == "toml") {
+            return Ok(Source::Spin(Box::new(SpinProject::read(path)?)));
+        }
         Ok(Source::Wasm(path.to_owned()))
     }
 
@@ -49,6 +56,7 @@ impl Source {
         object_name(&match self {
             Source::Wasm(file) => file.file_stem().unwrap_or_default().to_string_lossy().into_owned(),
             Source::Project(project) => project.name(),
+            Source::Spin(project) => project.name(),
         })
     }
 
@@ -58,6 +66,7 @@ impl Source {
             Source::Wasm(file) => Artifact::from_wasm(read_wasm(file)?)
                 .with_context(|| format!("cannot load {}", file.display())),
             Source::Project(project) => project.build().await,
+            Source::Spin(project) => project.build().await,
         }
     }
 
@@ -66,6 +75,7 @@ impl Source {
         match self {
             Source::Wasm(file) => vec![file.clone()],
             Source::Project(project) => project.inputs(),
+            Source::Spin(project) => project.inputs(),
         }
     }
 }

@@ -5,6 +5,9 @@ use crate::output::{self, Format};
 /// The version of the package.
 pub(crate) const SHORT: &str = env!("CARGO_PKG_VERSION");
 
+/// The commit that was built; empty if unknown.
+pub(crate) const COMMIT: &str = env!("ISOPOD_COMMIT");
+
 /// Arguments of `version`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -25,10 +28,11 @@ pub(crate) fn run(args: &Args, wasmtime: Option<&str>) -> anyhow::Result<()> {
     match args.output {
         Format::Text => {
             let engine = wasmtime.map_or("client only".to_owned(), |version| format!("wasmtime {version}"));
-            output::line(format_args!("isopod {SHORT} (Kubernetes API {kubernetes}, {engine})"))
+            let commit = COMMIT.get(..12).map(|commit| format!(", commit {commit}")).unwrap_or_default();
+            output::line(format_args!("isopod {SHORT} (Kubernetes API {kubernetes}, {engine}{commit})"))
         }
         Format::Json => output::line(
-            serde_json::json!({ "isopod": SHORT, "kubernetes": kubernetes, "wasmtime": wasmtime }),
+            serde_json::json!({ "isopod": SHORT, "commit": COMMIT, "kubernetes": kubernetes, "wasmtime": wasmtime }),
         ),
     }
 }

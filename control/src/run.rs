@@ -75,6 +75,8 @@ pub struct Options {
     pub nodes: NodeConfig,
     /// How fast unreachable nodes lose their pods.
     pub eviction: EvictionRates,
+    /// The commit that `/version` reports.
+    pub commit: &'static str,
 }
 
 /// Why a member did not start.

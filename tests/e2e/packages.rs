@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use isopod_tests::Ranges;
 use isopod_tests::command::{isopod, run};
+use isopod_tests::{Cluster, Ranges};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -55,4 +55,14 @@ fn the_packaged_binary_runs_the_demo() {
     ]);
     let output = run(demo.args(ranges.args()).current_dir(directory), "").ok();
     assert!(output.contains("Hello from hello-"), "{output}");
+}
+
+#[test]
+fn the_api_and_the_cli_name_the_commit() {
+    let cluster = Cluster::start();
+    let parse = |text: String| serde_json::from_str::<serde_json::Value>(&text).expect("JSON");
+    let of_api = parse(cluster.kubectl(&["get", "--raw", "/version"]).ok());
+    let of_cli = parse(cluster.isopod(&["version", "-o", "json"]).ok());
+    assert_eq!(of_api["gitCommit"], of_cli["commit"]);
+    assert_eq!(of_cli["commit"].as_str().map(str::len), Some(40), "{of_cli}");
 }

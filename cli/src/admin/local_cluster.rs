@@ -67,7 +67,9 @@ impl LocalCluster {
             limits: Limits::default(),
         };
         ranges::check(&config, Some(pods)).await?;
-        let member = Member::start(config).await?;
+        let mut options = isopod_control::run::Options::default();
+        options.commit = crate::version::COMMIT;
+        let member = Member::start_with(config, options).await?;
         let mut cluster = LocalCluster {
             started,
             api: member.api_address(),

@@ -1,10 +1,13 @@
 //! Builds the claims, the Deployment and the Service of `run` from its flags.
 
+mod spin;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use isopod_spec::core::pod::annotations::EGRESS;
 use isopod_spec::core::pod::egress::Egress;
+use isopod_spin::Application;
 use serde_json::{Value, json};
 
 /// The size of a claim that `--volume` creates.
@@ -16,10 +19,12 @@ pub(super) struct Workload {
     pub(super) image: String,
     /// Whether the image is known to be an HTTP component.
     pub(super) serves_http: bool,
+    /// The Spin application, if the image is known to be one.
+    pub(super) application: Option<Application>,
 }
 
 /// The flags that shape the objects.
-#[derive(clap::Args)]
+#[derive(clap::Args, Clone)]
 pub(super) struct Flags {
     /// Container port, exposed on port 80 of a Service [default: 80 for an HTTP component, otherwise no Service]
     #[arg(short, long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
@@ -94,6 +99,14 @@ impl Flags {
 
     /// The objects in the order in which they are applied. `replicas` is used without `--replicas`.
     pub(super) fn objects(&self, workload: &Workload, replicas: u64) -> Vec<Value> {
+        let mut flags = self.clone();
+        if let Some(application) = &workload.application {
+            flags.add_needs_of(application, &workload.name);
+        }
+        flags.build(workload, replicas)
+    }
+
+    fn build(&self, workload: &Workload, replicas: u64) -> Vec<Value> {
         let (name, labels) = (&workload.name, json!({ "app": workload.name }));
         let claims = self.volume.iter().filter_map(|volume| match &volume.source {
             VolumeSource::Claim(claim) => Some(json!({

@@ -45,6 +45,7 @@ impl ClusterFlags {
     pub(super) fn options(&self) -> anyhow::Result<Options> {
         let (heartbeat, election) = (self.heartbeat_interval, self.election_timeout);
         let mut options = Options::default();
+        options.commit = crate::version::COMMIT;
         options.timing = Timing::new(heartbeat, election).with_context(|| {
             format!("cannot use --heartbeat-interval {heartbeat:?} with --election-timeout {election:?}")
         })?;
