@@ -15,7 +15,7 @@ use rusqlite::fallible_iterator::FallibleIterator as _;
 pub use rusqlite::types::Value;
 use rusqlite::types::ValueRef;
 use rusqlite::{Batch, ErrorCode, Statement, params_from_iter};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
@@ -28,6 +28,9 @@ const MAX_CONNECTIONS: usize = 32;
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Instructions of SQLite's virtual machine between two checks for an interruption.
 const CHECK_INTERVAL: i32 = 200;
+
+/// The statements of all pods that run at once. The node needs the rest of the blocking threads for its own files.
+static RUNNING: Semaphore = Semaphore::const_new(128);
 
 /// Why a call failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -145,8 +148,16 @@ impl Connection {
         let cancelled = CancellationToken::new();
         let _cancel_on_drop = cancelled.clone().drop_guard();
         let mut lease = self.lease.clone().lock_owned().await;
-        let result = spawn_blocking(move || lease.execute(&sql, &parameters, cancelled)).await;
-        result.map_err(other).flatten().inspect_err(|error| report(&self.context, &self.name, error))
+        let permit = RUNNING.acquire().await.map_err(other)?;
+        let execute = move || {
+            let _held_until_done = permit;
+            lease.execute(&sql, &parameters, cancelled)
+        };
+        spawn_blocking(execute)
+            .await
+            .map_err(other)
+            .flatten()
+            .inspect_err(|error| report(&self.context, &self.name, error))
     }
 
     /// The row ID of the last row that this connection inserted.
