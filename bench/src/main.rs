@@ -8,6 +8,7 @@ mod api;
 mod baseline_host;
 mod baseline_server;
 mod bench;
+mod compile;
 mod connection;
 mod container;
 mod density;
@@ -97,6 +98,8 @@ enum Benchmark {
     Density,
     /// The cost per application of thousands of Deployments with a Service each
     Hosting(hosting::Args),
+    /// The time to compile a component, and then an edited build of it
+    Compile(compile::Args),
     /// Create and delete 2,000 pods repeatedly to detect leaks
     Soak(soak::Args),
     /// Start latency of a Docker pod, compared with `docker run`
@@ -170,6 +173,7 @@ async fn measure(bench: &Bench, benchmark: Benchmark) -> anyhow::Result<Vec<Figu
         Benchmark::Scheduler => scheduler::run(bench).await,
         Benchmark::Pods => pods::run(bench).await,
         Benchmark::Density => density::run(bench).await,
+        Benchmark::Compile(args) => compile::run(bench, &args).await,
         Benchmark::Hosting(args) => hosting::run(bench, &args).await,
         Benchmark::Soak(args) => soak::run(bench, &args).await,
         Benchmark::Docker(args) => docker::run(bench, &args).await,
