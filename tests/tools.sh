@@ -139,5 +139,7 @@ install_tools() {
   if [ "$(cat /proc/sys/net/ipv4/ip_unprivileged_port_start)" -le 443 ]; then
     skip "tests of privileged ports need net.ipv4.ip_unprivileged_port_start above 443" ::a_privileged_port_
   fi
+  apt_install binutils-x86-64-linux-gnu binutils-aarch64-linux-gnu qemu-user ||
+    skip "tests of the pause program need binutils for x86-64 and arm64, and qemu-user" pause::tests::
   command -v dpkg-deb >/dev/null || skip "the test of the packages needs dpkg-deb" packages::
 }

@@ -58,8 +58,23 @@ impl Write for Rotating {
     }
 }
 
+/// Makes a directive for `isopod_control` or `isopod_node` cover all crates of that part. Targets match by prefix.
+fn with_sub_crates(filter: &str) -> String {
+    let directives = filter.split(',').flat_map(|directive| {
+        let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
+        let crates = match target {
+            "isopod_control" => "apiserver auth cluster controllers kubelet_client kv reconcile registry scheduler storage",
+            "isopod_node" => "agent capabilities docker images kv_client proxy wasm",
+            _ => "",
+        };
+        crates.split_whitespace().map(move |name| format!("isopod_{name}{level}")).chain([directive.to_owned()])
+    });
+    directives.collect::<Vec<_>>().join(",")
+}
+
 fn start(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, ansi: bool) {
-    let filter = EnvFilter::try_from_env("ISOPOD_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
+    let filter = std::env::var("ISOPOD_LOG").ok().and_then(|text| EnvFilter::try_new(with_sub_crates(&text)).ok());
+    let filter = filter.unwrap_or_else(|| EnvFilter::new("info"));
     // The subscriber reports its own errors with `eprintln!`, which panics if standard error is closed.
     let quiet = tracing_subscriber::fmt().log_internal_errors(false);
     quiet.with_env_filter(filter).with_ansi(ansi).with_writer(writer).init();
@@ -104,5 +119,11 @@ mod tests {
         fs::remove_file(&path).unwrap();
         write(&mut log, &["longer than a file\n"]);
         assert_eq!(files(), ["longer than a file\n", "three\n"]);
+    }
+
+    #[test]
+    fn a_filter_for_the_node_covers_its_crates() {
+        let filter = with_sub_crates("warn,isopod_node=debug");
+        assert!(filter.starts_with("warn,isopod_agent=debug,") && filter.ends_with(",isopod_node=debug"), "{filter}");
     }
 }
