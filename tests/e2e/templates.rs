@@ -140,10 +140,17 @@ fn new_never_overwrites_files() {
 fn the_guestbook_sample_keeps_moderated_entries() {
     let (cluster, directory) = (Cluster::start(), tempfile::tempdir().unwrap());
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/../samples/guestbook");
-    run(Command::new("sh").args(["-c", r#"tar -C "$0" --exclude target -c . | tar -x"#, sample]).current_dir(&directory), "").ok();
+    run(
+        Command::new("sh")
+            .args(["-c", r#"tar -C "$0" --exclude target -c . | tar -x"#, sample])
+            .current_dir(&directory),
+        "",
+    )
+    .ok();
     fs::create_dir_all(cache().join("target")).unwrap();
     std::os::unix::fs::symlink(cache().join("target"), directory.path().join("target")).unwrap();
-    let printed = deploy(&cluster, directory.path(), &["--replicas", "2", "--variable", "blocked_words=spam"]);
+    let printed =
+        deploy(&cluster, directory.path(), &["--replicas", "2", "--variable", "blocked_words=spam"]);
     assert!(fetch(&printed, "", &[]).contains("<h1>Guestbook</h1>"));
     for (text, response) in [("first", ""), ("Buy SPAM", "The entry was not accepted.\n"), ("second", "")] {
         assert_eq!(fetch(&printed, "api/entries", &["--data", text]), response);

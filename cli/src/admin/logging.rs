@@ -63,17 +63,23 @@ fn with_sub_crates(filter: &str) -> String {
     let directives = filter.split(',').flat_map(|directive| {
         let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
         let crates = match target {
-            "isopod_control" => "apiserver auth cluster controllers kubelet_client kv reconcile registry scheduler storage",
+            "isopod_control" => {
+                "apiserver auth cluster controllers kubelet_client kv reconcile registry scheduler storage"
+            }
             "isopod_node" => "agent capabilities docker images kv_client proxy wasm",
             _ => "",
         };
-        crates.split_whitespace().map(move |name| format!("isopod_{name}{level}")).chain([directive.to_owned()])
+        crates
+            .split_whitespace()
+            .map(move |name| format!("isopod_{name}{level}"))
+            .chain([directive.to_owned()])
     });
     directives.collect::<Vec<_>>().join(",")
 }
 
 fn start(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, ansi: bool) {
-    let filter = std::env::var("ISOPOD_LOG").ok().and_then(|text| EnvFilter::try_new(with_sub_crates(&text)).ok());
+    let filter =
+        std::env::var("ISOPOD_LOG").ok().and_then(|text| EnvFilter::try_new(with_sub_crates(&text)).ok());
     let filter = filter.unwrap_or_else(|| EnvFilter::new("info"));
     // The subscriber reports its own errors with `eprintln!`, which panics if standard error is closed.
     let quiet = tracing_subscriber::fmt().log_internal_errors(false);
@@ -124,6 +130,9 @@ mod tests {
     #[test]
     fn a_filter_for_the_node_covers_its_crates() {
         let filter = with_sub_crates("warn,isopod_node=debug");
-        assert!(filter.starts_with("warn,isopod_agent=debug,") && filter.ends_with(",isopod_node=debug"), "{filter}");
+        assert!(
+            filter.starts_with("warn,isopod_agent=debug,") && filter.ends_with(",isopod_node=debug"),
+            "{filter}"
+        );
     }
 }
