@@ -206,7 +206,9 @@ fn a_missing_import_gets_a_warning_and_traps_only_when_it_is_called() {
     }
 
     // An older node lacks what this version offers.
-    cluster.kubectl(&["annotate", "nodes", "--all", "isopod.dev/interfaces=wasi:io/poll@0.1.0"]).ok();
+    cluster
+        .kubectl(&["annotate", "nodes", "--all", "--overwrite", "isopod.dev/interfaces=wasi:io/poll@0.1.0"])
+        .ok();
     cluster.kubectl(&["run", "early", "--image=registry.local/hello:v1"]).ok();
     cluster.await_event("early", "1 node(s) didn't offer wasi:");
 }
