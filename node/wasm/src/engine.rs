@@ -8,9 +8,9 @@ use wasmtime::{
     WasmBacktraceDetails, WasmFeatures,
 };
 
-/// Written pages of a slot that are set back and kept instead of given to the kernel when its instance ends: all that a small guest
-/// or a JavaScript engine writes for a request, and what makes a fresh instance for each half as expensive.
-const KEPT_MEMORY_BYTES: usize = 256 * 1024;
+/// Written pages that are reset and kept in a slot when its instance ends, which saves the next instance their page faults. A request
+/// to StarlingMonkey writes most of this. The node pays for it in every slot that such a guest has used.
+const KEPT_MEMORY_BYTES: usize = 1 << 20;
 /// The same where the kernel cannot tell which pages were written (before Linux 6.7): all of these are set back every time.
 const BLINDLY_KEPT_BYTES: usize = 64 * 1024;
 /// The same for tables.

@@ -10,7 +10,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use sha2::{Digest as _, Sha256};
 
@@ -22,6 +22,8 @@ pub(crate) const DIRECTORY: &str = "functions-1";
 pub(crate) const CAPACITY_BYTES: u64 = 1 << 30;
 /// A file takes a multiple of this on disk.
 const BLOCK_BYTES: u64 = 4096;
+/// An entry's time of last use is updated at most this often, since each update is a write to the disk.
+const USE_PRECISION: Duration = Duration::from_secs(3600);
 
 /// One compilation's access to the cache.
 #[derive(Debug)]
@@ -46,8 +48,14 @@ impl wasmtime::CacheStore for FunctionCache {
         let mut file = File::open(self.directory.join(hex(key))).ok()?;
         let (mut sum, mut value) = ([0; 32], Vec::new());
         file.read_exact(&mut sum).and_then(|()| file.read_to_end(&mut value)).ok()?;
-        // Marks it as recently used. If that fails, it is only evicted sooner.
-        let _ = file.set_modified(SystemTime::now());
+        if file
+            .metadata()
+            .and_then(|file| file.modified())
+            .is_ok_and(|used| used + USE_PRECISION < SystemTime::now())
+        {
+            // Marks it as recently used. If that fails, it is only evicted sooner.
+            let _ = file.set_modified(SystemTime::now());
+        }
         (sum == checksum(key, &value)).then_some(value.into())
     }
 
