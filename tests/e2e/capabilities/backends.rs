@@ -11,7 +11,9 @@ use isopod_tests::{Cluster, eventually, run};
 use serde_json::json;
 
 /// Where the servers listen. The Service `servers` leads there too.
-pub(super) const ADDRESS: &str = "192.0.2.1";
+const ADDRESS: &str = "192.0.2.1";
+/// Another address of Redis. No Service leads there, so it needs an egress rule.
+pub(super) const EXTERNAL: &str = "192.0.2.2";
 pub(super) const PASSWORD: &str = "correct-horse";
 pub(super) const WRONG_PASSWORD: &str = "battery-staple";
 
@@ -22,7 +24,9 @@ pub(super) struct Backends<'a> {
 
 /// Runs `test` in a new network namespace.
 pub(super) fn isolated(test: impl FnOnce(&Cluster, &Backends<'_>) + Send) {
-    Hosts::new([1]).within(1, || {
+    let hosts = Hosts::new([1]);
+    hosts.sh(1, &format!("ip address add {EXTERNAL}/32 dev lo"));
+    hosts.within(1, || {
         let (cluster, directory) = (Cluster::start(), tempfile::tempdir().unwrap());
         let ports = [6379, 6380, 5432, 8333].map(|port| json!({"name": format!("p{port}"), "port": port}));
         let items = json!([
@@ -81,7 +85,7 @@ impl Backends<'_> {
     /// Starts an empty Redis on port 6379, and with TLS on 6380.
     pub(super) fn redis(&self) -> Running {
         let arguments = format!(
-            "--bind {ADDRESS} --requirepass {PASSWORD} --tls-port 6380 --tls-cert-file server.crt --tls-key-file server.key \
+            "--bind {ADDRESS} {EXTERNAL} --requirepass {PASSWORD} --tls-port 6380 --tls-cert-file server.crt --tls-key-file server.key \
              --tls-auth-clients no"
         );
         let server = start(self.command(program("redis-server"), &arguments).args(["--save", ""]));
@@ -106,6 +110,7 @@ impl Backends<'_> {
         let setup =
             "-D data -U app --pwfile password --auth scram-sha-256 --no-sync --no-locale --encoding UTF8";
         run(&mut unprivileged("initdb", setup), "").ok();
+        fs::write(self.directory.join("data/pg_hba.conf"), "host all app all scram-sha-256").unwrap();
         let arguments = format!(
             "-D data -h {ADDRESS} -F -c unix_socket_directories= -c dynamic_shared_memory_type=mmap -c ssl=on \
              -c ssl_cert_file=../server.crt -c ssl_key_file=../server.key -c timezone=Asia/Tokyo"

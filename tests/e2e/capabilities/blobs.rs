@@ -78,8 +78,8 @@ fn s3_server_backs_blob_stores() {
         app.fails(&["blob", "wrong", "list"], "access denied");
         app.await_log("blob store \"wrong\": access denied; check the keys in the store's Secret");
         objects_are_stored_whole_or_not_at_all(&app);
-        app.ok(&["blob", "tested", "put", "a", "hello", "1"]);
-        assert_eq!(run(&mut backends.s3_request("", "archive/shop/a"), "").ok(), "hello");
+        app.ok(&["blob", "tested", "put", "greeting", "hello", "1"]);
+        assert_eq!(run(&mut backends.s3_request("", "archive/shop/greeting"), "").ok(), "hello");
         assert_eq!(
             run(&mut backends.s3_request("", "archive/foreign"), "").ok(),
             "other",

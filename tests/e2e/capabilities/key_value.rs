@@ -3,7 +3,7 @@
 use isopod_tests::{Cluster, eventually, run};
 use serde_json::json;
 
-use super::backends::{ADDRESS, PASSWORD, WRONG_PASSWORD, isolated};
+use super::backends::{EXTERNAL, PASSWORD, WRONG_PASSWORD, isolated};
 use super::{App, secret};
 
 fn deploy_all<'a>(cluster: &'a Cluster, stores: &str) -> [App<'a>; 3] {
@@ -87,9 +87,9 @@ fn redis_server_backs_stores_and_outbound_connections() {
         spin3.await_log("key-value store \"wrong\": access denied: the server refused the login");
 
         outbound(spin2, spin3);
-        let annotations = json!({"isopod.dev/egress": format!("{ADDRESS}:6379")});
+        let annotations = json!({"isopod.dev/egress": format!("{EXTERNAL}:6379")});
         let allowed = App::deploy(cluster, "allowed", "spin2", &annotations, json!({}));
-        let by_address = ["redis", &format!("redis://:{PASSWORD}@{ADDRESS}/1"), "get", "greeting"];
+        let by_address = ["redis", &format!("redis://:{PASSWORD}@{EXTERNAL}/1"), "get", "greeting"];
         assert_eq!(allowed.ok(&by_address), "hello");
         spin2.fails(&by_address, "isopod.dev/egress");
 

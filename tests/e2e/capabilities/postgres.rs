@@ -4,7 +4,7 @@ use isopod_tests::eventually;
 use serde_json::json;
 
 use super::App;
-use super::backends::{ADDRESS, PASSWORD, WRONG_PASSWORD, isolated};
+use super::backends::{EXTERNAL, PASSWORD, WRONG_PASSWORD, isolated};
 
 /// A literal, its type, and the value that the guest receives.
 const VALUES: &[(&str, &str, &str)] = &[
@@ -104,7 +104,7 @@ fn postgres_server_is_reached_with_pooling_and_tls() {
         spin3.fails(&["pg", &tls, is_encrypted], "pass the server's certificate authority");
         spin3.fails(&["pg", &address("servers", WRONG_PASSWORD, "disable"), "SELECT 1"], "ConnectionFailed");
         spin3.await_log("password authentication failed for user \"app\"");
-        spin3.fails(&["pg", &address(ADDRESS, PASSWORD, "disable"), "SELECT 1"], "isopod.dev/egress");
+        spin3.fails(&["pg", &address(EXTERNAL, PASSWORD, "disable"), "SELECT 1"], "isopod.dev/egress");
 
         // The first is large on the wire, the second only when decoded.
         spin2.fails(&["pg4", &plain, "SELECT repeat('x', 40000000)"], "larger than 32 MiB");
