@@ -1,11 +1,18 @@
-# Where builds and tools of the tests are kept: outside the clone, so that a new clone finds them. To be sourced at its root.
+# shellcheck shell=bash
+# Sets where the tests keep their builds and tools: outside the checkout, so that other checkouts share them. Source it at the root.
 cache="${ISOPOD_TEST_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/isopod}"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$cache/target}"
 export GUEST_TARGET_DIR="$cache/guests"
 export ISOPOD_TEST_TOOLS="$cache/tools"
 mkdir -p "$CARGO_TARGET_DIR" "$ISOPOD_TEST_TOOLS/bin"
 
-# Cargo goes by the times of files, so it takes what another clone left in the cache for this one's, with that clone's paths in it.
+# `cargo run --release` builds the same dependencies. They are copied, so that the tests' binary does not replace that one.
+if [ ! -d "$CARGO_TARGET_DIR/release" ] && [ -d target/release/deps ]; then
+  mkdir "$CARGO_TARGET_DIR/release"
+  cp -a --reflink=auto target/release/{.fingerprint,build,deps} "$CARGO_TARGET_DIR/release/"
+fi
+
+# Cargo compares file times, so it would mistake another checkout's build, with that checkout's paths in it, for this one's.
 if [ "$(cat "$CARGO_TARGET_DIR/built-from" 2>/dev/null)" != "$PWD" ]; then
   find . -name target -prune -o -name '*.rs' -exec touch {} +
   echo "$PWD" >"$CARGO_TARGET_DIR/built-from"
