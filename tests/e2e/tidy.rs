@@ -163,8 +163,9 @@ fn no_task_is_left_to_itself() {
     let detached = tracked(".rs").into_iter().filter(|path| !is_tests(path)).flat_map(|path| {
         let text = read(&path);
         // A statement of its own: nobody has the handle, to wait for the task or to end it.
-        let is_statement =
-            |(line, before): (&str, &str)| line.trim_start().starts_with("tokio::spawn(") && !before.ends_with('=');
+        let is_statement = |(line, before): (&str, &str)| {
+            line.trim_start().starts_with("tokio::spawn(") && !before.ends_with('=')
+        };
         let found = text.lines().skip(1).zip(text.lines()).zip(2..).filter(|(lines, _)| is_statement(*lines));
         found.map(|(_, number)| format!("{}:{number}", path.display())).collect::<Vec<_>>()
     });
