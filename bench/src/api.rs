@@ -27,6 +27,15 @@ const CREATES: usize = 2_000;
 /// Pause before a round, so that the other server's background work does not slow it.
 const PAUSE: Duration = Duration::from_millis(300);
 
+/// Even in a smoke test, the list must be large enough for the servers to compress it.
+fn creates_per_round() -> usize {
+    smoke::count(CREATES).max(200)
+}
+
+fn pod_count() -> usize {
+    smoke::count(ROUNDS) * creates_per_round()
+}
+
 pub(crate) async fn run(bench: &Bench, kubernetes: &Kubernetes) -> anyhow::Result<Vec<Figure>> {
     let mut planes = vec![ControlPlane::member(bench).await?];
     planes.extend(ControlPlane::kubernetes(bench, kubernetes).await?);
@@ -44,7 +53,8 @@ pub(crate) async fn run(bench: &Bench, kubernetes: &Kubernetes) -> anyhow::Resul
     figures.push(Figure::new(name, floor.p50_ms(), Unit::Milliseconds));
 
     let create = |index| post(&pods(), minimal_pod(&format!("p-{index}")));
-    let [rate, cpu] = alternate(planes, "Pod creates, 64 connections", 64, CREATES, create).await?;
+    let [rate, cpu] =
+        alternate(planes, "Pod creates, 64 connections", 64, creates_per_round(), create).await?;
     figures.extend([rate.aim_ratio(6.0), cpu]);
     figures.extend(memory(planes, "Resident memory, 10,000 pods").await?);
     figures.extend(each(planes, async |plane| lists::run(&plane.endpoint).await).await.context("lists")?);
@@ -56,16 +66,19 @@ pub(crate) async fn run(bench: &Bench, kubernetes: &Kubernetes) -> anyhow::Resul
 /// Reads, patches and deletes of the existing pods, and sequential creates.
 async fn other_verbs(planes: &[ControlPlane]) -> anyhow::Result<Vec<Figure>> {
     fn path(index: usize) -> String {
-        format!("{}/p-{}", pods(), index % (smoke::count(ROUNDS) * smoke::count(CREATES)))
+        format!("{}/p-{}", pods(), index % pod_count())
     }
     let patch = |index| merge(&path(index), format!(r#"{{"metadata":{{"labels":{{"r":"{index}"}}}}}}"#));
     let create = |index| post(&pods(), minimal_pod(&format!("s-{index}")));
     let [gets, _] =
-        alternate(planes, "Pod gets, 64 connections", 64, 3_000, |index| get(&path(index))).await?;
-    let [patches, cpu] = alternate(planes, "Merge patches, 64 connections", 64, 1_500, patch).await?;
+        alternate(planes, "Pod gets, 64 connections", 64, smoke::count(3_000), |index| get(&path(index)))
+            .await?;
+    let [patches, cpu] =
+        alternate(planes, "Merge patches, 64 connections", 64, smoke::count(1_500), patch).await?;
     let [deletes, _] =
-        alternate(planes, "Pod deletes, 16 connections", 16, 500, |index| delete(&path(index))).await?;
-    let [creates, _] = alternate(planes, "Pod creates, 1 connection", 1, 200, create).await?;
+        alternate(planes, "Pod deletes, 16 connections", 16, smoke::count(500), |index| delete(&path(index)))
+            .await?;
+    let [creates, _] = alternate(planes, "Pod creates, 1 connection", 1, smoke::count(200), create).await?;
     Ok(vec![gets, patches.aim_ratio(10.0), cpu, deletes, creates])
 }
 
@@ -91,7 +104,7 @@ async fn alternate(
     count: usize,
     request: fn(usize) -> ApiRequest,
 ) -> anyhow::Result<[Figure; 2]> {
-    let (rounds, count) = (smoke::count(ROUNDS), smoke::count(count));
+    let rounds = smoke::count(ROUNDS);
     let mut results = vec![(Vec::new(), Duration::ZERO); planes.len()];
     for round in 0..rounds {
         for (plane, (rates, cpu)) in planes.iter().zip(&mut results) {

@@ -34,8 +34,8 @@ pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure
     let runtime = Runtime::new(Config { compiler: Some(compiler), ..Config::new(work.path().join("code")) })?;
     let (first, edited) = (seconds(&runtime, &args.first).await?, seconds(&runtime, &args.edited).await?);
     Ok(vec![
-        Figure::new("compile a JavaScript component", first, Unit::Seconds),
-        Figure::new("compile it after an edit", edited, Unit::Seconds)
+        Figure::new("Compile a JavaScript component", first, Unit::Seconds),
+        Figure::new("Compile it after an edit", edited, Unit::Seconds)
             .baseline("first build", first)
             .aim_ratio(AIM),
     ])

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flate2::write::GzDecoder;
 use http::header::{ACCEPT, ACCEPT_ENCODING};
 
-use super::{CREATES, ROUNDS};
+use super::pod_count;
 use crate::connection::{ApiRequest, Connection, get, get_as};
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit};
@@ -148,7 +148,7 @@ fn contains(line: &[u8], word: &[u8]) -> bool {
 }
 
 fn check(bytes: u64) -> anyhow::Result<()> {
-    let expected = smoke::count(ROUNDS) * smoke::count(CREATES) * POD_BYTES_MIN;
+    let expected = pod_count() * POD_BYTES_MIN;
     ensure!(bytes >= expected as u64, "the response has only {bytes} bytes");
     Ok(())
 }
