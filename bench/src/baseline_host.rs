@@ -1,10 +1,14 @@
 //! The baseline for the node: the same component in plain `wasmtime-wasi-http`, with the settings that measured best
 //! (pooling that keeps memory resident, epochs) and either fresh or reused instances.
 
+mod preview3;
 mod reuse;
+mod stubs;
 
+use std::ffi::OsStr;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,16 +24,18 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
+use tokio::process::Child;
 use wasmtime::component::{Component, Linker, ResourceTable};
 use wasmtime::{Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAllocationConfig, Store};
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
-use wasmtime_wasi_http::p2::bindings::ProxyPre;
+use wasmtime_wasi_http::handler::ProxyPre;
 use wasmtime_wasi_http::p2::bindings::http::types::Scheme;
 use wasmtime_wasi_http::p2::body::HyperOutgoingBody;
 use wasmtime_wasi_http::{
-    Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpCtxView, WasiHttpHooks, WasiHttpView,
+    Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpCtxView, WasiHttpHooks, WasiHttpView, p2, p3,
 };
 
+use crate::process::{Cores, command, first_line};
 use crate::workload;
 
 /// How often running guests are interrupted.
@@ -46,6 +52,20 @@ pub(crate) struct Args {
     reuse: bool,
     /// The component [default: the hello sample]
     file: Option<PathBuf>,
+}
+
+/// Starts this program as the baseline host, and waits until it has compiled its component. It exits when its standard
+/// input closes, so also when this process is killed.
+pub(crate) async fn start(
+    args: impl IntoIterator<Item = impl AsRef<OsStr>>,
+    cores: Cores,
+) -> anyhow::Result<(Child, SocketAddr)> {
+    let own = std::env::current_exe().context("cannot find this program")?;
+    let mut command = command(&own, cores);
+    command.arg("baseline-host").args(args).stdin(Stdio::piped());
+    let mut child = command.spawn().context("cannot start the baseline host")?;
+    let line = first_line(&mut child).await.context("the baseline host did not start")?;
+    Ok((child, line.trim().parse()?))
 }
 
 /// Serves until standard input ends, so that it does not outlive who started it. Prints its address first.
@@ -81,6 +101,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 
 /// One component, ready to answer.
 pub(crate) struct BaselineHost {
+    engine: Engine,
     component: ProxyPre<State>,
     env: Vec<(String, String)>,
     neighbour: Option<Arc<BaselineHost>>,
@@ -135,7 +156,14 @@ impl BaselineHost {
         neighbour: Option<Arc<BaselineHost>>,
     ) -> anyhow::Result<Arc<Self>> {
         let mut pool = PoolingAllocationConfig::new();
-        pool.linear_memory_keep_resident(64 * 1024).table_keep_resident(4096).pagemap_scan(Enabled::Auto);
+        // As much as a node keeps.
+        let kept_kib = if PoolingAllocationConfig::is_pagemap_scan_available() { 256 } else { 64 };
+        pool.linear_memory_keep_resident(kept_kib * 1024)
+            .table_keep_resident(4096)
+            .pagemap_scan(Enabled::Auto);
+        // Room for interpreters, which have dozens of modules and large tables.
+        pool.total_core_instances(100_000).table_elements(1 << 18).max_tables_per_module(32);
+        pool.max_core_instance_size(16 << 20).max_component_instance_size(16 << 20);
         let mut config = Config::new();
         config.allocation_strategy(InstanceAllocationStrategy::Pooling(pool)).epoch_interruption(true);
         let engine = Engine::new(&config)?;
@@ -151,8 +179,15 @@ impl BaselineHost {
         let mut linker = Linker::new(&engine);
         wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
         wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker)?;
-        let component = ProxyPre::new(linker.instantiate_pre(&component)?)?;
-        Ok(Arc::new(Self { component, env, neighbour }))
+        wasmtime_wasi::p3::add_to_linker(&mut linker)?;
+        p3::add_to_linker(&mut linker)?;
+        stubs::define(&mut linker, &component)?;
+        let linked = linker.instantiate_pre(&component)?;
+        let component = match p3::bindings::ServicePre::new(linked.clone()) {
+            Ok(service) => ProxyPre::P3(service),
+            Err(_) => ProxyPre::P2(p2::bindings::ProxyPre::new(linked)?),
+        };
+        Ok(Arc::new(Self { engine, component, env, neighbour }))
     }
 
     fn store(&self) -> Store<State> {
@@ -162,7 +197,7 @@ impl BaselineHost {
             table: ResourceTable::new(),
             hooks: Outgoing(self.neighbour.clone()),
         };
-        let mut store = Store::new(self.component.engine(), state);
+        let mut store = Store::new(&self.engine, state);
         store.set_epoch_deadline(1);
         store.epoch_deadline_async_yield_and_update(1);
         store
@@ -175,10 +210,17 @@ impl BaselineHost {
         B::Error: Into<Error>,
     {
         let mut store = self.store();
+        let component = match &self.component {
+            ProxyPre::P2(component) => component.clone(),
+            ProxyPre::P3(component) => {
+                let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
+                // Boxed, so that it does not enlarge the future of a WASI 0.2 request.
+                return Box::pin(preview3::handle(component.clone(), store, request)).await;
+            }
+        };
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let request = store.data_mut().http().new_incoming_request(Scheme::Http, request)?;
         let out = store.data_mut().http().new_response_outparam(sender)?;
-        let component = self.component.clone();
         let task = tokio::spawn(async move {
             let proxy = component.instantiate_async(&mut store).await?;
             proxy.wasi_http_incoming_handler().call_handle(store, request, out).await

@@ -5,6 +5,7 @@
 //! started, also on Ctrl-C.
 
 mod api;
+mod artifacts;
 mod baseline_host;
 mod baseline_server;
 mod bench;
@@ -20,6 +21,7 @@ mod hosting;
 mod http_load;
 mod in_process;
 mod key_value;
+mod languages;
 mod latency;
 mod load;
 mod neighbours;
@@ -98,6 +100,10 @@ enum Benchmark {
     Density,
     /// The cost per application of thousands of Deployments with a Service each
     Hosting(hosting::Args),
+    /// Memory per application with 100 and 1,000 distinct artifacts
+    Artifacts,
+    /// Compile time, memory and throughput of the JavaScript and Python templates, compared with plain wasmtime
+    Languages(languages::Args),
     /// The time to compile a component, and then an edited build of it
     Compile(compile::Args),
     /// Create and delete 2,000 pods repeatedly to detect leaks
@@ -175,6 +181,8 @@ async fn measure(bench: &Bench, benchmark: Benchmark) -> anyhow::Result<Vec<Figu
         Benchmark::Density => density::run(bench).await,
         Benchmark::Compile(args) => compile::run(bench, &args).await,
         Benchmark::Hosting(args) => hosting::run(bench, &args).await,
+        Benchmark::Artifacts => artifacts::run(bench).await,
+        Benchmark::Languages(args) => languages::run(bench, &args).await,
         Benchmark::Soak(args) => soak::run(bench, &args).await,
         Benchmark::Docker(args) => docker::run(bench, &args).await,
         Benchmark::Serve => serve::run(bench).await,

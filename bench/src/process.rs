@@ -59,6 +59,24 @@ pub(crate) struct Banner {
     pub(crate) ingress: Option<String>,
 }
 
+/// The memory of a process.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Memory {
+    pub(crate) resident_mib: f64,
+    /// The part of the resident memory that no file backs.
+    pub(crate) anonymous_mib: f64,
+}
+
+impl Memory {
+    /// The higher value of each kind.
+    pub(crate) fn max(self, other: Memory) -> Memory {
+        Memory {
+            resident_mib: self.resident_mib.max(other.resident_mib),
+            anonymous_mib: self.anonymous_mib.max(other.anonymous_mib),
+        }
+    }
+}
+
 /// A running cluster or member. Its process ends with this, and its directory is removed.
 pub(crate) struct Server {
     child: Child,
@@ -121,6 +139,10 @@ impl Server {
     /// Resident memory, in MiB.
     pub(crate) fn resident_mib(&self) -> anyhow::Result<f64> {
         resident_mib(self.id()?)
+    }
+
+    pub(crate) fn memory(&self) -> anyhow::Result<Memory> {
+        Ok(Memory { resident_mib: self.resident_mib()?, anonymous_mib: memory_mib(self.id()?, "RssAnon:")? })
     }
 
     /// The most resident memory that it had so far, in MiB.

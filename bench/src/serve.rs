@@ -2,23 +2,21 @@
 //! a quiet pod next to a saturated one.
 
 use std::net::SocketAddr;
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use serde_json::Value;
-use tokio::process::Child;
 
+use crate::baseline_host;
 use crate::bench::Bench;
-use crate::connection::{Connection, get};
+use crate::connection::Connection;
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit, median};
 use crate::http_load;
 use crate::latency::Latencies;
 use crate::load::Outcome;
-use crate::process::{Cores, Server, can_pin, command, first_line};
+use crate::process::{Cores, Server, can_pin};
 use crate::smoke;
-use crate::workload::{App, GREETER, HELLO, NAMESPACE, PORT, deploy, namespace, pods, push, push_as};
+use crate::workload::{App, GREETER, HELLO, NAMESPACE, PORT, deploy, namespace, pod_address, push, push_as};
 
 /// Pods behind the Service.
 const REPLICAS: usize = 3;
@@ -81,8 +79,8 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
         let back = Contender::service(&mut connection, &back).await?;
         callers.push((what, back, Contender::service(&mut connection, &front).await?));
     }
-    let [(mut fresh_host, fresh), (mut reused_host, reused_plain)] =
-        [baseline_host(&[]).await?, baseline_host(&["--reuse"]).await?];
+    let (mut fresh_host, fresh) = baseline_host::start(None::<&str>, Cores::First).await?;
+    let (mut reused_host, reused_plain) = baseline_host::start(["--reuse"], Cores::First).await?;
 
     let mut figures = Vec::new();
     let rounds = alternate([Contender::plain(fresh), by_name, service, pod], CONNECTIONS);
@@ -166,10 +164,8 @@ impl Contender {
 
     /// One of these pods, at its own address.
     async fn pod(connection: &mut Connection, app: &App) -> anyhow::Result<Contender> {
-        let found = get(&format!("{}?labelSelector=app%3D{}&limit=1", pods(), app.name));
-        let found: Value = serde_json::from_slice(&connection.expect(found).await?)?;
-        let address = found["items"][0]["status"]["podIP"].as_str().context("the pod has no address")?;
-        Ok(Contender::new(format!("{address}:{PORT}").parse()?, address.to_owned()))
+        let address = pod_address(connection, app).await?;
+        Ok(Contender::new(SocketAddr::new(address, PORT), address.to_string()))
     }
 
     async fn load(&self, connections: usize, time: Duration) -> anyhow::Result<Outcome> {
@@ -194,18 +190,4 @@ impl Contender {
     fn p50_ms(&self) -> f64 {
         median(self.rounds.iter().map(|round| round.latencies.p50_ms()).collect())
     }
-}
-
-/// This program as the baseline host. It ends with its standard input, so also when this process is killed.
-async fn baseline_host(args: &[&str]) -> anyhow::Result<(Child, SocketAddr)> {
-    let own = std::env::current_exe().context("cannot find this program")?;
-    let mut command = command(&own, Cores::First);
-    let mut child = command
-        .arg("baseline-host")
-        .args(args)
-        .stdin(Stdio::piped())
-        .spawn()
-        .context("cannot start the baseline host")?;
-    let line = first_line(&mut child).await.context("the baseline host did not start")?;
-    Ok((child, line.trim().parse()?))
 }

@@ -1,5 +1,6 @@
 //! What the clusters under test run: samples, as pods and behind a Service.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -135,6 +136,13 @@ pub(crate) async fn replicate(
     };
     let waited = tokio::time::timeout(timeout, ready).await;
     waited.with_context(|| format!("the pods did not become ready within {} s", timeout.as_secs()))?
+}
+
+/// The address of one pod of `app`.
+pub(crate) async fn pod_address(connection: &mut Connection, app: &App) -> anyhow::Result<IpAddr> {
+    let found = get(&format!("{}?labelSelector=app%3D{}&limit=1", pods(), app.name));
+    let found: Value = serde_json::from_slice(&connection.expect(found).await?)?;
+    Ok(found["items"][0]["status"]["podIP"].as_str().context("the pod has no address")?.parse()?)
 }
 
 /// Deletes what [`replicate`] made of `app`, and waits until there are no pods.

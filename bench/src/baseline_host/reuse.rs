@@ -10,7 +10,7 @@ use wasmtime::component::GuestTaskId;
 use wasmtime::{Store, StoreContextMut};
 use wasmtime_wasi_http::WasiHttpView as _;
 use wasmtime_wasi_http::handler::{
-    HandlerState, Instance, Proxy, ProxyHandler, ShouldAccept, WorkerExpiration, WorkerState, WorkerStatus,
+    HandlerState, Instance, ProxyHandler, ShouldAccept, WorkerExpiration, WorkerState, WorkerStatus,
 };
 
 use super::{BaselineHost, State};
@@ -34,7 +34,7 @@ impl HandlerState for Source {
 
     async fn instantiate(&self) -> wasmtime::Result<Instance<State, Life, Life>> {
         let mut store = self.0.store();
-        let proxy = Proxy::P2(self.0.component.instantiate_async(&mut store).await?);
+        let proxy = self.0.component.instantiate_async(&mut store).await?;
         Ok(Instance { store, proxy, view: State::http, expiration: Life, state: Life })
     }
 }
