@@ -144,10 +144,12 @@ fn patches(input: &[u8]) -> bool {
     types.map(|kind| patch::apply(kind, schema, deployment(), input).is_ok()).contains(&true)
 }
 
-fn server_side_apply(configuration: &str) -> bool {
-    let (kind, bytes) = (kind_of::<Deployment>(), configuration.as_bytes());
+fn server_side_apply(input: &str) -> bool {
     // The API server makes these checks first.
-    if !matches!(kind.findings(bytes), Ok(None)) || kind.decode(bytes).is_err() {
+    let kind = kind_of::<Deployment>();
+    let Ok(tree @ Value::Object(_)) = serde_json::from_str(input) else { return false };
+    let configuration = &tree.to_string();
+    if kind.findings(configuration.as_bytes()).is_err() {
         return false;
     }
     let writer = Writer {
