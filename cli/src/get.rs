@@ -110,7 +110,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         _ => {}
     }
     match one {
-        Some(target) if args.watch => watch(&mut printer, &client, target, revision).await,
+        Some(target) if args.watch && !output::is_closed() => {
+            watch(&mut printer, &client, target, revision).await
+        }
         _ => Ok(()),
     }
 }

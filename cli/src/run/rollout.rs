@@ -114,8 +114,8 @@ fn has_failed(pod: &Value) -> bool {
 
 fn is_blocked(pod: &Value, events: &[Value]) -> bool {
     let mut own = events.iter().filter(|event| event["involvedObject"]["uid"] == pod["metadata"]["uid"]);
-    // Images are pulled after the volumes are mounted.
-    let last = own.rfind(|event| matches!(text(&event["reason"]), "FailedMount" | "Pulling" | "Pulled"));
+    // Each retry pulls the image again, so only a compilation or a start shows that a failure has passed.
+    let last = own.rfind(|event| matches!(text(&event["reason"]), "FailedMount" | "Compiling" | "Created"));
     condition(pod, "PodScheduled") == "False"
         || (!is_ready(pod) && last.is_some_and(|event| event["reason"] == "FailedMount"))
 }

@@ -181,6 +181,13 @@ fn reasons(pod: &Value) -> Vec<(String, String)> {
         }
         if last.is_object() && waiting["reason"] == "CrashLoopBackOff" && last["reason"] == "OOMKilled" {
             found.push(describe(last));
+        } else if last.is_object() && waiting["reason"] == "CrashLoopBackOff" {
+            let message = format!(
+                "container {container} keeps exiting, last with code {}: {}",
+                last["exitCode"],
+                text(&last["message"])
+            );
+            found.push((text(&waiting["reason"]), message));
         } else if waiting.is_object() {
             found.push(describe(waiting));
         } else if ended.is_object() {
