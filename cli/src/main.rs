@@ -27,7 +27,6 @@ mod manifest;
 mod new;
 mod output;
 mod paths;
-mod progress;
 mod push;
 mod registry;
 mod run;

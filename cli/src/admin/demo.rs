@@ -13,9 +13,9 @@ use kube::{Api, Client};
 use super::banner::Banner;
 use super::dev;
 use super::local_cluster::LocalCluster;
+use super::progress::step;
 use crate::artifact::Artifact;
 use crate::client::Connection;
-use crate::progress::step;
 use crate::registry::{self, Reference};
 use crate::{apply, output, signals, why};
 

@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use anyhow::Context as _;
 
+use crate::admin::progress::step;
 use crate::output;
-use crate::progress::step;
 
 /// Prints steps and timestamped lines.
 #[derive(Clone, Copy)]
