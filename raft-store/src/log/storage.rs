@@ -58,7 +58,9 @@ impl Storage for Log {
         let has_part =
             |meta: &&Meta| meta.conf_state.voters.contains(&to) || meta.conf_state.learners.contains(&to);
         // A member refuses a snapshot that does not know it.
-        let newest = self.newest_snapshot.as_ref().filter(has_part);
+        // One from the time when it was the only voter would make it elect itself and overwrite what came since.
+        let is_safe = |meta: &&Meta| meta.conf_state.voters != [to];
+        let newest = self.newest_snapshot.as_ref().filter(has_part).filter(is_safe);
         newest.map(snapshot_file::for_raft).ok_or_else(|| {
             self.snapshot_wanted.store(true, Ordering::Relaxed);
             Error::Store(StorageError::SnapshotTemporarilyUnavailable)
