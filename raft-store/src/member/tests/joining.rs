@@ -244,3 +244,24 @@ fn an_acknowledgement_from_before_the_loss_that_comes_late_is_found_out() {
     cluster.everyone_agrees();
     assert!(cluster.nodes[lost].ended.is_none(), "{:?}", cluster.nodes[lost].ended);
 }
+
+#[test]
+fn a_founder_that_lost_its_disk_does_not_become_the_only_voter_again() {
+    let mut cluster = Cluster::alone();
+    cluster.grow(2);
+    cluster.grow(3);
+    cluster.put(0, "/a", "1").expect("it commits");
+    cluster.everyone_agrees();
+    // The newest snapshot of member 2 is the one that it joined with, in which member 1 votes alone.
+    let transfer = crate::transport::message::Request::Transfer(Some(MemberId(2)));
+    assert_eq!(cluster.ask(0, transfer), Ok(Reply::Moving(MemberId(2))));
+    cluster.put(1, "/a", "2").expect("it commits");
+    cluster.everyone_agrees();
+    let content = cluster.nodes[1].content();
+    let founder = lose_disk(&mut cluster, 0);
+    cluster.until("the founder has caught up", |cluster| {
+        let members = cluster.nodes[0].shared.members.borrow().clone();
+        assert_ne!(members.voters, [founder]);
+        (members.learners == [founder] && cluster.nodes[0].content() == content).then_some(())
+    });
+}
