@@ -116,7 +116,8 @@ async fn alternate(
             *cpu += plane.cpu_time()?.saturating_sub(before);
         }
     }
-    let figure = |name: String, unit, value: &dyn Fn(&(Vec<f64>, Duration)) -> f64| {
+    type RatesAndCpu = (Vec<f64>, Duration);
+    let figure = |name: String, unit, value: &dyn Fn(&RatesAndCpu) -> f64| {
         Figure::new(name, value(&results[0]), unit).baseline(KUBERNETES, results.get(1).map(value))
     };
     let micros_each = |cpu: &Duration| cpu.as_secs_f64() * 1e6 / (rounds * count) as f64;

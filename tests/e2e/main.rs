@@ -1,5 +1,7 @@
 //! End-to-end tests with real processes and real clients, one file per topic.
 
+#![allow(clippy::unwrap_used, reason = "the helpers of tests may stop at the first surprise, as tests do")]
+
 mod addresses;
 mod apply;
 mod bad_input;

@@ -42,7 +42,7 @@ pub(super) struct ControlPlane {
 
 /// They end with this, and their directory is removed.
 enum Processes {
-    Member(Server),
+    Member(Box<Server>),
     Kubernetes { apiserver: Box<Child>, etcd: Box<Child>, _directory: TempDir },
 }
 
@@ -52,7 +52,7 @@ impl ControlPlane {
         let server = Server::member(bench).await?;
         let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
         let startup = ready(&endpoint, server.started).await?;
-        Ok(ControlPlane { endpoint, startup, processes: Processes::Member(server) })
+        Ok(ControlPlane { endpoint, startup, processes: Processes::Member(Box::new(server)) })
     }
 
     /// kube-apiserver over one member of etcd, if there are such programs.

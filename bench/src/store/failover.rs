@@ -62,7 +62,8 @@ pub(crate) async fn run(bench: &Bench, args: &Args) -> anyhow::Result<Vec<Figure
     ];
     let mut figures = Vec::new();
     for (name, select_ours, select_theirs) in rows {
-        let statistics: [(&str, fn(&Latencies) -> f64); 2] =
+        type Statistic = fn(&Latencies) -> f64;
+        let statistics: [(&str, Statistic); 2] =
             [("median", Latencies::p50_ms), ("longest", Latencies::max_ms)];
         for (statistic, value) in statistics {
             let baseline = theirs.as_ref().map(|theirs| value(select_theirs(theirs)));

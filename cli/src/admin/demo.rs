@@ -75,12 +75,12 @@ async fn deploy(cluster: &LocalCluster) -> anyhow::Result<()> {
     let host = format!("{NAME}.{NAMESPACE}.localhost:{}", banner.ingress.port());
     let first = step("send a request through the Service", first_response(&banner, &host)).await?;
     let total = cluster.started().elapsed().as_millis();
-    output::line(&format!(
+    output::line(format!(
         "\n{total} ms from start to the first response. GET http://{host}/ returned:\n\n  {}\n",
         first.trim()
     ))?;
     balance(&banner, &host).await?;
-    output::line(&format!(
+    output::line(format!(
         "\nNext steps:\n  export KUBECONFIG={}\n  kubectl get pods -n {NAMESPACE} -o wide\n  kubectl scale deployment/{NAME} -n {NAMESPACE} --replicas 10\n  \
          kubectl logs -n {NAMESPACE} deployment/{NAME}\n  curl http://{host}/",
         banner.kubeconfig.display()
@@ -98,9 +98,9 @@ async fn balance(banner: &Banner, host: &str) -> anyhow::Result<()> {
         let body = first_response(banner, host).await?;
         *counts.entry(pod_of(&body)).or_default() += 1;
     }
-    output::line(&format!("{REQUESTS} more requests were served by:"))?;
+    output::line(format!("{REQUESTS} more requests were served by:"))?;
     for (pod, count) in counts {
-        output::line(&format!("  {pod:<28} {count}"))?;
+        output::line(format!("  {pod:<28} {count}"))?;
     }
     Ok(())
 }

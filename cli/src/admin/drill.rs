@@ -142,9 +142,9 @@ async fn drill(args: &Args, dir: &Path) -> anyhow::Result<()> {
     let lost = lost(&fleet, &results).await?;
     let total = Total::of(&results, loaded, &lost);
     match args.output {
-        Format::Json => output::line(&total.to_json(&effects, args.seed).to_string())?,
+        Format::Json => output::line(total.to_json(&effects, args.seed).to_string())?,
         Format::Text => {
-            output::line(&format!("\n{}\n{}", report::table(&effects), total.line(effects.len())))?
+            output::line(format!("\n{}\n{}", report::table(&effects), total.line(effects.len())))?
         }
     }
     ensure!(lost.is_empty(), "acknowledged writes were lost: {}", lost.join(", "));

@@ -325,7 +325,7 @@ async fn ten_thousand_idle_watches_are_open_at_once_and_each_hears_of_a_change()
     let path = format!("https://{}/api/v1/namespaces/default/configmaps", host.address);
     let object = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"news"}}"#;
     let request = Request::post(path).header("content-type", "application/json");
-    let request = request.body(http_body_util::Full::new(bytes::Bytes::from_static(object.as_bytes())));
+    let request = request.body(Full::new(bytes::Bytes::from_static(object.as_bytes())));
     let stream = TokioIo::new(host.connect(tls).await);
     let (mut writer, connection) =
         http2::handshake(TokioExecutor::new(), stream).await.expect("HTTP/2 works");

@@ -222,7 +222,7 @@ fn query(statement: &mut Statement<'_>, parameters: &[Value]) -> Result<Rows, Er
         result.rows.push(values);
     }
     drop(rows);
-    result.columns = statement.column_names().into_iter().map(str::to_owned).collect();
+    result.columns = statement.column_names().map(str::to_owned).collect();
     Ok(result)
 }
 

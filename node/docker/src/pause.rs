@@ -104,6 +104,7 @@ mod tests {
         path
     }
 
+    #[allow(clippy::disallowed_methods, reason = "a synchronous test polls another process")]
     fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
         let deadline = Instant::now() + Duration::from_secs(30);
         while !is_done() {

@@ -140,7 +140,7 @@ mod tests {
         let long = said(&[(0, step("Downloading", "a", 9, 10)), (1, step("Downloading", "a", 11, 10))]);
         assert_eq!(long, "layer a is too large: the registry sent more than 10 bytes");
         assert!(said(&[(0, step("Downloading", "a", 513 * MIB, 0))]).contains("is too large"));
-        assert!(said(&[(0, step("Downloading", "a", 0, 2048 * MIB))]).contains("disk 1073741824 left"));
+        assert!(said(&[(0, step("Downloading", "a", 0, 2048 * MIB))]).contains("disk has 1073741824 free"));
         let drip: Vec<_> = (0..99).map(|n| (n, step("Downloading", "a", n as i64, MIB))).collect();
         assert_eq!(said(&drip), "the registry is sending less than 8738 bytes per second");
     }

@@ -37,11 +37,21 @@ impl Read for BoundedReader<'_> {
     }
 }
 
+/// Who owns the files that are unpacked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Owners {
+    /// The users that the archive names, if the node runs as root.
+    OfArchive,
+    /// The node's user. Guests do not see owners.
+    Node,
+}
+
 /// Goes through an archive. One that unpacks to more than `limit` bytes is cut there, which is an error.
 pub(crate) fn each_entry<'a>(
     packed: impl Read + 'a,
     compression: Compression,
     limit: u64,
+    owners: Owners,
     mut visit: impl FnMut(&mut tar::Entry<'_, BoundedReader<'a>>) -> io::Result<()>,
 ) -> io::Result<()> {
     let plain: Box<dyn Read> = match compression {
@@ -50,8 +60,7 @@ pub(crate) fn each_entry<'a>(
     };
     let fence = Rc::new(Cell::new(HEADERS_BYTES_MAX));
     let mut archive = tar::Archive::new(BoundedReader { plain, position: 0, fence: fence.clone() });
-    // Files that are unpacked stay with the users that the image gave them to, where that is allowed.
-    archive.set_preserve_ownerships(rustix::process::geteuid().is_root());
+    archive.set_preserve_ownerships(owners == Owners::OfArchive && rustix::process::geteuid().is_root());
     for (index, entry) in archive.entries()?.enumerate() {
         if index == ENTRIES_MAX {
             return Err(io::Error::other(format!("more than {ENTRIES_MAX} files in a layer")));
@@ -90,10 +99,16 @@ mod tests {
                 archive.append_data(&mut header, name, io::repeat(0).take(1 << 20)).unwrap();
             }
             let mut bytes = 0;
-            each_entry(&archive.into_inner().unwrap()[..], Compression::None, u64::MAX, |entry| {
-                bytes += io::copy(entry, &mut io::sink())?;
-                Ok(())
-            })
+            each_entry(
+                &archive.into_inner().unwrap()[..],
+                Compression::None,
+                u64::MAX,
+                Owners::Node,
+                |entry| {
+                    bytes += io::copy(entry, &mut io::sink())?;
+                    Ok(())
+                },
+            )
             .map(|()| bytes)
         };
         assert_eq!(walk(4000).unwrap(), 2 << 20);
@@ -109,7 +124,10 @@ mod tests {
         header.set_size(1 << 30);
         header.as_gnu_mut().unwrap().set_real_size(0);
         archive.append_data(&mut header, "a", io::empty()).unwrap();
-        let walked = each_entry(&archive.into_inner().unwrap()[..], Compression::None, u64::MAX, |_| Ok(()));
+        let walked =
+            each_entry(&archive.into_inner().unwrap()[..], Compression::None, u64::MAX, Owners::Node, |_| {
+                Ok(())
+            });
         assert_eq!(walked.unwrap_err().to_string(), "a sparse file has an extended header");
     }
 }

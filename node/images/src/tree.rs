@@ -16,7 +16,7 @@ use oci_client::manifest::OciDescriptor;
 use tar::EntryType;
 
 use crate::blobs::{RemoveOnDrop, digest_of};
-use crate::layer::{self, BoundedReader};
+use crate::layer::{self, BoundedReader, Owners};
 use crate::layout::{self, Compression};
 use crate::pull::Pull;
 use crate::{Credentials, ImageError, Images, PullPolicy, reference};
@@ -130,7 +130,9 @@ impl Images {
             for layer in &manifest.layers {
                 let file = pull.file_of(layer).await?;
                 let (layer, root) = (layer.clone(), partial.clone());
-                let added = tokio::task::spawn_blocking(move || add(&root, &layer, file, left)).await;
+                let added =
+                    tokio::task::spawn_blocking(move || add(&root, &layer, file, left, Owners::OfArchive))
+                        .await;
                 left = added.map_err(io::Error::other).flatten().map_err(|source| unpacked(pull, source))?;
             }
             match fs::rename(&partial, &tree) {
@@ -159,7 +161,13 @@ pub(crate) fn unpacked(pull: &Pull<'_>, source: io::Error) -> ImageError {
 }
 
 /// Puts a layer over what is in `root`. Returns how many of the `left` bytes may still come.
-pub(crate) fn add(root: &Path, layer: &OciDescriptor, mut file: File, left: u64) -> io::Result<u64> {
+pub(crate) fn add(
+    root: &Path,
+    layer: &OciDescriptor,
+    mut file: File,
+    left: u64,
+    owners: Owners,
+) -> io::Result<u64> {
     // What is compared with it has no links either.
     let root = &fs::canonicalize(root)?;
     let Ok(archive) = layout::tar(layer) else {
@@ -175,12 +183,12 @@ pub(crate) fn add(root: &Path, layer: &OciDescriptor, mut file: File, left: u64)
             .ok_or_else(|| io::Error::other(format!("more than {left} bytes")));
     };
     // What is gone of the layers below goes first, wherever in the archive that is said.
-    each_entry(&mut file, archive.compression, left, |entry| match entry.path() {
+    each_entry(&mut file, archive.compression, left, owners, |entry| match entry.path() {
         Ok(path) => hide(root, &inside(&path)),
         Err(error) => Err(error),
     })?;
     let mut taken = 0;
-    each_entry(&mut file, archive.compression, left, |entry| {
+    each_entry(&mut file, archive.compression, left, owners, |entry| {
         let path = inside(&entry.path()?);
         // The folders on its way are made with it.
         let made = path.ancestors().take_while(|part| fs::symlink_metadata(root.join(part)).is_err()).count();
@@ -227,10 +235,11 @@ fn each_entry(
     file: &mut File,
     compression: Compression,
     limit: u64,
+    owners: Owners,
     visit: impl FnMut(&mut tar::Entry<'_, BoundedReader<'static>>) -> io::Result<()>,
 ) -> io::Result<()> {
     io::Seek::rewind(file)?;
-    layer::each_entry(io::BufReader::new(file.try_clone()?), compression, limit, visit)
+    layer::each_entry(io::BufReader::new(file.try_clone()?), compression, limit, owners, visit)
 }
 
 fn is_marker(path: &Path) -> bool {
@@ -295,7 +304,7 @@ mod tests {
 
     fn add_all(root: &Path, layers: Vec<File>) -> io::Result<u64> {
         let plain = descriptor("application/vnd.oci.image.layer.v1.tar");
-        layers.into_iter().try_fold(1 << 20, |left, file| add(root, &plain, file, left))
+        layers.into_iter().try_fold(1 << 20, |left, file| add(root, &plain, file, left, Owners::OfArchive))
     }
 
     fn names(folder: &Path) -> Vec<String> {
@@ -358,8 +367,12 @@ mod tests {
             io::Write::write_all(&mut file, b"bytes").unwrap();
             file
         };
-        assert_eq!(add(folder.path(), &named, file(), 10_000).unwrap(), 10_000 - 5 - 2 * ENTRY_BYTES);
-        add(folder.path(), &descriptor("application/octet-stream"), file(), 10_000).unwrap();
+        assert_eq!(
+            add(folder.path(), &named, file(), 10_000, Owners::OfArchive).unwrap(),
+            10_000 - 5 - 2 * ENTRY_BYTES
+        );
+        add(folder.path(), &descriptor("application/octet-stream"), file(), 10_000, Owners::OfArchive)
+            .unwrap();
         assert_eq!(names(folder.path()), ["models", "sha256-0"]);
         assert_eq!(fs::read(folder.path().join("models/a.bin")).unwrap(), b"bytes");
     }
@@ -375,7 +388,7 @@ mod tests {
             symlink(&kept, root.path().join("file")).unwrap();
             let mut named = descriptor("application/octet-stream");
             named.annotations = Some([(TITLE.to_owned(), title.to_owned())].into());
-            add(root.path(), &named, tempfile::tempfile().unwrap(), 1 << 20).unwrap();
+            add(root.path(), &named, tempfile::tempfile().unwrap(), 1 << 20, Owners::OfArchive).unwrap();
             assert_eq!(fs::read(root.path().join(title)).unwrap(), b"");
             assert_eq!(names(outside.path()), ["kept"]);
             assert_eq!(fs::read_to_string(&kept).unwrap(), "as it was");

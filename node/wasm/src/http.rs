@@ -87,6 +87,7 @@ struct Admitted {
 }
 
 impl HttpContainer {
+    #[allow(clippy::too_many_arguments, reason = "its one caller has them as separate values")]
     pub(crate) fn new(
         host: Arc<Host>,
         component: Linked,

@@ -58,6 +58,11 @@ impl<T: Resource> Store<T> {
         self.objects.len()
     }
 
+    /// Whether there is no object.
+    pub fn is_empty(&self) -> bool {
+        self.objects.is_empty()
+    }
+
     /// The objects of one namespace.
     pub fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Arc<T>> {
         let mut found = Vec::new();

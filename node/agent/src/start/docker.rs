@@ -221,8 +221,7 @@ impl Starter {
             // Without either, the first word is not a program but the container's name.
             command.remove(0);
         }
-        let memory = self.host.allocatable.get("memory").and_then(|bytes| u64::try_from(*bytes).ok());
-        let memory = memory.unwrap_or(0);
+        let memory = self.host.allocatable.get("memory").map_or(0, |it| u64::try_from(*it).unwrap_or(0));
         let wanted = ContainerSpec {
             pod,
             declared,

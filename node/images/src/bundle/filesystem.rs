@@ -13,6 +13,7 @@ use rustix::fs::{Mode, OFlags, ResolveFlags};
 
 use super::{Bundle, ROOT, normalized};
 use crate::blobs::digest_of;
+use crate::layer::Owners;
 use crate::layout::{self, LayoutError, Process};
 use crate::pull::Pull;
 use crate::{ImageError, tree};
@@ -43,7 +44,9 @@ impl Pull<'_> {
             for layer in &layers {
                 let (root, file, layer) = (root.clone(), self.file_of(layer).await?, (*layer).clone());
                 let room = self.images.room().await;
-                (left, _) = self.unpacking(move || Ok((tree::add(&root, &layer, file, left)?, room))).await?;
+                (left, _) = self
+                    .unpacking(move || Ok((tree::add(&root, &layer, file, left, Owners::Node)?, room)))
+                    .await?;
             }
             let mut bundle = Bundle {
                 exposed_ports: process.tcp_ports(),

@@ -11,7 +11,7 @@ use oci_client::manifest::OciImageManifest;
 use super::{Bundle, COMPONENTS, normalized};
 use crate::ImageError;
 use crate::blobs::digest_of;
-use crate::layer::each_entry;
+use crate::layer::{Owners, each_entry};
 use crate::layout::{Compression, LayoutError};
 use crate::pull::Pull;
 
@@ -94,7 +94,7 @@ impl Files {
         if !is_archive {
             return self.add(layer).map(drop);
         }
-        each_entry(BufReader::new(layer), Compression::Gzip, MAX_BYTES, |entry| {
+        each_entry(BufReader::new(layer), Compression::Gzip, MAX_BYTES, Owners::Node, |entry| {
             if entry.header().entry_type().is_file() { self.add(entry).map(drop) } else { Ok(()) }
         })
     }

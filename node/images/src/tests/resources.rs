@@ -83,7 +83,7 @@ async fn layers_come_without_room_in_memory_and_are_unpacked_with_it() {
         drop(all);
     };
     let (pulled, ()) = tokio::join!(fixture.ensure("registry.local/app:v1", PullPolicy::Always), make_room);
-    assert!(pulled.unwrap_err().ends_with("it contains no .wasm file"));
+    assert!(pulled.unwrap_err().ends_with("it contains no WebAssembly file"));
     assert_eq!(fixture.images.inner.in_memory.available_permits(), IN_MEMORY);
 }
 

@@ -226,10 +226,10 @@ fn the_protocol_is_the_first_of_the_clients_that_is_spoken() {
     for (upgrade, protocols, query, why) in [
         ("h2c", "", "", "requires an upgrade"),
         ("websocket", "", "", "no ports given"),
-        ("websocket", "v9.channel.k8s.io", "", "v9.channel.k8s.io is not spoken"),
+        ("websocket", "v9.channel.k8s.io", "", "unsupported WebSocket protocol v9.channel.k8s.io"),
         ("websocket", "v4.channel.k8s.io", "", "no ports given"),
-        ("websocket", "v4.channel.k8s.io", "ports=0", "\"0\" is no port"),
-        ("websocket", "v4.channel.k8s.io", "ports=http", "\"http\" is no port"),
+        ("websocket", "v4.channel.k8s.io", "ports=0", "\"0\" is not a valid port"),
+        ("websocket", "v4.channel.k8s.io", "ports=http", "\"http\" is not a valid port"),
     ] {
         let told = spoken(upgrade, protocols, query).expect_err(protocols);
         assert!(told.contains(why), "{told}");

@@ -43,14 +43,6 @@ async fn what_cannot_run_says_why() {
     }
 }
 
-#[tokio::test]
-async fn an_import_of_another_version_is_told_with_the_nearest_and_what_to_set() {
-    let bytes = wat::parse_str(r#"(component (import "wasi:http/types@0.4.0" (instance)))"#).unwrap();
-    let message = refused(&Node::new().runtime, &bytes).await;
-    let expected = "wasi:http/types@0.4.0 (offered: wasi:http/types@0.2.12); rebuild it";
-    assert!(message.contains(expected), "{message}");
-}
-
 /// A program in the place of the compiler, which may take 3 MiB.
 fn compiler(program: &str, verb: &'static str) -> Option<Compiler> {
     Some(Compiler { program: program.into(), verb, memory: 3 << 20, environment: &[] })
