@@ -59,9 +59,11 @@ fn a_cluster_grows_past_16_nodes_and_remembers_its_pod_range() {
     assert_eq!(range(server, "a"), Ok("10.42.0.0/17".into()));
     server.kill();
     server.restart(&[]);
-    for (address, expected) in
-        [("10.42.200.1", "where pods"), ("127.43.0.1", "where Services"), ("127.64.0.9", "node n0")]
-    {
+    for (address, expected) in [
+        ("10.42.200.1", "reserved for pods"),
+        ("127.43.0.1", "reserved for Services"),
+        ("127.64.0.9", "node n0"),
+    ] {
         let error = join(server, &token, "b", address).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
@@ -101,7 +103,7 @@ fn a_node_lists_all_nodes_but_claims_only_its_own_range() {
     patch(&json!({"podCIDR": own})).ok();
     let status = json!({"status": {"addresses": [{"type": "InternalIP", "address": "127.43.0.1"}]}});
     let error = as_node("n1", &format!("patch node n1 --subresource=status -p {status}"), Value::Null).err();
-    assert!(error.contains("where Services"), "{error}");
+    assert!(error.contains("reserved for Services"), "{error}");
     assert_eq!(as_node("n2", "get nodes -o name", Value::Null).ok(), "node/n1\n");
 }
 

@@ -214,15 +214,15 @@ fn a_missing_import_gets_a_warning_and_traps_only_when_it_is_called() {
 }
 
 #[test]
-fn an_import_of_another_version_is_refused_with_the_nearest() {
+fn an_import_of_another_version_gets_a_warning_with_the_nearest() {
     let (cluster, folder) = (Cluster::start(), tempfile::tempdir().expect("a temporary folder"));
     let file = folder.path().join("later.wasm");
     // A component that is nothing but this import.
     let bytes = b"\0asm\x0d\0\x01\0\x07\x03\x01\x42\0\x0a\x1a\x01\0\x15wasi:http/types@0.4.0\x05\0";
     std::fs::write(&file, bytes).expect("it is written");
     cluster.isopod(&["push", &file.display().to_string(), "registry.local/later:v1"]).ok();
-    let refused = cluster.kubectl(&["run", "later", "--image=registry.local/later:v1"]).err();
-    assert!(refused.contains("wasi:http/types@0.4.0 (offered: wasi:http/types@0.2.12)"), "{refused}");
+    let warning = cluster.kubectl(&["run", "later", "--image=registry.local/later:v1"]).stderr;
+    assert!(warning.contains("wasi:http/types@0.4.0 (offered: wasi:http/types@0.2.12)"), "{warning}");
 }
 
 #[test]

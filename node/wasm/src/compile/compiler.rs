@@ -132,7 +132,8 @@ pub(crate) fn compile_in_process(
         .num_threads(threads)
         .stack_size(STACK_BYTES)
         .start_handler(|_| lower_priority());
-    Ok(pool.build().map_err(io::Error::other)?.install(|| compile_artifact(binary, functions)))
+    let failed = |error| io::Error::other(format!("no memory or thread is left to compile with: {error}"));
+    Ok(pool.build().map_err(failed)?.install(|| compile_artifact(binary, functions)))
 }
 
 /// What a process does that compiles: it reads an artifact from its standard input, and writes native code to its standard
