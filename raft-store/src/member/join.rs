@@ -66,6 +66,10 @@ impl Member {
                 let change = MembershipChange::AddLearner(member);
                 if self.risk_of(change).is_none() {
                     tracing::warn!(%member, "a voter returned without its data; demoting it until it is promoted again");
+                    // Otherwise it still looks caught up, and is promoted again before it has been admitted.
+                    if let Some(progress) = self.node.raft.mut_prs().get_mut(member.0) {
+                        progress.matched = 0;
+                    }
                     let origin = self.forwards.next_origin();
                     self.enter_change(origin, change);
                 }

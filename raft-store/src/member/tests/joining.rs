@@ -265,3 +265,20 @@ fn a_founder_that_lost_its_disk_does_not_become_the_only_voter_again() {
         (members.learners == [founder] && cluster.nodes[0].content() == content).then_some(())
     });
 }
+
+#[test]
+fn a_demoted_voter_is_not_promoted_for_the_log_that_it_has_lost() {
+    let mut cluster = Cluster::new();
+    let leader = cluster.leader();
+    cluster.put(leader, "/a", "1").expect("it commits");
+    cluster.everyone_agrees();
+    let id = lose_disk(&mut cluster, (leader + 1) % 3);
+    cluster.until("it is demoted", |cluster| {
+        let members = cluster.nodes[leader].shared.members.borrow().clone();
+        (members.learners == [id]).then_some(())
+    });
+    // From here on it stays empty.
+    cluster.copies = Box::new(move |envelope| usize::from(envelope.from != id));
+    let reply = cluster.change(leader, MembershipChange::Promote(id));
+    assert!(matches!(reply, Ok(Reply::Behind(_))), "{reply:?}");
+}
