@@ -67,7 +67,6 @@ impl Template {
                 "app.py": "python/app.py",
                 "isopod.toml": "python/isopod.toml",
                 "requirements.txt": "python/requirements.txt",
-                "world.wit": "python/world.wit",
             },
             Template::Go => files! {
                 ".gitignore": "go/gitignore",
