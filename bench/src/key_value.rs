@@ -21,7 +21,7 @@ use crate::smoke;
 use crate::workload::{App, NAMESPACE, PORT, deployments, namespace, pods, push_as};
 
 /// A guest built with Spin's SDK, which makes one key-value call for each request.
-const GUEST: &[u8] = include_bytes!("../../tests/guests/spin2/spin2.wasm");
+const GUEST: &[u8] = include_bytes!("../guests/spin2.wasm");
 const APP: App = App { name: "kv", image: "registry.local/kv:bench", reused: true, env: &[] };
 const CALLERS: usize = 64;
 /// Both stores take turns, and the median counts.

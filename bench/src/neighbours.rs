@@ -20,7 +20,7 @@ use crate::figure::{Figure, Unit, median};
 use crate::latency::Latencies;
 use crate::{process, smoke, workload};
 
-const UNRULY: &[u8] = include_bytes!("../../tests/guests/unruly/unruly.wasm");
+const UNRULY: &[u8] = include_bytes!("../guests/unruly.wasm");
 static SCENARIOS: [Scenario; 23] = [
     // Shows the noise of the machine.
     Scenario { concurrency: 0, ..Scenario::new("Idle neighbour", "/") },
@@ -47,7 +47,7 @@ static SCENARIOS: [Scenario; 23] = [
     Scenario {
         concurrency: 2,
         memory_limit_bytes: 5 << 30,
-        wat: Some(include_str!("../../tests/guests/parts.wat")),
+        wat: Some(include_str!("../guests/parts.wat")),
         ..Scenario::new("1 GiB strings between subcomponents, 2 requests", "/")
     },
     Scenario::new("Reads of 1 MiB of random bytes", "/bulk?random"),

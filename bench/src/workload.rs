@@ -14,9 +14,9 @@ use crate::process::directory;
 use crate::watch::Object;
 
 /// The sample, built from `samples/hello`.
-pub(crate) const COMPONENT: &[u8] = include_bytes!("../../samples/hello/hello.wasm");
+pub(crate) const COMPONENT: &[u8] = include_bytes!("../guests/hello.wasm");
 /// The sample of two services that call each other, built from `samples/greeter`.
-pub(crate) const GREETER: &[u8] = include_bytes!("../../samples/greeter/greeter.wasm");
+pub(crate) const GREETER: &[u8] = include_bytes!("../guests/greeter.wasm");
 /// Namespace of everything that is made here.
 pub(crate) const NAMESPACE: &str = "bench";
 /// Where pods listen; a port that needs no rights.
