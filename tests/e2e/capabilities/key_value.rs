@@ -64,6 +64,19 @@ fn the_default_store_is_private_to_its_workload_and_outlives_a_rollout() {
             .ok_or_else(String::new)
     });
     assert_eq!(wasmcloud.ok(&["kv", "default", "increment", "hits"]), "2");
+
+    cluster.kubectl(&["annotate", "namespace", "default", "isopod.dev/key-value-quota=1Ki"]).ok();
+    eventually("the quota refuses a write", || {
+        match spin2.call(&["kv", "default", "set", "more", &"x".repeat(2000)]) {
+            (500, _) => Ok(()),
+            (status, body) => {
+                spin2.ok(&["kv", "default", "delete", "more"]);
+                Err(format!("{status} {body}"))
+            }
+        }
+    });
+    spin2.await_log("quota of namespace default");
+    assert_eq!(wasmcloud.ok(&["kv", "default", "get", "hits"]), "2");
 }
 
 #[test]

@@ -28,10 +28,33 @@ pub fn delete(member: MemberId) -> Op {
 
 /// Whether the member's removal has to wait.
 pub(crate) fn delays_removal(state: &Snapshot, progress: &[Progress], member: MemberId) -> bool {
-    let is_silent = progress.iter().any(|known| known.member == member && known.contact == Contact::Silent);
-    !is_silent && state.get(&key(member)).is_some()
+    is_active(progress, member) && state.get(&key(member)).is_some()
+}
+
+/// Whether the member may still vote. `progress` is empty until the leader has reported any.
+fn is_active(progress: &[Progress], member: MemberId) -> bool {
+    progress.is_empty() || progress.iter().any(|it| it.member == member && it.contact != Contact::Silent)
 }
 
 fn key(member: MemberId) -> Bytes {
     format!("{PREFIX}{member}").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hold_does_not_keep_a_silent_member_or_one_that_raft_has_removed() {
+        let progress = [(1, Contact::Active), (2, Contact::Silent)].map(|(id, contact)| Progress {
+            member: MemberId(id),
+            is_voter: true,
+            matched: 0,
+            behind: 0,
+            contact,
+            is_receiving_snapshot: false,
+        });
+        assert_eq!([1, 2, 3].map(|id| is_active(&progress, MemberId(id))), [true, false, false]);
+        assert!(is_active(&[], MemberId(3)));
+    }
 }
