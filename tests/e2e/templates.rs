@@ -157,3 +157,18 @@ fn the_guestbook_sample_keeps_moderated_entries() {
     }
     assert_eq!(fetch(&printed, "api/entries", &[]), "second\nfirst\n");
 }
+
+#[test]
+fn the_toolchain_of_spins_javascript_sdk_builds_an_application_that_serves() {
+    let (cluster, directory) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let copy = r#"cp "$0"/* . && cat package.json index.js | cksum | cut -d' ' -f1"#;
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/spin-js");
+    let checksum = run(Command::new("sh").args(["-c", copy, source]).current_dir(&directory), "").ok();
+    let (cached, built) =
+        (cache().join(format!("spin-js-{}.wasm", checksum.trim())), directory.path().join("app.wasm"));
+    if cached.exists() {
+        fs::copy(&cached, &built).unwrap();
+    }
+    assert_eq!(fetch(&deploy(&cluster, directory.path(), &[]), "js/a/b", &[]), "/a/b");
+    fs::copy(built, cached).unwrap();
+}

@@ -1,0 +1,2 @@
+// Responds with the part of the path that Spin's router passes on.
+addEventListener("fetch", (event) => event.respondWith(new Response(event.request.headers.get("spin-path-info"))));
