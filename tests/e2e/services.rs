@@ -237,7 +237,7 @@ fn a_load_balancer_answers_at_the_address_of_the_node_and_the_next_waits_for_its
     await_answer();
 
     expose("second");
-    let event = cluster.await_event("second", &format!("default/first has port {port}/TCP"));
+    let event = cluster.await_event("second", &format!("default/first already uses port {port}/TCP"));
     assert!(event.contains("Its nodePort still works"), "{event}");
     let row = cluster.kubectl(&["get", "service/second"]).ok();
     assert!(row.contains("<pending>"), "{row}");

@@ -1,6 +1,7 @@
 //! Serves the files in `assets`.
 
-use spin_sdk::http::{HeaderMap, HeaderValue, IntoResponse, Request, StatusCode};
+use bytes::Bytes;
+use spin_sdk::http::{FullBody, HeaderMap, HeaderValue, IntoResponse, Request, StatusCode};
 
 #[spin_sdk::http_service]
 async fn handle(request: Request) -> anyhow::Result<impl IntoResponse> {
@@ -14,7 +15,9 @@ async fn handle(request: Request) -> anyhow::Result<impl IntoResponse> {
         _ => "application/octet-stream",
     };
     let mut headers = HeaderMap::new();
-    let Ok(content) = std::fs::read(path) else { return Ok((StatusCode::NOT_FOUND, headers, Vec::new())) };
+    let Ok(content) = std::fs::read(path) else {
+        return Ok((StatusCode::NOT_FOUND, headers, FullBody::default()));
+    };
     headers.insert("content-type", HeaderValue::from_static(content_type));
-    Ok((StatusCode::OK, headers, content))
+    Ok((StatusCode::OK, headers, FullBody::new(Bytes::from(content))))
 }
