@@ -1,10 +1,8 @@
 //! Parses the objects that a command names: `deployment/web`, `deploy web`, `pods,services` and `-n NAMESPACE`.
 
 use anyhow::{Context as _, bail};
-use isopod_spec::selector::Selector;
+pub(crate) use isopod_explain::pod_selector;
 use kube::Client;
-use serde::Deserialize as _;
-use serde_json::Value;
 
 use crate::kinds::Kind;
 
@@ -64,36 +62,4 @@ pub(crate) async fn one(client: &Client, word: &str) -> anyhow::Result<(Kind, St
         bail!("{typed:?} is a category of several kinds: name one kind before the slash");
     };
     Ok((kind, name.to_owned()))
-}
-
-/// `spec.selector` of a workload or a Service as the text of a label selector; `None` if it is missing or empty.
-pub(crate) fn pod_selector(owner: &Value) -> Option<String> {
-    let written = &owner["spec"]["selector"];
-    let selector = match Option::deserialize(written) {
-        Ok(labels) => Selector::of_map(Some(&labels?)),
-        Err(_) => Selector::of(Some(&serde_json::from_value(written.clone()).ok()?)),
-    };
-    (!selector.requirements().is_empty()).then(|| selector.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn selectors_of_services_and_of_workloads_are_read_whole() {
-        let expression = json!({ "key": "tier", "operator": "In", "values": ["a", "b"] });
-        for (selector, text) in [
-            (json!({ "app": "web" }), Some("app=web")),
-            (json!({ "matchLabels": { "app": "web" } }), Some("app=web")),
-            (json!({ "matchExpressions": [expression] }), Some("tier in (a,b)")),
-            (json!({}), None),
-            (json!("app=web"), None),
-            (Value::Null, None),
-        ] {
-            assert_eq!(pod_selector(&json!({ "spec": { "selector": selector } })).as_deref(), text);
-        }
-    }
 }

@@ -1,14 +1,12 @@
 //! `isopod why OBJECT`: explains an object's state from its owners, pods, events and nodes.
 //!
-//! [`gather`] reads them from the API; [`explain`] is the pure function that turns them into sentences.
-
-mod explain;
-mod gather;
-mod ports;
+//! The logic is in [`isopod_explain`], which the dashboard also uses.
 
 use kube::Client;
+use serde_json::Value;
 
-use crate::client::Connection;
+use crate::client::{self, Connection};
+use crate::kinds::Kind;
 use crate::output;
 use crate::target::{self, Scope};
 
@@ -37,6 +35,23 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 /// Explains the state of `object`, which is `KIND/NAME`.
 pub(crate) async fn sentences(client: &Client, namespace: &str, object: &str) -> anyhow::Result<Vec<String>> {
     let (kind, name) = target::one(client, object).await?;
-    let facts = gather::facts(client, namespace, &kind, &name).await?;
-    Ok(explain::sentences(&facts, jiff::Timestamp::now()))
+    let object = client::get(client, &kind.object(namespace, &name)).await?;
+    let facts = isopod_explain::facts(&ApiSource(client), namespace, object).await?;
+    Ok(isopod_explain::sentences(&facts, jiff::Timestamp::now()))
+}
+
+struct ApiSource<'a>(&'a Client);
+
+impl isopod_explain::Source for ApiSource<'_> {
+    type Error = anyhow::Error;
+
+    async fn list(&self, path: &str) -> anyhow::Result<Vec<Value>> {
+        client::list(self.0, path).await
+    }
+
+    async fn owner(&self, namespace: &str, reference: &Value) -> Option<Value> {
+        let text = |field: &str| reference[field].as_str().unwrap_or_default();
+        let kind = Kind::named(self.0, text("apiVersion"), text("kind")).await.ok()?;
+        client::get(self.0, &kind.object(namespace, text("name"))).await.ok()
+    }
 }

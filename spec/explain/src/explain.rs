@@ -31,7 +31,7 @@ const ADVICE: &[(&str, &str)] = &[
 ];
 
 /// The explanation, most general sentence first.
-pub(super) fn sentences(facts: &Facts, now: Timestamp) -> Vec<String> {
+pub fn sentences(facts: &Facts, now: Timestamp) -> Vec<String> {
     let mut lines = vec![state(facts)];
     lines.extend(ownership(facts));
     let problems = problems(facts);
