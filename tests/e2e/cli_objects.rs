@@ -99,14 +99,13 @@ fn isopod_apply_says_what_the_server_has_to_say() {
     assert_eq!(tried, "configmap/a configured (server dry run)\n");
     assert_eq!(cluster.field("configmap/a", "{.metadata.labels}"), "");
 
-    let stored =
-        apply("{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: a}, spec: {}}");
+    let stored = apply("{apiVersion: storage.k8s.io/v1, kind: CSIDriver, metadata: {name: a}, spec: {}}");
     assert!(
         stored.stderr.starts_with("warning: ") && stored.stderr.contains("no effect"),
         "{}",
         stored.stderr
     );
-    assert_eq!(stored.ok(), "networkpolicy/a created\n");
+    assert_eq!(stored.ok(), "csidriver/a created\n");
 
     let error = apply("{apiVersion: apps/v1beta1, kind: Deployment, metadata: {name: a}}").err();
     assert!(error.contains("document 1") && error.contains("it serves apps/v1 Deployment"), "{error}");

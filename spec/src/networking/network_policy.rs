@@ -20,7 +20,6 @@ impl Resource for NetworkPolicy {
     fn declaration() -> Declaration {
         Declaration {
             has_generation: true,
-            inert: Some("NetworkPolicy has no effect yet: it is stored only, and no traffic is blocked"),
             ..Declaration::of::<Self>("networkpolicy").short_names(&["netpol"])
         }
     }

@@ -55,6 +55,11 @@ impl Egress {
         Egress { rules }
     }
 
+    /// The rules, in the order in which they were written.
+    pub fn rules(&self) -> &[EgressRule] {
+        &self.rules
+    }
+
     /// Whether nothing is allowed.
     pub fn is_empty(&self) -> bool {
         self.rules.is_empty()
@@ -92,6 +97,18 @@ impl Egress {
     /// Whether a connection to this address may be made for an allowed name.
     pub fn allows_resolved(addr: IpAddr) -> bool {
         is_outside(addr)
+    }
+}
+
+impl EgressRule {
+    /// The rule without its port: a name, an address without brackets, `*.example.com` or `*`.
+    pub fn host(&self) -> String {
+        EgressRule { host: self.host.clone(), port: None }.to_string()
+    }
+
+    /// The port; `None` allows all.
+    pub fn port(&self) -> Option<u16> {
+        self.port
     }
 }
 

@@ -236,16 +236,16 @@ async fn yaml_bodies_are_read_too() {
 #[tokio::test]
 async fn every_patch_of_a_kind_without_effect_is_told_so() {
     let member = Member::start().await;
-    let path = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies/closed?fieldManager=test";
-    let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-        "metadata": {"name": "closed"}, "spec": {"policyTypes": ["Ingress"]}});
-    let warning = r#"299 - "NetworkPolicy has no effect yet: it is stored only, and no traffic is blocked""#;
+    let path = "/api/v1/namespaces/default/podtemplates/web?fieldManager=test";
+    let template = json!({"apiVersion": "v1", "kind": "PodTemplate", "metadata": {"name": "web"},
+        "template": {"spec": {"containers": [{"name": "web", "image": "web:1"}]}}});
+    let warning = r#"299 - "PodTemplate has no effect yet: it is stored only""#;
     for (form, body, code) in [
-        ("apply-patch+yaml", policy.clone(), 201),
-        ("apply-patch+yaml", policy, 200),
+        ("apply-patch+yaml", template.clone(), 201),
+        ("apply-patch+yaml", template, 200),
         ("merge-patch+json", json!({"metadata": {"labels": {"a": "b"}}}), 200),
-        ("strategic-merge-patch+json", json!({"spec": {"policyTypes": ["Egress"]}}), 200),
-        ("json-patch+json", json!([{"op": "add", "path": "/spec/policyTypes/-", "value": "Ingress"}]), 200),
+        ("strategic-merge-patch+json", json!({"template": {"spec": {"hostname": "web"}}}), 200),
+        ("json-patch+json", json!([{"op": "add", "path": "/metadata/labels/c", "value": "d"}]), 200),
     ] {
         let content_type = format!("application/{form}");
         let headers = [("content-type", content_type.as_str())];
