@@ -134,7 +134,12 @@ pub(crate) fn found(
 /// its log: every write that it acknowledged or was told of, and perhaps some that were under way; what only the lost ones
 /// had is gone. The driver must not run. Returns what is in the directory then. Blocks.
 pub fn recover(config: &Config) -> Result<Saved, BackupError> {
-    recover_on(config, Arc::new(LocalDisk::open(&config.dir)?), new_cluster())
+    recover_disk(config, Arc::new(LocalDisk::open(&config.dir)?))
+}
+
+/// As [`recover`], on the caller's disk.
+pub fn recover_disk(config: &Config, disk: Arc<dyn Disk>) -> Result<Saved, BackupError> {
+    recover_on(config, disk, new_cluster())
 }
 
 /// As [`recover`], on a disk of the caller's making and under a number of its own.

@@ -2,18 +2,19 @@
 //!
 //! What the store relies on, and what an implementation must give: a write is on stable media only after `sync` of
 //! its file; a created, renamed or removed name only after `sync_dir`; of writes that were not synced, each aligned
-//! 512-byte sector survives a crash whole or not at all, in any order. An error of `sync` is final: what was written
+//! [sector](DiskFile::sector_bytes) survives a crash whole or not at all, in any order. An error of `sync` is final: what was written
 //! since the last good one may or may not be there, now or later.
 
 mod local;
 #[cfg(test)]
 pub(crate) mod memory;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub(crate) use local::{LocalDisk, file_to_read};
 
+use crate::error::OpenError;
 pub use crate::error::disk::{Action, DiskError};
 
 /// What a crash leaves whole or untouched.
@@ -47,6 +48,15 @@ pub trait DiskFile: Send + Sync {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
     /// Makes everything written before durable, with the file's length.
     fn sync(&self) -> Result<(), DiskError>;
+    /// The unit that a crash leaves whole or untouched; a multiple of eight.
+    fn sector_bytes(&self) -> usize {
+        SECTOR_BYTES
+    }
+}
+
+/// Locks a directory of this machine's file system, and creates it if it is missing. Blocks.
+pub fn local(dir: &Path) -> Result<Arc<dyn Disk>, OpenError> {
+    Ok(Arc::new(LocalDisk::open(dir)?))
 }
 
 /// Reads a whole file.

@@ -88,7 +88,7 @@ pub mod watch;
 mod wire;
 mod worker;
 
-pub use backup::{Saved, create_from, inspect, recover, restore};
+pub use backup::{Saved, create_from, inspect, recover, recover_disk, restore};
 pub use command::{Compare, Op, Procedure, Txn, TxnResponse};
 pub use config::Config;
 pub use driver::Driver;

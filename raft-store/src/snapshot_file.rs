@@ -29,7 +29,8 @@ use blocks::{BlockReader, BlockWriter};
 const MAGIC: &[u8; 8] = b"ISOPDSNP";
 
 /// Of the layout. A greater one is from a later release and is left alone. All have blocks with the same heads, and in
-/// all but the first the chain of checksums begins with what comes before the blocks.
+/// all but the first the chain of checksums begins with what comes before the blocks. Format 3 is taken by the
+/// header of encrypted files, which a [`Disk`] removes.
 const FORMAT: u32 = 2;
 
 /// The name while it is written.

@@ -127,6 +127,18 @@ impl Store {
         Self::assemble(config, Timing::DEFAULT, None, disk, transport)
     }
 
+    /// As [`open_timed`](Self::open_timed), on the caller's disk.
+    pub async fn open_timed_on(
+        config: Config,
+        timing: Timing,
+        disk: Arc<dyn Disk>,
+        transport: Arc<dyn Transport>,
+    ) -> Result<(Self, Driver), OpenError> {
+        let opening =
+            tokio::task::spawn_blocking(move || Self::assemble(&config, timing, None, disk, transport));
+        opening.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+    }
+
     fn assemble(
         config: &Config,
         timing: Timing,

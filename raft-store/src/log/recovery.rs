@@ -12,7 +12,7 @@ use raft::eraftpb::ConfState;
 use super::frame::{self, Frame, Item, Position, Unreadable};
 use super::segment::{self, Header, Segment};
 use super::{Log, Options};
-use crate::disk::{self, Disk, DiskError, SECTOR_BYTES};
+use crate::disk::{self, Disk, DiskError};
 use crate::error::OpenError;
 use crate::mutant::{self, Mutant};
 
@@ -127,7 +127,8 @@ impl Recovered {
                 }
                 Ok(_) => return self.damaged(offset, "a frame is out of sequence"),
                 Err(why) => {
-                    match judge(bytes, offset, why, self.log.written + 1) {
+                    let segment = self.log.segments.back().expect("called after a segment was opened");
+                    match judge(bytes, offset, why, self.log.written + 1, segment.file.sector_bytes()) {
                         End::Clean => {}
                         End::Torn if last => self.torn = true,
                         End::Torn => {
@@ -243,7 +244,7 @@ enum End {
 }
 
 /// What it means that no frame `sequence` can be read at `offset`.
-fn judge(bytes: &[u8], offset: usize, why: Unreadable, sequence: u64) -> End {
+fn judge(bytes: &[u8], offset: usize, why: Unreadable, sequence: u64, sector: usize) -> End {
     let rest = &bytes[offset..];
     let Some(used) = rest.iter().rposition(|byte| *byte != 0) else {
         return End::Clean;
@@ -253,7 +254,7 @@ fn judge(bytes: &[u8], offset: usize, why: Unreadable, sequence: u64) -> End {
     }
     match why {
         Unreadable::Blank => End::Torn,
-        Unreadable::Checksum(length) if frame::looks_torn(rest, offset, length, SECTOR_BYTES) => End::Torn,
+        Unreadable::Checksum(length) if frame::looks_torn(rest, offset, length, sector) => End::Torn,
         Unreadable::Checksum(_) => End::Damaged("frame checksum mismatch"),
         // No more than a scrap of a length: nothing was written here to its end.
         Unreadable::Length if used < frame::ALIGN_BYTES => End::Torn,
