@@ -4,6 +4,7 @@
 //! send requests. [`netns`] opens sockets inside the network namespaces of Docker pods.
 
 pub mod body;
+pub mod handover;
 pub mod hop_headers;
 pub mod insecure_tls;
 pub mod listener;

@@ -6,6 +6,8 @@ use std::net::SocketAddr;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 
+use crate::handover;
+
 /// Connections that wait to be accepted, for each address.
 const BACKLOG: i32 = 1024;
 
@@ -19,9 +21,19 @@ pub enum Sharing {
     WithOtherNodes,
 }
 
-/// Opens a listener on exactly this address.
+/// Opens a listener on exactly this address, or takes the one that the previous process [handed over](handover).
 pub fn bind(addr: SocketAddr, sharing: Sharing) -> io::Result<TcpListener> {
-    let socket = Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
+    let socket = match handover::claim(addr) {
+        Some(inherited) => Socket::from(inherited),
+        None => open(addr, sharing)?,
+    };
+    socket.set_nonblocking(true)?;
+    handover::register(&socket, addr)?;
+    TcpListener::from_std(socket.into())
+}
+
+fn open(addr: SocketAddr, sharing: Sharing) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
     // Connections of an earlier life of this address that still linger do not stand in the way.
     socket.set_reuse_address(true)?;
     if sharing == Sharing::WithOtherNodes {
@@ -29,5 +41,5 @@ pub fn bind(addr: SocketAddr, sharing: Sharing) -> io::Result<TcpListener> {
     }
     socket.bind(&addr.into())?;
     socket.listen(BACKLOG)?;
-    TcpListener::from_std(socket.into())
+    Ok(socket)
 }
