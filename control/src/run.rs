@@ -19,6 +19,7 @@ use isopod_cluster::membership::local::LocalNodes;
 use isopod_cluster::membership::presence::DisconnectReporter;
 use isopod_cluster::membership::ranges::PodRange;
 use isopod_cluster::membership::record::MemberStore;
+use isopod_cluster::membership::version::ClusterVersion;
 use isopod_cluster::membership::{data_dir, join};
 use isopod_cluster::peers::{Peers, StoreInbound};
 use isopod_controllers::{EvictionRates, NodeConfig};
@@ -77,6 +78,14 @@ pub struct Options {
     pub eviction: EvictionRates,
     /// The commit that `/version` reports.
     pub commit: &'static str,
+    /// Keeps the cluster version from rising above this one. `None` allows the newest.
+    pub max_cluster_version: Option<ClusterVersion>,
+}
+
+impl Options {
+    fn cluster_version_limit(&self) -> ClusterVersion {
+        self.max_cluster_version.map_or(ClusterVersion::NEWEST, |max| max.min(ClusterVersion::NEWEST))
+    }
 }
 
 /// Why a member did not start.
@@ -287,6 +296,7 @@ impl Member {
         let mut driver = tokio::spawn(driver.run(store_stop.clone()));
         let mut parts = JoinSet::new();
         parts.spawn(part("authorization", self.handlers.access.clone().run(serving.clone())));
+        parts.spawn(part("the cluster version", self.handlers.upgrades.clone().run(serving.clone())));
         let (registry, members) = (self.handlers.registry.clone(), store.members());
         parts.spawn(part("registry replication", registry.keep_complete(members, serving.clone())));
         parts.spawn(part(

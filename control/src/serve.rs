@@ -52,6 +52,7 @@ pub(crate) struct Handlers {
     pub(crate) registry: Registry,
     pub(crate) key_value: isopod_kv::KeyValue,
     pub(crate) membership: Arc<Membership>,
+    pub(crate) upgrades: membership::upgrade::Upgrades,
     /// The routes under `/isopod/v1/`.
     pub(crate) routes: Router,
 }

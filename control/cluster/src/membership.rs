@@ -24,6 +24,8 @@ pub mod serve;
 mod snapshot;
 pub mod token;
 pub mod token_cleaner;
+pub mod upgrade;
+pub mod version;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -12,10 +12,11 @@ use isopod_cluster::membership::join;
 use isopod_cluster::membership::protocol::{self, JoinRequest, JoinResponse};
 use isopod_cluster::membership::ranges::DEFAULT_SERVICE_CIDR;
 use isopod_cluster::membership::token::JoinToken;
+use isopod_cluster::membership::version::{self, ClusterVersion};
 use isopod_raft_store::{ClusterId, Founding, MemberId};
 use jiff::Timestamp;
 
-use super::{Config, StartError};
+use super::{Config, Options, StartError};
 
 /// What to do with a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +61,12 @@ pub(super) struct Identity {
 }
 
 /// Decides, and writes down who is new. What changes of a member that goes on is written once its store has agreed.
-pub(super) async fn begin(config: &Config, api: &str, peers: Option<&str>) -> Result<Identity, StartError> {
+pub(super) async fn begin(
+    config: &Config,
+    options: Options,
+    api: &str,
+    peers: Option<&str>,
+) -> Result<Identity, StartError> {
     if let Some(directory) = DataDir::read(&config.data_dir)? {
         return go_on(config, directory);
     }
@@ -68,7 +74,7 @@ pub(super) async fn begin(config: &Config, api: &str, peers: Option<&str>) -> Re
         StartMode::Continue | StartMode::ForceNewCluster | StartMode::Reseed => {
             Err(StartError::NobodyHome { dir: config.data_dir.clone() })
         }
-        StartMode::Found => found(config),
+        StartMode::Found => found(config, options.cluster_version_limit()),
         StartMode::Join { server, token } => {
             let request = JoinRequest {
                 version: protocol::VERSION,
@@ -106,11 +112,12 @@ fn go_on(config: &Config, mut directory: DataDir) -> Result<Identity, StartError
     Ok(Identity { directory, service_cidr, authority, began: StartOutcome::Continued })
 }
 
-fn found(config: &Config) -> Result<Identity, StartError> {
+fn found(config: &Config, cluster_version: ClusterVersion) -> Result<Identity, StartError> {
     let service_cidr = config.service_cidr.clone().unwrap_or_else(|| DEFAULT_SERVICE_CIDR.to_owned());
     let directory = DataDir::founder(config.name.clone(), service_cidr.clone());
     let authority = CertificateAuthority::load_or_create(&config.data_dir)?;
     directory.write(&config.data_dir)?;
+    version::record(&config.data_dir, cluster_version)?;
     Ok(Identity { directory, service_cidr, authority, began: StartOutcome::Founded })
 }
 

@@ -14,7 +14,8 @@ use isopod_cluster::membership::data_dir::DataDir;
 use isopod_cluster::membership::follow::Follower;
 use isopod_cluster::membership::presence::{self, Presence};
 use isopod_cluster::membership::record::{DesiredState, MemberStore, Record};
-use isopod_cluster::membership::{LeaderClient, Membership};
+use isopod_cluster::membership::upgrade::Upgrades;
+use isopod_cluster::membership::{LeaderClient, Membership, version};
 use isopod_cluster::peers::{PeerMetrics, Peers};
 use isopod_kubelet_client::client::NodeClient;
 use isopod_kubelet_client::tunnels::Tunnels;
@@ -57,7 +58,7 @@ impl Member {
         };
         let advertised = listening.as_ref().map(|listening| listening.advertised.clone());
         let Identity { mut directory, service_cidr, authority, began } =
-            Box::pin(begin::begin(&config, &api.advertised, advertised.as_deref())).await?;
+            Box::pin(begin::begin(&config, options, &api.advertised, advertised.as_deref())).await?;
         let authority = Arc::new(authority);
         let (issuer, member) = (Arc::clone(&authority), directory.member.0);
         let peer_tls =
@@ -181,6 +182,12 @@ impl Parts<'_> {
         Ok(Registry::open(&self.config.data_dir, self.store.clone(), others, limits)?)
     }
 
+    /// Fails on a store of a newer cluster version, such as one restored from a later release's snapshot.
+    fn upgrades(&self, membership: &Arc<Membership>) -> Result<Upgrades, StartError> {
+        version::record(&self.config.data_dir, version::current(&self.store.snapshot()))?;
+        Ok(Upgrades::new(Arc::clone(membership), self.options.cluster_version_limit(), self.options.commit))
+    }
+
     fn handlers(
         &self,
         objects: Objects,
@@ -207,6 +214,7 @@ impl Parts<'_> {
             registry: registry.clone(),
         };
         let membership = Arc::new(membership);
+        let upgrades = self.upgrades(&membership)?;
         let access = Access::new(self.store.clone(), SigningKey::load_or_create(&self.config.data_dir)?);
         let mut metrics = Metrics::default();
         metrics.register_collector(Box::new(PeerMetrics(self.peers.clone())));
@@ -237,7 +245,9 @@ impl Parts<'_> {
                 shutdown: draining,
             })),
             access,
-            routes: isopod_cluster::membership::serve::router(Arc::clone(&membership)),
+            routes: isopod_cluster::membership::serve::router(Arc::clone(&membership))
+                .merge(upgrades.router()),
+            upgrades,
             membership,
         };
         Ok((Arc::new(handlers), supervisor))

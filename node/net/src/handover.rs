@@ -67,7 +67,8 @@ pub(crate) fn register(socket: impl AsFd, address: SocketAddr) -> io::Result<()>
 ///
 /// Call it before any thread or child process starts.
 pub fn adopt() -> io::Result<bool> {
-    let numbers = fs::read_dir("/proc/self/fd")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let numbers =
+        fs::read_dir("/proc/self/fd")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     let mut open: HashMap<String, RawFd> = numbers.filter_map(|fd| Some((target(fd)?, fd))).collect();
     let Some(manifest) = open.remove(&format!("/memfd:{MANIFEST} (deleted)")) else { return Ok(false) };
     let text = fs::read_to_string(format!("/proc/self/fd/{manifest}"))?;
@@ -208,13 +209,15 @@ mod tests {
 
     #[test]
     fn the_manifest_of_the_first_format_is_read_and_other_lines_are_ignored() {
-        let read: Vec<_> = "tcp 7 127.0.0.1:0\nudp 8 127.0.0.1:53\ntcp 9 [::1]:80\ntcp".lines().filter_map(parse).collect();
+        let read: Vec<_> =
+            "tcp 7 127.0.0.1:0\nudp 8 127.0.0.1:53\ntcp 9 [::1]:80\ntcp".lines().filter_map(parse).collect();
         assert_eq!(read, [(7, "127.0.0.1:0".parse().unwrap()), (9, "[::1]:80".parse().unwrap())]);
     }
 
     #[tokio::test]
     async fn a_duplicate_keeps_an_open_listener_and_a_closed_one_is_left_out() {
-        let [kept, closed] = ["127.5.1.1:0", "127.5.1.2:0"].map(|at| bind(at.parse().unwrap(), Sharing::Alone).unwrap());
+        let [kept, closed] =
+            ["127.5.1.1:0", "127.5.1.2:0"].map(|at| bind(at.parse().unwrap(), Sharing::Alone).unwrap());
         let address = kept.local_addr().unwrap();
         drop(closed);
         let listeners = duplicate_all().unwrap();

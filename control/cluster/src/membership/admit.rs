@@ -16,6 +16,7 @@ use super::join_checks::{self, Entry};
 use super::protocol::{self, JoinRequest, JoinResponse, MemberState};
 use super::record::{self, DesiredState, MemberStore, Record};
 use super::token::{self, Role};
+use super::version::{self, ClusterVersion};
 use super::{Membership, data_dir};
 
 /// How long the joining machine's listener may take to answer.
@@ -27,7 +28,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TRIES_MAX: usize = 8;
 impl Membership {
     /// Lets a machine in, and tells it all it needs.
-    pub(super) async fn admit(&self, request: JoinRequest) -> Result<JoinResponse, Status> {
+    pub(super) async fn admit(
+        &self,
+        request: JoinRequest,
+        supported: ClusterVersion,
+    ) -> Result<JoinResponse, Status> {
         let entry = Entry::read(request.version, &request.token, Role::Server)?;
         let proof = (!request.key.is_empty()).then(|| token::proof(entry.shown(), &request.key));
         let state = self.newest().await?;
@@ -38,6 +43,7 @@ impl Membership {
         }
         entry.check_token(&state)?;
         entry.check_clock(request.time)?;
+        check_version(&state, supported)?;
         check_range(request.service_cidr.as_deref(), &self.service_cidr).map_err(Status::bad_request)?;
         let plan = self.address_plan(&state, "");
         for address in [&request.api_address, &request.peer_address] {
@@ -51,7 +57,8 @@ impl Membership {
             let state = self.newest().await?;
             let (key, at) = entry.check_token(&state)?;
             let (member, mut txn) = admission(MemberStore::of(&self.store), &state, &request, proof.clone())?;
-            txn.compares.push(Compare::Modified(key.clone().into(), at));
+            check_version(&state, supported)?;
+            txn.compares.extend([Compare::Modified(key.clone().into(), at), version::unchanged(&state)]);
             txn.ops.push(Op::Delete(key.into()));
             let response = self.propose(txn).await?;
             if response.held() {
@@ -141,6 +148,15 @@ fn admission(
     }
     check_name(&record.name, &records).map_err(Status::bad_request)?;
     member_store.admit(state, &record).ok_or_else(starting)
+}
+
+fn check_version(state: &Snapshot, supported: ClusterVersion) -> Result<(), Status> {
+    match version::current(state) {
+        current if current > supported => Err(Status::bad_request(format!(
+            "the cluster is at version {current}, but the joining machine's release supports versions up to {supported}: upgrade it"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn check_name(name: &str, records: &BTreeMap<MemberId, Record>) -> Result<(), String> {

@@ -1,17 +1,26 @@
 //! The member identity stored in a data directory: `<data>/member.json`.
+//!
+//! The file's format number is the cluster version. Every release reads it first, so one that lacks the version refuses the
+//! directory before it opens the store.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use isopod_auth::ca;
 use isopod_raft_store::{BackupError, ClusterId, Founding, MemberId, Saved};
 use serde::{Deserialize, Serialize};
 
+use super::version::ClusterVersion;
+
 /// The file.
 const FILE: &str = "member.json";
-/// The format that is written, and the newest that is read.
-const VERSION: u32 = 1;
+/// The newest format that is read.
+const VERSION: u32 = ClusterVersion::NEWEST.0;
+
+/// Held while the file is rewritten, so that no writer undoes the change of another.
+static WRITING: Mutex<()> = Mutex::new(());
 
 /// Who lives in a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,7 +95,9 @@ pub enum Error {
         source: serde_json::Error,
     },
     /// A later release wrote it.
-    #[error("{path} has format {found}, but this release supports formats up to {VERSION}")]
+    #[error(
+        "{path} has format {found}, but this release supports formats up to {VERSION}: the cluster is at version {found}, which cannot be downgraded; run a newer release, or restore a backup from before the upgrade"
+    )]
     TooNew {
         /// The file.
         path: PathBuf,
@@ -171,11 +182,16 @@ impl DataDir {
         }
     }
 
-    /// Writes the file, whole or not at all.
+    /// Writes the file, whole or not at all. It keeps its cluster version.
     pub fn write(&self, data_dir: &Path) -> Result<(), Error> {
+        let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+        self.write_at(data_dir, stored_version(data_dir).unwrap_or_default())
+    }
+
+    fn write_at(&self, data_dir: &Path, version: ClusterVersion) -> Result<(), Error> {
         fs::create_dir_all(data_dir).map_err(|source| Error::Io { path: data_dir.to_owned(), source })?;
         let stored = Stored {
-            version: VERSION,
+            version: version.0,
             member: self.member.0,
             name: self.name.clone(),
             cluster: self.cluster.map(|cluster| cluster.0),
@@ -187,6 +203,23 @@ impl DataDir {
         let text = serde_json::to_vec_pretty(&stored).expect("it has only strings and numbers");
         Ok(ca::write_private(&data_dir.join(FILE), &text)?)
     }
+}
+
+pub(super) fn stored_version(data_dir: &Path) -> Option<ClusterVersion> {
+    let Versioned { version } = serde_json::from_slice(&fs::read(data_dir.join(FILE)).ok()?).ok()?;
+    Some(ClusterVersion(version))
+}
+
+/// Never lowers the version. One that this release lacks is an error.
+pub(super) fn raise_version(data_dir: &Path, version: ClusterVersion) -> Result<(), Error> {
+    if version > ClusterVersion::NEWEST {
+        return Err(Error::TooNew { path: data_dir.join("store"), found: version.0 });
+    }
+    let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+    if stored_version(data_dir).unwrap_or_default() >= version {
+        return Ok(());
+    }
+    DataDir::read(data_dir)?.map_or(Ok(()), |directory| directory.write_at(data_dir, version))
 }
 
 /// The name of a member that was not given one.
@@ -214,6 +247,21 @@ mod tests {
     }
 
     #[test]
+    fn the_cluster_version_survives_rewrites_and_never_decreases() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = DataDir::founder(None, "10.43.0.0/16".into());
+        directory.write(dir.path()).unwrap();
+        assert_eq!(stored_version(dir.path()), Some(ClusterVersion::FIRST));
+        raise_version(dir.path(), ClusterVersion::NEWEST).unwrap();
+        raise_version(dir.path(), ClusterVersion::FIRST).unwrap();
+        directory.write(dir.path()).unwrap();
+        let error = raise_version(dir.path(), ClusterVersion(99)).unwrap_err().to_string();
+        assert!(error.contains("cannot be downgraded"), "{error}");
+        assert_eq!(stored_version(dir.path()), Some(ClusterVersion::NEWEST));
+        assert_eq!(DataDir::read(dir.path()).unwrap(), Some(directory));
+    }
+
+    #[test]
     fn a_folder_of_one_member_without_the_file_is_member_one() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("store")).unwrap();
@@ -224,7 +272,8 @@ mod tests {
     #[test]
     fn a_file_that_is_damaged_or_too_new_is_named() {
         let dir = tempfile::tempdir().unwrap();
-        for (text, expected) in [("{", "is damaged"), (r#"{"version":2,"shape":"other"}"#, "has format 2")] {
+        for (text, expected) in [("{", "is damaged"), (r#"{"version":99,"shape":"other"}"#, "has format 99")]
+        {
             fs::write(dir.path().join(FILE), text).unwrap();
             let error = DataDir::read(dir.path()).unwrap_err().to_string();
             assert!(error.contains("member.json") && error.contains(expected), "{error}");

@@ -17,7 +17,10 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::protocol::{JOIN, JoinRequest, JoinResponse, NODES, NodeRequest, NodeResponse};
+use super::protocol::{
+    JOIN, JoinRequest, JoinResponse, NODES, NodeRequest, NodeResponse, VersionedJoinRequest,
+};
+use super::version::ClusterVersion;
 
 /// Time for each part: to connect, to shake hands, to be answered.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -122,9 +125,11 @@ pub async fn join(
     authority: AuthorityHash,
     request: &JoinRequest,
 ) -> Result<JoinResponse, Error> {
+    let request =
+        VersionedJoinRequest { request: request.clone(), max_cluster_version: ClusterVersion::NEWEST };
     let mut tries = 1;
     loop {
-        match ask(server, authority, JOIN, request).await {
+        match ask(server, authority, JOIN, &request).await {
             Err(error) if error.may_pass() && tries < TRIES_MAX => {
                 tracing::warn!(error = &error as &dyn std::error::Error, "join request failed; retrying");
             }

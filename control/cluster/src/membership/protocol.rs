@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::record::Record;
+use super::version::ClusterVersion;
 
 /// Where a machine asks to become a member: POST a [`JoinRequest`]. The token is the only identity asked for.
 pub const JOIN: &str = "/isopod/v1/join";
@@ -47,6 +48,17 @@ pub struct JoinRequest {
     /// Drawn at random. Whoever asks again with the same key, because the answer did not arrive, is the same machine.
     #[serde(default)]
     pub key: String,
+}
+
+/// The body of a request to [`JOIN`].
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct VersionedJoinRequest {
+    #[serde(flatten)]
+    pub(super) request: JoinRequest,
+    /// The newest cluster version that the machine's release supports. The first releases do not send it.
+    #[serde(default)]
+    pub(super) max_cluster_version: ClusterVersion,
 }
 
 /// What a new member is told.

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use http::Request;
+use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
+use isopod_kubelet_client::body::BoxError;
 use isopod_raft_store::{Contact, Leadership, MemberId, Members, Progress};
+use serde::de::DeserializeOwned;
 
 use super::protocol::{self, Link, MEMBERS, MemberList, MemberRole, MemberState, MemberView};
 use super::record::{DesiredState, MemberStore, Record};
@@ -34,16 +36,34 @@ impl LeaderClient {
         LeaderClient(Client::builder(TokioExecutor::new()).build(connector))
     }
 
-    /// What a member knows itself, so that two members never ask each other in circles.
     async fn list(&self, address: &str) -> Option<MemberList> {
-        let asked = async {
-            let request =
-                Request::get(format!("https://{address}{MEMBERS}?from=here")).body(Empty::new()).ok()?;
-            let answer = self.0.request(request).await.ok()?;
-            let body = Limited::new(answer.into_body(), LIST_BYTES_MAX).collect().await.ok()?;
-            serde_json::from_slice(&body.to_bytes()).ok()
+        self.get(address, MEMBERS).await.ok().flatten()
+    }
+
+    /// Asks a member for what it knows itself, so that two members never ask each other in circles. `None` for a 404. An
+    /// error has all of its causes.
+    pub(super) async fn get<T: DeserializeOwned>(
+        &self,
+        address: &str,
+        path: &str,
+    ) -> Result<Option<T>, String> {
+        let request = async {
+            let request = Request::get(format!("https://{address}{path}?from=here")).body(Empty::new())?;
+            let response = self.0.request(request).await?;
+            match response.status() {
+                StatusCode::OK => {}
+                StatusCode::NOT_FOUND => return Ok(None),
+                status => return Err(format!("it responded with {status}").into()),
+            }
+            let body = Limited::new(response.into_body(), LIST_BYTES_MAX).collect().await?;
+            Ok::<_, BoxError>(Some(serde_json::from_slice(&body.to_bytes())?))
         };
-        tokio::time::timeout(LEADER_TIMEOUT, asked).await.ok().flatten()
+        let response = tokio::time::timeout(LEADER_TIMEOUT, request).await;
+        response.unwrap_or_else(|_| Err("timed out".into())).map_err(|error| {
+            let first: &(dyn std::error::Error + 'static) = &*error;
+            let causes = std::iter::successors(Some(first), |&error| error.source()).map(ToString::to_string);
+            format!("the request to {address} failed: {}", causes.collect::<Vec<_>>().join(": "))
+        })
     }
 }
 

@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use tower::ServiceExt as _;
 
 use super::protocol::{
-    HandOver, JOIN, JoinRequest, LEADER, MEMBERS, NODES, NodeRequest, RenewalRequest, SNAPSHOT,
+    HandOver, JOIN, LEADER, MEMBERS, NODES, NodeRequest, RenewalRequest, SNAPSHOT, VersionedJoinRequest,
 };
 use super::{Membership, snapshot};
 
@@ -70,8 +70,8 @@ where
     response.map(|body| body.map_err(axum::Error::into_inner).boxed_unsync())
 }
 
-async fn join(State(membership): Shared, Json(request): Json<JoinRequest>) -> Response<ResponseBody> {
-    respond(membership.admit(request).await)
+async fn join(State(membership): Shared, Json(body): Json<VersionedJoinRequest>) -> Response<ResponseBody> {
+    respond(membership.admit(body.request, body.max_cluster_version).await)
 }
 
 async fn enroll(State(membership): Shared, Json(request): Json<NodeRequest>) -> Response<ResponseBody> {
@@ -162,7 +162,7 @@ async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Status> {
         .map_err(|error| Status::bad_request(format!("invalid request body: {error}")))
 }
 
-fn respond(result: Result<impl Serialize, Status>) -> Response<ResponseBody> {
+pub(super) fn respond(result: Result<impl Serialize, Status>) -> Response<ResponseBody> {
     result.map_or_else(error, |body| {
         json(StatusCode::OK, serde_json::to_vec(&body).expect("a response has only strings and numbers"))
     })
