@@ -1,61 +1,78 @@
-//! YAML bodies to JSON, as upstream's YAML library reads them: 1.1 booleans (`yes`, `on`) and octal numbers (`0644`),
-//! anchors and merge keys. JSON is written while the YAML is read; aliases cannot make it grow without limit.
+//! Converts YAML to JSON as Kubernetes does: YAML 1.1 scalars (`yes`, `0644`), anchors and merge keys. The API server
+//! and the CLI both read YAML through this module. JSON is written while the YAML is parsed, up to a limit, so aliases
+//! cannot exhaust memory.
 
+mod scalar;
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
+use std::borrow::Cow;
+use std::collections::HashMap;
 
-use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_saphyr::options::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
-use serde_saphyr::{Options, alias_limits, budget, options};
+use serde_json::{Map, Value};
+use serde_saphyr::granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, StrInput, options};
 
+use self::scalar::Scalar;
 use super::DecodeError;
 use super::cursor::{Cursor, Start};
 
-/// How deep a document may nest. Less than for JSON, since the YAML reader takes ten times the stack for each level.
-const MAX_YAML_DEPTH: usize = 50;
-
-/// The JSON may grow to this many times the body, and some more for small ones.
+/// How deep a document may nest.
+const MAX_YAML_DEPTH: usize = 100;
+/// The JSON may be this many times as large as the YAML, plus [`FREE_GROWTH_BYTES`].
 const MAX_GROWTH: usize = 8;
-const FREE_GROWTH_BYTES: usize = 64 << 10;
+const FREE_GROWTH_BYTES: usize = 1 << 20;
+/// How many bytes may be parsed again in total because a comment had no space before it.
+const MAX_REPARSED_BYTES: usize = 8 << 20;
 
-/// Converts one YAML document to JSON. Text that is JSON already is returned as it is. A key that occurs twice stays
-/// twice, for strict validation to report.
+/// Converts the YAML document of a request body to JSON. JSON is returned unchanged. A duplicate key is kept, for
+/// strict validation to report.
 ///
 /// # Errors
 /// [`DecodeError::Yaml`] if it is not YAML, holds more than one document, nests too deep, or grows too large.
 pub fn yaml_to_json(yaml: &[u8]) -> Result<Vec<u8>, DecodeError> {
-    let text = std::str::from_utf8(yaml).map_err(|_| DecodeError::Yaml("yaml: invalid UTF-8".to_owned()))?;
+    let text = match utf16(yaml) {
+        Some(text) => Cow::Owned(text),
+        None => std::str::from_utf8(yaml).map_err(|_| DecodeError::Yaml("yaml: invalid UTF-8".into()))?.into(),
+    };
+    let text = text.trim_start_matches('\u{feff}');
     if is_json(text) {
         return Ok(text.as_bytes().to_vec());
     }
-    // The mark of a document that does not follow, as templates leave it.
-    let text = text.trim_end().strip_suffix("\n---").map_or(text, |before| &text[..=before.len()]);
-    let mut output = Output { limit: text.len() * MAX_GROWTH + FREE_GROWTH_BYTES, json: Vec::new() };
-    let read = serde_saphyr::with_deserializer_from_str_with_options(text, options(), |deserializer| {
-        Node { output: &mut output, before: b"" }.deserialize(deserializer)
-    });
-    match read {
-        Ok(()) => Ok(output.json),
-        Err(error) => {
-            let line = error.location().map(|at| format!(" line {}:", at.line())).unwrap_or_default();
-            let text = error.without_snippet().to_string();
-            let text = text.split_once(" at line ").map_or(&*text, |(text, _)| text);
-            Err(DecodeError::Yaml(format!("yaml:{line} {text}")))
-        }
+    let mut documents = convert(text)?.into_iter();
+    match (documents.next(), documents.next()) {
+        (_, Some((line, _))) => Err(error_at(line, "a request may hold only one document")),
+        (first, None) => Ok(first.map_or_else(|| b"null".to_vec(), |(_, json)| json)),
     }
 }
 
-fn options() -> Options {
-    options! {
-        budget: budget! { max_depth: MAX_YAML_DEPTH, flow_nesting_limit: MAX_YAML_DEPTH, max_documents: 2, enforce_alias_anchor_ratio: false },
-        alias_limits: alias_limits! { max_total_replayed_events: 100_000 },
-        duplicate_keys: DuplicateKeyPolicy::PassThrough,
-        legacy_octal_numbers: true,
-        non_finite_float_policy: NonFiniteFloatPolicy::AsString,
-        with_snippet: false,
+/// Reads a manifest file as kubectl does: YAML documents or a stream of JSON objects, in UTF-8 or UTF-16. Empty
+/// documents are skipped, invalid UTF-8 becomes U+FFFD, and the last of duplicate keys wins.
+///
+/// # Errors
+/// [`DecodeError::Yaml`] if it is not YAML, nests too deep, or grows too large.
+pub fn documents(file: &[u8]) -> Result<Vec<Value>, DecodeError> {
+    let text = utf16(file).map_or_else(|| String::from_utf8_lossy(file), Cow::Owned);
+    let text = text.trim_start_matches('\u{feff}');
+    if text.trim_start().starts_with('{')
+        && let Ok(objects) = serde_json::Deserializer::from_str(text).into_iter().collect()
+    {
+        return Ok(objects);
     }
+    // kubectl ends every line, which shows in a block scalar at the end of the file.
+    let text = if text.ends_with('\n') { Cow::Borrowed(text) } else { Cow::Owned(format!("{text}\n")) };
+    let parse = |(line, json): (usize, Vec<u8>)| serde_json::from_slice(&json).map_err(|e| error_at(line, e));
+    convert(&text)?.into_iter().map(parse).collect()
+}
+
+/// Decodes UTF-16, which is recognized by its byte order mark.
+fn utf16(bytes: &[u8]) -> Option<String> {
+    let unit = match bytes.first_chunk()? {
+        [0xff, 0xfe] => u16::from_le_bytes,
+        [0xfe, 0xff] => u16::from_be_bytes,
+        _ => return None,
+    };
+    let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
+    Some(String::from_utf16_lossy(&units))
 }
 
 fn is_json(text: &str) -> bool {
@@ -63,121 +80,208 @@ fn is_json(text: &str) -> bool {
     cursor.start() == Ok(Start::Object) && cursor.skip(0).and_then(|()| cursor.end()).is_ok()
 }
 
-/// Where the JSON goes.
-struct Output {
+fn error_at(line: usize, message: impl std::fmt::Display) -> DecodeError {
+    DecodeError::Yaml(format!("yaml: line {line}: {}", message.to_string().replace(['\n', '\r'], " ")))
+}
+
+/// The first line and the JSON of each document that is not empty.
+fn convert(text: &str) -> Result<Vec<(usize, Vec<u8>)>, DecodeError> {
+    let (mut text, mut reparsed) = (Cow::Borrowed(text), 0);
+    loop {
+        let mut converter = Converter::new(&text);
+        let result = converter.documents();
+        let line = converter.line;
+        drop(converter);
+        let error = match result {
+            Ok(documents) => return Ok(documents),
+            Err(Failure::Content(message)) => return Err(error_at(line, message)),
+            Err(Failure::Syntax(error)) => error,
+        };
+        // Kubernetes accepts `"a"# comment`, which the YAML specification and so the parser do not.
+        let at = error.marker().byte_offset().filter(|at| text.as_bytes().get(*at) == Some(&b'#'));
+        reparsed += text.len();
+        match (error.kind(), at) {
+            (ErrorKind::CommentNotSeparated, Some(at)) if reparsed <= MAX_REPARSED_BYTES => {
+                text.to_mut().insert(at, ' ');
+            }
+            _ => return Err(error_at(error.marker().line(), error.info())),
+        }
+    }
+}
+
+enum Failure {
+    Syntax(ScanError),
+    Content(&'static str),
+}
+
+struct Converter<'t> {
+    parser: Parser<'t, StrInput<'t>>,
+    /// Of the latest event.
+    line: usize,
     json: Vec<u8>,
-    limit: usize,
+    /// The JSON of each complete anchored node, and how deep it nests.
+    anchors: HashMap<usize, (Vec<u8>, usize)>,
+    /// How many more bytes may be written or copied.
+    budget: usize,
 }
 
-impl Output {
-    fn write<E: serde::de::Error>(&mut self, bytes: &[u8]) -> Result<(), E> {
+impl<'t> Converter<'t> {
+    fn new(text: &'t str) -> Self {
+        let options = options! { emit_comments: false, block_scalar_eof_without_line_feed: true };
+        Converter {
+            parser: Parser::new_from_str_with_options(text, options),
+            line: 1,
+            json: Vec::new(),
+            anchors: HashMap::new(),
+            budget: text.len() * MAX_GROWTH + FREE_GROWTH_BYTES,
+        }
+    }
+
+    fn documents(&mut self) -> Result<Vec<(usize, Vec<u8>)>, Failure> {
+        let mut documents = Vec::new();
+        loop {
+            match self.next()? {
+                Event::StreamEnd => return Ok(documents),
+                Event::StreamStart | Event::DocumentStart(..) => {}
+                Event::DocumentEnd => self.anchors.clear(),
+                event => {
+                    let line = self.line;
+                    self.node(event, 0)?;
+                    let json = std::mem::take(&mut self.json);
+                    documents.extend((json != b"null").then_some((line, json)));
+                }
+            }
+        }
+    }
+
+    fn next(&mut self) -> Result<Event<'t>, Failure> {
+        let next = self.parser.next().ok_or(Failure::Content("unexpected end of input"))?;
+        let (event, span) = next.map_err(Failure::Syntax)?;
+        self.line = span.start.line();
+        Ok(event)
+    }
+
+    fn spend(&mut self, bytes: usize) -> Result<(), Failure> {
+        let left = self.budget.checked_sub(bytes);
+        self.budget = left.ok_or(Failure::Content("document contains excessive aliasing"))?;
+        Ok(())
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.spend(bytes.len())?;
         self.json.extend_from_slice(bytes);
-        if self.json.len() <= self.limit {
-            Ok(())
-        } else {
-            Err(E::custom("document contains excessive aliasing"))
+        Ok(())
+    }
+
+    /// Writes a comma unless the collection is still empty.
+    fn separate(&mut self) -> Result<(), Failure> {
+        if matches!(self.json.last(), Some(b'[' | b'{')) { Ok(()) } else { self.write(b",") }
+    }
+
+    /// Writes the node that begins with `event`, inside `depth` collections. Returns how deep it nests itself.
+    fn node(&mut self, event: Event<'t>, depth: usize) -> Result<usize, Failure> {
+        const TOO_DEEP: Failure = Failure::Content("exceeded max depth");
+        let start = self.json.len();
+        let (anchor, height) = match event {
+            _ if depth > MAX_YAML_DEPTH => return Err(TOO_DEEP),
+            Event::Scalar(text, style, anchor, tag) => {
+                let scalar = Scalar::resolve(&text, style, tag.as_deref()).map_err(Failure::Content)?;
+                self.write(scalar.to_json().as_bytes())?;
+                (anchor, 0)
+            }
+            Event::SequenceStart(_, anchor, _) => (anchor, self.sequence(depth + 1)? + 1),
+            Event::MappingStart(_, anchor, _) => (anchor, self.mapping(depth + 1)? + 1),
+            Event::Alias(anchor) => {
+                let found = self.anchors.get(&anchor).cloned();
+                let (json, height) = found.ok_or(Failure::Content("anchor value contains itself"))?;
+                self.write(&json)?;
+                return if depth + height > MAX_YAML_DEPTH { Err(TOO_DEEP) } else { Ok(height) };
+            }
+            _ => return Err(Failure::Content("did not find expected node content")),
+        };
+        if anchor != 0 {
+            self.spend(self.json.len() - start)?;
+            self.anchors.insert(anchor, (self.json[start..].to_vec(), height));
+        }
+        Ok(height)
+    }
+
+    fn sequence(&mut self, depth: usize) -> Result<usize, Failure> {
+        let mut height = 0;
+        self.write(b"[")?;
+        loop {
+            let event = self.next()?;
+            if event == Event::SequenceEnd {
+                return self.write(b"]").map(|()| height);
+            }
+            self.separate()?;
+            height = height.max(self.node(event, depth)?);
         }
     }
 
-    fn value<E: serde::de::Error>(&mut self, value: impl serde::Serialize) -> Result<(), E> {
-        self.write(&serde_json::to_vec(&value).map_err(E::custom)?)
-    }
-}
-
-/// A YAML node to be written as a JSON value, after what comes before it.
-struct Node<'o> {
-    output: &'o mut Output,
-    before: &'static [u8],
-}
-
-/// A key, which JSON wants to be a string whatever it looks like.
-struct Key<'o>(Node<'o>);
-
-impl<'de> DeserializeSeed<'de> for Node<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
-        self.output.write(self.before)?;
-        deserializer.deserialize_any(self)
-    }
-}
-
-impl<'de> DeserializeSeed<'de> for Key<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
-        self.0.output.write(self.0.before)?;
-        deserializer.deserialize_str(self)
-    }
-}
-
-impl Visitor<'_> for Key<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a key that is a scalar")
-    }
-
-    fn visit_str<E: serde::de::Error>(self, key: &str) -> Result<(), E> {
-        self.0.output.value(key)
-    }
-}
-
-impl<'de> Visitor<'de> for Node<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a YAML node")
-    }
-
-    fn visit_bool<E: serde::de::Error>(self, value: bool) -> Result<(), E> {
-        self.output.value(value)
-    }
-
-    fn visit_i64<E: serde::de::Error>(self, value: i64) -> Result<(), E> {
-        self.output.value(value)
-    }
-
-    fn visit_u64<E: serde::de::Error>(self, value: u64) -> Result<(), E> {
-        self.output.value(value)
-    }
-
-    fn visit_i128<E: serde::de::Error>(self, value: i128) -> Result<(), E> {
-        self.output.value(value)
-    }
-
-    fn visit_u128<E: serde::de::Error>(self, value: u128) -> Result<(), E> {
-        self.output.value(value)
-    }
-
-    fn visit_f64<E: serde::de::Error>(self, value: f64) -> Result<(), E> {
-        self.output.value(value)
-    }
-
-    fn visit_str<E: serde::de::Error>(self, value: &str) -> Result<(), E> {
-        self.output.value(value)
-    }
-
-    fn visit_unit<E: serde::de::Error>(self) -> Result<(), E> {
-        self.output.write(b"null")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        self.output.write(b"[")?;
-        let mut before: &[u8] = b"";
-        while items.next_element_seed(Node { output: self.output, before })?.is_some() {
-            before = b",";
+    fn mapping(&mut self, depth: usize) -> Result<usize, Failure> {
+        let (start, mut height, mut has_merge) = (self.json.len(), 0, false);
+        self.write(b"{")?;
+        loop {
+            let key = self.next()?;
+            if key == Event::MappingEnd {
+                break;
+            }
+            if matches!(&key, Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "<<") {
+                has_merge = true;
+                height = height.max(self.merge(depth)?);
+                continue;
+            }
+            self.separate()?;
+            self.key(key, depth)?;
+            let value = self.next()?;
+            height = height.max(self.node(value, depth)?);
         }
-        self.output.write(b"]")
+        self.write(b"}")?;
+        if has_merge {
+            // Overriding a merged key is not a duplicate.
+            let unique = self.take(start)?.to_string();
+            self.json.extend_from_slice(unique.as_bytes());
+        }
+        Ok(height)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
-        self.output.write(b"{")?;
-        let mut before: &[u8] = b"";
-        while entries.next_key_seed(Key(Node { output: self.output, before }))?.is_some() {
-            entries.next_value_seed(Node { output: self.output, before: b":" })?;
-            before = b",";
+    fn key(&mut self, event: Event<'t>, depth: usize) -> Result<(), Failure> {
+        let start = self.json.len();
+        self.node(event, depth)?;
+        if self.json.get(start) != Some(&b'"') {
+            let key = scalar::key(&self.take(start)?).ok_or(Failure::Content("invalid map key"))?;
+            self.write(format!("\"{key}\"").as_bytes())?;
         }
-        self.output.write(b"}")
+        self.write(b":")
+    }
+
+    /// Writes the entries that the value of `<<` names. Later entries override earlier ones.
+    fn merge(&mut self, depth: usize) -> Result<usize, Failure> {
+        let (start, value) = (self.json.len(), self.next()?);
+        let height = self.node(value, depth)?;
+        let sources = match self.take(start)? {
+            Value::Array(sources) => sources,
+            source => vec![source],
+        };
+        let mut merged = Map::new();
+        for source in sources.into_iter().rev() {
+            let Value::Object(entries) = source else {
+                return Err(Failure::Content("map merge requires map or sequence of maps as the value"));
+            };
+            merged.extend(entries);
+        }
+        for (key, value) in merged {
+            self.separate()?;
+            self.json.extend_from_slice(format!("{}:{value}", Value::String(key)).as_bytes());
+        }
+        Ok(height)
+    }
+
+    /// Removes the value that was written from `start` on.
+    fn take(&mut self, start: usize) -> Result<Value, Failure> {
+        let value = serde_json::from_slice(&self.json[start..]);
+        self.json.truncate(start);
+        value.map_err(|_| Failure::Content("exceeded max depth"))
     }
 }

@@ -16,7 +16,7 @@ fn error(yaml: &str) -> String {
 fn documents_become_json_in_their_own_order() {
     for (yaml, expected) in [
         ("kind: Pod\nmetadata:\n  name: a\n", r#"{"kind":"Pod","metadata":{"name":"a"}}"#),
-        ("b: 1\na: [x, {y: z}, []]\nc: {}\n", r#"{"b":1,"a":["x",{"y":"z"},[]],"c":{}}"#),
+        ("b: 1\na: [x, {w: z}, []]\nc: {}\n", r#"{"b":1,"a":["x",{"w":"z"},[]],"c":{}}"#),
         ("---\nspec:\n- a\n- b: 1.5\n", r#"{"spec":["a",{"b":1.5}]}"#),
         ("text: |\n  a\n  \"b\"\n", r#"{"text":"a\n\"b\"\n"}"#),
         (
@@ -39,7 +39,13 @@ fn scalars_are_read_as_upstreams_library_reads_them() {
         ("0o644", "420"),
         ("0x1f", "31"),
         ("-7", "-7"),
-        ("1e3", "1000.0"),
+        ("1e3", "1000"),
+        ("1234e567", "\"1234e567\""),
+        ("089", "89"),
+        ("1_0.5", "10.5"),
+        ("tRue", "\"tRue\""),
+        ("!!str 1", "\"1\""),
+        ("\"b\"# c", "\"b\""),
         ("yes", "true"),
         ("off", "false"),
         ("True", "true"),
@@ -63,7 +69,8 @@ fn keys_are_strings_whatever_they_look_like() {
 #[test]
 fn anchors_and_merge_keys_are_expanded() {
     assert_eq!(json("a: &x {b: 1}\nc: *x\n"), r#"{"a":{"b":1},"c":{"b":1}}"#);
-    assert_eq!(json("a: &x\n  b: 1\nc:\n  <<: *x\n  d: 2\n"), r#"{"a":{"b":1},"c":{"d":2,"b":1}}"#);
+    assert_eq!(json("a: &x\n  b: 1\nc:\n  <<: *x\n  d: 2\n"), r#"{"a":{"b":1},"c":{"b":1,"d":2}}"#);
+    assert_eq!(json("<<: [{a: 1}, {a: 2, b: 2}]\nb: 3\n"), r#"{"a":1,"b":3}"#);
 }
 
 #[test]
@@ -86,6 +93,7 @@ fn errors_name_the_line() {
         ("a: 1\nb: [1\n", "error converting YAML to JSON: yaml: line 2:"),
         ("a: *nowhere\n", "error converting YAML to JSON: yaml: line 1:"),
         ("a: 1\n---\nb: 2\n", "error converting YAML to JSON: yaml: line 3:"),
+        ("a: &a [*a]\n", "error converting YAML to JSON: yaml: line 1:"),
         ("? [a]\n: b\n", "error converting YAML to JSON: yaml: line 1:"),
     ] {
         let error = error(yaml);
@@ -105,6 +113,18 @@ fn bombs_are_refused() {
     let deep_block: String = (0..10_000).map(|n| format!("{}a:\n", " ".repeat(n))).collect();
     for bomb in [laughs, long, "[".repeat(10_000), "{a: ".repeat(10_000), deep_block, "- ".repeat(10_000)] {
         assert!(error(&bomb).starts_with("error converting YAML to JSON: yaml:"));
+    }
+}
+
+#[test]
+fn files_are_streams_of_documents_in_any_encoding_that_kubectl_reads() {
+    let expected = [serde_json::json!({"a": "ä"}), serde_json::json!({"b": 2})];
+    let yaml = "\u{feff}---\r\na: ä\r\n---\r\n---\r\nb: 1\r\nb: 2";
+    let utf16 = |bytes: fn(u16) -> [u8; 2]| yaml.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
+    let latin1_comment = ["a: ä\n---\nb: 2 # ".as_bytes(), b"\xe4\n"].concat();
+    let stream = r#"{"a": "ä"} {"b": 2}"#;
+    for file in [yaml.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), latin1_comment, stream.into()] {
+        assert_eq!(documents(&file).unwrap(), expected);
     }
 }
 
