@@ -6,6 +6,7 @@
 
 mod descriptions;
 mod paths;
+mod protobuf;
 mod schemas;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ pub struct Documents {
     /// By path below `/openapi/v3/`.
     documents: BTreeMap<String, (GroupVersion, Arc<Described>)>,
     version_2: OnceLock<Document>,
+    version_2_protobuf: OnceLock<Vec<u8>>,
 }
 
 /// What a document describes, and the document once it is made.
@@ -75,7 +77,7 @@ impl Documents {
                 documents.insert(served.root(), (served, described));
             }
         }
-        Documents { documents, version_2: OnceLock::new() }
+        Documents { documents, ..Documents::default() }
     }
 
     /// What `/openapi/v3` answers with: the address of every document. Makes them all, since addresses have hashes.
@@ -107,6 +109,13 @@ impl Documents {
                 }
             }
             Document::new(to_bytes(&builder.finish(server)))
+        })
+    }
+
+    /// [`Self::version_2`] as protobuf.
+    pub fn version_2_protobuf(&self, server: &str) -> &[u8] {
+        self.version_2_protobuf.get_or_init(|| {
+            protobuf::encode(&serde_json::from_slice(&self.version_2(server).json).unwrap_or_default())
         })
     }
 }

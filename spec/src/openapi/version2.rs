@@ -152,8 +152,22 @@ fn schema_2(schema: &Value) -> Value {
             if schema["oneOf"].is_array() && !converted.contains_key("type") {
                 converted.insert("type".to_owned(), "string".into());
             }
+            loosen(schema, &mut converted);
             Value::Object(converted)
         }
         other => other.clone(),
+    }
+}
+
+/// Removes what would make kubectl's client-side validation reject valid objects, or the whole document.
+fn loosen(schema: &Value, converted: &mut Map<String, Value>) {
+    if schema["x-kubernetes-preserve-unknown-fields"] == true || schema["nullable"] == true {
+        converted.retain(|name, _| !matches!(name.as_str(), "type" | "items" | "properties" | "required"));
+    }
+    if schema["type"] == "array" && !converted.contains_key("items") {
+        converted.remove("type");
+    }
+    if let Some(Value::Array(required)) = converted.get_mut("required") {
+        required.retain(|name| schema["properties"][name.as_str().unwrap_or_default()]["nullable"] != true);
     }
 }

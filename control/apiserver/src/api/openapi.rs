@@ -71,17 +71,18 @@ const VERSION_2: &str = "application/com.github.proto-openapi.spec.v2@v1.0+proto
 /// The same as a media type that can be parsed: `@` may not be in one.
 const VERSION_2_SENT: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// Answers `/openapi/v2`: in JSON with everything, in protobuf with a document that describes nothing.
-///
-/// kubectl looks there for kinds that version 3 does not have, in protobuf only. Finding nothing, it goes on to say
-/// that there is no such kind; finding no document, it would complain about that instead.
+/// Answers `/openapi/v2`, in JSON or protobuf.
 pub(crate) async fn version_2(documents: &Arc<Documents>, call: &Call) -> Result<Reply, Status> {
     let accepted = call.header(&header::ACCEPT).unwrap_or_default();
     let is_protobuf =
         |range: &str| [VERSION_2, VERSION_2_SENT].iter().any(|own| range.trim().eq_ignore_ascii_case(own));
     if accepted.split(',').any(is_protobuf) {
-        let kind = HeaderValue::from_static(VERSION_2_SENT);
-        return Ok(Reply::of(StatusCode::OK, kind, Content::Whole(empty_version_2().into())));
+        let found = making(documents, |documents| {
+            let tag = format!("{}-protobuf", documents.version_2(crate::KUBERNETES_VERSION).hash);
+            Some((documents.version_2_protobuf(crate::KUBERNETES_VERSION).to_vec(), tag))
+        });
+        let (body, tag) = found.await?;
+        return Ok(tagged_as(HeaderValue::from_static(VERSION_2_SENT), body.into(), &tag, call));
     }
     takes_json(call)?;
     let found = making(documents, |documents| {
@@ -90,25 +91,6 @@ pub(crate) async fn version_2(documents: &Arc<Documents>, call: &Call) -> Result
     });
     let (json, tag) = found.await?;
     Ok(tagged(json.into(), &tag, call))
-}
-
-/// `Document { swagger: "2.0", info: { title, version, description }, paths: {} }` of gnostic's `openapi_v2.proto`.
-fn empty_version_2() -> Vec<u8> {
-    let mut info = field(1, b"Kubernetes");
-    info.extend(field(2, crate::KUBERNETES_VERSION.as_bytes()));
-    info.extend(field(3, b"described by version 3, at /openapi/v3"));
-    let mut document = field(1, b"2.0");
-    document.extend(field(2, &info));
-    document.extend(field(8, b""));
-    document
-}
-
-/// A length-delimited field of a protobuf message. Number and length are below 16 and 128: one byte each.
-fn field(number: u8, content: &[u8]) -> Vec<u8> {
-    let length = u8::try_from(content.len()).ok().filter(|length| *length < 128);
-    let mut field = vec![number << 3 | 2, length.expect("our texts are short")];
-    field.extend_from_slice(content);
-    field
 }
 
 fn takes_json(call: &Call) -> Result<(), Status> {
@@ -130,11 +112,15 @@ async fn making<T: Send + 'static>(
 }
 
 fn tagged(body: Bytes, tag: &str, call: &Call) -> Reply {
+    tagged_as(JSON, body, tag, call)
+}
+
+fn tagged_as(media_type: HeaderValue, body: Bytes, tag: &str, call: &Call) -> Reply {
     let tag = format!("\"{tag}\"");
     let is_known = call.header(&header::IF_NONE_MATCH).is_some_and(|known| is_known(known, &tag));
     let reply = match is_known {
-        true => Reply::of(StatusCode::NOT_MODIFIED, JSON, Content::Whole(Bytes::new())),
-        false => Reply::json(StatusCode::OK, body),
+        true => Reply::of(StatusCode::NOT_MODIFIED, media_type, Content::Whole(Bytes::new())),
+        false => Reply::of(StatusCode::OK, media_type, Content::Whole(body)),
     };
     reply
         .with(header::ETAG, HeaderValue::from_str(&tag).expect("quoted hexadecimal digits"))

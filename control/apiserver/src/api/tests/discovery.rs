@@ -93,9 +93,9 @@ async fn openapi_documents_are_kept_by_their_address() {
     assert_eq!(again.code, 304);
     assert_eq!(member.get("/openapi/v3/apis/none/v1").await.code, 404);
     let protobuf = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-    let nothing = member.get_as("/openapi/v2", protobuf).await;
-    assert_eq!((nothing.code, nothing.header("content-type")), (200, protobuf.replace('@', ".")));
-    assert!(nothing.text().contains("described by version 3"));
+    let encoded = member.get_as("/openapi/v2", protobuf).await;
+    assert_eq!((encoded.code, encoded.header("content-type")), (200, protobuf.replace('@', ".")));
+    assert!(encoded.text().contains("io.k8s.api.apps.v1.Deployment"));
     assert_eq!(member.get_as("/openapi/v2", &protobuf.replace('@', ".")).await.code, 200);
     let whole = member.get_as("/openapi/v2", "application/json").await.json();
     assert_eq!(whole["swagger"], "2.0");
