@@ -5,8 +5,9 @@ use futures::future::try_join_all;
 use isopod_auth::rbac::defaults::{self, AUTOUPDATE};
 use isopod_auth::rbac::escalation::uncovered;
 use isopod_spec::status::Status;
-use isopod_storage::objects::Objects;
-use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
+use isopod_storage::objects::{DeleteOptions, Objects};
+use isopod_storage::outcome;
+use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, RoleBinding};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::keep;
@@ -15,7 +16,27 @@ use super::keep;
 pub(super) async fn create(objects: &Objects) -> Result<(), Status> {
     let roles = defaults::roles().into_iter().map(|role| keep(objects, role, completed_role));
     let bindings = defaults::bindings().into_iter().map(|binding| keep(objects, binding, completed_binding));
-    futures::try_join!(try_join_all(roles), try_join_all(bindings)).map(drop)
+    futures::try_join!(try_join_all(roles), try_join_all(bindings))?;
+    remove_former_metrics_reader(objects).await
+}
+
+/// Earlier releases created this role, whose name kube-prometheus and metrics-server use for their own. It is removed
+/// unless somebody changed it or is bound to it.
+async fn remove_former_metrics_reader(objects: &Objects) -> Result<(), Status> {
+    const NAME: &str = "system:aggregated-metrics-reader";
+    let Some(stored) = objects.get::<ClusterRole>("", NAME).await? else { return Ok(()) };
+    let is_unchanged = defaults::roles().iter().any(|role| {
+        (&role.rules, &role.metadata.labels, &role.metadata.annotations)
+            == (&stored.rules, &stored.metadata.labels, &stored.metadata.annotations)
+    });
+    let state = objects.store().snapshot();
+    let is_bound = objects.list::<ClusterRoleBinding>(&state, None).iter().any(|own| own.role_ref.name == NAME)
+        || objects.list::<RoleBinding>(&state, None).iter().any(|own| own.role_ref.name == NAME);
+    if !is_unchanged || is_bound {
+        return Ok(());
+    }
+    let options = DeleteOptions { uid: stored.metadata.uid.clone(), ..DeleteOptions::default() };
+    outcome::settled(objects.delete::<ClusterRole>("", NAME, &options).await)
 }
 
 fn is_left_alone(meta: &ObjectMeta) -> bool {

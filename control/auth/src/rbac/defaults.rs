@@ -45,7 +45,7 @@ fn of_people() -> Vec<ClusterRole> {
         aggregating("edit", edit()),
         aggregating("view", view()),
         labelled(
-            role("system:aggregated-metrics-reader", vec![rule(READ, metrics::GROUP, "nodes pods")]),
+            role("system:isopod:metrics-reader", vec![rule(READ, metrics::GROUP, "nodes pods")]),
             &["admin", "edit", "view"],
         ),
         role(
@@ -391,7 +391,7 @@ mod tests {
     const BOUND: &str = "cluster-admin system:basic-user system:discovery system:monitoring system:public-info-viewer \
         system:service-account-issuer-discovery";
     const UNBOUND: &str = "admin edit view system:aggregate-to-admin system:aggregate-to-edit system:aggregate-to-view \
-        system:aggregated-metrics-reader system:auth-delegator system:heapster system:kube-aggregator system:kube-dns \
+        system:isopod:metrics-reader system:auth-delegator system:heapster system:kube-aggregator system:kube-dns \
         system:kube-scheduler system:kubelet-api-admin system:node system:node-bootstrapper \
         system:node-problem-detector system:node-proxier system:persistent-volume-provisioner system:volume-scheduler \
         system:certificates.k8s.io:certificatesigningrequests:nodeclient \
