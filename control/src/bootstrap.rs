@@ -18,10 +18,12 @@ use isopod_raft_store::WatchEnd;
 use isopod_spec::registry;
 use isopod_spec::resource::Resource;
 use isopod_spec::status::Status;
+use isopod_storage::admission::ServiceRange;
 use isopod_storage::objects::{DeleteOptions, Objects};
 use isopod_storage::outcome;
 use k8s_openapi::api::core::v1::{Endpoints, Namespace, Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{ServiceCIDR, ServiceCIDRSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use tokio::time::Duration;
@@ -102,10 +104,19 @@ async fn create(objects: &Objects, config: &Config, places: &[SocketAddr]) -> Re
         (stored.subsets != subsets).then(|| Endpoints { subsets, ..stored.clone() })
     })
     .await?;
+    service_cidr(objects).await?;
     priorities::create(objects).await?;
     storage::create(objects).await?;
     extensions::create(objects, &config.root_ca_pem).await?;
     roles::create(objects).await
+}
+
+/// Publishes the Service range as Kubernetes does, for tools that discover it.
+async fn service_cidr(objects: &Objects) -> Result<(), Status> {
+    let Some(range) = ServiceRange::stored(&objects.store().snapshot()) else { return Ok(()) };
+    let metadata = ObjectMeta { name: Some(API.to_owned()), ..ObjectMeta::default() };
+    let spec = Some(ServiceCIDRSpec { cidrs: Some(vec![range.to_string()]) });
+    keep(objects, ServiceCIDR { metadata, spec, status: None }, |_, _| None).await
 }
 
 /// Removes slices of members that are elsewhere now.

@@ -126,6 +126,10 @@ fn start_due(
     let Some(since) = status.last_schedule_time.as_ref().or(created).map(|time| time.0) else { return };
     let schedule = schedule.counted_from(since);
     let next = schedule.next(now, zone).map(|next| next.duration_since(now));
+    if next.is_none() {
+        let message = format!("invalid schedule: {} : it names no time that exists", spec.schedule);
+        return plan.tell(Level::Warning, "InvalidSchedule", message);
+    }
     plan.again_after = next.and_then(|wait| Duration::try_from(wait).ok());
     let deadline = spec.starting_deadline_seconds.map(SignedDuration::from_secs);
     let earliest = deadline.and_then(|deadline| now.checked_sub(deadline).ok());

@@ -63,6 +63,10 @@ impl Writer<'_> {
             if field.always && written & 1 << position == 0 {
                 self.key(&field.name);
                 self.empty(message, &field.kind);
+            } else if field.required && field.kind == Type::Time && written & 1 << position == 0 {
+                // Go's zero time. The types here cannot be decoded without a value.
+                self.key(&field.name);
+                self.out.push_str(r#""0001-01-01T00:00:00Z""#);
             }
         }
         self.out.push('}');

@@ -10,13 +10,14 @@ use k8s_openapi::jiff::Timestamp;
 use crate::core::workload::SPEC;
 use crate::field_error::{FieldErrors, Path};
 use crate::meta;
-use crate::resource::{Declaration, Resource, Target};
+use crate::resource::{Declaration, NameRule, Resource, Target};
 use crate::table::{Cell, Column, age};
 
 impl Resource for IPAddress {
     fn declaration() -> Declaration {
         Declaration {
             inert: Some("IPAddress has no effect: Service addresses are allocated with the Services"),
+            name_rule: NameRule::PathSegment,
             ..Declaration::of::<Self>("ipaddress").short_names(&["ip"])
         }
     }

@@ -26,6 +26,7 @@ impl Verb {
             (&Method::GET | &Method::HEAD, Some(_)) => Verb::Get,
             (&Method::GET | &Method::HEAD, None) if call.query.is_set("watch") => Verb::Watch,
             (&Method::GET | &Method::HEAD, None) => Verb::List,
+            (&Method::OPTIONS, Some(_)) if path.subresource.as_deref() == Some("proxy") => Verb::Get,
             (&Method::POST, _) => Verb::Create,
             (&Method::PUT, Some(_)) => Verb::Update,
             (&Method::PATCH, Some(_)) => Verb::Patch,
