@@ -82,6 +82,7 @@ impl<'a> Writer<'a> {
             Target::Status => "status",
             Target::Scale => "scale",
             Target::Approval => "approval",
+            Target::Resize => "resize",
             Target::EphemeralContainers => "ephemeralcontainers",
         }
     }

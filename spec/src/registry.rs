@@ -267,7 +267,7 @@ mod tests {
             /registry/core/nodes/ v1/Node [no]  Cluster below [proxy status] does [overwrite]
             /registry/core/persistentvolumes/ v1/PersistentVolume [pv]  Cluster below [status] does [overwrite return]
             /registry/core/persistentvolumeclaims/ v1/PersistentVolumeClaim [pvc]  Namespaced below [status] does [overwrite return]
-            /registry/core/pods/ v1/Pod [po] all Namespaced below [attach binding ephemeralcontainers eviction exec log portforward proxy status] does [overwrite return]
+            /registry/core/pods/ v1/Pod [po] all Namespaced below [attach binding ephemeralcontainers eviction exec log portforward proxy resize status] does [overwrite return]
             /registry/core/podtemplates/ v1/PodTemplate []  Namespaced below [] does [overwrite return]
             /registry/core/replicationcontrollers/ v1/ReplicationController [rc] all Namespaced below [scale status] does [overwrite]
             /registry/core/resourcequotas/ v1/ResourceQuota [quota]  Namespaced below [status] does [overwrite return]

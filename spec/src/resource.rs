@@ -55,6 +55,8 @@ pub enum Target {
     EphemeralContainers,
     /// `/approval`: the decision about a certificate signing request.
     Approval,
+    /// `/resize`: the CPU and memory of a pod.
+    Resize,
 }
 
 /// A kind of object: the upstream type and every rule about it. All functions are pure.

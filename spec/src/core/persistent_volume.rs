@@ -10,7 +10,7 @@ use super::persistent_volume_claim::{access_modes, check_modes, check_size, prot
 use super::pod::{validate_host_path, validate_machine_path, validate_node_selector};
 use crate::core::workload::{SPEC, keep_unwritten};
 use crate::defaults;
-use crate::field_error::{FieldErrors, Shown};
+use crate::field_error::{FieldErrors, Path, Shown};
 use crate::meta;
 use crate::quantity::{self, Amount};
 use crate::resource::{Declaration, Resource, Subresource, Target};
@@ -88,6 +88,12 @@ impl Resource for PersistentVolume {
             let path = SPEC.child("nodeAffinity");
             errors.invalid(&path, Shown::json(&spec.node_affinity), "field is immutable");
         }
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let mut all = super::deprecated::annotations(&self.metadata, &Path::new("metadata"));
+        all.extend(super::deprecated::volume_type(&self.spec, &SPEC));
+        all
     }
 
     fn columns() -> Vec<Column> {

@@ -108,6 +108,10 @@ impl Resource for PersistentVolumeClaim {
         }
     }
 
+    fn warnings(&self) -> Vec<String> {
+        super::deprecated::annotations(&self.metadata, &Path::new("metadata"))
+    }
+
     fn columns() -> Vec<Column> {
         vec![
             Column::NAME,

@@ -22,6 +22,9 @@ pub mod ephemeral;
 pub mod host_ports;
 mod probes;
 pub mod qos;
+mod resize;
+pub mod resources;
+pub mod restart;
 mod scheduling;
 mod security;
 pub mod stores;
@@ -99,6 +102,7 @@ impl Resource for Pod {
                 Subresource::LOG,
                 Subresource::PORT_FORWARD,
                 Subresource::POD_PROXY,
+                Subresource::RESIZE,
                 Subresource::STATUS,
             ])
         }
@@ -128,8 +132,12 @@ impl Resource for Pod {
             // Binding writes a node into the spec and a condition into the status.
             Target::Binding => return,
             Target::EphemeralContainers => return ephemeral::keep_all_else(self, old),
+            Target::Resize => return resize::keep_all_else(self, old),
             Target::Status => {}
             _ => {
+                if let Some((spec, old)) = self.spec.as_mut().zip(old.spec.as_ref()) {
+                    update::keep_admitted(spec, old);
+                }
                 self.status.clone_from(&old.status);
                 return;
             }
@@ -167,7 +175,7 @@ impl Resource for Pod {
         stores::validate_change(&self.metadata, &old.metadata, errors);
         match target {
             Target::Main if self.spec == old.spec => return validate_annotations(self, errors),
-            Target::Main => self.validate(errors),
+            Target::Main | Target::Resize => self.validate(errors),
             _ => {}
         }
         update::step(self, old, target, errors);
@@ -175,6 +183,7 @@ impl Resource for Pod {
 
     fn warnings(&self) -> Vec<String> {
         let mut all = self.spec.as_ref().map(|spec| warnings::of(spec, &SPEC)).unwrap_or_default();
+        all.extend(super::deprecated::annotations(&self.metadata, &Path::new("metadata")));
         all.extend(annotations::warnings(self.metadata.annotations.as_ref()));
         all
     }

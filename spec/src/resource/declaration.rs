@@ -187,6 +187,10 @@ impl Subresource {
         streams: false,
     };
 
+    /// The CPU and memory of a running pod.
+    pub const RESIZE: Subresource =
+        Subresource { name: "resize", handler: Handler::Part(Target::Resize), ..Subresource::STATUS };
+
     /// Whether a certificate is to be signed.
     pub const APPROVAL: Subresource = Subresource {
         name: "approval",

@@ -133,6 +133,10 @@ pub fn memory_limit(spec: &PodSpec) -> Option<u64> {
     fn limits(container: &Container) -> Resources {
         Resources::of(container.resources.as_ref().and_then(|own| own.limits.as_ref()))
     }
+    let whole = Resources::of(spec.resources.as_ref().and_then(|own| own.limits.as_ref())).memory_bytes;
+    if whole > 0 {
+        return u64::try_from(whole).ok();
+    }
     let mut all = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let is_limited = all.all(|container| limits(container).memory_bytes > 0);
     let bytes = total(&spec.containers, spec.init_containers.as_deref(), limits).memory_bytes;

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use super::{probes, security, volumes};
+use super::{probes, restart, security, volumes};
 use crate::field_error::{FieldErrors, Path};
 use crate::quantity::Amount;
 use crate::{meta, validation};
@@ -46,6 +46,7 @@ pub(super) fn one(container: &Container, volumes: &[Volume], path: &Path<'_>, er
     let policy = container.restart_policy.as_ref();
     let policies: &[&str] = &["Always", "Never", "OnFailure"];
     validation::optional_word(&path.child("restartPolicy"), policy, policies, errors);
+    restart::validate(container, path, errors);
     if let Some(requirements) = &container.resources {
         resources(requirements, &path.child("resources"), errors);
     }
@@ -228,7 +229,7 @@ fn resize_policy(container: &Container, path: &Path<'_>, errors: &mut FieldError
     }
 }
 
-fn resources(requirements: &ResourceRequirements, path: &Path<'_>, errors: &mut FieldErrors) {
+pub(super) fn resources(requirements: &ResourceRequirements, path: &Path<'_>, errors: &mut FieldErrors) {
     let (limits_path, requests_path) = (path.child("limits"), path.child("requests"));
     if let Some(limits) = &requirements.limits {
         amounts(limits, &limits_path, errors);

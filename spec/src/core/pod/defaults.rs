@@ -29,6 +29,7 @@ pub(super) fn pod(pod: &mut Pod) {
     for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
         requests_from_limits(container.resources.get_or_insert_default());
     }
+    super::resources::default_requests(spec);
     spec.enable_service_links.get_or_insert(true);
     if let Some(seconds @ ..0) = &mut spec.termination_grace_period_seconds {
         *seconds = 1;

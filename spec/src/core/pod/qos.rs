@@ -35,8 +35,11 @@ impl QosClass {
 pub fn class(spec: &PodSpec) -> QosClass {
     let mut asked = false;
     let mut guaranteed = true;
-    for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
-        let resources = container.resources.as_ref();
+    // Pod-level resources replace those of the containers.
+    let whole = spec.resources.as_ref().filter(|own| own.requests.is_some() || own.limits.is_some());
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let own = containers.map(|container| container.resources.as_ref()).filter(|_| whole.is_none());
+    for resources in own.chain(whole.map(Some)) {
         for name in ["cpu", "memory"] {
             let request = amount(resources.and_then(|r| r.requests.as_ref()), name);
             let limit = amount(resources.and_then(|r| r.limits.as_ref()), name);

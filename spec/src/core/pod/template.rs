@@ -40,6 +40,9 @@ pub(crate) fn validate_template(template: &PodTemplateSpec, path: &Path<'_>, err
 pub(crate) fn template_warnings(template: &PodTemplateSpec, path: &Path<'_>) -> Vec<String> {
     let mut all =
         template.spec.as_ref().map(|spec| warnings::of(spec, &path.child("spec"))).unwrap_or_default();
+    if let Some(metadata) = &template.metadata {
+        all.extend(crate::core::deprecated::annotations(metadata, &path.child("metadata")));
+    }
     all.extend(super::annotations::warnings(
         template.metadata.as_ref().and_then(|meta| meta.annotations.as_ref()),
     ));

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 use serde_json::Value;
 
-use super::{SPEC, ephemeral};
+use super::{SPEC, ephemeral, resize};
 use crate::field_error::{FieldErrors, Path};
 use crate::resource::Target;
 use crate::validation;
@@ -18,12 +18,36 @@ const UPDATABLE: &str = "pod updates may not change fields other than `spec.cont
     `spec.tolerations` (only additions to existing tolerations),\
     `spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
+/// Keeps what admission filled in at creation if an update omits it, so that a pod can be replaced by its own manifest.
+pub(super) fn keep_admitted(spec: &mut PodSpec, old: &PodSpec) {
+    fn keep<T: Clone>(new: &mut Option<T>, old: Option<&T>) {
+        *new = new.take().or_else(|| old.cloned());
+    }
+    keep(&mut spec.priority, old.priority.as_ref());
+    keep(&mut spec.priority_class_name, old.priority_class_name.as_ref());
+    keep(&mut spec.preemption_policy, old.preemption_policy.as_ref());
+    keep(&mut spec.service_account_name, old.service_account_name.as_ref());
+    keep(&mut spec.service_account, old.service_account.as_ref());
+    keep(&mut spec.overhead, old.overhead.as_ref());
+    let token = old.volumes.iter().flatten().find(|volume| volume.name.starts_with("kube-api-access-"));
+    let is_omitted = |name: &String| !spec.volumes.iter().flatten().any(|volume| volume.name == *name);
+    let Some(token) = token.filter(|token| is_omitted(&token.name)) else { return };
+    spec.volumes.get_or_insert_default().push(token.clone());
+    let containers = spec.init_containers.iter_mut().flatten().chain(&mut spec.containers);
+    for (container, old) in containers.zip(old.init_containers.iter().flatten().chain(&old.containers)) {
+        for mount in old.volume_mounts.iter().flatten().filter(|mount| mount.name == token.name) {
+            container.volume_mounts.get_or_insert_default().push(mount.clone());
+        }
+    }
+}
+
 /// Checks the step from `old` to `new`.
 pub(super) fn step(new: &Pod, old: &Pod, target: Target, errors: &mut FieldErrors) {
     let (Some(spec), Some(old_spec)) = (&new.spec, &old.spec) else { return };
     match target {
         Target::Main => main(spec, old_spec, errors),
         Target::EphemeralContainers => ephemeral::step(spec, old_spec, errors),
+        Target::Resize => resize::step(spec, old_spec, errors),
         Target::Status => {
             addresses(new, old, errors);
             let nominated = new.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());

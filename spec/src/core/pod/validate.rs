@@ -36,10 +36,8 @@ pub(super) fn spec(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors) {
         containers::amounts(overhead, &path.child("overhead"), errors);
     }
     if let Some(resources) = &spec.resources {
-        let path = path.child("resources");
-        for (field, list) in [("limits", &resources.limits), ("requests", &resources.requests)] {
-            list.iter().for_each(|list| containers::amounts(list, &path.child(field), errors));
-        }
+        containers::resources(resources, &path.child("resources"), errors);
+        super::resources::validate(spec, path, errors);
     }
     security::of_pod(spec, path, errors);
     dns(spec, &path.child("dnsConfig"), errors);

@@ -2,29 +2,35 @@
 //!
 //! Follows `pkg/api/pod/warnings.go` where upstream warns as well.
 
-use k8s_openapi::api::core::v1::{Container, PodSpec};
+use k8s_openapi::api::core::v1::{Container, ContainerPort, PodSpec};
 
+use crate::core::deprecated;
 use crate::field_error::Path;
 
 /// Warnings about a pod or a template.
 pub(crate) fn of(spec: &PodSpec, path: &Path<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
+    let (selector, volumes) = (path.child("nodeSelector"), path.child("volumes"));
+    let labels = spec.node_selector.iter().flat_map(|labels| labels.keys());
+    warnings.extend(labels.filter_map(|label| deprecated::node_label(label, &selector)));
+    // The token volume that nearly every pod has is skipped, to save encoding it.
+    let all = spec.volumes.iter().flatten().enumerate().filter(|(_, volume)| volume.projected.is_none());
+    warnings.extend(all.filter_map(|(index, volume)| deprecated::volume_type(volume, &volumes.index(index))));
+    repeated_ports(&spec.containers, &path.child("containers"), &mut warnings);
     for (field, list) in [
         ("containers", spec.containers.as_slice()),
         ("initContainers", spec.init_containers.as_deref().unwrap_or_default()),
     ] {
         let list_path = path.child(field);
         for (index, container) in list.iter().enumerate() {
-            repeated_ports(container, &list_path.index(index), &mut warnings);
             repeated_variables(container, &list_path.index(index), &mut warnings);
-            own_restarts(container, field == "initContainers", &list_path.index(index), &mut warnings);
         }
     }
-    if spec.resources.as_ref().is_some_and(|own| own.limits.is_some() || own.requests.is_some()) {
+    if spec.resources.as_ref().is_some_and(|own| own.limits.is_some())
+        && super::resources::concurrent(spec).count() > 1
+    {
         let path = path.child("resources");
-        warnings.push(format!(
-            "{path}: its requests affect scheduling only; limits are enforced only where containers set them"
-        ));
+        warnings.push(format!("{path}: limits are divided among the containers, which cannot borrow from each other"));
     }
     if let Some(seconds) = spec.termination_grace_period_seconds.filter(|seconds| *seconds < 0) {
         let path = path.child("terminationGracePeriodSeconds");
@@ -35,34 +41,32 @@ pub(crate) fn of(spec: &PodSpec, path: &Path<'_>) -> Vec<String> {
     warnings
 }
 
-/// Of what a container says about its restarts, nodes heed only what makes an init container a sidecar.
-fn own_restarts(container: &Container, is_init: bool, path: &Path<'_>, warnings: &mut Vec<String>) {
-    let has_policy =
-        container.restart_policy.as_deref().is_some_and(|policy| !(is_init && policy == "Always"));
-    for (field, is_set) in
-        [("restartPolicy", has_policy), ("restartPolicyRules", container.restart_policy_rules.is_some())]
-    {
-        if is_set {
-            warnings
-                .push(format!("{}: has no effect yet; the pod's restartPolicy applies", path.child(field)));
+/// The containers of a pod share one address, so their ports are compared with each other's.
+fn repeated_ports(containers: &[Container], list: &Path<'_>, warnings: &mut Vec<String>) {
+    /// Bounds the comparisons, which are quadratic.
+    const COMPARED_MAX: usize = 256;
+    let ports = containers.iter().enumerate().flat_map(|(container, own)| {
+        own.ports.iter().flatten().enumerate().map(move |(index, port)| ((container, index), port))
+    });
+    let ports: Vec<((usize, usize), &ContainerPort)> = ports.take(COMPARED_MAX).collect();
+    let place = |(container, index): (usize, usize)| list.index(container).child("ports").index(index).to_string();
+    for (position, (at, port)) in ports.iter().enumerate() {
+        let clash = ports[..position].iter().find_map(|(first, other)| Some((*first, clash(port, other)?)));
+        if let Some((first, kind)) = clash {
+            warnings.push(format!("{}: {kind} port definition with {}", place(*at), place(first)));
         }
     }
 }
 
-fn repeated_ports(container: &Container, path: &Path<'_>, warnings: &mut Vec<String>) {
-    let list = path.child("ports");
-    let ports = container.ports.as_deref().unwrap_or_default();
-    for (index, port) in ports.iter().enumerate() {
-        let same = |other: &k8s_openapi::api::core::v1::ContainerPort| {
-            other.container_port == port.container_port
-                && other.protocol == port.protocol
-                && other.host_port == port.host_port
-                && other.host_ip == port.host_ip
-        };
-        if let Some(first) = ports[..index].iter().position(same) {
-            let (this, first) = (list.index(index), list.index(first));
-            warnings.push(format!("{this}: duplicate port definition with {first}"));
-        }
+fn clash(port: &ContainerPort, other: &ContainerPort) -> Option<&'static str> {
+    if (port.container_port, &port.protocol) != (other.container_port, &other.protocol) {
+        return None;
+    }
+    match (port.host_port == other.host_port, port.host_ip == other.host_ip) {
+        (true, true) => Some("duplicate"),
+        (true, false) if port.host_ip.is_none() || other.host_ip.is_none() => Some("dangerously ambiguous"),
+        (false, _) if port.host_port.is_none() || other.host_port.is_none() => Some("overlapping"),
+        _ => None,
     }
 }
 
