@@ -1,6 +1,7 @@
 //! `isopod apply -f FILE`: creates or updates objects from manifests.
 //!
 //! An existing object gets a three-way patch against the annotation that `kubectl apply` also uses, so the two can be mixed.
+//! With `--server-side` the API server merges instead.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,10 +17,10 @@ use kube::{Api, Client};
 use serde_json::{Value, json};
 
 use crate::client::{self, Connection};
-use crate::kinds::Kind;
+use crate::kinds::{Kind, escape};
 use crate::manifest::{self, Manifest};
-use crate::output;
 use crate::target::Scope;
+use crate::{error, output};
 
 /// The field manager of this command.
 const MANAGER: &str = "isopod-apply";
@@ -32,6 +33,18 @@ pub(crate) struct Args {
     /// Manifest file, directory of .yaml, .yml and .json files, or - for standard input; repeatable
     #[arg(short, long, required = true, value_name = "FILE")]
     filename: Vec<PathBuf>,
+    /// Also read the subdirectories of directories
+    #[arg(short = 'R', long)]
+    recursive: bool,
+    /// Let the server merge and track field ownership; needed for objects above 256 KiB
+    #[arg(long)]
+    server_side: bool,
+    /// Take over fields that another manager owns
+    #[arg(long, requires = "server_side")]
+    force_conflicts: bool,
+    /// The name under which field ownership is recorded
+    #[arg(long, value_name = "NAME", default_value = MANAGER)]
+    field_manager: String,
     #[command(flatten)]
     scope: Scope,
     /// Validate on the server without changing anything
@@ -41,16 +54,53 @@ pub(crate) struct Args {
     connection: Connection,
 }
 
-/// Applies the files in the order given and prints one line for each object.
+/// How objects are written.
+#[derive(Clone, Copy)]
+struct Mode<'a> {
+    dry_run: bool,
+    server_side: bool,
+    force: bool,
+    manager: &'a str,
+}
+
+/// Applies the files in the order given and prints one line for each object. An object that is rejected does not stop
+/// the others; a connection error does.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    let manifests = manifest::read(&args.filename)?;
-    manifest::check_namespace(&manifests, args.scope.namespace.as_deref())?;
+    let manifests = manifest::read_each(&args.filename, args.recursive)?;
+    manifest::check_namespace(manifests.iter().flatten(), args.scope.namespace.as_deref())?;
     let client = args.connection.client().await?;
-    for manifest in &manifests {
-        let applied = one(&client, args.scope.resolve(&client), args.dry_run, manifest).await?;
-        output::line(format_args!("{applied}{}", if args.dry_run { " (server dry run)" } else { "" }))?;
+    let Args { dry_run, server_side, force_conflicts: force, .. } = args;
+    let mode = Mode { dry_run, server_side, force, manager: &args.field_manager };
+    let (total, mut failed) = (manifests.len(), 0);
+    for manifest in manifests {
+        let applied = match manifest {
+            Ok(manifest) => apply(&client, args.scope.resolve(&client), mode, &manifest).await,
+            Err(error) => Err(error),
+        };
+        match applied {
+            Ok(applied) => {
+                output::line(format_args!("{applied}{}", if dry_run { " (server dry run)" } else { "" }))?;
+            }
+            Err(error) if total == 1 || affects_all(&error) => return Err(error),
+            Err(error) => {
+                error::print(&error);
+                failed += 1;
+            }
+        }
+    }
+    if failed > 0 {
+        bail!("{failed} of {total} objects were not applied");
     }
     Ok(())
+}
+
+/// Whether the server is unreachable or rejects the credentials.
+fn affects_all(error: &anyhow::Error) -> bool {
+    match error.chain().find_map(|cause| cause.downcast_ref::<kube::Error>()) {
+        Some(kube::Error::Api(status)) => status.code == 401,
+        Some(_) => true,
+        None => false,
+    }
 }
 
 /// Applies all documents of a YAML text.
@@ -70,10 +120,14 @@ pub(crate) async fn one(
     dry_run: bool,
     manifest: &Manifest,
 ) -> anyhow::Result<String> {
+    apply(client, namespace, Mode { dry_run, server_side: false, force: false, manager: MANAGER }, manifest).await
+}
+
+async fn apply(client: &Client, namespace: &str, mode: Mode<'_>, manifest: &Manifest) -> anyhow::Result<String> {
     let applied = async {
         let kind = Kind::named(client, &manifest.api_version, &manifest.kind).await?;
-        let outcome = write(client, &kind, manifest.namespace(namespace), dry_run, manifest).await?;
-        if kind.kind == "CustomResourceDefinition" && !dry_run {
+        let outcome = write(client, &kind, manifest.namespace(namespace), mode, manifest).await?;
+        if kind.kind == "CustomResourceDefinition" && !mode.dry_run {
             established(client, &manifest.name).await?;
         }
         anyhow::Ok(format!("{}/{} {outcome}", kind.singular, manifest.name))
@@ -85,14 +139,23 @@ async fn write(
     client: &Client,
     kind: &Kind,
     namespace: &str,
-    dry_run: bool,
+    mode: Mode<'_>,
     manifest: &Manifest,
 ) -> anyhow::Result<&'static str> {
-    let wanted = with_last_applied(manifest.object.clone(), kind.namespaced.then_some(namespace))?;
-    let dry_run = if dry_run { "&dryRun=All" } else { "" };
-    let query = format!("fieldManager={MANAGER}&fieldValidation=Strict{dry_run}");
+    let dry_run = if mode.dry_run { "&dryRun=All" } else { "" };
+    let query = format!("fieldManager={}&fieldValidation=Strict{dry_run}", escape(mode.manager));
     let path = kind.object(namespace, &manifest.name);
+    if mode.server_side {
+        let request = Request::patch(format!("{path}?{query}&force={}", mode.force));
+        let request = request.header(CONTENT_TYPE, "application/apply-patch+yaml");
+        client::write(client, request, &manifest.object).await?;
+        return Ok("serverside-applied");
+    }
+    let mut wanted = with_last_applied(manifest.object.clone(), kind.namespaced.then_some(namespace))?;
     let Some(current) = client::find(client, &path).await? else {
+        // An exported object has a version, which a create must not have.
+        wanted["metadata"]["resourceVersion"] = Value::Null;
+        remove_nulls(&mut wanted);
         let create = Request::post(format!("{}?{query}", kind.collection(Some(namespace))));
         client::write(client, create.header(CONTENT_TYPE, "application/json"), &wanted).await?;
         return Ok("created");
@@ -108,6 +171,18 @@ async fn write(
     let patched = client::write(client, request, &patch::since(schema, &previous, wanted.clone())).await?;
     // Not by resourceVersion: a controller may have written between the two requests, and a dry run keeps it.
     Ok(if agree_on(&wanted, &current, &patched) { "unchanged" } else { "configured" })
+}
+
+/// A null means "absent" in a patch, so a create must not store it as an empty value.
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
 }
 
 /// Sets the object's namespace and its last-applied annotation.

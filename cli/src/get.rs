@@ -198,7 +198,7 @@ impl Printer<'_> {
     fn object(&self, object: &Value) -> anyhow::Result<()> {
         match self.args.output {
             Output::Yaml => write!(Stdout, "---\n{}", serde_saphyr::to_string(object)?)?,
-            _ => writeln!(Stdout, "{object:#}")?,
+            _ => writeln!(Stdout, "{}", output::json(object))?,
         }
         Ok(())
     }
@@ -248,7 +248,7 @@ fn array(value: &Value) -> &[Value] {
 
 fn text(cell: &Value) -> String {
     match cell {
-        Value::String(text) => text.clone(),
+        Value::String(text) => output::escape(text, &[]),
         Value::Null => "<none>".to_owned(),
         other => other.to_string(),
     }

@@ -3,7 +3,8 @@
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
+use isopod_spec::decode::yaml;
 use serde_json::Value;
 
 /// An object with a kind and a name.
@@ -40,9 +41,9 @@ impl Manifest {
 }
 
 /// Rejects the manifests if one names a namespace other than that of `-n`.
-pub(crate) fn check_namespace(manifests: &[Manifest], requested: Option<&str>) -> anyhow::Result<()> {
+pub(crate) fn check_namespace<'a>(manifests: impl IntoIterator<Item = &'a Manifest>, requested: Option<&str>) -> anyhow::Result<()> {
     let Some(requested) = requested else { return Ok(()) };
-    match manifests.iter().find(|manifest| manifest.namespace(requested) != requested) {
+    match manifests.into_iter().find(|manifest| manifest.namespace(requested) != requested) {
         Some(other) => bail!(
             "{} is in namespace {}, not {requested}: omit -n, or remove the namespace from the manifest",
             other.origin,
@@ -52,23 +53,28 @@ pub(crate) fn check_namespace(manifests: &[Manifest], requested: Option<&str>) -
     }
 }
 
-/// Reads files, directories and `-`, in order. Fails if they contain no object.
+/// Reads files, directories and `-`, in order. Fails on the first invalid object, or if there is none.
 pub(crate) fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<Manifest>> {
+    read_each(paths, false)?.into_iter().collect()
+}
+
+/// Like [`read`], with a result for each object. Fails as a whole if a file cannot be read or is not YAML.
+pub(crate) fn read_each(paths: &[PathBuf], recursive: bool) -> anyhow::Result<Vec<anyhow::Result<Manifest>>> {
     let mut manifests = Vec::new();
     for path in paths {
         if path == Path::new("-") {
-            let mut text = String::new();
-            std::io::stdin().read_to_string(&mut text).context("cannot read standard input")?;
-            manifests.extend(parse("standard input", &text)?);
+            let mut bytes = Vec::new();
+            std::io::stdin().read_to_end(&mut bytes).context("cannot read standard input")?;
+            manifests.extend(parse_each("standard input", &bytes)?);
             continue;
         }
-        for file in files(path).with_context(|| format!("cannot read {}", path.display()))? {
+        for file in files(path, recursive).with_context(|| format!("cannot read {}", path.display()))? {
             let shown = file.display().to_string();
             if file.extension().is_some_and(|extension| extension == "toml" || extension == "wasm") {
                 bail!("{shown} is not a Kubernetes manifest: deploy it with `isopod run {shown}`");
             }
-            let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {shown}"))?;
-            manifests.extend(parse(&shown, &text)?);
+            let bytes = std::fs::read(&file).with_context(|| format!("cannot read {shown}"))?;
+            manifests.extend(parse_each(&shown, &bytes)?);
         }
     }
     if manifests.is_empty() {
@@ -77,35 +83,55 @@ pub(crate) fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<Manifest>> {
     Ok(manifests)
 }
 
-fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+/// In the order of their names. Links to directories are not followed, so there are no cycles.
+fn files(path: &Path, recursive: bool) -> std::io::Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
-    let mut files: Vec<PathBuf> =
-        std::fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<_>>()?;
-    files.retain(|file| file.extension().is_some_and(|end| end == "yaml" || end == "yml" || end == "json"));
-    files.sort();
-    Ok(files)
-}
-
-/// The objects of a YAML or JSON text: empty documents are skipped, and a `List` is replaced by its items.
-pub(crate) fn parse(source: &str, text: &str) -> anyhow::Result<Vec<Manifest>> {
-    let documents: Vec<Value> =
-        serde_saphyr::from_multiple(text).with_context(|| format!("{source} is not valid YAML"))?;
-    let mut manifests = Vec::new();
-    for (number, mut document) in (1..).zip(documents.into_iter().filter(|document| !document.is_null())) {
-        let origin = format!("{source}, document {number}");
-        let is_list = document["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
-        match document.get_mut("items") {
-            Some(Value::Array(items)) if is_list => {
-                for (number, item) in (1..).zip(items.drain(..)) {
-                    manifests.push(Manifest::new(format!("{origin}, item {number}"), item)?);
-                }
-            }
-            _ => manifests.push(Manifest::new(origin, document)?),
+    let mut entries = std::fs::read_dir(path)?.collect::<std::io::Result<Vec<_>>>()?;
+    entries.sort_by_key(std::fs::DirEntry::file_name);
+    let mut found = Vec::new();
+    for entry in entries {
+        let path = entry.path();
+        if entry.file_type()?.is_dir() {
+            found.extend(if recursive { files(&path, true)? } else { Vec::new() });
+        } else if path.extension().is_some_and(|end| end == "yaml" || end == "yml" || end == "json") {
+            found.push(path);
         }
     }
+    Ok(found)
+}
+
+/// The objects of a YAML or JSON text.
+#[cfg(any(test, all(feature = "server", target_os = "linux")))]
+pub(crate) fn parse(source: &str, text: &str) -> anyhow::Result<Vec<Manifest>> {
+    parse_each(source, text.as_bytes())?.into_iter().collect()
+}
+
+fn parse_each(source: &str, bytes: &[u8]) -> anyhow::Result<Vec<anyhow::Result<Manifest>>> {
+    let documents = yaml::documents(bytes).map_err(|error| anyhow!(error.detail()));
+    let mut manifests = Vec::new();
+    for (number, document) in (1..).zip(documents.with_context(|| format!("{source} is not valid YAML"))?) {
+        flatten(format!("{source}, document {number}"), document, &mut manifests);
+    }
     Ok(manifests)
+}
+
+/// Adds an object, or the items of a list. The items of a typed list such as `ConfigMapList` may omit their kind.
+fn flatten(origin: String, mut document: Value, manifests: &mut Vec<anyhow::Result<Manifest>>) {
+    let item_kind = document["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(str::to_owned);
+    let Some(kind) = item_kind.filter(|_| document.get("items").is_some_and(|own| own.is_array() || own.is_null()))
+    else {
+        return manifests.push(Manifest::new(origin, document));
+    };
+    let Value::Array(items) = document["items"].take() else { return };
+    for (number, mut item) in (1..).zip(items) {
+        if item.is_object() && item["kind"].is_null() && item["apiVersion"].is_null() {
+            item["kind"] = kind.as_str().into();
+            item["apiVersion"] = document["apiVersion"].clone();
+        }
+        flatten(format!("{origin}, item {number}"), item, manifests);
+    }
 }
 
 #[cfg(test)]

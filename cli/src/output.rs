@@ -60,15 +60,29 @@ pub(crate) fn note(text: impl Display) {
 
 /// Escapes control characters, since messages quote names and text from files and from the cluster.
 fn printable(text: impl Display) -> String {
-    let mut line = String::new();
-    for character in text.to_string().chars().chain(['\n']) {
-        if character.is_control() && !matches!(character, '\n' | '\t') {
-            line.extend(character.escape_default());
+    escape(&text.to_string(), &['\n', '\t']) + "\n"
+}
+
+/// Escapes the control characters that are not `kept`.
+pub(crate) fn escape(text: &str, kept: &[char]) -> String {
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if character.is_control() && !kept.contains(&character) {
+            escaped.extend(character.escape_default());
         } else {
-            line.push(character);
+            escaped.push(character);
         }
     }
-    line
+    escaped
+}
+
+/// Indented JSON. It also escapes the C1 control characters, which JSON allows and terminals obey.
+pub(crate) fn json(value: &serde_json::Value) -> String {
+    let escape = |character: char| match character {
+        '\u{7f}'..='\u{9f}' => format!("\\u{:04x}", u32::from(character)),
+        other => other.to_string(),
+    };
+    format!("{value:#}").chars().map(escape).collect()
 }
 
 /// Pads cells into columns three spaces apart. `widths` carries the column widths from one call to the next.

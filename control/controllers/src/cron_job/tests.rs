@@ -126,6 +126,13 @@ fn a_job_is_made_at_each_time_and_named_after_its_minute() {
 }
 
 #[test]
+fn a_schedule_that_never_matches_is_reported() {
+    let mut world = every_minute(|spec| spec.schedule = "0 0 30 2 *".into());
+    assert_eq!(world.pass(0), None);
+    assert_eq!(world.told, ["InvalidSchedule"]);
+}
+
+#[test]
 fn the_periods_of_every_count_from_the_creation_and_then_from_the_last_run() {
     let mut world = every_minute(|spec| {
         spec.schedule = "@every 5m".into();
