@@ -120,10 +120,16 @@ pub(crate) async fn one(
     dry_run: bool,
     manifest: &Manifest,
 ) -> anyhow::Result<String> {
-    apply(client, namespace, Mode { dry_run, server_side: false, force: false, manager: MANAGER }, manifest).await
+    apply(client, namespace, Mode { dry_run, server_side: false, force: false, manager: MANAGER }, manifest)
+        .await
 }
 
-async fn apply(client: &Client, namespace: &str, mode: Mode<'_>, manifest: &Manifest) -> anyhow::Result<String> {
+async fn apply(
+    client: &Client,
+    namespace: &str,
+    mode: Mode<'_>,
+    manifest: &Manifest,
+) -> anyhow::Result<String> {
     let applied = async {
         let kind = Kind::named(client, &manifest.api_version, &manifest.kind).await?;
         let outcome = write(client, &kind, manifest.namespace(namespace), mode, manifest).await?;

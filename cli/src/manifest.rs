@@ -41,7 +41,10 @@ impl Manifest {
 }
 
 /// Rejects the manifests if one names a namespace other than that of `-n`.
-pub(crate) fn check_namespace<'a>(manifests: impl IntoIterator<Item = &'a Manifest>, requested: Option<&str>) -> anyhow::Result<()> {
+pub(crate) fn check_namespace<'a>(
+    manifests: impl IntoIterator<Item = &'a Manifest>,
+    requested: Option<&str>,
+) -> anyhow::Result<()> {
     let Some(requested) = requested else { return Ok(()) };
     match manifests.into_iter().find(|manifest| manifest.namespace(requested) != requested) {
         Some(other) => bail!(
@@ -120,7 +123,8 @@ fn parse_each(source: &str, bytes: &[u8]) -> anyhow::Result<Vec<anyhow::Result<M
 /// Adds an object, or the items of a list. The items of a typed list such as `ConfigMapList` may omit their kind.
 fn flatten(origin: String, mut document: Value, manifests: &mut Vec<anyhow::Result<Manifest>>) {
     let item_kind = document["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(str::to_owned);
-    let Some(kind) = item_kind.filter(|_| document.get("items").is_some_and(|own| own.is_array() || own.is_null()))
+    let Some(kind) =
+        item_kind.filter(|_| document.get("items").is_some_and(|own| own.is_array() || own.is_null()))
     else {
         return manifests.push(Manifest::new(origin, document));
     };

@@ -27,12 +27,41 @@ const SCALARS: &str = "0 -0 +1 007 0644 0o644 0O17 089 09.5 0x1f 0X1F -0x1f 0b10
     2024-01-01T00:00:00Z 2001-12-14t21:59:43.10-05:00 a#b a:b http://a/b?c=d&e ä 😀";
 
 const VALUES: &[&str] = &[
-    "'1'", "\"yes\"", "'it''s'", r#""a\tb\x41\u00e4\U0001F600\N\_\e\0""#, "\"a\\\n   b\"", "\"b\"# comment", "'a\n\n   b'",
-    "a\n   b", "!!str 1", "!!int '7'", "!!float 1", "!!binary aGk=", "!custom 1", "! 1", "[a, b,]", "[a: b, c]", "[\na,\nb\n]",
-    "{a, b: }", "{\"a\":1}", "[[], {}, [~]]", "|\n   a\n    b\n", "|-\n   a\n", "|+\n   a\n\n", ">\n   a\n   b\n\n   c\n",
-    "|2\n     a\n", "{on: 1, n: 2, 0x10: 3, 1.5: 4, 'no': 5, 1e3: 6}", "{a: 1, a: 2}", "{<<: {a: 1, b: 1}, b: 2}",
-    "{b: 2, <<: {a: 1, b: 1}}", "{<<: [{a: 1}, {a: 2, b: 2}]}", "{'<<': {a: 1}}", "[&x {a: [1]}, *x, &x 2, *x]", "{&k a: 1, b: *k}",
-    "\n  - a\n  -\n    - b\n  - c: d\n    e: f", "\n    ? a\n    : b",
+    "'1'",
+    "\"yes\"",
+    "'it''s'",
+    r#""a\tb\x41\u00e4\U0001F600\N\_\e\0""#,
+    "\"a\\\n   b\"",
+    "\"b\"# comment",
+    "'a\n\n   b'",
+    "a\n   b",
+    "!!str 1",
+    "!!int '7'",
+    "!!float 1",
+    "!!binary aGk=",
+    "!custom 1",
+    "! 1",
+    "[a, b,]",
+    "[a: b, c]",
+    "[\na,\nb\n]",
+    "{a, b: }",
+    "{\"a\":1}",
+    "[[], {}, [~]]",
+    "|\n   a\n    b\n",
+    "|-\n   a\n",
+    "|+\n   a\n\n",
+    ">\n   a\n   b\n\n   c\n",
+    "|2\n     a\n",
+    "{on: 1, n: 2, 0x10: 3, 1.5: 4, 'no': 5, 1e3: 6}",
+    "{a: 1, a: 2}",
+    "{<<: {a: 1, b: 1}, b: 2}",
+    "{b: 2, <<: {a: 1, b: 1}}",
+    "{<<: [{a: 1}, {a: 2, b: 2}]}",
+    "{'<<': {a: 1}}",
+    "[&x {a: [1]}, *x, &x 2, *x]",
+    "{&k a: 1, b: *k}",
+    "\n  - a\n  -\n    - b\n  - c: d\n    e: f",
+    "\n    ? a\n    : b",
 ];
 
 fn thing(name: &str, spec: &str) -> String {
@@ -44,14 +73,25 @@ fn contents(cluster: &Cluster, namespace: &str) -> serde_json::Map<String, Value
     let list = cluster.kubectl(&["get", "things,configmaps", "-n", namespace, "-o", "json"]).ok();
     let list: Value = serde_json::from_str(&list).unwrap();
     let content = |item: &Value| {
-        (item["metadata"]["name"].as_str().unwrap().to_owned(), item.get("spec").unwrap_or(&item["data"]).clone())
+        (
+            item["metadata"]["name"].as_str().unwrap().to_owned(),
+            item.get("spec").unwrap_or(&item["data"]).clone(),
+        )
     };
-    list["items"].as_array().unwrap().iter().map(content).filter(|(name, _)| name != "kube-root-ca.crt").collect()
+    list["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(content)
+        .filter(|(name, _)| name != "kube-root-ca.crt")
+        .collect()
 }
 
 fn write_files(directory: &Path, spellings: &str) {
-    let map = |name: &str| format!("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: {name}\ndata:\n  a: ä\n");
-    let json = |name: &str| format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"{name}"}}}}"#);
+    let map =
+        |name: &str| format!("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: {name}\ndata:\n  a: ä\n");
+    let json =
+        |name: &str| format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"{name}"}}}}"#);
     let utf16 = |name: &str, bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
         format!("\u{feff}{}", map(name)).encode_utf16().flat_map(bytes).collect()
     };
@@ -66,7 +106,10 @@ fn write_files(directory: &Path, spellings: &str) {
         ("latin1.yaml", [map("latin1").as_bytes(), b"# gr\xfcn\n"].concat()),
         ("null.yaml", format!("{}  b:\n", map("empty-value")).into()),
         ("exported.yaml", map("exported\n  resourceVersion: '5'").into()),
-        ("documents.yaml", format!("---\n# none\n--- # one\n{}...\n---\n{}---\n", map("one"), map("two")).into()),
+        (
+            "documents.yaml",
+            format!("---\n# none\n--- # one\n{}...\n---\n{}---\n", map("one"), map("two")).into(),
+        ),
         ("sub/stream.json", format!("{}\n{}", json("three"), json("four")).into()),
         ("sub/list.yaml", "apiVersion: v1\nkind: ConfigMapList\nitems: [{metadata: {name: five}}]\n".into()),
     ];
@@ -125,12 +168,18 @@ fn assert_same(actual: &serde_json::Map<String, Value>, expected: &serde_json::M
 
 fn json_differences(actual: &Value, expected: &Value, path: &str) -> Vec<String> {
     let Some((own, other)) = actual.as_object().zip(expected.as_object()) else {
-        return Vec::from_iter((actual != expected).then(|| format!("{path}: {actual}, expected {expected}")));
+        return Vec::from_iter(
+            (actual != expected).then(|| format!("{path}: {actual}, expected {expected}")),
+        );
     };
     let keys: std::collections::BTreeSet<_> = own.keys().chain(other.keys()).collect();
     let absent = Value::from("(absent)");
     let of = |key: &String| {
-        json_differences(own.get(key).unwrap_or(&absent), other.get(key).unwrap_or(&absent), &format!("{path}/{key}"))
+        json_differences(
+            own.get(key).unwrap_or(&absent),
+            other.get(key).unwrap_or(&absent),
+            &format!("{path}/{key}"),
+        )
     };
     keys.into_iter().flat_map(of).collect()
 }
@@ -197,7 +246,8 @@ fn objects_that_kubernetes_accepts_are_accepted_with_its_warnings() {
                  rules: [{apiGroups: [metrics.k8s.io], resources: [pods, nodes], verbs: [get, list, watch]}]}";
     cluster.kubectl_with(&["create", "-f", "-"], role).ok();
 
-    let explained = cluster.kubectl(&["explain", "deployment.spec.replicas", "--output=plaintext-openapiv2"]).ok();
+    let explained =
+        cluster.kubectl(&["explain", "deployment.spec.replicas", "--output=plaintext-openapiv2"]).ok();
     assert!(explained.contains("replicas <integer>"), "{explained}");
     // kubectl validates a List itself, with OpenAPI v2.
     let list = "{apiVersion: v1, kind: List, items: [{apiVersion: v1, kind: ConfigMap, metadata: {name: m}, dta: {}}]}";

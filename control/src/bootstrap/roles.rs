@@ -30,8 +30,9 @@ async fn remove_former_metrics_reader(objects: &Objects) -> Result<(), Status> {
             == (&stored.rules, &stored.metadata.labels, &stored.metadata.annotations)
     });
     let state = objects.store().snapshot();
-    let is_bound = objects.list::<ClusterRoleBinding>(&state, None).iter().any(|own| own.role_ref.name == NAME)
-        || objects.list::<RoleBinding>(&state, None).iter().any(|own| own.role_ref.name == NAME);
+    let is_bound =
+        objects.list::<ClusterRoleBinding>(&state, None).iter().any(|own| own.role_ref.name == NAME)
+            || objects.list::<RoleBinding>(&state, None).iter().any(|own| own.role_ref.name == NAME);
     if !is_unchanged || is_bound {
         return Ok(());
     }

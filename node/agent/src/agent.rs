@@ -16,6 +16,7 @@ mod orphans;
 mod pod_watch;
 mod pods;
 mod requests;
+mod resize;
 pub mod shutdown;
 mod timers;
 
@@ -98,6 +99,8 @@ enum Outcome {
     Started(Uid, state::Slot, Box<Result<start::Started, start::StartError>>),
     /// A container ended.
     Ended(Uid, state::Slot, state::Termination),
+    /// A container's new limits were applied, or not.
+    Resized(Uid, state::Slot, Result<(), String>),
     /// A status was written, or not.
     Wrote(Uid, Box<entry::Write>, Result<String, api::WriteError>),
     /// A pod was removed from the API, or not.

@@ -80,10 +80,24 @@ pub fn plan(pod: &PodState, now: Timestamp) -> Plan {
     }
     if pod.is_ending() {
         end(pod, now, &mut plan);
+    } else if let Some((_, until)) = pod.restart_all_trigger() {
+        stop_for_restart(pod, now, &mut plan);
+        if now < until {
+            plan.wake(until);
+        }
     } else {
         run(pod, now, &mut plan);
     }
     plan
+}
+
+/// Kills the containers of a pod in which a `RestartAllContainers` rule matched. As in Kubernetes, they get no grace period.
+fn stop_for_restart(pod: &PodState, now: Timestamp, plan: &mut Plan) {
+    for (slot, container) in pod.slots().filter(|(_, container)| container.role != Role::Ephemeral) {
+        if matches!(container.phase, Phase::Starting { .. } | Phase::Running(_)) {
+            plan.actions.push(Action::Stop { slot, deadline: now, cause: StopCause::Unhealthy });
+        }
+    }
 }
 
 /// When the pod has been active for too long; `None` without a deadline, or when it is ending anyway.
@@ -246,7 +260,7 @@ fn keep_up(
     let not_before = match &container.phase {
         Phase::Waiting { blocked: None } => None,
         Phase::Waiting { blocked: Some(blocked) } => Some(blocked.retry_at),
-        Phase::Terminated(end) if pod.restarts(container.role, end.exit_code) => crash_wait(container, end),
+        Phase::Terminated(end) if pod.restarts_after(container, end.exit_code) => crash_wait(container, end),
         Phase::Running(_) if container.unhealthy.is_some() || container.outdated => {
             plan.actions.push(Action::Stop {
                 slot,
@@ -271,7 +285,7 @@ pub fn crash_wait(container: &ContainerState, end: &Termination) -> Option<Times
 /// Whether an init container has failed for good, so that the main containers never run.
 fn an_init_has_failed(pod: &PodState) -> bool {
     pod.containers.iter().filter(|container| container.role == Role::Init).any(|container| {
-        matches!(&container.phase, Phase::Terminated(end) if end.exit_code != 0 && !pod.restarts(Role::Init, end.exit_code))
+        matches!(&container.phase, Phase::Terminated(end) if end.exit_code != 0 && !pod.restarts_after(container, end.exit_code))
     })
 }
 

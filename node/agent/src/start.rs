@@ -7,7 +7,7 @@ mod compile;
 mod docker;
 mod ports;
 mod prepare;
-mod resources;
+pub(crate) mod resources;
 mod spin;
 mod wasm;
 

@@ -23,6 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::exec::ExecClient;
 use crate::log_cursor::LogCursor;
 use crate::names::{container_name, sandbox_name};
+use crate::resize::DaemonResizer;
 use crate::{Cgroup, ContainerSpec, Docker, DockerError, Found, create_request, files, is_missing, terminal};
 
 /// A daemon that does not answer is asked again after this.
@@ -177,6 +178,10 @@ impl Docker {
 }
 
 impl Container {
+    pub(crate) fn daemon_resizer(&self) -> DaemonResizer {
+        DaemonResizer { docker: self.docker.clone(), id: raw(&self.id).to_owned() }
+    }
+
     /// `docker://` and the daemon's id.
     pub fn id(&self) -> &str {
         &self.id

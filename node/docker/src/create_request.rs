@@ -14,7 +14,7 @@ use crate::{ATTEMPT, CONTAINER_NAME, HOME, KIND, POD_NAME, POD_NAMESPACE, POD_UI
 /// The daemon's own copy of a log only bridges the time that the agent is away.
 const LOG_OPTIONS: [(&str, &str); 2] = [("max-size", "10m"), ("max-file", "2")];
 /// The length of a period in which processor time is counted, in microseconds.
-const CPU_PERIOD: i64 = 100_000;
+pub(crate) const CPU_PERIOD: i64 = 100_000;
 
 /// A container to make.
 pub struct ContainerSpec<'a> {
@@ -152,6 +152,16 @@ pub(crate) fn container(
     })
 }
 
+/// Microseconds per [`CPU_PERIOD`], at least the kernel's minimum.
+pub(crate) fn cpu_quota(millis: u32) -> i64 {
+    (i64::from(millis) * CPU_PERIOD / 1000).max(1000)
+}
+
+/// 1024 per requested core, at least the kernel's minimum.
+pub(crate) fn cpu_shares(millis: u32) -> i64 {
+    (i64::from(millis) * 1024 / 1000).max(2)
+}
+
 fn host_config(wanted: &ContainerSpec<'_>, home: &Path, sandbox: &str) -> HostConfig {
     let own = wanted.declared.security_context.clone().unwrap_or_default();
     let of_pod = spec(wanted.pod).security_context.clone().unwrap_or_default();
@@ -177,8 +187,8 @@ fn host_config(wanted: &ContainerSpec<'_>, home: &Path, sandbox: &str) -> HostCo
         // No swap beyond it.
         memory_swap: memory,
         cpu_period: wanted.limits.cpu_millis.map(|_| CPU_PERIOD),
-        cpu_quota: wanted.limits.cpu_millis.map(|millis| (i64::from(millis) * CPU_PERIOD / 1000).max(1000)),
-        cpu_shares: Some((i64::from(wanted.limits.cpu_request_millis) * 1024 / 1000).max(2)),
+        cpu_quota: wanted.limits.cpu_millis.map(cpu_quota),
+        cpu_shares: Some(cpu_shares(wanted.limits.cpu_request_millis)),
         privileged: own.privileged,
         readonly_rootfs: own.read_only_root_filesystem,
         cap_add: capabilities.add,

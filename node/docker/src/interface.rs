@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use isopod_node_pod::console::{Attach, Program, StreamOptions};
 use isopod_node_pod::exec::{Exec, ExecOutput, Executor};
-use isopod_node_pod::runtime::{StartedContainer, State};
+use isopod_node_pod::runtime::{Resizer, StartedContainer, State};
 use isopod_node_pod::stats::{Counts, DiskUsage, StatsSource, Traps};
 use tokio::sync::watch;
 
@@ -29,6 +29,10 @@ impl StartedContainer for Container {
 
     fn stats(&self) -> Arc<dyn StatsSource> {
         Arc::new(Stats(self.cgroup().cloned()))
+    }
+
+    fn resizer(&self) -> Arc<dyn Resizer> {
+        Arc::new(self.daemon_resizer())
     }
 
     fn attach(&self) -> Arc<dyn Attach> {

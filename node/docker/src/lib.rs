@@ -16,6 +16,7 @@ mod log_cursor;
 mod names;
 mod pause;
 mod pull;
+mod resize;
 mod sandbox;
 mod security;
 mod terminal;

@@ -28,6 +28,9 @@ pub trait StartedContainer: Debug + Send + Sync {
     /// The source of its resource statistics.
     fn stats(&self) -> Arc<dyn StatsSource>;
 
+    /// Changes its CPU and memory while it runs.
+    fn resizer(&self) -> Arc<dyn Resizer>;
+
     /// Connects clients to the standard streams of its main program.
     fn attach(&self) -> Arc<dyn Attach>;
 
@@ -48,6 +51,23 @@ pub trait StartedContainer: Debug + Send + Sync {
 
     /// Whether the message of [`State::Exited`] already holds the termination message that the container wrote.
     fn reads_termination_message(&self) -> bool;
+}
+
+/// The CPU and memory of a container.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Allocation {
+    /// `None` is no limit.
+    pub memory_limit_bytes: Option<u64>,
+    /// `None` is no limit.
+    pub cpu_limit_millis: Option<u32>,
+    /// Its share under contention.
+    pub cpu_request_millis: Option<u32>,
+}
+
+/// Changes the resources of a running container.
+pub trait Resizer: Send + Sync {
+    /// Applies `allocation`. A limit can be added or changed, but not removed.
+    fn resize(&self, allocation: Allocation) -> BoxFuture<'_, Result<(), String>>;
 }
 
 /// Where a container is in its life.

@@ -2,6 +2,7 @@
 //! plans and statuses are pure functions of it.
 
 mod container;
+mod restart;
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_spec::core::pod::ephemeral::as_container;
+use isopod_spec::core::pod::resources::effective;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod, PodSpec, PodStatus};
 
@@ -187,13 +189,18 @@ impl PodState {
         &mut self.containers[slot.0]
     }
 
-    /// The container as the pod declares it.
+    /// The container as the pod declares it, with its part of the pod-level resources.
     pub fn declared(&self, slot: Slot) -> Cow<'_, Container> {
         let spec = spec(&self.pod);
-        match each_container(spec).nth(slot.0) {
+        let mut declared = match each_container(spec).nth(slot.0) {
             Some((container, _)) => Cow::Borrowed(container),
             None => Cow::Owned(as_container(self.ephemeral(slot).expect("each slot is declared"))),
+        };
+        if spec.resources.is_some() {
+            let resources = effective(spec, &declared);
+            declared.to_mut().resources = Some(resources);
         }
+        declared
     }
 
     /// The ephemeral container as the pod declares it; `None` for others.
@@ -228,7 +235,7 @@ impl PodState {
         }
     }
 
-    /// Whether a container that ended this way is started again.
+    /// Whether a container without a policy or rules of its own is started again after this exit code.
     pub fn restarts(&self, role: Role, exit_code: i32) -> bool {
         match (role, self.restart_policy()) {
             (Role::Sidecar, _) | (Role::Main, RestartPolicy::Always) => true,
@@ -247,7 +254,7 @@ impl PodState {
         for index in 0..self.containers.len() {
             let container = &self.containers[index];
             let waits = matches!(container.phase, Phase::Waiting { .. }) && container.resumes.is_none();
-            if waits && self.runs_once(container.role) && ran(&container.name) {
+            if waits && self.is_single_run(container) && ran(&container.name) {
                 let container = &mut self.containers[index];
                 container.phase = Phase::Terminated(Termination::lost(String::new(), None, self.seen_at));
                 container.recalled = true;
@@ -286,7 +293,7 @@ impl PodState {
     /// Whether all main containers have ended for good.
     pub fn mains_are_done(&self) -> bool {
         self.containers.iter().filter(|container| container.role == Role::Main).all(|container| {
-            matches!(&container.phase, Phase::Terminated(end) if !self.restarts(Role::Main, end.exit_code))
+            matches!(&container.phase, Phase::Terminated(end) if !self.restarts_after(container, end.exit_code))
         })
     }
 

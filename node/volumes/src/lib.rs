@@ -374,6 +374,22 @@ fn is_automatic(volume: &Volume) -> bool {
     volume.projected.is_some() && volume.name.starts_with("kube-api-access-")
 }
 
+/// Checks that each `subPathExpr` of the container expands to a path inside its volume.
+pub fn check_sub_paths(
+    container: &k8s_openapi::api::core::v1::Container,
+    variables: &BTreeMap<String, String>,
+) -> Result<(), String> {
+    for mount in container.volume_mounts.iter().flatten() {
+        let Some(path) = sub_path(mount, variables)? else { continue };
+        if path.starts_with('/') {
+            return Err(format!("error SubPath `{path}` must not be an absolute path"));
+        } else if path.split('/').any(|part| part == "..") {
+            return Err(format!("unable to provision SubPath `{path}`: must not contain '..'"));
+        }
+    }
+    Ok(())
+}
+
 /// The part of the volume that is mounted, if it is not the whole.
 fn sub_path(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result<Option<String>, String> {
     if let Some(path) = mount.sub_path.as_deref().filter(|path| !path.is_empty()) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use isopod_node_pod::console::{Attach, Program, StreamOptions};
 use isopod_node_pod::exec::Exec;
-use isopod_node_pod::runtime::{StartedContainer, State};
+use isopod_node_pod::runtime::{Allocation, Resizer, StartedContainer, State};
 use isopod_node_pod::stats::{Counts, Latencies, StatsSource, Traps};
 use tokio::sync::watch;
 
@@ -29,6 +29,10 @@ impl StartedContainer for Container {
 
     fn stats(&self) -> Arc<dyn StatsSource> {
         Arc::new(Stats { meter: self.meter().clone(), traps: self.traps() })
+    }
+
+    fn resizer(&self) -> Arc<dyn Resizer> {
+        self.meter().clone()
     }
 
     fn attach(&self) -> Arc<dyn Attach> {
@@ -57,6 +61,14 @@ impl StartedContainer for Container {
 
     fn reads_termination_message(&self) -> bool {
         false
+    }
+}
+
+impl Resizer for Meter {
+    fn resize(&self, allocation: Allocation) -> BoxFuture<'_, Result<(), String>> {
+        self.cpu.set(allocation.cpu_limit_millis, allocation.cpu_request_millis);
+        self.set_memory_limit(allocation.memory_limit_bytes);
+        Box::pin(std::future::ready(Ok(())))
     }
 }
 

@@ -32,7 +32,9 @@ const MAX_REPARSED_BYTES: usize = 8 << 20;
 pub fn yaml_to_json(yaml: &[u8]) -> Result<Vec<u8>, DecodeError> {
     let text = match utf16(yaml) {
         Some(text) => Cow::Owned(text),
-        None => std::str::from_utf8(yaml).map_err(|_| DecodeError::Yaml("yaml: invalid UTF-8".into()))?.into(),
+        None => {
+            std::str::from_utf8(yaml).map_err(|_| DecodeError::Yaml("yaml: invalid UTF-8".into()))?.into()
+        }
     };
     let text = text.trim_start_matches('\u{feff}');
     if is_json(text) {

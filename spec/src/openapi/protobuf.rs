@@ -68,12 +68,27 @@ fn operation(_: &Value) -> Table {
 }
 
 fn parameter(parameter: &Value) -> Table {
-    const BODY: Table =
-        &[("description", 1, Text), ("name", 2, Text), ("in", 3, Text), ("required", 4, Bool), ("schema", 5, SCHEMA)];
-    const QUERY: Table =
-        &[("required", 1, Bool), ("in", 2, Text), ("description", 3, Text), ("name", 4, Text), ("type", 6, Text)];
-    const PATH: Table =
-        &[("required", 1, Bool), ("in", 2, Text), ("description", 3, Text), ("name", 4, Text), ("type", 5, Text)];
+    const BODY: Table = &[
+        ("description", 1, Text),
+        ("name", 2, Text),
+        ("in", 3, Text),
+        ("required", 4, Bool),
+        ("schema", 5, SCHEMA),
+    ];
+    const QUERY: Table = &[
+        ("required", 1, Bool),
+        ("in", 2, Text),
+        ("description", 3, Text),
+        ("name", 4, Text),
+        ("type", 6, Text),
+    ];
+    const PATH: Table = &[
+        ("required", 1, Bool),
+        ("in", 2, Text),
+        ("description", 3, Text),
+        ("name", 4, Text),
+        ("type", 5, Text),
+    ];
     const IN_BODY: Table = &[("", 1, Message(|_| BODY))];
     const IN_QUERY: Table = &[("", 2, Wrapped(3, &Message(|_| QUERY)))];
     const IN_PATH: Table = &[("", 2, Wrapped(4, &Message(|_| PATH)))];
@@ -136,7 +151,9 @@ fn field(out: &mut Vec<u8>, number: u64, shape: &Shape, value: &Value) {
         // JSON is YAML.
         Any => field(out, number, &Wrapped(2, &Text), &value.to_string().into()),
         Message(table) => delimited(out, number, &message(table(value), value)),
-        List(item) => value.as_array().into_iter().flatten().for_each(|value| field(out, number, item, value)),
+        List(item) => {
+            value.as_array().into_iter().flatten().for_each(|value| field(out, number, item, value))
+        }
         Named(shape) => entries(value).for_each(|entry| pair(out, number, shape, entry)),
         Wrapped(inner, shape) => {
             let mut wrapper = Vec::new();

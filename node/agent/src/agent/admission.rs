@@ -4,6 +4,7 @@
 //! began after they arrived, so none is judged by stale labels, taints or capacity. One read serves all waiting pods.
 //! If the check is inconclusive, the pod is admitted.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use isopod_node_pod::state::{Cause, Failure, spec};
@@ -76,6 +77,38 @@ impl Admission {
             self.pods -= 1;
             self.used.subtract(&share);
         }
+    }
+
+    /// Counts a pod with its new requests if they fit into `capacity`. Otherwise returns the reason and the message
+    /// for the `PodResizePending` condition.
+    pub(super) fn resize(
+        &mut self,
+        standing: &mut AdmissionState,
+        new: Resources,
+        capacity: &BTreeMap<String, i64>,
+    ) -> Option<(&'static str, String)> {
+        let AdmissionState::Takes(old) = standing else { return None };
+        for (name, new, old, used) in [
+            ("cpu", new.cpu_milli, old.cpu_milli, self.used.cpu_milli),
+            ("memory", new.memory_bytes, old.memory_bytes, self.used.memory_bytes),
+        ] {
+            let Some(all) = capacity.get(name).map(|all| i128::from(*all)).filter(|_| new > old) else {
+                continue;
+            };
+            let used = used - old;
+            if new > all {
+                let message =
+                    format!("Node didn't have enough capacity: {name}, requested: {new}, capacity: {all}");
+                return Some(("Infeasible", message));
+            } else if new + used > all {
+                let amounts = format!("requested: {new}, used: {used}, capacity: {all}");
+                return Some(("Deferred", format!("Node didn't have enough resource: {name}, {amounts}")));
+            }
+        }
+        self.used.subtract(old);
+        self.used.add(&new);
+        *old = new;
+        None
     }
 
     /// Why the pod does not fit.

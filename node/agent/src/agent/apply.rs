@@ -34,6 +34,9 @@ impl Agent {
         if entry.standing == AdmissionState::Waits {
             return;
         }
+        entry.state.restart_all_if_due(now);
+        self.advance_resize(uid, now);
+        let Some(entry) = self.pods.get_mut(uid) else { return };
         let plan = plan(&entry.state, now);
         if let Some(at) = plan.wake_at {
             self.wake(uid, at);
@@ -110,7 +113,7 @@ impl Agent {
         }
         let beside = entry.state.target(slot);
         let pod = entry.state.pod.clone();
-        let once = entry.state.runs_once(entry.state.container(slot).role);
+        let once = entry.state.is_single_run(entry.state.container(slot));
         let renewals = entry.state.follows_inits(slot).then_some(entry.renewals);
         let state = entry.state.container_mut(slot);
         (state.recalled, state.progress) = (false, None);
@@ -238,7 +241,8 @@ impl Agent {
         }
         let wakes =
             entry.state.containers.iter().filter_map(|container| status::next_change(container, now)).min();
-        let status = status::pod_status(&entry.state, host, &entry.written, now);
+        let mut status = status::pod_status(&entry.state, host, &entry.written, now);
+        entry.describe_resources(&mut status, now);
         if let Some(patch) = status::patch(&entry.written, &status, &entry.name.uid) {
             entry.writing = Writing::UnderWay { failures };
             let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
@@ -321,7 +325,7 @@ fn wait_of(
         (container.restarts, "BackOff", words)
     };
     match &container.phase {
-        Phase::Terminated(end) if pod.restarts(container.role, end.exit_code) => {
+        Phase::Terminated(end) if pod.restarts_after(container, end.exit_code) => {
             crash_wait(container, end).is_some_and(|until| now < until).then(crashed)
         }
         Phase::Waiting { blocked: Some(blocked) } if blocked.reason.is_failed_run() => {

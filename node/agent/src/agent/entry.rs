@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_node_pod::backoff::Backoff;
+use isopod_node_pod::runtime::Resizer;
 use isopod_node_pod::state::{Phase, PodState, Role, Slot, each_container, spec};
 use isopod_spec::backoff;
 use isopod_spec::core::pod::host_ports::{self, HostPort};
@@ -16,6 +17,7 @@ use tokio_util::sync::DropGuard;
 use super::admission::AdmissionState;
 use super::api::PodName;
 use super::pods::PackedEntry;
+use super::resize::Resize;
 use crate::sample::TrackedContainer;
 use crate::supervise::DesiredState;
 
@@ -51,6 +53,10 @@ pub(super) struct Entry {
     pub(super) stops: Vec<Option<watch::Sender<DesiredState>>>,
     /// By slot: what the container that runs there uses.
     pub(super) watched: Vec<Option<Arc<TrackedContainer>>>,
+    /// By slot: changes the limits of the container that runs there.
+    pub(super) resizers: Vec<Option<Arc<dyn Resizer>>>,
+    /// While its resources are being changed.
+    pub(super) resize: Option<Box<Resize>>,
     /// By slot: the restart whose back-off was told.
     pub(super) told: Vec<Option<u32>>,
     /// How many sandboxes it had before the one that its init containers run in.
@@ -102,7 +108,7 @@ impl Entry {
         let written = pod.status.take().unwrap_or_default();
         state.pod = Arc::new(trimmed(pod));
         let slots = state.containers.len();
-        let entry = Self {
+        let mut entry = Self {
             host_ports: host_ports::of(spec(&state.pod)),
             priority: spec(&state.pod).priority.unwrap_or(0),
             standing: AdmissionState::Out,
@@ -113,6 +119,8 @@ impl Entry {
             removing: Removing::No { not_before: None },
             stops: vec![None; slots],
             watched: vec![None; slots],
+            resizers: vec![None; slots],
+            resize: None,
             told: vec![None; slots],
             renewals: 0,
             cleaned: false,
@@ -123,11 +131,12 @@ impl Entry {
             at_rest: None,
             name,
         };
+        entry.resume_resize();
         Some((Uid::from(entry.name.uid.as_str()), entry))
     }
 
-    /// Takes over what the API says now. What a container is, cannot change but for its image; one that runs another
-    /// is to be started again. Ephemeral containers join.
+    /// Takes over what the API says now. What a container is, cannot change but for its image and resources; one that runs another
+    /// image is to be started again. Ephemeral containers join.
     pub(super) fn update(&mut self, mut pod: Pod) {
         let fixed = self.state.containers.iter().filter(|own| own.role != Role::Ephemeral).count();
         if pod.spec.as_ref().is_none_or(|spec| spec.containers.len() + inits(&pod) != fixed) {
@@ -139,10 +148,13 @@ impl Entry {
             self.version = version;
             self.written = status;
         }
-        let before = self.state.replace(Arc::new(trimmed(pod)), Timestamp::now());
+        let mut pod = trimmed(pod);
+        self.hold_resize(&mut pod);
+        let before = self.state.replace(Arc::new(pod), Timestamp::now());
         let slots = self.state.containers.len();
         self.stops.resize(slots, None);
         self.watched.resize(slots, None);
+        self.resizers.resize(slots, None);
         self.told.resize(slots, None);
         let changed: Vec<_> = self
             .state

@@ -211,6 +211,10 @@ impl Agent {
                 self.ended(&uid, slot, end);
                 uid
             }
+            Ok(Outcome::Resized(uid, slot, result)) => {
+                self.resized(&uid, slot, result);
+                uid
+            }
             Ok(Outcome::Wrote(uid, write, result)) => {
                 self.wrote(&uid, *write, result);
                 uid
@@ -269,6 +273,7 @@ impl Agent {
         }
         let (stop, stopped) = watch::channel(DesiredState::Run);
         entry.stops[slot.0] = Some(stop);
+        entry.resizers[slot.0] = Some(container.resizer());
         entry.watched[slot.0] = Some(Arc::new(TrackedContainer::new(told, container.stats(), started_at)));
         let name = &entry.state.container(slot).name;
         let console = Console { attach: container.attach(), exec: container.exec() };
@@ -318,7 +323,7 @@ impl Agent {
             return;
         }
         if let Some(end) = end {
-            let again = entry.state.restarts(entry.state.container(slot).role, end.exit_code);
+            let again = entry.state.restarts_after(entry.state.container(slot), end.exit_code);
             let state = entry.state.container_mut(slot);
             if !again {
                 state.phase = Phase::Terminated(end);
@@ -348,6 +353,7 @@ impl Agent {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         entry.stops[slot.0] = None;
         entry.watched[slot.0] = None;
+        entry.resizers[slot.0] = None;
         let is_ending = entry.state.is_ending();
         let state = entry.state.container_mut(slot);
         if let Some(unhealthy) = state.unhealthy.take()

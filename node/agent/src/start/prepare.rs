@@ -4,7 +4,7 @@ use isopod_node_client::events::Kind;
 use isopod_node_pod::env::{self, Inputs, Variable};
 use isopod_node_pod::mount::Mount;
 use isopod_node_pod::state::{WaitingReason, spec};
-use isopod_node_volumes::MountSupport;
+use isopod_node_volumes::{MountSupport, check_sub_paths};
 
 use super::{Request, StartError, Starter};
 use crate::services::Links;
@@ -56,6 +56,7 @@ impl Starter {
             env::SizeBudget::of(&request.pod),
         )
         .map_err(|error| not_configured(error.to_string()))?;
+        check_sub_paths(&request.declared, &variables).map_err(not_configured)?;
         let mounts = self.volumes.mounts(&inputs, &variables, takes).await;
         let mounts = mounts.map_err(|error| self.not_mounted(request, &error))?;
         links.retain(|link| !variables.contains_key(&link.0));

@@ -1,7 +1,17 @@
 //! Converts a container's CPU and memory requests and limits to the units that the runtimes take.
 
+use isopod_node_pod::runtime::Allocation;
 use isopod_spec::quantity::Amount;
 use k8s_openapi::api::core::v1::Container as Declared;
+
+/// What a resize applies.
+pub(crate) fn allocation(declared: &Declared) -> Result<Allocation, String> {
+    Ok(Allocation {
+        memory_limit_bytes: memory_limit(declared)?,
+        cpu_limit_millis: cpu_limit(declared)?,
+        cpu_request_millis: cpu_request(declared)?,
+    })
+}
 
 /// In bytes. As upstream, 0 is no limit.
 pub(super) fn memory_limit(declared: &Declared) -> Result<Option<u64>, String> {

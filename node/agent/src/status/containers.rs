@@ -145,7 +145,7 @@ fn crash_message(
     end: &Termination,
     now: Timestamp,
 ) -> Option<String> {
-    let waits = !pod.is_ending() && pod.restarts(container.role, end.exit_code);
+    let waits = !pod.is_ending() && pod.restarts_after(container, end.exit_code);
     if !waits || crash_wait(container, end).is_none_or(|until| now >= until) {
         return None;
     }

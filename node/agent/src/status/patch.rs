@@ -42,8 +42,11 @@ fn object(status: &PodStatus) -> Map<String, Value> {
 
 /// Leaves the conditions that changed, each with `null` for the fields it lost: conditions are merged by their type.
 fn keep_changed(conditions: &mut Vec<Value>, old: &[Value]) {
+    let is_removed = |before: &&Value| !conditions.iter().any(|own| own["type"] == before["type"]);
+    let removed: Vec<_> =
+        old.iter().filter(is_removed).map(|own| json!({"type": own["type"], "$patch": "delete"})).collect();
     conditions.retain(|condition| !old.contains(condition));
-    for condition in conditions {
+    for condition in conditions.iter_mut() {
         let before = old.iter().find(|before| before["type"] == condition["type"]);
         for field in before.and_then(Value::as_object).into_iter().flat_map(Map::keys) {
             if condition.get(field).is_none() {
@@ -51,4 +54,5 @@ fn keep_changed(conditions: &mut Vec<Value>, old: &[Value]) {
             }
         }
     }
+    conditions.extend(removed);
 }

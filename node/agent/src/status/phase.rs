@@ -1,6 +1,6 @@
 //! Computes a pod's phase by the kubelet's rules.
 
-use isopod_node_pod::state::{ContainerState, Phase as Container, PodState, RestartPolicy, Role};
+use isopod_node_pod::state::{ContainerState, Phase as Container, PodState, Role};
 use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
 
 /// Where a pod is in its life.
@@ -98,14 +98,14 @@ pub(super) fn phase(
 
 /// The phase by what the containers' statuses and the restart policy say.
 fn by_policy(pod: &PodState, init: &[ContainerStatus], main: &[ContainerStatus]) -> Phase {
-    let policy = pod.restart_policy();
-    let roles = || pod.containers.iter().map(|container| container.role).zip(init);
-    let init_failed = roles().any(|(role, status)| {
-        role == Role::Init
-            && !is_running(status)
-            && ended(status, Which::Now).or(ended(status, Which::Before)).is_some_and(|code| code != 0)
+    let exit_code = |status: &ContainerStatus| {
+        ended(status, Which::Now).or(ended(status, Which::Before)).filter(|_| !is_running(status))
+    };
+    let init_failed = pod.containers.iter().zip(init).any(|(container, status)| {
+        container.role == Role::Init
+            && exit_code(status).is_some_and(|code| code != 0 && !pod.restarts_after(container, code))
     });
-    if init_failed && policy == RestartPolicy::Never {
+    if init_failed {
         return Phase::Failed;
     }
     let count = Count::of(main);
@@ -119,6 +119,9 @@ fn by_policy(pod: &PodState, init: &[ContainerStatus], main: &[ContainerStatus])
         };
     }
     let all_well = count.stopped == count.succeeded;
+    let mut mains = pod.containers.iter().filter(|container| container.role == Role::Main).zip(main);
+    let restarts =
+        mains.any(|(own, status)| exit_code(status).is_some_and(|code| pod.restarts_after(own, code)));
     match () {
         () if count.running > 0 || sidecar_runs(pod) => Phase::Running,
         // The agent takes the pod down: what ended will not come back.
@@ -129,10 +132,9 @@ fn by_policy(pod: &PodState, init: &[ContainerStatus], main: &[ContainerStatus])
                 Phase::Failed
             }
         }
-        () if policy == RestartPolicy::Always => Phase::Running,
+        () if restarts => Phase::Running,
         () if all_well => Phase::Succeeded,
-        () if policy == RestartPolicy::Never => Phase::Failed,
-        () => Phase::Running,
+        () => Phase::Failed,
     }
 }
 

@@ -57,6 +57,7 @@ impl MemoryLimit {
     /// `None` leaves only the 4 GiB that a 32-bit memory can have.
     pub(crate) fn new(limit_bytes: Option<u64>, meter: Arc<Meter>) -> Self {
         let limit_bytes = limit_bytes.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        let limit_bytes = meter.resized_memory_limit().or(limit_bytes);
         Self {
             written: limit_bytes.map(|limit| Arc::new(DirtyPages::new(meter.clone(), limit))),
             meter,
@@ -70,6 +71,10 @@ impl MemoryLimit {
             has_long_copies: false,
             non_preemptible: None,
         }
+    }
+
+    fn limit(&self) -> usize {
+        self.meter.resized_memory_limit().unwrap_or(self.limit_bytes)
     }
 
     /// Whether the instance was ever refused memory.
@@ -91,9 +96,9 @@ impl MemoryLimit {
     pub(crate) fn hold(&mut self, held: HostMemory) -> bool {
         let bytes = held.counted();
         let [before, now] = [self.held_bytes, bytes].map(shared_part);
-        let fits = self.used_bytes.saturating_add(bytes) <= self.limit_bytes
+        let fits = self.used_bytes.saturating_add(bytes) <= self.limit()
             && !held.is_too_much()
-            && (now <= before || self.meter.growth.try_add(now - before, self.limit_bytes, self.first_bytes));
+            && (now <= before || self.meter.growth.try_add(now - before, self.limit(), self.first_bytes));
         if fits {
             self.meter.growth.give_back(before.saturating_sub(now));
             self.meter.memory.shrink(std::mem::replace(&mut self.held_bytes, bytes));
@@ -112,9 +117,8 @@ impl MemoryLimit {
     /// What the engine cannot do is not granted, so nothing is ever given back: its word that a growth failed may be of one that it
     /// never asked for.
     async fn grow(&mut self, by_bytes: usize, is_first: bool, is_possible: bool) -> bool {
-        let (growth, limit, first) = (&self.meter.growth, self.limit_bytes, self.first_bytes);
-        let fits =
-            self.used_bytes.saturating_add(self.held_bytes).saturating_add(by_bytes) <= self.limit_bytes;
+        let (growth, limit, first) = (&self.meter.growth, self.limit(), self.first_bytes);
+        let fits = self.used_bytes.saturating_add(self.held_bytes).saturating_add(by_bytes) <= self.limit();
         if fits && !is_possible {
             return false;
         }

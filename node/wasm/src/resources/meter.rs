@@ -1,6 +1,6 @@
 //! The usage counters of one container: CPU, memory and request latency.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ pub struct Meter {
     pub(crate) memory: Memory,
     /// The part of that by which they share its limit.
     pub(crate) growth: Growth,
+    /// The memory limit in bytes after a resize; 0 before the first.
+    resized_limit: AtomicUsize,
 
     /// Made with the first request: most pods are idle.
     requests: OnceLock<Box<Requests>>,
@@ -55,6 +57,7 @@ impl Meter {
             cpu: Arc::new(CpuAccount::new(cpu_limit_millis, cpu_request_millis)),
             memory: Memory::default(),
             growth: Growth::default(),
+            resized_limit: AtomicUsize::new(0),
 
             requests: OnceLock::new(),
         }
@@ -62,7 +65,18 @@ impl Meter {
 
     /// Its share of processors that others want, too: 1024 for a core.
     pub(crate) fn cpu_weight(&self) -> u64 {
-        self.cpu.shares
+        self.cpu.shares()
+    }
+
+    /// Replaces the memory limit of all instances, including live ones.
+    pub(crate) fn set_memory_limit(&self, bytes: Option<u64>) {
+        let bytes = bytes.map_or(0, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        self.resized_limit.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The memory limit, if a resize has replaced the one that the container started with.
+    pub(crate) fn resized_memory_limit(&self) -> Option<usize> {
+        Some(self.resized_limit.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
     /// Counts a request whose response began after so long.

@@ -17,12 +17,13 @@ pub(crate) struct CpuAccount {
     created: Instant,
     used_ns: AtomicU64,
     throttled_ns: AtomicU64,
-    quota: Option<TokenBucket>,
+    /// Its rate is 0 while there is no limit.
+    quota: TokenBucket,
     /// Periods in which a guest was runnable, and those in which one was throttled. Counted only under a quota.
     runnable_periods: Periods,
     throttled_periods: Periods,
     /// As Kubernetes sets them on a cgroup: 1024 per requested core, at least 2.
-    pub(crate) shares: u64,
+    shares: AtomicU64,
     /// CPU time divided by shares, for each background pool.
     pub(super) virtual_time: [AtomicU64; 2],
     pub(super) history: History,
@@ -39,19 +40,35 @@ impl Default for CpuAccount {
 impl CpuAccount {
     /// Both arguments are in millicores. A limit of 0 is no limit.
     pub(crate) fn new(limit: Option<u32>, request: Option<u32>) -> Self {
-        Self {
+        let account = Self {
             created: Instant::now(),
             used_ns: AtomicU64::new(0),
             throttled_ns: AtomicU64::new(0),
-            quota: limit.filter(|limit| *limit > 0).map(|limit| TokenBucket::new(limit.into(), PERIOD)),
+            quota: TokenBucket::new(0, PERIOD),
             runnable_periods: Periods::default(),
             throttled_periods: Periods::default(),
-            shares: (u64::from(request.unwrap_or(0)) * 1024 / 1000).max(2),
+            shares: AtomicU64::new(0),
             virtual_time: Default::default(),
             history: History::default(),
             load: Load::default(),
             non_preemptible: AtomicUsize::new(0),
-        }
+        };
+        account.set(limit, request);
+        account
+    }
+
+    /// Replaces the limit and the request.
+    pub(crate) fn set(&self, limit: Option<u32>, request: Option<u32>) {
+        self.quota.set_rate(limit.unwrap_or(0).into());
+        self.shares.store((u64::from(request.unwrap_or(0)) * 1024 / 1000).max(2), Relaxed);
+    }
+
+    pub(crate) fn shares(&self) -> u64 {
+        self.shares.load(Relaxed)
+    }
+
+    fn quota(&self) -> Option<&TokenBucket> {
+        (self.quota.rate() > 0).then_some(&self.quota)
     }
 
     pub(crate) fn used(&self) -> Duration {
@@ -73,14 +90,14 @@ impl CpuAccount {
     /// Records a time slice.
     pub(super) fn charge(&self, slice: Duration) {
         self.used_ns.fetch_add(nanos(slice), Relaxed);
-        if let Some(quota) = &self.quota {
+        if let Some(quota) = self.quota() {
             quota.charge(self.created.elapsed(), slice);
         }
     }
 
     /// How long a runnable guest must pause before its next time slice. Records the pause.
     pub(super) fn throttle(&self) -> Option<Duration> {
-        let quota = self.quota.as_ref()?;
+        let quota = self.quota()?;
         let now = self.created.elapsed();
         let delay = quota.debt(now);
         self.runnable_periods.record(now, delay.unwrap_or_default());
@@ -144,6 +161,14 @@ mod tests {
             periods.record(start * MS, length * MS);
             assert_eq!(periods.count.load(Relaxed), count, "at {start} ms");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_resize_changes_the_quota_and_the_shares() {
+        let account = CpuAccount::new(None, None);
+        account.set(Some(500), Some(250));
+        account.charge(100 * MS);
+        assert_eq!((account.throttle(), account.shares()), (Some(200 * MS), 256));
     }
 
     #[tokio::test(start_paused = true)]

@@ -30,7 +30,7 @@ pub(super) struct FairQueue<T> {
 /// Advances a container's virtual time by a time slice in `pool`.
 pub(super) fn charge(account: &CpuAccount, pool: usize, slice: Duration) {
     // The factor keeps short slices of large containers from rounding to 0.
-    account.virtual_time[pool].fetch_add(nanos(slice).saturating_mul(16) / account.shares, Relaxed);
+    account.virtual_time[pool].fetch_add(nanos(slice).saturating_mul(16) / account.shares(), Relaxed);
 }
 
 impl<T> FairQueue<T> {

@@ -6,21 +6,31 @@ use std::time::Duration;
 /// Stored as the time at which the debt is repaid: at half a core, one millisecond of CPU time costs two.
 #[derive(Debug)]
 pub(super) struct TokenBucket {
-    millicores: u64,
+    millicores: AtomicU64,
     /// Unused time accumulates for at most this long.
     burst: Duration,
     repaid_at_ns: AtomicU64,
 }
 
 impl TokenBucket {
-    /// Empty at time zero. `millicores` must not be 0.
+    /// Empty at time zero.
     pub(super) fn new(millicores: u64, burst: Duration) -> Self {
-        Self { millicores, burst, repaid_at_ns: AtomicU64::new(0) }
+        Self { millicores: millicores.into(), burst, repaid_at_ns: AtomicU64::new(0) }
+    }
+
+    /// In millicores.
+    pub(super) fn rate(&self) -> u64 {
+        self.millicores.load(Relaxed)
+    }
+
+    /// Applies to later charges.
+    pub(super) fn set_rate(&self, millicores: u64) {
+        self.millicores.store(millicores, Relaxed);
     }
 
     /// Takes `used` out, going into debt if necessary.
     pub(super) fn charge(&self, now: Duration, used: Duration) {
-        let cost = nanos(used).saturating_mul(1000) / self.millicores;
+        let cost = nanos(used).saturating_mul(1000) / self.rate().max(1);
         let oldest = nanos(now.saturating_sub(self.burst));
         // The closure always returns a value, so this cannot fail.
         let _ =

@@ -97,7 +97,9 @@ mod tests {
     use crate::testing::update;
 
     fn pod(image: &str, resources: &str) -> String {
-        format!("{{metadata: {{name: p}}, spec: {{containers: [{{name: c, image: {image}, resources: {resources}}}]}}}}")
+        format!(
+            "{{metadata: {{name: p}}, spec: {{containers: [{{name: c, image: {image}, resources: {resources}}}]}}}}"
+        )
     }
 
     #[test]

@@ -68,7 +68,8 @@ pub(super) fn validate(spec: &PodSpec, path: &Path<'_>, errors: &mut FieldErrors
         let Some(most) = limit(whole, name) else { continue };
         for (index, container) in spec.containers.iter().enumerate() {
             if let Some(own) = limit(container.resources.as_ref(), name).filter(|own| *own > most) {
-                let detail = format!("must be less than or equal to pod limits of {}", quantity(name, most).0);
+                let detail =
+                    format!("must be less than or equal to pod limits of {}", quantity(name, most).0);
                 let list = field.child("containers");
                 errors.invalid(&list.index(index).key(name).child("limits"), &quantity(name, own).0, &detail);
             }
@@ -138,7 +139,8 @@ mod tests {
             let pod = create::<Pod>(&pod("{limits: {memory: 1Gi}}", first)).unwrap();
             let spec = pod.get::<Pod>().unwrap().spec.as_ref().unwrap();
             let all = spec.init_containers.iter().flatten().chain(&spec.containers);
-            let limits: Vec<_> = all.map(|own| effective(spec, own).limits.unwrap()["memory"].0.clone()).collect();
+            let limits: Vec<_> =
+                all.map(|own| effective(spec, own).limits.unwrap()["memory"].0.clone()).collect();
             assert_eq!(limits, expected, "{first}");
         }
     }

@@ -24,7 +24,8 @@ pub enum RuleAction {
 pub fn action(container: &Container, exit_code: i32) -> Option<RuleAction> {
     let rule = container.restart_policy_rules.iter().flatten().find(|rule| {
         rule.exit_codes.as_ref().is_some_and(|codes| {
-            codes.values.as_ref().is_some_and(|values| values.contains(&exit_code)) == (codes.operator == "In")
+            codes.values.as_ref().is_some_and(|values| values.contains(&exit_code))
+                == (codes.operator == "In")
         })
     })?;
     Some(if rule.action == RESTART_ALL { RuleAction::RestartAll } else { RuleAction::Restart })
@@ -32,9 +33,12 @@ pub fn action(container: &Container, exit_code: i32) -> Option<RuleAction> {
 
 /// `path` is that of the container.
 pub(super) fn validate(container: &Container, path: &Path<'_>, errors: &mut FieldErrors) {
-    let Some(rules) = container.restart_policy_rules.as_ref().filter(|rules| !rules.is_empty()) else { return };
+    let Some(rules) = container.restart_policy_rules.as_ref().filter(|rules| !rules.is_empty()) else {
+        return;
+    };
     if container.restart_policy.is_none() {
-        errors.required(&path.child("restartPolicy"), "must specify restartPolicy when restart rules are used");
+        errors
+            .required(&path.child("restartPolicy"), "must specify restartPolicy when restart rules are used");
     }
     let list = path.child("restartPolicyRules");
     if rules.len() > RULES_MAX {
@@ -42,7 +46,12 @@ pub(super) fn validate(container: &Container, path: &Path<'_>, errors: &mut Fiel
     }
     for (index, rule) in rules.iter().enumerate() {
         let path = list.index(index);
-        validation::required_word(&path.child("action"), Some(&rule.action), &["Restart", RESTART_ALL], errors);
+        validation::required_word(
+            &path.child("action"),
+            Some(&rule.action),
+            &["Restart", RESTART_ALL],
+            errors,
+        );
         let path = path.child("exitCodes");
         let Some(codes) = &rule.exit_codes else {
             errors.required(&path, "must be specified");

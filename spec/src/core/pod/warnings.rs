@@ -30,7 +30,9 @@ pub(crate) fn of(spec: &PodSpec, path: &Path<'_>) -> Vec<String> {
         && super::resources::concurrent(spec).count() > 1
     {
         let path = path.child("resources");
-        warnings.push(format!("{path}: limits are divided among the containers, which cannot borrow from each other"));
+        warnings.push(format!(
+            "{path}: limits are divided among the containers, which cannot borrow from each other"
+        ));
     }
     if let Some(seconds) = spec.termination_grace_period_seconds.filter(|seconds| *seconds < 0) {
         let path = path.child("terminationGracePeriodSeconds");
@@ -49,7 +51,8 @@ fn repeated_ports(containers: &[Container], list: &Path<'_>, warnings: &mut Vec<
         own.ports.iter().flatten().enumerate().map(move |(index, port)| ((container, index), port))
     });
     let ports: Vec<((usize, usize), &ContainerPort)> = ports.take(COMPARED_MAX).collect();
-    let place = |(container, index): (usize, usize)| list.index(container).child("ports").index(index).to_string();
+    let place =
+        |(container, index): (usize, usize)| list.index(container).child("ports").index(index).to_string();
     for (position, (at, port)) in ports.iter().enumerate() {
         let clash = ports[..position].iter().find_map(|(first, other)| Some((*first, clash(port, other)?)));
         if let Some((first, kind)) = clash {

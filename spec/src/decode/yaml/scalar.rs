@@ -17,9 +17,17 @@ pub(super) enum Scalar<'t> {
 }
 
 impl<'t> Scalar<'t> {
-    pub(super) fn resolve(text: &'t str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Self, &'static str> {
+    pub(super) fn resolve(
+        text: &'t str,
+        style: ScalarStyle,
+        tag: Option<&Tag>,
+    ) -> Result<Self, &'static str> {
         let Some(tag) = tag else {
-            return Ok(if style == ScalarStyle::Plain { Self::plain(text) } else { Self::String(text.into()) });
+            return Ok(if style == ScalarStyle::Plain {
+                Self::plain(text)
+            } else {
+                Self::String(text.into())
+            });
         };
         match (tag.suffix_in_namespace("tag:yaml.org,2002:").as_deref(), Self::plain(text)) {
             (Some("null"), scalar @ Self::Null)

@@ -123,7 +123,8 @@ fn files_are_streams_of_documents_in_any_encoding_that_kubectl_reads() {
     let utf16 = |bytes: fn(u16) -> [u8; 2]| yaml.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
     let latin1_comment = ["a: ä\n---\nb: 2 # ".as_bytes(), b"\xe4\n"].concat();
     let stream = r#"{"a": "ä"} {"b": 2}"#;
-    for file in [yaml.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), latin1_comment, stream.into()] {
+    for file in [yaml.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), latin1_comment, stream.into()]
+    {
         assert_eq!(documents(&file).unwrap(), expected);
     }
 }

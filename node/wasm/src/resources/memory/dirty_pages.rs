@@ -46,6 +46,10 @@ impl DirtyPages {
         Self { meter, limit, first, grown, touched, told, waits: AtomicBool::new(false) }
     }
 
+    fn current_limit(&self) -> usize {
+        self.meter.resized_memory_limit().unwrap_or(self.limit)
+    }
+
     /// Notes the size of the instance.
     pub(super) fn resize(&self, first: usize, grown: usize) {
         self.first.store(first, Relaxed);
@@ -79,7 +83,7 @@ impl DirtyPages {
     /// Whether it is one of several that have written most of their limit. A count only rises, so who lives long must go in time.
     pub(super) fn should_retire(&self) -> bool {
         let (own, all) = (self.told.load(Relaxed), self.meter.growth.written());
-        0 < own && own < all && all > self.limit / 4 * 3
+        0 < own && own < all && all > self.current_limit() / 4 * 3
     }
 
     /// Counts it among those that wait, until that is dropped.
@@ -99,7 +103,7 @@ impl DirtyPages {
         if self.waits.load(Relaxed) {
             self.meter.growth.stuck_written.fetch_add(more, SeqCst);
         }
-        more == 0 || self.meter.growth.write(more, self.limit)
+        more == 0 || self.meter.growth.write(more, self.current_limit())
     }
 }
 
