@@ -1,6 +1,7 @@
 //! Kinds of the admissionregistration.k8s.io group: one file each.
 
 pub mod bindings;
+mod matching;
 pub mod policies;
 pub mod webhooks;
 

@@ -20,6 +20,7 @@ pub(crate) mod structural;
 #[cfg(test)]
 mod tests;
 
+pub use self::cel::admission as expressions;
 pub use definition::CLEANUP_FINALIZER;
 pub use kinds::{kinds, only_version, preference, stored_kind};
 pub(crate) use publish::schema_name;

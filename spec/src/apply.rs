@@ -20,6 +20,7 @@ use crate::managed::shape::Shape;
 use crate::managed::{
     ConfigError, Element, Entry, FieldSet, ItemError, Managed, Operation, Writer, compare, to_text,
 };
+use crate::schema::MessageRef;
 
 /// The annotation in which `kubectl apply` keeps what it applied last.
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
@@ -102,6 +103,21 @@ pub fn apply(
         managed: to_text(&managed),
         object,
     })
+}
+
+/// Merges `config` into `live` without regard to ownership, as a MutatingAdmissionPolicy does. Both are JSON objects.
+///
+/// # Errors
+/// `config` sets an atomic list, map or struct, which would drop what the object has there, or has list items without
+/// their keys.
+pub fn overlay(schema: Option<MessageRef<'_>>, live: &str, config: &str) -> Result<String, String> {
+    let shape = schema.map_or(Shape::Free, Shape::Object);
+    if let Some(path) = merge::first_atomic(config, shape) {
+        return Err(format!("may not mutate atomic arrays, maps or structs: {path}"));
+    }
+    let mut object = String::with_capacity(live.len() + config.len());
+    merge::merge(live, config, shape, &mut object).map_err(|error| error.to_string())?;
+    Ok(object)
 }
 
 /// Who owned what before. When no account was kept, all that is there belongs to one manager.

@@ -162,6 +162,21 @@ pub(crate) fn reference(
     required_syntax(&path.child("name"), name, meta::path_segment_faults, errors);
 }
 
+/// The URL of an admission or conversion webhook.
+pub(crate) fn webhook_url(path: &Path<'_>, url: &str, errors: &mut FieldErrors) {
+    let authority = url.parse::<http::Uri>().ok().and_then(|uri| uri.authority().cloned());
+    let detail = match authority {
+        _ if !url.starts_with("https://") => "'https' is the only allowed URL scheme",
+        None => "url must be a valid URL",
+        Some(authority) if authority.host().is_empty() => "host must be specified",
+        Some(authority) if authority.as_str().contains('@') => "user information is not permitted in the URL",
+        _ if url.contains('#') => "fragments are not permitted in the URL",
+        _ if url.contains('?') => "query parameters are not permitted in the URL",
+        _ => return,
+    };
+    errors.invalid(path, url, &format!("{detail}; desired format: https://host[/path]"));
+}
+
 /// Names of which a list may have each once.
 #[derive(Default)]
 pub(crate) struct Unique<'a>(HashSet<&'a str>);

@@ -4,18 +4,22 @@
 //! `pkg/printers/internalversion`.
 
 use k8s_openapi::api::admissionregistration::v1::{
-    MutatingAdmissionPolicyBinding, ParamRef, ValidatingAdmissionPolicyBinding,
+    MatchResources, MutatingAdmissionPolicyBinding, ParamRef, ValidatingAdmissionPolicyBinding,
 };
 use k8s_openapi::jiff::Timestamp;
 
+use super::matching;
 use super::policies::{declare, default_match};
 use crate::core::workload::SPEC;
 use crate::field_error::{FieldErrors, Shown};
 use crate::resource::{Declaration, Resource};
 use crate::table::{Cell, Column, age};
-use crate::validation;
+use crate::{selector, validation};
 
-fn validate_common(policy: &str, parameters: Option<&ParamRef>, errors: &mut FieldErrors) {
+fn validate_common(policy: &str, parameters: Option<&ParamRef>, resources: Option<&MatchResources>, errors: &mut FieldErrors) {
+    if let Some(resources) = resources {
+        matching::resources(resources, &SPEC.child("matchResources"), errors);
+    }
     if policy.is_empty() {
         errors.required(&SPEC.child("policyName"), "");
     }
@@ -23,6 +27,9 @@ fn validate_common(policy: &str, parameters: Option<&ParamRef>, errors: &mut Fie
     let path = SPEC.child("paramRef");
     if parameters.name.is_some() == parameters.selector.is_some() {
         errors.required(&path.child("name"), "one of name or selector must be specified");
+    }
+    if let Some(labels) = &parameters.selector {
+        selector::validate(labels, &path.child("selector"), errors);
     }
     let action = parameters.parameter_not_found_action.as_ref();
     validation::required_word(&path.child("parameterNotFoundAction"), action, &["Allow", "Deny"], errors);
@@ -71,7 +78,7 @@ impl Resource for ValidatingAdmissionPolicyBinding {
     }
 
     fn validate(&self, errors: &mut FieldErrors) {
-        validate_common(&self.spec.policy_name, self.spec.param_ref.as_ref(), errors);
+        validate_common(&self.spec.policy_name, self.spec.param_ref.as_ref(), self.spec.match_resources.as_ref(), errors);
         let (actions, path) = (&self.spec.validation_actions, SPEC.child("validationActions"));
         if actions.is_empty() {
             errors.required(&path, "");
@@ -115,7 +122,8 @@ impl Resource for MutatingAdmissionPolicyBinding {
 
     fn validate(&self, errors: &mut FieldErrors) {
         let Some(spec) = &self.spec else { return };
-        validate_common(spec.policy_name.as_deref().unwrap_or_default(), spec.param_ref.as_ref(), errors);
+        let policy = spec.policy_name.as_deref().unwrap_or_default();
+        validate_common(policy, spec.param_ref.as_ref(), spec.match_resources.as_ref(), errors);
     }
 
     fn columns() -> Vec<Column> {

@@ -4,26 +4,22 @@
 //! `pkg/printers/internalversion`.
 
 use k8s_openapi::api::admissionregistration::v1::{
-    MatchResources, MutatingAdmissionPolicy, ParamKind, ValidatingAdmissionPolicy,
+    MatchCondition, MatchResources, MutatingAdmissionPolicy, ParamKind, ValidatingAdmissionPolicy, ValidatingAdmissionPolicySpec, Variable,
 };
 use k8s_openapi::jiff::Timestamp;
 
-use super::API_EXTENSIONS;
+use super::{API_EXTENSIONS, matching};
+use crate::apiextensions::expressions::Expression;
 use crate::core::workload::{SPEC, keep_unwritten};
 use crate::field_error::{FieldErrors, Path};
 use crate::resource::{Declaration, Resource, Subresource, Target};
 use crate::table::{Cell, Column, age};
-use crate::{defaults, validation};
-
-/// What clients are told who write policies or their bindings.
-pub(super) const INERT: &str =
-    "admission policies have no effect yet: they are stored only, and reject no request";
+use crate::{defaults, meta, validation};
 
 pub(super) fn declare(declaration: Declaration) -> Declaration {
     Declaration {
         has_generation: true,
         unconditional_update: false,
-        inert: Some(INERT),
         categories: vec![API_EXTENSIONS.to_owned()],
         ..declaration
     }
@@ -53,16 +49,62 @@ fn validate_common(
         Some(own) if own.resource_rules.as_ref().is_none_or(Vec::is_empty) => {
             errors.required(&path.child("resourceRules"), "");
         }
-        Some(_) => {}
+        Some(own) => matching::resources(own, &path, errors),
     }
     if count == 0 {
         errors.required(&SPEC.child(rules), "");
     }
 }
 
-fn expression(text: Option<&str>, path: &Path<'_>, errors: &mut FieldErrors) {
-    if text.unwrap_or_default().trim().is_empty() {
-        errors.required(&path.child("expression"), "expression is not specified");
+fn expression(text: Option<&str>, variables: &[Variable], path: &Path<'_>, errors: &mut FieldErrors) {
+    matching::expression(&Expression::of_policy(text.unwrap_or_default(), variables), path, errors);
+}
+
+/// Checks the parameter kind, the variables and the match conditions.
+fn validate_inputs(
+    parameters: Option<&ParamKind>,
+    variables: &[Variable],
+    conditions: &[MatchCondition],
+    errors: &mut FieldErrors,
+) {
+    if let Some(ParamKind { api_version, kind }) = parameters {
+        for (field, value) in [("paramKind.apiVersion", api_version), ("paramKind.kind", kind)] {
+            if value.as_deref().unwrap_or_default().is_empty() {
+                errors.required(&SPEC.child(field), "");
+            }
+        }
+    }
+    let (list, mut names) = (SPEC.child("variables"), validation::Unique::default());
+    for (index, Variable { name, expression: text }) in variables.iter().enumerate() {
+        let path = list.index(index);
+        let is_identifier = name.starts_with(|first: char| !first.is_ascii_digit())
+            && name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
+        if !is_identifier {
+            errors.invalid(&path.child("name"), name, "name is not a valid CEL identifier");
+        }
+        names.note(&path.child("name"), name, errors);
+        expression(Some(text), &variables[..index], &path.child("expression"), errors);
+    }
+    matching::conditions(conditions, |text| Expression::of_policy(text, variables), &SPEC, errors);
+}
+
+fn validate_rules(spec: &ValidatingAdmissionPolicySpec, variables: &[Variable], errors: &mut FieldErrors) {
+    let list = SPEC.child("validations");
+    for (index, rule) in spec.validations.iter().flatten().enumerate() {
+        let path = list.index(index);
+        expression(Some(&rule.expression), variables, &path.child("expression"), errors);
+        if let Some(text) = &rule.message_expression {
+            expression(Some(text), variables, &path.child("messageExpression"), errors);
+        }
+        let reasons = &["Forbidden", "Invalid", "RequestEntityTooLarge", "Unauthorized"];
+        validation::optional_word(&path.child("reason"), rule.reason.as_ref(), reasons, errors);
+    }
+    let (list, mut keys) = (SPEC.child("auditAnnotations"), validation::Unique::default());
+    for (index, annotation) in spec.audit_annotations.iter().flatten().enumerate() {
+        let path = list.index(index);
+        validation::required_syntax(&path.child("key"), &annotation.key, meta::qualified_name_faults, errors);
+        keys.note(&path.child("key"), &annotation.key, errors);
+        expression(Some(&annotation.value_expression), variables, &path.child("valueExpression"), errors);
     }
 }
 
@@ -110,9 +152,10 @@ impl Resource for ValidatingAdmissionPolicy {
         let count = rules.len() + spec.audit_annotations.as_ref().map_or(0, Vec::len);
         let constraints = spec.match_constraints.as_ref();
         validate_common(spec.failure_policy.as_ref(), constraints, ("validations", count), errors);
-        for (index, rule) in rules.iter().enumerate() {
-            expression(Some(&rule.expression), &SPEC.child("validations").index(index), errors);
-        }
+        let variables = spec.variables.as_deref().unwrap_or_default();
+        let conditions = spec.match_conditions.as_deref().unwrap_or_default();
+        validate_inputs(spec.param_kind.as_ref(), variables, conditions, errors);
+        validate_rules(spec, variables, errors);
     }
 
     fn columns() -> Vec<Column> {
@@ -150,6 +193,9 @@ impl Resource for MutatingAdmissionPolicy {
         let changes = spec.mutations.as_deref().unwrap_or_default();
         let constraints = spec.match_constraints.as_ref();
         validate_common(spec.failure_policy.as_ref(), constraints, ("mutations", changes.len()), errors);
+        let variables = spec.variables.as_deref().unwrap_or_default();
+        let conditions = spec.match_conditions.as_deref().unwrap_or_default();
+        validate_inputs(spec.param_kind.as_ref(), variables, conditions, errors);
         for (index, change) in changes.iter().enumerate() {
             let path = SPEC.child("mutations");
             let (path, known) = (path.index(index), ["ApplyConfiguration", "JSONPatch"]);
@@ -158,11 +204,11 @@ impl Resource for MutatingAdmissionPolicy {
             match change.patch_type.as_str() {
                 "ApplyConfiguration" => {
                     let text = configuration.and_then(|own| own.expression.as_deref());
-                    expression(text, &path.child("applyConfiguration"), errors);
+                    expression(text, variables, &path.child("applyConfiguration.expression"), errors);
                 }
                 "JSONPatch" => {
                     let text = change.json_patch.as_ref().and_then(|own| own.expression.as_deref());
-                    expression(text, &path.child("jsonPatch"), errors);
+                    expression(text, variables, &path.child("jsonPatch.expression"), errors);
                 }
                 _ => {}
             }

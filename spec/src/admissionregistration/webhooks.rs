@@ -9,23 +9,22 @@ use k8s_openapi::api::admissionregistration::v1::{
     MatchCondition, MutatingWebhookConfiguration, RuleWithOperations, ValidatingWebhookConfiguration,
     WebhookClientConfig,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::jiff::Timestamp;
 
-use super::API_EXTENSIONS;
+use super::{API_EXTENSIONS, matching};
+use crate::apiextensions::expressions::Expression;
 use crate::field_error::{FieldErrors, Path, Shown};
 use crate::resource::{Declaration, Resource};
 use crate::table::{Cell, Column, age};
 use crate::{defaults, meta, validation};
 
-const INERT: &str =
-    "admission webhooks have no effect yet: the configuration is stored only, and no webhook is called";
 const WEBHOOKS: Path<'_> = Path::new("webhooks");
 
 fn declare(declaration: Declaration) -> Declaration {
     Declaration {
         has_generation: true,
         unconditional_update: false,
-        inert: Some(INERT),
         categories: vec![API_EXTENSIONS.to_owned()],
         ..declaration
     }
@@ -44,6 +43,9 @@ struct Webhook<'a> {
     failure_policy: Option<&'a String>,
     timeout: Option<i32>,
     match_policy: Option<&'a String>,
+    /// For namespaces and for objects.
+    selectors: [&'a Option<LabelSelector>; 2],
+    reinvocation: Option<&'a String>,
     rules: &'a [RuleWithOperations],
     conditions: &'a [MatchCondition],
 }
@@ -78,6 +80,8 @@ fn validate<'a>(webhooks: impl Iterator<Item = Webhook<'a>>, errors: &mut FieldE
         validation::required_word(&path.child("sideEffects"), Some(&effects), known, errors);
         let failure = path.child("failurePolicy");
         validation::optional_word(&failure, webhook.failure_policy, &["Fail", "Ignore"], errors);
+        let reinvocation = path.child("reinvocationPolicy");
+        validation::optional_word(&reinvocation, webhook.reinvocation, &["IfNeeded", "Never"], errors);
         if let Some(seconds) = webhook.timeout.filter(|seconds| !(1..=30).contains(seconds)) {
             let detail = "the timeout value must be between 1 and 30 seconds";
             errors.invalid(&path.child("timeoutSeconds"), seconds, detail);
@@ -87,10 +91,7 @@ fn validate<'a>(webhooks: impl Iterator<Item = Webhook<'a>>, errors: &mut FieldE
 
 fn validate_client(client: &WebhookClientConfig, path: &Path<'_>, errors: &mut FieldErrors) {
     match (&client.url, &client.service) {
-        (Some(url), None) if url.starts_with("https://") => {}
-        (Some(url), None) => {
-            errors.invalid(&path.child("url"), url, "'https' is the only allowed URL scheme")
-        }
+        (Some(url), None) => validation::webhook_url(&path.child("url"), url, errors),
         (None, Some(service)) => {
             let path = path.child("service");
             for (field, name) in [("name", &service.name), ("namespace", &service.namespace)] {
@@ -109,50 +110,12 @@ fn validate_client(client: &WebhookClientConfig, path: &Path<'_>, errors: &mut F
 
 /// Which requests it is asked about.
 fn validate_matching(webhook: &Webhook<'_>, path: &Path<'_>, errors: &mut FieldErrors) {
-    validation::optional_word(
-        &path.child("matchPolicy"),
-        webhook.match_policy,
-        &["Equivalent", "Exact"],
-        errors,
-    );
-    let list = path.child("rules");
+    matching::selection(webhook.match_policy, webhook.selectors, path, errors);
     for (index, rule) in webhook.rules.iter().enumerate() {
-        let path = list.index(index);
-        for (field, words) in [
-            ("operations", &rule.operations),
-            ("apiGroups", &rule.api_groups),
-            ("apiVersions", &rule.api_versions),
-            ("resources", &rule.resources),
-        ] {
-            if words.is_none() {
-                errors.required(&path.child(field), "");
-            }
-        }
-        for (index, operation) in rule.operations.iter().flatten().enumerate() {
-            let known = &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
-            validation::required_word(&path.child("operations").index(index), Some(operation), known, errors);
-        }
-        validation::optional_word(
-            &path.child("scope"),
-            rule.scope.as_ref(),
-            &["*", "Cluster", "Namespaced"],
-            errors,
-        );
+        let lists = [&rule.operations, &rule.api_groups, &rule.api_versions, &rule.resources];
+        matching::rule(lists, rule.scope.as_ref(), &path.child("rules").index(index), errors);
     }
-    let (list, mut names) = (path.child("matchConditions"), validation::Unique::default());
-    for (index, condition) in webhook.conditions.iter().enumerate() {
-        let path = list.index(index);
-        validation::required_syntax(
-            &path.child("name"),
-            &condition.name,
-            meta::qualified_name_faults,
-            errors,
-        );
-        names.note(&path.child("name"), &condition.name, errors);
-        if condition.expression.trim().is_empty() {
-            errors.required(&path.child("expression"), "");
-        }
-    }
+    matching::conditions(webhook.conditions, Expression::of_webhook, path, errors);
 }
 
 fn default_rules(rules: &mut Option<Vec<RuleWithOperations>>) {
@@ -169,7 +132,7 @@ fn default_client(client: &mut WebhookClientConfig) {
 
 /// Both kinds have the same fields, but for one, in types of their own.
 macro_rules! webhook_configuration {
-    ($kind:ident, $singular:literal, $more:expr) => {
+    ($kind:ident, $singular:literal $(, $reinvocation:ident)?) => {
         impl Resource for $kind {
             fn declaration() -> Declaration {
                 declare(Declaration::of::<Self>($singular))
@@ -184,7 +147,7 @@ macro_rules! webhook_configuration {
                     webhook.timeout_seconds.get_or_insert(10);
                     default_rules(&mut webhook.rules);
                     default_client(&mut webhook.client_config);
-                    $more(webhook);
+                    $(defaults::text(&mut webhook.$reinvocation, "Never");)?
                 }
             }
 
@@ -201,6 +164,8 @@ macro_rules! webhook_configuration {
                     failure_policy: own.failure_policy.as_ref(),
                     timeout: own.timeout_seconds,
                     match_policy: own.match_policy.as_ref(),
+                    selectors: [&own.namespace_selector, &own.object_selector],
+                    reinvocation: [$(own.$reinvocation.as_ref(),)? None][0],
                     rules: own.rules.as_deref().unwrap_or_default(),
                     conditions: own.match_conditions.as_deref().unwrap_or_default(),
                 });
@@ -222,18 +187,8 @@ macro_rules! webhook_configuration {
     };
 }
 
-webhook_configuration!(
-    ValidatingWebhookConfiguration,
-    "validatingwebhookconfiguration",
-    |_: &mut k8s_openapi::api::admissionregistration::v1::ValidatingWebhook| {}
-);
-webhook_configuration!(
-    MutatingWebhookConfiguration,
-    "mutatingwebhookconfiguration",
-    |webhook: &mut k8s_openapi::api::admissionregistration::v1::MutatingWebhook| {
-        defaults::text(&mut webhook.reinvocation_policy, "Never");
-    }
-);
+webhook_configuration!(ValidatingWebhookConfiguration, "validatingwebhookconfiguration");
+webhook_configuration!(MutatingWebhookConfiguration, "mutatingwebhookconfiguration", reinvocation_policy);
 
 #[cfg(test)]
 mod tests {

@@ -5,6 +5,7 @@
 //! written, [`evaluate`] runs them, and [`meter`] stops one that takes too much after all. Follows
 //! `pkg/apiserver/schema/cel` upstream.
 
+pub mod admission;
 mod checker;
 mod convert;
 mod cost;

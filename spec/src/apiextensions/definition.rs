@@ -49,6 +49,10 @@ impl Resource for CustomResourceDefinition {
         if conversion.strategy.is_empty() {
             conversion.strategy = NO_CONVERSION.to_owned();
         }
+        let client = conversion.webhook.as_mut().and_then(|webhook| webhook.client_config.as_mut());
+        if let Some(service) = client.and_then(|client| client.service.as_mut()) {
+            service.port.get_or_insert(443);
+        }
         // Upstream leaves out what is false.
         spec.preserve_unknown_fields = spec.preserve_unknown_fields.filter(|keeps| *keeps);
     }
@@ -117,11 +121,6 @@ impl Resource for CustomResourceDefinition {
 
     fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if let Some(stored) = super::only_version(self) {
-            warnings.push(format!(
-                "spec.conversion: webhooks are not called yet: requests for any version but {stored} are refused"
-            ));
-        }
         let columns =
             self.spec.versions.iter().flat_map(|own| own.additional_printer_columns.iter().flatten());
         warnings.extend(columns.filter(|own| JsonPath::parse(&own.json_path).is_none()).map(|own| {

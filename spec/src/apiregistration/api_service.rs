@@ -15,9 +15,6 @@ impl Resource for APIService {
     fn declaration() -> Declaration {
         Declaration {
             unconditional_update: false,
-            inert: Some(
-                "APIService has no effect yet: it is stored only, and requests are not forwarded to its service",
-            ),
             categories: vec!["api-extensions".to_owned()],
             ..Declaration::of::<Self>("apiservice").subresources(&[Subresource::STATUS])
         }

@@ -86,6 +86,24 @@ fn merge_items(
     Ok(())
 }
 
+/// The path of the first list or object in `config` that would replace the live one as a whole.
+pub(super) fn first_atomic(config: &str, shape: Shape<'_>) -> Option<String> {
+    if !config.starts_with(['{', '[']) {
+        None
+    } else if shape.has_members(config) && config.starts_with('{') {
+        members(config).iter().find_map(|member| {
+            let below = first_atomic(member.value, shape.member(&member.name).0)?;
+            Some(format!(".{}{below}", member.name))
+        })
+    } else if shape.has_items() && config.starts_with('[') {
+        shape.items(config).ok()?.iter().enumerate().find_map(|(index, item)| {
+            first_atomic(item.value, shape.item()).map(|below| format!("[{index}]{below}"))
+        })
+    } else {
+        Some(String::new())
+    }
+}
+
 /// Appends `text` without the fields in `gone`.
 pub(super) fn without(text: &str, gone: &FieldSet, shape: Shape<'_>, out: &mut String) {
     if gone.is_empty() || is_void(text) {

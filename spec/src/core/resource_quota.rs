@@ -49,7 +49,6 @@ impl Resource for ResourceQuota {
     fn declaration() -> Declaration {
         Declaration {
             delete_returns_object: true,
-            inert: Some("ResourceQuota has no effect yet: it is stored only, and not enforced"),
             ..Declaration::of::<Self>("resourcequota")
                 .short_names(&["quota"])
                 .subresources(&[Subresource::STATUS])
@@ -123,14 +122,38 @@ impl Resource for ResourceQuota {
     }
 }
 
+/// Whether the objects that a scope selects can use each standard resource of the quota.
+fn applies_to_all(scope: &str, spec: &ResourceQuotaSpec) -> bool {
+    let mut standard = spec.hard.iter().flatten().map(|(name, _)| name.as_str()).filter(|name| COUNTED.contains(name));
+    standard.all(|name| match scope {
+        "BestEffort" => name == "pods",
+        "VolumeAttributesClass" => matches!(name, "persistentvolumeclaims" | "requests.storage"),
+        _ => name == "pods" || ["cpu", "memory", "ephemeral-storage"].iter().any(|end| name.ends_with(end)),
+    })
+}
+
 fn validate_scopes(spec: &ResourceQuotaSpec, errors: &mut FieldErrors) {
     if spec.scopes.iter().flatten().any(|scope| !SCOPES.contains(&scope.as_str())) {
         errors.invalid(&SPEC.child("scopes"), Shown::json(&spec.scopes), "unsupported scope");
+    }
+    for scope in spec.scopes.iter().flatten().filter(|scope| !applies_to_all(scope, spec)) {
+        let detail = format!("unsupported scope applied to resource: {scope}");
+        errors.invalid(&SPEC.child("scopes"), Shown::json(&spec.scopes), &detail);
+    }
+    let has = |scope: &&str| spec.scopes.iter().flatten().any(|own| own == scope);
+    if [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]].iter().any(|pair| pair.iter().all(has)) {
+        errors.invalid(&SPEC.child("scopes"), Shown::json(&spec.scopes), "conflicting scopes");
     }
     let path = SPEC.child("scopeSelector.matchExpressions");
     for own in spec.scope_selector.iter().flat_map(|selector| selector.match_expressions.iter().flatten()) {
         if !SCOPES.contains(&own.scope_name.as_str()) {
             errors.invalid(&path.child("scopeName"), &own.scope_name, "unsupported scope");
+        }
+        if !applies_to_all(&own.scope_name, spec) {
+            errors.invalid(&path, &own.scope_name, "unsupported scope applied to resource");
+        }
+        if !own.scope_name.ends_with("Class") && own.operator != "Exists" {
+            errors.invalid(&path.child("operator"), &own.operator, "must be 'Exists' for this scope");
         }
         match (own.operator.as_str(), &own.values) {
             ("In" | "NotIn", Some(_)) | ("Exists" | "DoesNotExist", None) => {}

@@ -270,7 +270,7 @@ pub struct Declaration {
     pub defined_at: Option<(String, i64)>,
     /// The resourceVersion that the definition had then. It moves with labels and status too.
     pub defined_in: Option<u64>,
-    /// The version in which the objects are stored, if only a webhook could make this one of it. None is called.
+    /// The version in which the objects are stored, if a conversion webhook makes this version from it.
     pub converted_from: Option<String>,
 }
 

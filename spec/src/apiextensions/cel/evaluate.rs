@@ -117,7 +117,7 @@ impl Evaluation {
     }
 }
 
-fn cause(error: &ExecutionError) -> String {
+pub(super) fn cause(error: &ExecutionError) -> String {
     let mut text = match error {
         ExecutionError::NoSuchKey(key) => format!("no such key: {key}"),
         ExecutionError::DivisionByZero(_) => "division by zero".to_owned(),

@@ -116,6 +116,40 @@ impl Machine {
         }
         CelValue::resolve(&program.expression, &scope)
     }
+
+    /// Binds a variable for all later calls of [`Machine::evaluate`].
+    pub(super) fn bind(&mut self, name: &str, value: Box<dyn Val>) {
+        self.context.add_variable_as_val(name, value);
+    }
+
+    /// Adds a function, which returns its result and its cost in steps.
+    pub(super) fn define<F>(&mut self, name: &str, body: F)
+    where
+        F: Fn(&[CelValue]) -> Result<(Box<dyn Val>, u64), ExecutionError> + Send + Sync + 'static,
+    {
+        let budget = Arc::clone(&self.budget);
+        let function: Function = Box::new(move |call| {
+            budget.take(0)?;
+            let mut operands = Vec::new();
+            for operand in &call.args {
+                operands.push(CelValue::try_from(&**operand)?);
+            }
+            let (value, steps) = body(&operands)?;
+            budget.take(steps)?;
+            Ok(CowVal::Owned(value))
+        });
+        self.context.add_function(name, function).expect("the library has no such name");
+    }
+
+    /// Evaluates a program on the bound variables.
+    pub(super) fn evaluate(&self, program: &Program) -> Result<Box<dyn Val>, ExecutionError> {
+        self.budget.take(program.steps)?;
+        let mut scope = self.context.new_inner_scope();
+        for (name, pattern) in &program.patterns {
+            scope.add_variable_as_val(name, Box::new(Own(Arc::clone(pattern))));
+        }
+        CelValue::resolve_val(&program.expression, &scope).map(CowVal::into_owned)
+    }
 }
 
 impl Budget {

@@ -2,7 +2,7 @@
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceColumnDefinition, CustomResourceDefinition, CustomResourceDefinitionNames,
-    CustomResourceDefinitionVersion, CustomResourceSubresourceScale,
+    CustomResourceDefinitionVersion, CustomResourceSubresourceScale, WebhookConversion,
 };
 
 use super::super::path::Path as JsonPath;
@@ -49,9 +49,34 @@ pub(super) fn definition(
             &["None", "Webhook"],
             errors,
         );
+        if conversion.strategy == "Webhook" {
+            conversion_webhook(conversion.webhook.as_ref(), &path, errors);
+        }
     }
     versions(&spec.versions, errors);
     schemas(&spec.versions, old.map_or(&[], |old| &old.spec.versions), errors);
+}
+
+fn conversion_webhook(webhook: Option<&WebhookConversion>, path: &Path<'_>, errors: &mut FieldErrors) {
+    let client_path = path.child("webhookClientConfig");
+    match webhook.and_then(|webhook| webhook.client_config.as_ref()).map(|client| (&client.url, &client.service)) {
+        None => errors.required(&client_path, "required when strategy is set to Webhook"),
+        Some((Some(url), None)) => validation::webhook_url(&client_path.child("url"), url, errors),
+        Some((None, Some(service))) => {
+            for (field, name) in [("service.name", &service.name), ("service.namespace", &service.namespace)] {
+                if name.is_empty() {
+                    errors.required(&client_path.child(field), "");
+                }
+            }
+            validation::port(&client_path.child("service.port"), service.port.unwrap_or(443), errors);
+        }
+        Some(_) => errors.required(&client_path, "exactly one of url or service is required"),
+    }
+    let versions = webhook.map(|webhook| webhook.conversion_review_versions.as_slice()).unwrap_or_default();
+    if !versions.iter().any(|version| matches!(version.as_str(), "v1" | "v1beta1")) {
+        let detail = "must include at least one of v1, v1beta1";
+        errors.invalid(&path.child("conversionReviewVersions"), Shown::json(versions), detail);
+    }
 }
 
 fn group(definition: &CustomResourceDefinition, errors: &mut FieldErrors) {
