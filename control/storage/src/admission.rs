@@ -1,4 +1,4 @@
-//! Admission: defaults and checks that need other objects, applied between decoding and storing.
+//! Built-in admission: defaults and checks that need other objects. [`crate::objects::chain`] has the order of all steps.
 //!
 //! Conditions that must hold at commit (the namespace and the CRD exist, an address is free) become compares in the
 //! write's transaction. Defaults and bounds, such as LimitRanges, come from this member's snapshot, as in Kubernetes.
@@ -6,13 +6,14 @@
 
 pub(crate) mod addresses;
 mod default_class;
-mod definitions;
+pub(crate) mod definitions;
 mod ephemeral;
 mod hooks;
 pub mod imports;
 mod ingress;
 mod limits;
 pub mod no_effect;
+mod plugin;
 mod pods;
 mod priority;
 pub mod runtime_class;
@@ -28,6 +29,7 @@ use k8s_openapi::api::core::v1::Namespace;
 
 pub use self::addresses::{InvalidRange, ServiceRange};
 use self::hooks::{Hooks, Write};
+pub use self::plugin::{AuditAnnotations, Notes, Plugin, Quota, Request, Requester};
 use crate::stored::MetadataView;
 
 /// Settings of the cluster that admission needs.
@@ -49,6 +51,24 @@ pub(crate) struct Additions {
 /// Whether admission fills in something that another try must choose again.
 pub(crate) fn fills_in(kind: &Kind) -> bool {
     hooks::of(kind).fill_in.is_some()
+}
+
+/// Prepares a new object for mutating webhooks and policies, which expect the built-in defaults to be there. A refusal is
+/// left to [`create`], since a mutation may remove its cause. Services get their addresses only then.
+pub(crate) fn before_mutation(
+    policy: &Policy,
+    snapshot: &Snapshot,
+    kind: &Kind,
+    object: &mut dyn Object,
+    seed: u32,
+) -> Result<(), Status> {
+    if kind.namespaced() {
+        living_namespace(snapshot, kind, object)?;
+    }
+    if let Some(fill_in) = hooks::of(kind).fill_in.filter(|_| !kind.is_given_values) {
+        fill_in(&Write { policy, snapshot, kind, seed }, object).ok();
+    }
+    Ok(())
 }
 
 /// Admits a new object, prepared and not yet validated. `seed` chooses among what is free.
@@ -83,7 +103,6 @@ pub(crate) fn update(
 ) -> Result<Additions, Status> {
     let (hooks, write) = (hooks::of(kind), Write { policy, snapshot, kind, seed });
     let definition = definitions::unchanged(snapshot, kind, object, Some(old))?;
-    definitions::keeps_storage(snapshot, kind, object, old)?;
     check(hooks, &write, object, Some(old))?;
     let mut additions =
         hooks.update.map_or_else(|| Ok(Additions::default()), |update| update(&write, object, old))?;

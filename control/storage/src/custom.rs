@@ -58,13 +58,8 @@ impl Definitions {
     pub fn kinds(&self) -> Kinds {
         let mut custom: Vec<Arc<Kind>> =
             self.compiled.values().flat_map(|compiled| compiled.kinds.iter().cloned()).collect();
-        // Clients take the first version of a group that has their kind: those in which one is refused come last.
-        let version = |kind: &Kind| (kind.group.clone(), kind.version.clone());
-        let refused: Vec<_> =
-            custom.iter().filter(|kind| kind.converted_from.is_some()).map(|kind| version(kind)).collect();
         custom.sort_by_cached_key(|kind| {
-            let rank = (refused.contains(&version(kind)), apiextensions::preference(&kind.version));
-            (kind.group.clone(), rank, kind.plural.clone())
+            (kind.group.clone(), apiextensions::preference(&kind.version), kind.plural.clone())
         });
         registry::builtin().with_custom(custom)
     }

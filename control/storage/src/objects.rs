@@ -1,11 +1,13 @@
 //! Typed reads and writes of objects, under the same rules as the HTTP API.
 //!
 //! Controllers and the scheduler use the typed methods of [`Objects`], and the API's verbs its type-erased ones. Every
-//! write is prepared, admitted and validated, then committed in one transaction on the condition that its inputs are
+//! write is prepared, passes the admission [`chain`], and is committed in one transaction on the condition that its inputs are
 //! unchanged.
 
 mod apply;
 mod bind;
+pub mod chain;
+mod convert;
 mod create;
 mod delete;
 mod error;
@@ -13,7 +15,7 @@ mod evict;
 mod managed_fields;
 mod update;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,12 +29,15 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::apply::{Configuration, untyped};
 pub use self::bind::Binding;
+use self::chain::Chain;
+pub use self::convert::ConversionWebhook;
+use self::convert::Conversions;
 pub use self::delete::{DeleteOptions, Deleted, Propagation};
 pub use self::error::{propose_failed, read_failed};
 pub(crate) use self::managed_fields::Ownership;
 pub use self::update::{Change, Current, Reach};
 pub use crate::admission::Policy;
-use crate::admission::ServiceRange;
+use crate::admission::{Notes, Requester, ServiceRange};
 use crate::custom::{Definitions, ServedKinds};
 use crate::stored::corrupt;
 pub use crate::stored::try_decode;
@@ -76,13 +81,18 @@ pub struct Objects {
     manager: Arc<str>,
     /// Chooses the names that are made up for new objects.
     name_seed: fn() -> u64,
+    chain: Arc<OnceLock<Chain>>,
+    conversions: Arc<Conversions>,
+    requester: Arc<Requester>,
+    notes: Notes,
+    skips_dynamic: bool,
 }
 
 impl Objects {
     /// Objects over `store`, with the cluster's settings that admission needs.
     pub fn new(store: Store, policy: Policy) -> Objects {
         let (kinds, manager) = (Arc::new(ServedKinds::new()), Arc::from("isopod"));
-        Objects { store, kinds, policy: Arc::new(policy), term: None, manager, name_seed: rand::random }
+        Objects { store, kinds, policy: Arc::new(policy), term: None, manager, name_seed: rand::random, chain: Arc::default(), conversions: Arc::default(), requester: Arc::new(Requester::control_plane()), notes: Notes::default(), skips_dynamic: false }
     }
 
     /// The same, but every write lands only while the Raft term is still `term`: what singletons use, so that a
@@ -268,15 +278,6 @@ impl Objects {
     async fn is_unchanged(&self, key: &[u8], modified: Revision) -> Result<Result<(), Snapshot>, Status> {
         let newest = self.linearizable().await?;
         Ok(if newest.get(key).is_some_and(|now| now.modified == modified) { Ok(()) } else { Err(newest) })
-    }
-
-    /// The state from which a write begins, and whether it is the newest. One that is stored is compared as it lands; a dry run
-    /// never is.
-    async fn first_look(&self, commit: Commit) -> Result<(Snapshot, bool), Status> {
-        match commit {
-            Commit::Write => Ok((self.store.snapshot(), false)),
-            Commit::DryRun => Ok((self.linearizable().await?, true)),
-        }
     }
 
     /// A state with every write that was acknowledged so far.

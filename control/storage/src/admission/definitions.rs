@@ -1,12 +1,17 @@
-//! Checks custom objects against their current CRD, so that none is pruned by an outdated schema.
+//! Checks custom objects against their current CRD, so that none is pruned by an outdated schema, and records changes of a
+//! CRD's storage version.
+//!
+//! A stored object does not name its version. Instead, the transaction that changes the storage version writes a key that
+//! holds the former one: objects that were last written before that key are still in that version.
 
-use isopod_raft_store::{Compare, KeyRange, Snapshot};
-use isopod_spec::apiextensions::{only_version, stored_kind};
+use isopod_raft_store::{Compare, KeyRange, Op, Snapshot};
+use isopod_spec::apiextensions::stored_kind;
 use isopod_spec::registry;
 use isopod_spec::resource::{Kind, Object};
 use isopod_spec::status::Status;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 
+use super::Additions;
 use crate::stored::MetadataView;
 
 /// A custom object is written only under the definition that its kind was made of, and none is created while all are being
@@ -38,27 +43,35 @@ pub(super) fn unchanged(
     Ok(Some(compare))
 }
 
-/// Objects are read as of the storage version, so that stays while there are some that a webhook would have to convert.
-pub(super) fn keeps_storage(
-    snapshot: &Snapshot,
-    kind: &Kind,
-    object: &dyn Object,
-    old: &dyn Object,
-) -> Result<(), Status> {
-    let Some(wanted) = object.get::<CustomResourceDefinition>().and_then(only_version) else { return Ok(()) };
-    let moves = |old: &&CustomResourceDefinition| {
-        old.spec.versions.iter().any(|version| version.storage && version.name != wanted)
-    };
-    let Some(stored) = old.get::<CustomResourceDefinition>().filter(moves).and_then(stored_kind) else {
-        return Ok(());
-    };
-    if snapshot.range(&KeyRange::prefix(stored.prefix(None))).next().is_none() {
-        return Ok(());
+/// The keys that hold the former storage versions of a CRD, oldest first.
+pub(crate) fn storage_changes(definition: &str) -> KeyRange {
+    KeyRange::prefix(changes_prefix(definition))
+}
+
+fn changes_prefix(definition: &str) -> String {
+    format!("/isopod/crd-storage-versions/v1/{definition}/")
+}
+
+/// Records a change of the storage version, and drops the records that no object is older than.
+pub(super) fn record_storage_change(snapshot: &Snapshot, object: &dyn Object, old: &dyn Object) -> Additions {
+    fn storage(object: &dyn Object) -> Option<&str> {
+        let versions = &object.get::<CustomResourceDefinition>()?.spec.versions;
+        versions.iter().find(|version| version.storage).map(|version| version.name.as_str())
     }
-    let why = format!(
-        "its objects are stored as {0}, and {wanted} needs a conversion webhook, which Isopod does not call: keep {0} as \
-         the storage version, or delete the objects first and create them again as {wanted}",
-        stored.version
-    );
-    Err(Status::forbidden(kind, object.name(), &why))
+    let changed = old.get::<CustomResourceDefinition>().filter(|_| storage(object) != storage(old));
+    let Some(former) = changed.and_then(stored_kind) else { return Additions::default() };
+    let objects = snapshot.range(&KeyRange::prefix(former.prefix(None)));
+    let oldest = objects.map(|(_, entry)| entry.modified).min().unwrap_or(snapshot.revision());
+    let unused = snapshot.range(&storage_changes(old.name())).filter(|(_, record)| record.modified < oldest);
+    let mut ops: Vec<Op> = unused.map(|(key, _)| Op::Delete(key.clone())).collect();
+    let key = format!("{}{:020}", changes_prefix(old.name()), snapshot.revision().0);
+    ops.push(Op::Put(key.into(), former.version.clone().into()));
+    Additions { compares: Vec::new(), ops }
+}
+
+/// Drops the records of a CRD that is removed.
+pub(super) fn forget_storage_changes(snapshot: &Snapshot, object: &dyn Object) -> Additions {
+    let name = object.get::<CustomResourceDefinition>().map_or("", |_| object.name());
+    let ops = snapshot.range(&storage_changes(name)).map(|(key, _)| Op::Delete(key.clone())).collect();
+    Additions { compares: Vec::new(), ops }
 }

@@ -10,11 +10,12 @@ use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{Endpoints, PersistentVolumeClaim, Pod, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::addresses::{self, Refusal};
 use super::{
-    Additions, Policy, ephemeral, ingress, limits, pods, priority, runtime_class, storage, token_mount, zones,
+    Additions, Policy, definitions, ephemeral, ingress, limits, pods, priority, runtime_class, storage, token_mount, zones,
 };
 use crate::stored::try_decode;
 
@@ -60,6 +61,11 @@ const TABLE: &[Hooks] = &[
     Hooks { fill_in: Some(new_ingress), ..row::<Ingress>() },
     Hooks { check: Some(|write, object, _| priority_class(write, object)), ..row::<PriorityClass>() },
     Hooks { check: Some(|write, object, old| zones::refuse(write.kind, object, old)), ..row::<CronJob>() },
+    Hooks {
+        update: Some(|write, object, old| Ok(definitions::record_storage_change(write.snapshot, object, old))),
+        delete: Some(definitions::forget_storage_changes),
+        ..row::<CustomResourceDefinition>()
+    },
 ];
 
 /// The hooks of a kind; most have none.

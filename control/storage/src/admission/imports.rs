@@ -32,7 +32,7 @@ pub fn warnings(store: &Store, object: &dyn Object, is_new: bool) -> Vec<String>
 }
 
 /// The pods that an object is or makes, and where in it they are described.
-pub(super) fn pod_spec(object: &dyn Object) -> Option<(&'static str, &PodSpec)> {
+pub fn pod_spec(object: &dyn Object) -> Option<(&'static str, &PodSpec)> {
     if let Some(pod) = object.get::<Pod>() {
         return Some(("spec", pod.spec.as_ref()?));
     }

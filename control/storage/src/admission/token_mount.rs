@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{
 const PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// An hour, and some seconds by which the API server knows that a pod asks.
 const TOKEN_SECONDS: i64 = 3607;
+const VOLUME_PREFIX: &str = "kube-api-access-";
 const FILE_MODE: i32 = 0o644;
 
 /// Completes the pod; `account` is absent while a controller has not made it yet. `seed` chooses the volume's name.
@@ -31,7 +32,10 @@ pub(super) fn add(pod: &mut Pod, account: Option<&ServiceAccount>, seed: u64) {
     if wanting.peek().is_none() {
         return;
     }
-    let name = generate_name("kube-api-access-", seed);
+    // A container that a webhook added shares the volume of the others.
+    let existing = spec.volumes.iter().flatten().find(|volume| volume.name.starts_with(VOLUME_PREFIX));
+    let existing = existing.map(|volume| volume.name.clone());
+    let name = existing.clone().unwrap_or_else(|| generate_name(VOLUME_PREFIX, seed));
     for container in wanting {
         container.volume_mounts.get_or_insert_default().push(VolumeMount {
             name: name.clone(),
@@ -40,7 +44,9 @@ pub(super) fn add(pod: &mut Pod, account: Option<&ServiceAccount>, seed: u64) {
             ..VolumeMount::default()
         });
     }
-    spec.volumes.get_or_insert_default().push(volume(name));
+    if existing.is_none() {
+        spec.volumes.get_or_insert_default().push(volume(name));
+    }
 }
 
 fn has_mount(container: &Container) -> bool {

@@ -11,7 +11,9 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
+use serde_json::json;
 
+use super::chain::{Attributes, Operation, Phases};
 use super::managed_fields::put_together;
 use super::{Change, Commit, Objects, Written, typed};
 use crate::stored::try_decode;
@@ -42,6 +44,11 @@ impl From<&Binding> for core::Binding {
     }
 }
 
+fn attributes<'a>(namespace: &'a str, name: &'a str, commit: Commit) -> Attributes<'a> {
+    let kind = registry::kind_of::<Pod>();
+    Attributes { kind, subresource: "binding", operation: Operation::Create, namespace, name, commit }
+}
+
 impl Objects {
     /// Gives a pod its node. A pod that has one already, or is being deleted, is a Conflict.
     pub async fn bind(&self, binding: &Binding) -> Result<Pod, Status> {
@@ -61,7 +68,8 @@ impl Objects {
         let seen = meta.resource_version.as_deref().and_then(|version| version.parse().ok());
         let key = Bytes::from(registry::kind_of::<Pod>().key(&binding.namespace, &binding.name));
         let snapshot = self.store.snapshot();
-        let stored = snapshot.get(&key).filter(|entry| seen == Some(entry.modified.0));
+        let phases = self.phases(&snapshot, &attributes(&binding.namespace, &binding.name, Commit::Write));
+        let stored = snapshot.get(&key).filter(|entry| seen == Some(entry.modified.0) && phases == Phases::default());
         if let Some(stored) = stored {
             let mut bound = try_decode::<Pod>(stored)?;
             binding::bind(&mut bound, &(&binding).into(), Timestamp::now())?;
@@ -89,6 +97,10 @@ impl Objects {
         commit: Commit,
     ) -> Result<Written, Status> {
         let name = binding.metadata.name.as_deref().unwrap_or_default();
+        let mutated = self.admit_other(attributes(namespace, name, commit), || json!(binding)).await?;
+        let mutated = mutated.map(serde_json::from_value::<core::Binding>).transpose();
+        let mutated = mutated.map_err(|error| Status::internal(format!("a mutation made the Binding invalid: {error}")))?;
+        let binding = mutated.as_ref().unwrap_or(binding);
         let kind = registry::kind_of::<Pod>();
         let change = Change { kind, namespace, name, target: Target::Binding, commit };
         self.update_object(&change, |current| {

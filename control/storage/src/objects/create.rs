@@ -5,10 +5,11 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use isopod_raft_store::{Compare, Op, Snapshot, Txn};
 use isopod_spec::resource::write::{self, NewObject};
-use isopod_spec::resource::{Kind, Object};
+use isopod_spec::resource::{Kind, Object, Target};
 use isopod_spec::status::Status;
 use k8s_openapi::jiff::Timestamp;
 
+use super::chain::{Attributes, Operation};
 use super::managed_fields::put_together;
 use super::{Commit, Objects, Ownership, TRIES_MAX, Written, at_revision, new_uid};
 use crate::admission::{self, Additions};
@@ -21,6 +22,8 @@ struct Prepared {
     object: Box<dyn Object>,
     key: Bytes,
     value: Bytes,
+    /// The same in the storage version.
+    stored: Bytes,
     additions: Additions,
 }
 
@@ -48,26 +51,29 @@ impl Objects {
         &self,
         kind: &Arc<Kind>,
         namespace: &str,
-        object: Box<dyn Object>,
+        mut object: Box<dyn Object>,
         ownership: &Ownership,
         commit: Commit,
     ) -> Result<Written, Status> {
+        let attributes = Attributes { kind, subresource: "", operation: Operation::Create, namespace, name: "", commit };
+        let (mut snapshot, mut is_current) = self.first_look(&attributes).await?;
+        // Managed fields of the object as the client sent it: a later try may begin with what the server has generated.
+        let account = OnceLock::new();
+        if self.phases(&snapshot, &attributes).mutates {
+            object = Box::pin(self.mutate_new(&snapshot, attributes, object, (ownership, &account))).await?;
+        }
         let names = if object.name().is_empty() { NAMES_MAX } else { 1 };
         // A try fills in a name, addresses or defaults; the next one must start from what the client sent.
         let mut draft = Draft::new(kind, object, names > 1);
-        let (mut snapshot, mut is_current) = self.first_look(commit).await?;
         // The same in each try: what an earlier one made of the object may name it.
         let (uid, mut names_tried) = (new_uid(), 0);
-        // Of the first try: a later one may begin with what the server has generated.
-        let account = OnceLock::new();
         for _ in 0..TRIES_MAX {
-            let prepared = match self.prepare_create(
-                kind,
-                (namespace, &uid),
-                draft.take(),
-                (ownership, &account),
-                &snapshot,
-            ) {
+            let prepared = self.prepare_create(kind, (namespace, &uid), draft.take(), (ownership, &account), &snapshot);
+            let prepared = match prepared {
+                Ok(prepared) => self.admit_new(&snapshot, attributes, prepared).await,
+                Err(refusal) => Err(refusal),
+            };
+            let prepared = match prepared {
                 Ok(prepared) => prepared,
                 // This member's state may lag; only the newest may refuse.
                 Err(refusal) if is_current => return Err(refusal.status),
@@ -79,7 +85,7 @@ impl Objects {
                 }
             };
             let name = prepared.object.name().to_owned();
-            match self.try_create(prepared, &snapshot, commit, &mut draft).await? {
+            match self.try_create(prepared, &snapshot, attributes, &mut draft).await? {
                 Tried::Done(written) => return Ok(*written),
                 Tried::Overtaken(newer) => snapshot = newer,
                 Tried::NameTaken(newer) => {
@@ -95,6 +101,50 @@ impl Objects {
             is_current = true;
         }
         Err(Status::server_timeout(&**kind, "create", 1))
+    }
+
+    /// Runs mutating policies and webhooks. No manager owns what they change.
+    async fn mutate_new(
+        &self,
+        snapshot: &Snapshot,
+        attributes: Attributes<'_>,
+        mut object: Box<dyn Object>,
+        (ownership, account): (&Ownership, &OnceLock<Option<String>>),
+    ) -> Result<Box<dyn Object>, Status> {
+        let Attributes { kind, namespace, .. } = attributes;
+        let mut sent = object.clone();
+        let new = NewObject { namespace, uid: String::new(), now: Timestamp::now(), name_seed: 0 };
+        write::begin_create(kind, sent.as_mut(), new)?;
+        account.get_or_init(|| self.managed_fields_of_new(kind, sent.as_ref(), ownership));
+        object.meta_mut().namespace.clone_from(&sent.meta().namespace);
+        object.set_defaults();
+        admission::before_mutation(&self.policy, snapshot, kind, object.as_mut(), rand::random())?;
+        let named = Attributes { name: object.name(), ..attributes };
+        let mutated = self.mutate(snapshot, named, object.as_ref(), None).await?;
+        Ok(mutated.unwrap_or(object))
+    }
+
+    /// Runs the validating steps, and converts the object to its storage version.
+    async fn admit_new(
+        &self,
+        snapshot: &Snapshot,
+        attributes: Attributes<'_>,
+        prepared: Prepared,
+    ) -> Result<Prepared, Refusal> {
+        let admitted = async {
+            let request = self.request(snapshot, attributes, Target::Main, prepared.object.as_ref(), None);
+            self.run_plugins(&request)?;
+            if self.phases(snapshot, &attributes).validates {
+                Box::pin(self.validate(attributes, &request)).await?;
+            }
+            let conversion = self.conversion(snapshot, attributes.kind);
+            self.convert_to_storage(conversion.as_deref(), attributes.kind, &prepared.value).await
+        }
+        .await;
+        match admitted {
+            Ok(stored) => Ok(Prepared { stored, ..prepared }),
+            Err(status) => Err(Refusal { status, object: prepared.object }),
+        }
     }
 
     fn prepare_create(
@@ -125,7 +175,7 @@ impl Objects {
         match ready {
             Ok((additions, value)) => {
                 let key = kind.key(namespace, object.name()).into();
-                Ok(Prepared { object, key, value, additions })
+                Ok(Prepared { object, key, value, stored: Bytes::new(), additions })
             }
             Err(status) => Err(Refusal { status, object }),
         }
@@ -135,23 +185,22 @@ impl Objects {
         &self,
         prepared: Prepared,
         snapshot: &Snapshot,
-        commit: Commit,
+        attributes: Attributes<'_>,
         draft: &mut Draft,
     ) -> Result<Tried, Status> {
-        let Prepared { object, key, value, additions } = prepared;
-        if commit == Commit::DryRun {
+        let Prepared { object, key, value, stored, additions } = prepared;
+        let mut txn = Txn { compares: vec![Compare::Absent(key.clone())], ops: vec![Op::Put(key.clone(), stored)] };
+        txn.compares.extend(additions.compares);
+        txn.ops.extend(additions.ops);
+        let request = self.request(snapshot, attributes, Target::Main, object.as_ref(), None);
+        let Some(response) = self.commit_within_quota(&request, txn).await? else {
             if snapshot.get(&key).is_some() {
                 draft.put_back(object);
                 return Ok(Tried::NameTaken(snapshot.clone()));
             }
             let object = at_revision(object, None);
             return Ok(Tried::Done(Box::new(Written { object, value, revision: None, created: true })));
-        }
-        let mut txn =
-            Txn { compares: vec![Compare::Absent(key.clone())], ops: vec![Op::Put(key, value.clone())] };
-        txn.compares.extend(additions.compares);
-        txn.ops.extend(additions.ops);
-        let response = self.propose(txn).await?;
+        };
         match response.failed {
             None => {
                 let revision = Some(response.revision);

@@ -7,12 +7,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use isopod_raft_store::{Compare, Op, Revision, Txn};
+use isopod_raft_store::{Compare, Entry, Op, Revision, Snapshot, Txn};
 use isopod_spec::resource::{self, Kind, Object};
 use isopod_spec::status::Status;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use serde_json::json;
 
+use super::chain::{Attributes, Operation, Phases};
+use super::convert::Conversion;
 use super::managed_fields::put_together;
 use super::{Commit, Objects, TRIES_MAX, at_revision, decode_stored};
 use crate::admission;
@@ -81,7 +84,8 @@ impl Objects {
         commit: Commit,
     ) -> Result<Deleted, Status> {
         let key = Bytes::from(kind.key(namespace, name));
-        let (mut snapshot, mut is_current) = self.first_look(commit).await?;
+        let attributes = Attributes { kind, subresource: "", operation: Operation::Delete, namespace, name, commit };
+        let (mut snapshot, mut is_current) = self.first_look(&attributes).await?;
         for tried in 0..TRIES_MAX {
             let Some(entry) = snapshot.get(&key) else {
                 if is_current {
@@ -90,18 +94,15 @@ impl Objects {
                 (snapshot, is_current) = (self.linearizable().await?, true);
                 continue;
             };
-            let old = decode_stored(kind, entry)?;
-            if let Err(status) =
-                admission::may_delete(kind, name).and_then(|()| check(kind, old.as_ref(), options))
-            {
-                if is_current {
-                    return Err(status);
+            let admitted = self.admit_delete(&snapshot, attributes, entry, options).await;
+            let mut deleted = match admitted {
+                Ok(deleted) => deleted,
+                Err(status) if is_current => return Err(status),
+                Err(_) => {
+                    (snapshot, is_current) = (self.linearizable().await?, true);
+                    continue;
                 }
-                (snapshot, is_current) = (self.linearizable().await?, true);
-                continue;
-            }
-            let mut deleted =
-                Deleted { object: old, value: entry.value.clone(), revision: entry.modified, gone: false };
+            };
             let mut txn =
                 Txn { compares: vec![Compare::Modified(key.clone(), entry.modified)], ops: Vec::new() };
             match plan(kind, deleted.object.as_ref(), options, Timestamp::now()) {
@@ -123,7 +124,10 @@ impl Objects {
                     let account = resource::split(&entry.value).managed;
                     deleted.value = put_together(object.to_stored(), account)?;
                     deleted.object = object;
-                    txn.ops.push(Op::Put(key.clone(), deleted.value.clone()));
+                    let conversion = self.conversion(&snapshot, kind);
+                    let stored = self.convert_to_storage(conversion.as_deref(), kind, &deleted.value).await?;
+                    txn.compares.extend(conversion.as_deref().map(Conversion::is_current));
+                    txn.ops.push(Op::Put(key.clone(), stored));
                 }
             }
             if commit == Commit::DryRun {
@@ -138,6 +142,38 @@ impl Objects {
             (snapshot, is_current) = (self.give_way(tried, self.caught_up(&response).await?).await, true);
         }
         Err(Status::server_timeout(&**kind, "delete", 1))
+    }
+
+    /// Checks preconditions, policies and webhooks. Returns the object as it is, in the version of the request.
+    async fn admit_delete(
+        &self,
+        snapshot: &Snapshot,
+        attributes: Attributes<'_>,
+        entry: &Entry,
+        options: &DeleteOptions,
+    ) -> Result<Deleted, Status> {
+        let entry = self.convert_entry(attributes.kind, entry).await?;
+        let object = decode_stored(attributes.kind, &entry)?;
+        admission::may_delete(attributes.kind, attributes.name)?;
+        check(attributes.kind, object.as_ref(), options)?;
+        if self.phases(snapshot, &attributes) != Phases::default() {
+            let mut review = self.review(snapshot, attributes, None, Some(object.as_ref()))?;
+            if let Some(seconds) = options.grace_period_seconds {
+                review.options["gracePeriodSeconds"] = seconds.into();
+            }
+            if let Some(uid) = &options.uid {
+                review.options["preconditions"] = json!({"uid": uid});
+            }
+            if let Some(propagation) = options.propagation {
+                review.options["propagationPolicy"] = json!(match propagation {
+                    Propagation::Background => "Background",
+                    Propagation::Foreground => "Foreground",
+                    Propagation::Orphan | Propagation::OrphanUnlessSaid => "Orphan",
+                });
+            }
+            self.mutate_and_validate(&mut review).await?;
+        }
+        Ok(Deleted { object, value: entry.value, revision: entry.modified, gone: false })
     }
 }
 

@@ -33,7 +33,8 @@ enum Verdict {
 }
 
 impl Objects {
-    /// Deletes a pod if its disruption budget allows; returns it as it was.
+    /// Deletes a pod if its disruption budget allows; returns it as it was. Policies and webhooks see the eviction, through
+    /// [`Objects::admit_other`], and not the writes that carry it out.
     pub async fn evict(
         &self,
         namespace: &str,
@@ -41,7 +42,7 @@ impl Objects {
         options: &DeleteOptions,
         commit: Commit,
     ) -> Result<Pod, Status> {
-        let kind = registry::kind_of::<Pod>();
+        let (kind, objects) = (registry::kind_of::<Pod>(), self.without_dynamic());
         for _ in 0..TRIES_MAX {
             // The newest state: what was decided by this member's last request must be seen.
             self.linearizable().await?;
@@ -54,18 +55,18 @@ impl Objects {
                 Verdict::Refused(status) => return Err(status),
                 Verdict::Free => {}
                 Verdict::Charged(_) if commit == Commit::DryRun => {}
-                Verdict::Charged(budget) => match self.replace(&*budget, Target::Status).await {
+                Verdict::Charged(budget) => match objects.replace(&*budget, Target::Status).await {
                     Ok(_) => {}
                     Err(status) if status.reason == Reason::Conflict => continue,
                     Err(status) => return Err(status),
                 },
             }
             if commit == Commit::Write {
-                self.mark_evicted(pod.clone(), &options).await?;
+                objects.mark_evicted(pod.clone(), &options).await?;
                 // The version that was asked for was the one that has been marked.
                 options.resource_version = None;
             }
-            self.delete_object(kind, namespace, name, &options, commit).await?;
+            objects.delete_object(kind, namespace, name, &options, commit).await?;
             return Ok(pod);
         }
         Err(Status::server_timeout(&**kind, "evict", 1))

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use isopod_raft_store::{Compare, Entry, Op, Snapshot, Txn};
-use isopod_spec::resource::{self, Kind, Object, Target, write};
+use isopod_spec::resource::{self, Handler, Kind, Object, Target, write};
 use isopod_spec::status::Status;
 
+use super::chain::{Attributes, Operation, Phases};
 use super::delete::may_vanish;
 use super::managed_fields::{Sent, Stored, managed_fields_of_changed, put_together};
 use super::{Commit, Objects, Ownership, TRIES_MAX, Written, at_revision};
@@ -25,6 +26,19 @@ pub struct Change<'a> {
     pub target: Target,
     /// Whether it is stored.
     pub commit: Commit,
+}
+
+impl<'a> Change<'a> {
+    fn attributes(&self) -> Attributes<'a> {
+        let Change { kind, namespace, name, target, commit } = *self;
+        let subresource = match target {
+            Target::Main => "",
+            Target::Scale => "scale",
+            Target::Binding => "binding",
+            _ => kind.subresources.iter().find(|own| own.handler == Handler::Part(target)).map_or("", |own| own.name),
+        };
+        Attributes { kind, subresource, operation: Operation::Update, namespace, name, commit }
+    }
 }
 
 /// The object as stored when a try begins.
@@ -66,13 +80,19 @@ pub enum Reach {
 }
 
 /// What one try decided.
-enum Decided {
+struct Decided {
+    old: Box<dyn Object>,
+    written: Written,
+    step: Step,
+}
+
+enum Step {
     /// Nothing differs: the stored object stands.
-    Unchanged(Written),
-    /// This is to be stored.
-    Replace(Written, Additions),
+    Unchanged,
+    /// This value is to be stored.
+    Replace(Bytes, Additions),
     /// The last thing that held a deleted object is gone.
-    Remove(Written, Additions),
+    Remove(Additions),
 }
 
 impl Objects {
@@ -94,7 +114,7 @@ impl Objects {
         make: &mut Make<'_>,
     ) -> Result<Written, Status> {
         let key = change.kind.key(change.namespace, change.name);
-        let (mut snapshot, mut is_current) = self.first_look(change.commit).await?;
+        let (mut snapshot, mut is_current) = self.first_look(&change.attributes()).await?;
         for tried in 0..TRIES_MAX {
             let Some(entry) = snapshot.get(&key) else {
                 if is_current {
@@ -103,7 +123,8 @@ impl Objects {
                 (snapshot, is_current) = (self.linearizable().await?, true);
                 continue;
             };
-            let decided = match self.decide(change, reach, entry, &snapshot, make) {
+            let decided = self.decide(change, reach, entry, &snapshot, make).await;
+            let decided = match decided {
                 Ok(decided) => decided,
                 Err(status) if is_current => return Err(status),
                 Err(_) => {
@@ -111,7 +132,8 @@ impl Objects {
                     continue;
                 }
             };
-            match self.commit(change, &key, entry, decided).await? {
+            let committed = self.commit(change, &snapshot, &key, entry, decided).await?;
+            match committed {
                 Ok(written) => return Ok(written),
                 Err(newer) => (snapshot, is_current) = (self.give_way(tried, newer).await, true),
             }
@@ -119,7 +141,7 @@ impl Objects {
         Err(Status::server_timeout(&**change.kind, "update", 1))
     }
 
-    fn decide(
+    async fn decide(
         &self,
         change: &Change<'_>,
         reach: Reach,
@@ -127,7 +149,10 @@ impl Objects {
         snapshot: &Snapshot,
         make: &mut Make<'_>,
     ) -> Result<Decided, Status> {
-        let (kind, target) = (&**change.kind, change.target);
+        let (kind, target, attributes) = (&**change.kind, change.target, change.attributes());
+        let conversion = self.conversion(snapshot, kind);
+        let is_outdated = conversion.as_ref().is_some_and(|conversion| conversion.is_outdated(snapshot, entry));
+        let entry = &self.convert_entry(kind, entry).await?;
         let resource::Split { managed, plain } = resource::split(&entry.value);
         let old = match target {
             Target::Main if reach == Reach::Whole => kind.decode_to_compare(&plain, entry.modified.0),
@@ -138,24 +163,53 @@ impl Objects {
             // Its copy gets them too, and must not look changed for that.
             old.set_defaults();
         }
-        let Made { mut object, ownership } =
-            make(&Current { entry, plain: &plain, managed, object: old.as_ref() })?;
+        let mut made = make(&Current { entry, plain: &plain, managed, object: old.as_ref() })?;
+        let stored = Stored { managed, plain: &plain };
+        // A binding was reviewed as such.
+        let phases = if target == Target::Binding { Phases::default() } else { self.phases(snapshot, &attributes) };
+        if phases.mutates {
+            made = Box::pin(self.mutate_changed(change, snapshot, made, old.as_ref(), &stored)).await?;
+        }
+        let Made { mut object, ownership } = made;
         let sent = Sent::take(kind, object.as_mut(), target);
         write::prepare_update(kind, object.as_mut(), old.as_ref(), target)?;
         let additions =
             admission::update(&self.policy, snapshot, kind, object.as_mut(), old.as_ref(), rand::random())?;
         write::validate_update(kind, object.as_ref(), old.as_ref(), target)?;
-        let value =
-            self.stored_form(change, object.as_ref(), sent, &ownership, &Stored { managed, plain: &plain })?;
-        let mut written = Written { object, value, revision: Some(entry.modified), created: false };
-        if may_vanish(old.as_ref(), written.object.as_ref()) {
-            return Ok(Decided::Remove(written, admission::delete(snapshot, kind, old.as_ref())));
+        let request = self.request(snapshot, attributes, target, object.as_ref(), Some(old.as_ref()));
+        self.run_plugins(&request)?;
+        if phases.validates {
+            Box::pin(self.validate(attributes, &request)).await?;
         }
-        if written.value == entry.value {
-            written.object = at_revision(written.object, written.revision);
-            return Ok(Decided::Unchanged(written));
-        }
-        Ok(Decided::Replace(written, additions))
+        let value = self.stored_form(change, object.as_ref(), sent, &ownership, &stored)?;
+        let step = if may_vanish(old.as_ref(), object.as_ref()) {
+            Step::Remove(admission::delete(snapshot, kind, old.as_ref()))
+        } else if value == entry.value && !is_outdated {
+            Step::Unchanged
+        } else {
+            Step::Replace(self.convert_to_storage(conversion.as_deref(), kind, &value).await?, additions)
+        };
+        let written = Written { object, value, revision: Some(entry.modified), created: false };
+        Ok(Decided { old, written, step })
+    }
+
+    /// Runs mutating policies and webhooks. No manager owns what they change.
+    async fn mutate_changed(
+        &self,
+        change: &Change<'_>,
+        snapshot: &Snapshot,
+        mut made: Made,
+        old: &dyn Object,
+        stored: &Stored<'_>,
+    ) -> Result<Made, Status> {
+        let (kind, target) = (&**change.kind, change.target);
+        let mutated = self.mutate(snapshot, change.attributes(), made.object.as_ref(), Some(old)).await?;
+        let Some(object) = mutated else { return Ok(made) };
+        let sent = Sent::take(kind, made.object.as_mut(), target);
+        write::prepare_update(kind, made.object.as_mut(), old, target)?;
+        let (writer, plain) = (self.writer(kind, target), made.object.to_stored());
+        let account = managed_fields_of_changed(&writer, kind, sent, &made.ownership, stored, (made.object.as_ref(), &plain));
+        Ok(Made { object, ownership: Ownership::Applied(account) })
     }
 
     /// The object with the account of who owns what, as it is to be stored.
@@ -178,33 +232,32 @@ impl Objects {
     async fn commit(
         &self,
         change: &Change<'_>,
+        snapshot: &Snapshot,
         key: &[u8],
         entry: &Entry,
         decided: Decided,
     ) -> Result<Result<Written, Snapshot>, Status> {
         let key = Bytes::copy_from_slice(key);
-        let (mut written, additions, op) = match decided {
-            Decided::Unchanged(written) => {
+        let Decided { old, mut written, step } = decided;
+        let (op, additions) = match step {
+            Step::Unchanged => {
+                written.object = at_revision(written.object, written.revision);
                 return Ok(self.is_unchanged(&key, entry.modified).await?.map(|()| written));
             }
-            Decided::Replace(written, additions) => {
-                let put = Op::Put(key.clone(), written.value.clone());
-                (written, additions, put)
-            }
-            Decided::Remove(written, additions) => (written, additions, Op::Delete(key.clone())),
+            Step::Replace(value, additions) => (Op::Put(key.clone(), value), additions),
+            Step::Remove(additions) => (Op::Delete(key.clone()), additions),
         };
-        if change.commit == Commit::DryRun {
-            written.object = at_revision(written.object, written.revision);
-            return Ok(Ok(written));
-        }
         let mut txn = Txn { compares: vec![Compare::Modified(key, entry.modified)], ops: vec![op] };
         txn.compares.extend(additions.compares);
         txn.ops.extend(additions.ops);
-        let response = self.propose(txn).await?;
-        if response.failed.is_some() {
-            return Ok(Err(self.caught_up(&response).await?));
+        let request = self.request(snapshot, change.attributes(), change.target, written.object.as_ref(), Some(old.as_ref()));
+        let response = self.commit_within_quota(&request, txn).await?;
+        if let Some(response) = response {
+            if response.failed.is_some() {
+                return Ok(Err(self.caught_up(&response).await?));
+            }
+            written.revision = Some(response.revision);
         }
-        written.revision = Some(response.revision);
         written.object = at_revision(written.object, written.revision);
         Ok(Ok(written))
     }
