@@ -1,5 +1,6 @@
 //! Configures, starts and runs a member.
 
+mod admission;
 mod begin;
 mod listen;
 mod start;

@@ -4,6 +4,7 @@
 //! a `Call` to a `Reply` or a [`Status`], generic over kinds. Kind-specific rules are in the kind's declaration or in
 //! the admission hooks.
 
+mod admission;
 mod apply;
 mod body;
 mod call;
@@ -63,6 +64,7 @@ pub use isopod_kubelet_client::node_api::{NodeApi, NodeUnreachable};
 use isopod_kubelet_client::usage::Usage;
 use isopod_spec::resource::Kind;
 use isopod_spec::status::Status;
+use isopod_storage::admission::AuditAnnotations;
 use isopod_storage::objects::{Commit, Objects};
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
@@ -222,6 +224,7 @@ async fn answer(api: &Arc<Api>, mut call: Call) -> Response<ResponseBody> {
         true => yaml::written(reply).await.unwrap_or_else(|status| Reply::status(&status)),
         false => reply,
     };
+    let reply = reply.warn(call.notes.warnings());
     drop(open);
     let took = began.elapsed();
     tracing::debug!(
@@ -234,6 +237,10 @@ async fn answer(api: &Arc<Api>, mut call: Call) -> Response<ResponseBody> {
     );
     api.metrics.answered(subject(api, &route, &call), call.commit() == Ok(Commit::DryRun), reply.code, took);
     let mut response = reply::respond(reply, response_options, &audit_id, call.quota.as_ref());
+    let annotations = call.notes.annotations();
+    if !annotations.is_empty() {
+        response.extensions_mut().insert(AuditAnnotations(annotations));
+    }
     if !was_known && call.identity.user != ANONYMOUS {
         response.extensions_mut().insert(Authenticated);
     }

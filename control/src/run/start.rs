@@ -216,6 +216,7 @@ impl Parts<'_> {
         let membership = Arc::new(membership);
         let upgrades = self.upgrades(&membership)?;
         let access = Access::new(self.store.clone(), SigningKey::load_or_create(&self.config.data_dir)?);
+        super::admission::install(&objects, &self.options, &access);
         let mut metrics = Metrics::default();
         metrics.register_collector(Box::new(PeerMetrics(self.peers.clone())));
         self.queues.register(&mut metrics);

@@ -92,7 +92,19 @@ impl Objects {
     /// Objects over `store`, with the cluster's settings that admission needs.
     pub fn new(store: Store, policy: Policy) -> Objects {
         let (kinds, manager) = (Arc::new(ServedKinds::new()), Arc::from("isopod"));
-        Objects { store, kinds, policy: Arc::new(policy), term: None, manager, name_seed: rand::random, chain: Arc::default(), conversions: Arc::default(), requester: Arc::new(Requester::control_plane()), notes: Notes::default(), skips_dynamic: false }
+        Objects {
+            store,
+            kinds,
+            policy: Arc::new(policy),
+            term: None,
+            manager,
+            name_seed: rand::random,
+            chain: Arc::default(),
+            conversions: Arc::default(),
+            requester: Arc::new(Requester::control_plane()),
+            notes: Notes::default(),
+            skips_dynamic: false,
+        }
     }
 
     /// The same, but every write lands only while the Raft term is still `term`: what singletons use, so that a

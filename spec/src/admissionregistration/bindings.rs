@@ -16,7 +16,12 @@ use crate::resource::{Declaration, Resource};
 use crate::table::{Cell, Column, age};
 use crate::{selector, validation};
 
-fn validate_common(policy: &str, parameters: Option<&ParamRef>, resources: Option<&MatchResources>, errors: &mut FieldErrors) {
+fn validate_common(
+    policy: &str,
+    parameters: Option<&ParamRef>,
+    resources: Option<&MatchResources>,
+    errors: &mut FieldErrors,
+) {
     if let Some(resources) = resources {
         matching::resources(resources, &SPEC.child("matchResources"), errors);
     }
@@ -78,7 +83,12 @@ impl Resource for ValidatingAdmissionPolicyBinding {
     }
 
     fn validate(&self, errors: &mut FieldErrors) {
-        validate_common(&self.spec.policy_name, self.spec.param_ref.as_ref(), self.spec.match_resources.as_ref(), errors);
+        validate_common(
+            &self.spec.policy_name,
+            self.spec.param_ref.as_ref(),
+            self.spec.match_resources.as_ref(),
+            errors,
+        );
         let (actions, path) = (&self.spec.validation_actions, SPEC.child("validationActions"));
         if actions.is_empty() {
             errors.required(&path, "");

@@ -47,9 +47,10 @@ pub(super) fn selection(
 pub(super) fn resources(resources: &MatchResources, path: &Path<'_>, errors: &mut FieldErrors) {
     let selectors = [&resources.namespace_selector, &resources.object_selector];
     selection(resources.match_policy.as_ref(), selectors, path, errors);
-    for (field, rules) in
-        [("resourceRules", &resources.resource_rules), ("excludeResourceRules", &resources.exclude_resource_rules)]
-    {
+    for (field, rules) in [
+        ("resourceRules", &resources.resource_rules),
+        ("excludeResourceRules", &resources.exclude_resource_rules),
+    ] {
         for (index, own) in rules.iter().flatten().enumerate() {
             let lists = [&own.operations, &own.api_groups, &own.api_versions, &own.resources];
             rule(lists, own.scope.as_ref(), &path.child(field).index(index), errors);
@@ -69,7 +70,12 @@ pub(super) fn conditions(
     }
     for (index, condition) in conditions.iter().enumerate() {
         let path = list.index(index);
-        validation::required_syntax(&path.child("name"), &condition.name, meta::qualified_name_faults, errors);
+        validation::required_syntax(
+            &path.child("name"),
+            &condition.name,
+            meta::qualified_name_faults,
+            errors,
+        );
         names.note(&path.child("name"), &condition.name, errors);
         expression(&compile(&condition.expression), &path.child("expression"), errors);
     }

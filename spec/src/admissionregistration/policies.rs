@@ -4,7 +4,8 @@
 //! `pkg/printers/internalversion`.
 
 use k8s_openapi::api::admissionregistration::v1::{
-    MatchCondition, MatchResources, MutatingAdmissionPolicy, ParamKind, ValidatingAdmissionPolicy, ValidatingAdmissionPolicySpec, Variable,
+    MatchCondition, MatchResources, MutatingAdmissionPolicy, ParamKind, ValidatingAdmissionPolicy,
+    ValidatingAdmissionPolicySpec, Variable,
 };
 use k8s_openapi::jiff::Timestamp;
 

@@ -124,7 +124,8 @@ impl Resource for ResourceQuota {
 
 /// Whether the objects that a scope selects can use each standard resource of the quota.
 fn applies_to_all(scope: &str, spec: &ResourceQuotaSpec) -> bool {
-    let mut standard = spec.hard.iter().flatten().map(|(name, _)| name.as_str()).filter(|name| COUNTED.contains(name));
+    let mut standard =
+        spec.hard.iter().flatten().map(|(name, _)| name.as_str()).filter(|name| COUNTED.contains(name));
     standard.all(|name| match scope {
         "BestEffort" => name == "pods",
         "VolumeAttributesClass" => matches!(name, "persistentvolumeclaims" | "requests.storage"),
@@ -141,7 +142,10 @@ fn validate_scopes(spec: &ResourceQuotaSpec, errors: &mut FieldErrors) {
         errors.invalid(&SPEC.child("scopes"), Shown::json(&spec.scopes), &detail);
     }
     let has = |scope: &&str| spec.scopes.iter().flatten().any(|own| own == scope);
-    if [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]].iter().any(|pair| pair.iter().all(has)) {
+    if [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]]
+        .iter()
+        .any(|pair| pair.iter().all(has))
+    {
         errors.invalid(&SPEC.child("scopes"), Shown::json(&spec.scopes), "conflicting scopes");
     }
     let path = SPEC.child("scopeSelector.matchExpressions");

@@ -97,7 +97,7 @@ async fn write(
     call: &Call,
     config: &Configuration,
 ) -> Result<Written, Status> {
-    let (objects, commit) = (api.objects.managed_by(&call.field_manager()?), call.commit()?);
+    let (objects, commit) = (api.writer(call)?, call.commit()?);
     let change = Change { kind: on.kind, namespace: on.namespace, name: on.name, target, commit };
     let caller = api.caller(call);
     for _ in 0..TRIES_MAX {

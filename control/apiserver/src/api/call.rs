@@ -13,6 +13,7 @@ use isopod_kubelet_client::body::{CollectError, RequestBody, collect, discard};
 use isopod_spec::field_error::{FieldErrors, Path};
 use isopod_spec::managed::MANAGER_BYTES_MAX;
 use isopod_spec::status::{GroupKind, Status};
+use isopod_storage::admission::Notes;
 use isopod_storage::objects::{Commit, new_uid};
 
 use super::negotiate::{self, Form, IncludeObject, MediaType};
@@ -49,6 +50,8 @@ pub(crate) struct Call {
     pub(crate) quota: Option<Arc<Quota>>,
     /// What the caller is to be told of its body, with the answer.
     pub(crate) warnings: Vec<String>,
+    /// Warnings and audit annotations from admission.
+    pub(crate) notes: Notes,
     /// The body, counted until the request is answered.
     held: Option<Reservation>,
     body: Body,
@@ -95,6 +98,7 @@ impl Call {
             headers: parts.headers,
             quota: None,
             warnings: Vec::new(),
+            notes: Notes::collecting(),
             held: None,
             body: Body::Unread(body),
             body_within,

@@ -21,7 +21,7 @@ use super::options::ReadAt;
 use super::query::{Query, WORDS_MAX};
 use super::reply::{Content, Reply, TEXT};
 use super::verb::Verb;
-use super::{Api, ObjectRef, log};
+use super::{Api, ObjectRef, admission, log};
 
 /// Connections that are handed through at once; each costs two of them and two buffers.
 const TUNNELS_MAX: usize = 1024;
@@ -103,6 +103,7 @@ pub(crate) async fn connect(
     call: &mut Call,
 ) -> Result<Reply, Status> {
     may_create(api, on, subresource, verb, call).await?;
+    admission::connect(api, on, subresource, call).await?;
     let upgrade = call.headers.contains_key(header::UPGRADE).then(|| call.upgrade.take()).flatten();
     let client = upgrade.ok_or_else(|| Status::bad_request("Upgrade request required"))?;
     let room = api.tunnels.room()?;

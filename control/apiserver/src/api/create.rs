@@ -23,7 +23,7 @@ pub(crate) async fn create(
     let (commit, view) = (call.commit()?, view(kind, call)?);
     let mut decoded = body::object(call, kind).await?;
     api.caller(call).may_create(kind, namespace, decoded.object.as_mut())?;
-    let objects = api.objects.managed_by(&call.field_manager()?);
+    let objects = api.writer(call)?;
     let written = objects.create_object(kind, namespace, decoded.object, commit).await?;
     Ok(written_reply(api, &view, &written)?.warn(decoded.warnings))
 }

@@ -1,8 +1,10 @@
 //! Iterates over a snapshot in key order, in bounded steps.
 //!
 //! A cursor owns its snapshot, so a response can be built while it is sent. It yields regularly, so that a selector
-//! that matches nothing in a large store does not block the runtime.
+//! that matches nothing in a large store does not block the runtime. Custom objects that need a conversion webhook are
+//! converted in batches between the steps.
 
+use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -10,12 +12,16 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use isopod_raft_store::{Entry, KeyRange, Snapshot};
 use isopod_spec::resource::Kind;
 use isopod_spec::status::Status;
-use isopod_storage::objects::decode_row;
+use isopod_storage::objects::{Objects, decode_row};
 
 use super::selection::Selection;
 
 /// Objects looked at before other tasks get a turn: some milliseconds at worst.
 const SCAN_MAX: usize = 2000;
+
+/// Objects in one call to a conversion webhook, and their size, which the last one may exceed.
+const CONVERTED_MAX: usize = 250;
+const CONVERTED_BYTES_MAX: usize = 2 << 20;
 
 /// The selected objects of a range of keys that are still to come.
 pub(crate) struct Cursor {
@@ -23,6 +29,10 @@ pub(crate) struct Cursor {
     snapshot: Snapshot,
     range: KeyRange,
     selection: Selection,
+    /// Set if the kind has a conversion webhook.
+    converter: Option<Objects>,
+    /// The next entries, in the version of `kind`.
+    converted: HashMap<Bytes, Entry>,
 }
 
 /// Why a walk came back.
@@ -32,14 +42,39 @@ pub(crate) enum WalkEnd {
     ToTheEnd,
     /// The visitor stopped before this key, which comes again.
     Stopped(Bytes),
-    /// It is somebody else's turn.
+    /// The walk continues after [`Cursor::resume`].
     Paused,
 }
 
 impl Cursor {
     /// All selected objects of `range`.
     pub(crate) fn new(kind: Arc<Kind>, snapshot: Snapshot, range: KeyRange, selection: Selection) -> Cursor {
-        Cursor { kind, snapshot, range, selection }
+        Cursor { kind, snapshot, range, selection, converter: None, converted: HashMap::new() }
+    }
+
+    /// The same, but it calls the kind's conversion webhook if there is one.
+    pub(crate) fn converting(self, objects: &Objects) -> Cursor {
+        Cursor { converter: objects.converts(&self.kind).then(|| objects.clone()), ..self }
+    }
+
+    /// Lets other tasks run, and converts the next batch if the last one is used up.
+    pub(crate) async fn resume(&mut self) -> Result<(), Status> {
+        tokio::task::yield_now().await;
+        let Some(objects) = &self.converter else { return Ok(()) };
+        let (mut keys, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for (key, entry) in entries(&self.snapshot, &self.selection, &self.range).take(CONVERTED_MAX) {
+            if bytes >= CONVERTED_BYTES_MAX || self.converted.contains_key(key) {
+                break;
+            }
+            bytes += entry.value.len();
+            keys.push(key.clone());
+            batch.push(entry.clone());
+        }
+        if !batch.is_empty() {
+            Box::pin(objects.convert_entries(&self.kind, &mut batch)).await?;
+            self.converted = keys.into_iter().zip(batch).collect();
+        }
+        Ok(())
     }
 
     /// Visits selected objects until `visit` breaks: then the object at hand was not taken.
@@ -48,15 +83,16 @@ impl Cursor {
         mut visit: impl FnMut(&Entry) -> Result<ControlFlow<()>, Status>,
     ) -> Result<WalkEnd, Status> {
         let mut last = None;
-        let entries: Box<dyn Iterator<Item = _>> = match self.selection.term() {
-            Some(term) => Box::new(self.snapshot.range_of(term, &self.range)),
-            None => Box::new(self.snapshot.range(&self.range)),
-        };
-        for (scanned, (key, entry)) in entries.enumerate() {
+        for (scanned, (key, entry)) in entries(&self.snapshot, &self.selection, &self.range).enumerate() {
             if scanned == SCAN_MAX {
                 self.range.start = after(last.expect("an entry was scanned"));
                 return Ok(WalkEnd::Paused);
             }
+            let entry = if self.converter.is_some() { self.converted.get(key) } else { Some(entry) };
+            let Some(entry) = entry else {
+                self.range.start = key.clone();
+                return Ok(WalkEnd::Paused);
+            };
             let decode = || decode_row(&self.kind, entry);
             if self.selection.matches(entry, decode)? && visit(entry)?.is_break() {
                 let stopped = key.clone();
@@ -66,6 +102,18 @@ impl Cursor {
             last = Some(key);
         }
         Ok(WalkEnd::ToTheEnd)
+    }
+}
+
+/// The entries of `range` among which the selected ones are.
+fn entries<'a>(
+    snapshot: &'a Snapshot,
+    selection: &Selection,
+    range: &KeyRange,
+) -> Box<dyn Iterator<Item = (&'a Bytes, &'a Entry)> + 'a> {
+    match selection.term() {
+        Some(term) => Box::new(snapshot.range_of(term, range)),
+        None => Box::new(snapshot.range(range)),
     }
 }
 

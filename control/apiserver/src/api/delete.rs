@@ -39,7 +39,8 @@ pub(crate) async fn delete(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Re
         let uid = may_delete(api, on, api.caller(call)).await?;
         options.uid = options.uid.or(uid);
     }
-    let deleted = api.objects.delete_object(on.kind, on.namespace, on.name, &options, commit).await?;
+    let deleted =
+        api.objects_for(call).delete_object(on.kind, on.namespace, on.name, &options, commit).await?;
     if deleted.gone && !on.kind.delete_returns_object {
         let uid = deleted.object.meta().uid.as_deref().unwrap_or_default();
         return Ok(Reply::json(StatusCode::OK, status::success(&**on.kind, on.name, uid)));
@@ -71,11 +72,12 @@ pub(crate) async fn delete_collection(
     let (options, commit) = delete_options(kind, given(call).await?, call)?;
     let (head, cursor) = list::page(api, kind, namespace, &listed, selection).await?;
     let names = names(cursor).await?;
+    let objects = api.objects_for(call);
     let mut gone: Vec<Deleted> = Vec::new();
     for batch in names.chunks(DELETES_AT_ONCE) {
         let deletions = batch
             .iter()
-            .map(|(namespace, name)| api.objects.delete_object(kind, namespace, name, &options, commit));
+            .map(|(namespace, name)| objects.delete_object(kind, namespace, name, &options, commit));
         for deletion in join_all(deletions).await {
             match deletion {
                 Ok(deleted) => gone.push(deleted),
@@ -98,7 +100,7 @@ async fn names(mut cursor: Cursor) -> Result<Vec<(String, String)>, Status> {
         })?;
         match walked {
             WalkEnd::ToTheEnd | WalkEnd::Stopped(_) => return Ok(names),
-            WalkEnd::Paused => tokio::task::yield_now().await,
+            WalkEnd::Paused => cursor.resume().await?,
         }
     }
 }

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use http::Method;
+use isopod_auth::identity::MASTERS;
 use isopod_auth::{Attributes, Decision, ResourceAttributes};
 use isopod_spec::registry::Kinds;
 use isopod_spec::resource::{Kind, Origin, Target};
@@ -64,6 +65,10 @@ async fn in_turn(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) ->
         // Before its turn: a client that sends slowly keeps nobody else waiting.
         call.fetch_body().await?;
     }
+    if path.group == "admissionregistration.k8s.io" && verb == Verb::Delete && call.identity.is_in(MASTERS) {
+        // Requests that wait for a broken webhook may hold every seat, and must not delay its removal.
+        return Box::pin(resource(api, path, verb, call)).await;
+    }
     let long_running = match verb {
         Verb::Watch => Some(begin_long_running(&quota)?),
         _ => None,
@@ -109,16 +114,6 @@ async fn kind(api: &Api, path: &ResourcePath, verb: Verb) -> Result<Arc<Kind>, S
         None => api.objects.kinds_now().await,
     };
     find(&kinds).ok_or_else(Status::no_such_resource)
-}
-
-/// By the schema of another version, what only the stored one has would be pruned.
-fn not_converted(kind: &Kind, stored: &str) -> Status {
-    let (plural, group, version) = (&kind.plural, &kind.group, &kind.version);
-    Status::bad_request(format!(
-        "{plural}.{group} are stored as {stored}, and {version} needs a conversion webhook, which Isopod does not call: \
-         use {group}/{stored} (with kubectl: {plural}.{stored}.{group}), or, if the versions have the same fields, set \
-         spec.conversion of the definition to {{strategy: None}}"
-    ))
 }
 
 fn not_allowed(path: &ResourcePath, method: &Method) -> Status {
@@ -168,9 +163,6 @@ async fn resource(api: &Api, path: &ResourcePath, verb: Verb, call: &mut Call) -
     let is_placed = kind.namespaced() == namespace.is_some();
     if path.name.is_some() && !is_placed || namespace.is_some() && !kind.namespaced() {
         return Err(Status::no_such_resource());
-    }
-    if let Some(stored) = &kind.converted_from {
-        return Err(not_converted(kind, stored));
     }
     api.metrics.requested(kind, path.subresource.as_deref());
     let reply = match &path.name {

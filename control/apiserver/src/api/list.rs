@@ -60,6 +60,7 @@ pub(crate) async fn page(
     if let Some(limit) = options.limit {
         let whole = selection.is_everything();
         let ahead = Cursor::new(Arc::clone(kind), snapshot.clone(), range.clone(), selection.clone());
+        let ahead = if whole { ahead } else { ahead.converting(&api.objects) };
         if let Some(end) = end_of_page(ahead, limit).await? {
             let rest = KeyRange { start: end.clone(), end: range.end.take() };
             head.remaining = whole.then(|| snapshot.count(&rest));
@@ -68,7 +69,7 @@ pub(crate) async fn page(
             range.end = Some(end);
         }
     }
-    Ok((head, Cursor::new(Arc::clone(kind), snapshot, range, selection)))
+    Ok((head, Cursor::new(Arc::clone(kind), snapshot, range, selection).converting(&api.objects)))
 }
 
 /// The state to be listed.
@@ -100,7 +101,7 @@ async fn end_of_page(mut ahead: Cursor, limit: usize) -> Result<Option<Bytes>, S
         match walked {
             WalkEnd::ToTheEnd => return Ok(None),
             WalkEnd::Stopped(key) => return Ok(Some(key)),
-            WalkEnd::Paused => tokio::task::yield_now().await,
+            WalkEnd::Paused => ahead.resume().await?,
         }
     }
 }
@@ -184,7 +185,7 @@ impl ListBuilder {
             })?;
             match walked {
                 WalkEnd::Stopped(_) => break false,
-                WalkEnd::Paused => tokio::task::yield_now().await,
+                WalkEnd::Paused => self.cursor.resume().await?,
                 WalkEnd::ToTheEnd => break true,
             }
         };

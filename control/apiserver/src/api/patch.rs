@@ -44,7 +44,7 @@ pub(crate) async fn patch(
     let patch = read(call).await?;
     let change = Change { kind: on.kind, namespace: on.namespace, name: on.name, target, commit };
     let (caller, mut warnings) = (api.caller(call), Vec::new());
-    let objects = api.objects.managed_by(&call.field_manager()?);
+    let objects = api.writer(call)?;
     let reach = patch.reach(on.kind);
     let written = objects
         .update_owned(&change, reach, &mut |current| {

@@ -20,6 +20,7 @@ pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Re
     let snapshot = api.state(options::get(&call.query)?).await?;
     let entry = snapshot.get(&on.kind.key(on.namespace, on.name));
     let entry = entry.ok_or_else(|| Status::not_found(&**on.kind, on.name))?;
+    let entry = api.objects.convert_entry(on.kind, entry).await?;
     Ok(Reply::json(StatusCode::OK, view.single(&entry.value, Some(entry.modified))?))
 }
 

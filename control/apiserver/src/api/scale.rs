@@ -21,6 +21,7 @@ pub(crate) async fn get(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Result<Re
     let snapshot = api.state(options::get(&call.query)?).await?;
     let entry = snapshot.get(&on.kind.key(on.namespace, on.name));
     let entry = entry.ok_or_else(|| Status::not_found(&**on.kind, on.name))?;
+    let entry = api.objects.convert_entry(on.kind, entry).await?;
     let object = on.kind.decode_stored(&entry.value, entry.modified.0).map_err(|error| corrupt(&error))?;
     reply(object.as_ref())
 }
@@ -72,8 +73,7 @@ async fn write(
     let change =
         Change { kind: on.kind, namespace: on.namespace, name: on.name, target: Target::Scale, commit };
     let written = api
-        .objects
-        .managed_by(&call.field_manager()?)
+        .writer(call)?
         .update_object(&change, |current| {
             let mut object = current.object.boxed_clone();
             let scale = wanted(scale_of(current.object)?)?;

@@ -11,7 +11,9 @@ use k8s_openapi::api::policy::v1::Eviction;
 use super::call::Call;
 use super::reply::Reply;
 use super::verb::Verb;
-use super::{Api, ObjectRef, body, connect, delete, log, patch, proxy, read, scale, token, update};
+use super::{
+    Api, ObjectRef, admission, body, connect, delete, log, patch, proxy, read, scale, token, update,
+};
 
 /// Answers a request for a declared subresource; others are unknown paths.
 pub(crate) async fn answer(
@@ -29,6 +31,9 @@ pub(crate) async fn answer(
     };
     if !declared.verbs.contains(&verb.as_str()) {
         return Err(not_allowed());
+    }
+    if matches!(declared.handler, Handler::NodeProxy | Handler::PodProxy) {
+        admission::connect(api, on, name, call).await?;
     }
     match (declared.handler, verb) {
         (Handler::Part(_), Verb::Get) => read::get(api, on, call).await,
@@ -62,8 +67,10 @@ async fn evict(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Result<Reply, 
     if !given.is_empty() && given != on.name {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
-    let (options, commit) = delete::resolve(eviction.delete_options.unwrap_or_default(), call)?;
-    let pod = api.objects.evict(on.namespace, on.name, &options, commit).await?;
+    let (_, commit) = delete::resolve(eviction.delete_options.clone().unwrap_or_default(), call)?;
+    let eviction = admission::post(api, on, ("eviction", commit), call, eviction).await?;
+    let (options, _) = delete::resolve(eviction.delete_options.unwrap_or_default(), call)?;
+    let pod = api.objects_for(call).evict(on.namespace, on.name, &options, commit).await?;
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     Ok(Reply::json(StatusCode::CREATED, status::success(&**on.kind, on.name, uid)))
 }
@@ -90,7 +97,7 @@ pub(crate) async fn bind(
         _ => {}
     }
     let pod = given.clone();
-    let written = api.objects.bind_object(namespace, &binding, commit).await?;
+    let written = api.objects_for(call).bind_object(namespace, &binding, commit).await?;
     let uid = written.object.meta().uid.as_deref().unwrap_or_default();
     debug_assert!(commit == Commit::DryRun || written.revision.is_some(), "a written pod has a revision");
     Ok(Reply::json(StatusCode::CREATED, status::success(&**registry::kind_of::<Pod>(), &pod, uid)))

@@ -21,7 +21,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::call::Call;
 use super::options::ReadAt;
 use super::reply::Reply;
-use super::{Api, ObjectRef, body};
+use super::{Api, ObjectRef, admission, body};
 
 const TOKEN_REQUEST: GroupKind<'static> = GroupKind { group: "authentication.k8s.io", kind: "TokenRequest" };
 /// How long a token lives that does not say.
@@ -37,7 +37,7 @@ const POD_REAL_SECONDS: i64 = 365 * 24 * 3600;
 pub(crate) async fn create(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Result<Reply, Status> {
     let commit = call.commit()?;
     let request: Option<TokenRequest> = body::other(call).await?;
-    let mut request = request.unwrap_or_default();
+    let mut request = admission::post(api, on, ("token", commit), call, request.unwrap_or_default()).await?;
     let mut spec = request.spec.take().unwrap_or_default();
     complete(&mut spec);
     validate(&spec).map_err(|errors| Status::invalid(TOKEN_REQUEST, "", &errors))?;

@@ -25,7 +25,7 @@ pub(crate) async fn update(
         api.caller(call).may_replace((on.kind, target), current.object, object.as_ref())?;
         Ok(object.clone())
     };
-    let objects = api.objects.managed_by(&call.field_manager()?);
+    let objects = api.writer(call)?;
     let written = match objects.update_object(&change, make).await {
         Err(status) if creates && status.reason == Reason::NotFound => {
             if object.name() != on.name {

@@ -18,6 +18,7 @@ use isopod_kubelet_client::body::BoxError;
 use isopod_raft_store::{Entry, Event, Revision, Watch, WatchEnd};
 use isopod_spec::resource::Kind;
 use isopod_spec::status::Status;
+use isopod_storage::objects::Objects;
 use k8s_openapi::jiff::Timestamp;
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::sleep;
@@ -59,7 +60,8 @@ pub(crate) async fn watch(
         WatchFrom::State(at) => {
             let snapshot = api.state(at).await?;
             let from = snapshot.revision();
-            (Some(Cursor::new(Arc::clone(kind), snapshot, range.clone(), selection.clone())), from)
+            let cursor = Cursor::new(Arc::clone(kind), snapshot, range.clone(), selection.clone());
+            (Some(cursor.converting(&api.objects)), from)
         }
         WatchFrom::Now => (None, api.state(ReadAt::Latest).await?.revision()),
         WatchFrom::Revision(revision) => {
@@ -87,6 +89,7 @@ pub(crate) async fn watch(
     let outdated = definition.clone().map(|definition| definition.ended().map(|()| Wakeup::Outdated).boxed());
     let watching = ActiveWatch {
         definition,
+        converter: api.objects.converts(kind).then(|| api.objects.clone()),
         quota: call.quota.clone(),
         view: View::new(Arc::clone(kind), form, include),
         selection,
@@ -143,6 +146,8 @@ fn error_frame(end: WatchEnd) -> Option<Vec<u8>> {
 /// A watch in progress.
 struct ActiveWatch {
     definition: Option<Definition>,
+    /// Set if the kind has a conversion webhook.
+    converter: Option<Objects>,
     quota: Option<Arc<Quota>>,
     view: View,
     selection: Selection,
@@ -229,7 +234,9 @@ impl ActiveWatch {
         while self.initial.is_some() && chunk.is_empty() {
             self.await_room().await;
             self.fill_initial(chunk.buffer())?;
-            tokio::task::yield_now().await;
+            if let Some(cursor) = &mut self.initial {
+                cursor.resume().await?;
+            }
         }
         if self.initial.is_none()
             && let Some(revision) = self.initial_events_end.take()
@@ -239,12 +246,10 @@ impl ActiveWatch {
         while chunk.is_empty() && !self.has_ended {
             match self.wake().await {
                 Wakeup::Events(Ok(_)) if self.is_outdated() => self.has_ended = true,
-                Wakeup::Outdated => self.take_last(chunk)?,
+                Wakeup::Outdated => self.take_last(chunk).await?,
                 Wakeup::Events(Ok(events)) => {
                     self.await_room().await;
-                    for event in &events {
-                        self.push_event(chunk, event)?;
-                    }
+                    self.push_events(chunk, &events).await?;
                 }
                 Wakeup::Events(Err(end)) => {
                     tracing::debug!(kind = %self.view.kind().kind, %end, "watch ended");
@@ -271,11 +276,12 @@ impl ActiveWatch {
     }
 
     /// Ends once the events are sent that are there already: a kind that is gone was emptied before.
-    fn take_last(&mut self, chunk: &mut Chunk) -> Result<(), Status> {
-        match tokio::task::unconstrained(self.events.next()).now_or_never() {
+    async fn take_last(&mut self, chunk: &mut Chunk) -> Result<(), Status> {
+        let waiting = tokio::task::unconstrained(self.events.next()).now_or_never();
+        match waiting {
             Some(Ok(events)) if !self.is_outdated() => {
                 self.alarms.push(std::future::ready(Wakeup::Outdated).boxed());
-                events.iter().try_for_each(|event| self.push_event(chunk, event))
+                self.push_events(chunk, &events).await
             }
             _ => {
                 self.has_ended = true;
@@ -314,6 +320,26 @@ impl ActiveWatch {
             Ok(ControlFlow::Continue(()))
         })?;
         self.initial = (walked != WalkEnd::ToTheEnd).then_some(cursor);
+        Ok(())
+    }
+
+    async fn push_events(&mut self, chunk: &mut Chunk, events: &[Arc<Event>]) -> Result<(), Status> {
+        for event in events {
+            let Some(objects) = &self.converter else {
+                self.push_event(chunk, event)?;
+                continue;
+            };
+            let mut event = Event::clone(event);
+            // The previous state matters only if it is sent, or decides what is selected.
+            let needs_previous = event.entry.is_none() || !self.selection.is_everything();
+            if let Some(entry) = &mut event.entry {
+                *entry = Arc::new(objects.convert_entry(self.view.kind(), entry).await?);
+            }
+            if let Some(previous) = event.previous.as_mut().filter(|_| needs_previous) {
+                *previous = Arc::new(objects.convert_entry(self.view.kind(), previous).await?);
+            }
+            self.push_event(chunk, &event)?;
+        }
         Ok(())
     }
 

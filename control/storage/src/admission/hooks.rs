@@ -15,7 +15,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::addresses::{self, Refusal};
 use super::{
-    Additions, Policy, definitions, ephemeral, ingress, limits, pods, priority, runtime_class, storage, token_mount, zones,
+    Additions, Policy, definitions, ephemeral, ingress, limits, pods, priority, runtime_class, storage,
+    token_mount, zones,
 };
 use crate::stored::try_decode;
 
@@ -62,7 +63,9 @@ const TABLE: &[Hooks] = &[
     Hooks { check: Some(|write, object, _| priority_class(write, object)), ..row::<PriorityClass>() },
     Hooks { check: Some(|write, object, old| zones::refuse(write.kind, object, old)), ..row::<CronJob>() },
     Hooks {
-        update: Some(|write, object, old| Ok(definitions::record_storage_change(write.snapshot, object, old))),
+        update: Some(|write, object, old| {
+            Ok(definitions::record_storage_change(write.snapshot, object, old))
+        }),
         delete: Some(definitions::forget_storage_changes),
         ..row::<CustomResourceDefinition>()
     },

@@ -69,7 +69,8 @@ impl Objects {
         let key = Bytes::from(registry::kind_of::<Pod>().key(&binding.namespace, &binding.name));
         let snapshot = self.store.snapshot();
         let phases = self.phases(&snapshot, &attributes(&binding.namespace, &binding.name, Commit::Write));
-        let stored = snapshot.get(&key).filter(|entry| seen == Some(entry.modified.0) && phases == Phases::default());
+        let stored =
+            snapshot.get(&key).filter(|entry| seen == Some(entry.modified.0) && phases == Phases::default());
         if let Some(stored) = stored {
             let mut bound = try_decode::<Pod>(stored)?;
             binding::bind(&mut bound, &(&binding).into(), Timestamp::now())?;
@@ -99,7 +100,8 @@ impl Objects {
         let name = binding.metadata.name.as_deref().unwrap_or_default();
         let mutated = self.admit_other(attributes(namespace, name, commit), || json!(binding)).await?;
         let mutated = mutated.map(serde_json::from_value::<core::Binding>).transpose();
-        let mutated = mutated.map_err(|error| Status::internal(format!("a mutation made the Binding invalid: {error}")))?;
+        let mutated = mutated
+            .map_err(|error| Status::internal(format!("a mutation made the Binding invalid: {error}")))?;
         let binding = mutated.as_ref().unwrap_or(binding);
         let kind = registry::kind_of::<Pod>();
         let change = Change { kind, namespace, name, target: Target::Binding, commit };

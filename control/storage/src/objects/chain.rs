@@ -204,7 +204,8 @@ impl Objects {
     pub(super) async fn first_look(&self, attributes: &Attributes<'_>) -> Result<(Snapshot, bool), Status> {
         let snapshot = self.store.snapshot();
         let phases = self.phases(&snapshot, attributes);
-        let calls_out = phases.mutates || phases.calls_webhook || self.conversion(&snapshot, attributes.kind).is_some();
+        let calls_out =
+            phases.mutates || phases.calls_webhook || self.conversion(&snapshot, attributes.kind).is_some();
         match calls_out || attributes.commit == Commit::DryRun {
             true => Ok((self.linearizable().await?, true)),
             false => Ok((snapshot, false)),
@@ -266,12 +267,19 @@ impl Objects {
             return attributes.kind.decode_value(&review.object).map(Some);
         }
         let replicas = review.object["spec"]["replicas"].as_i64().unwrap_or(0);
-        object.set_replicas(i32::try_from(replicas).map_err(|_| Status::internal("a mutation set spec.replicas out of range"))?);
+        object.set_replicas(
+            i32::try_from(replicas)
+                .map_err(|_| Status::internal("a mutation set spec.replicas out of range"))?,
+        );
         Ok(Some(object))
     }
 
     /// Step 6.
-    pub(super) async fn validate(&self, attributes: Attributes<'_>, request: &Request<'_>) -> Result<(), Status> {
+    pub(super) async fn validate(
+        &self,
+        attributes: Attributes<'_>,
+        request: &Request<'_>,
+    ) -> Result<(), Status> {
         let Some(dynamic) = self.dynamic() else { return Ok(()) };
         let attributes = Attributes { name: request.object.name(), ..attributes };
         let review = self.review(request.snapshot, attributes, Some(request.object), request.old)?;

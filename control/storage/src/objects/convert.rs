@@ -64,7 +64,8 @@ impl Conversion {
         let changes = snapshot.range(&storage_changes(&self.webhook.definition));
         let mut later = changes.filter(|(_, change)| change.modified > entry.modified);
         // Removing a version from the CRD declares that no object is left in it.
-        let former = later.find_map(|(_, change)| self.versions.iter().find(|known| known.as_bytes() == &change.value[..]));
+        let former = later
+            .find_map(|(_, change)| self.versions.iter().find(|known| known.as_bytes() == &change.value[..]));
         former.unwrap_or(&self.storage.version)
     }
 
@@ -154,7 +155,8 @@ impl Objects {
         kind: &Kind,
         value: &Bytes,
     ) -> Result<Bytes, Status> {
-        let Some(conversion) = conversion.filter(|conversion| conversion.storage.version != kind.version) else {
+        let Some(conversion) = conversion.filter(|conversion| conversion.storage.version != kind.version)
+        else {
             return Ok(value.clone());
         };
         let objects = [parse(kind, &kind.version, value)?];
@@ -163,7 +165,12 @@ impl Objects {
     }
 
     /// Returns as many objects as it is given.
-    async fn call_converter(&self, conversion: &Conversion, objects: &[Value], to: &Kind) -> Result<Vec<Value>, Status> {
+    async fn call_converter(
+        &self,
+        conversion: &Conversion,
+        objects: &[Value],
+        to: &Kind,
+    ) -> Result<Vec<Value>, Status> {
         let Some(first) = objects.first() else { return Ok(Vec::new()) };
         let from = first["apiVersion"].as_str().unwrap_or_default();
         let converted = match self.dynamic() {
@@ -186,12 +193,20 @@ fn checked(sent: &[Value], mut converted: Vec<Value>, to: &Kind) -> Result<Vec<V
         let invalid = |why: String| format!("returned invalid converted object at index {index}: {why}");
         for (field, wanted) in [("apiVersion", to.api_version()), ("kind", to.kind.as_str())] {
             if object[field] != wanted {
-                return Err(invalid(format!("invalid {field} (expected {wanted}, received {})", object[field])));
+                return Err(invalid(format!(
+                    "invalid {field} (expected {wanted}, received {})",
+                    object[field]
+                )));
             }
         }
         let (mut metadata, returned) = (sent["metadata"].clone(), &object["metadata"]);
-        if let Some(field) = ["name", "namespace", "uid"].into_iter().find(|field| returned[*field] != metadata[*field]) {
-            return Err(invalid(format!("must have the same {field}: {} != {}", metadata[field], returned[field])));
+        if let Some(field) =
+            ["name", "namespace", "uid"].into_iter().find(|field| returned[*field] != metadata[*field])
+        {
+            return Err(invalid(format!(
+                "must have the same {field}: {} != {}",
+                metadata[field], returned[field]
+            )));
         }
         for field in ["labels", "annotations"] {
             if !returned[field].is_null() || !metadata[field].is_null() {
@@ -204,7 +219,8 @@ fn checked(sent: &[Value], mut converted: Vec<Value>, to: &Kind) -> Result<Vec<V
 }
 
 fn parse(kind: &Kind, version: &str, value: &[u8]) -> Result<Value, Status> {
-    let mut object: Value = serde_json::from_slice(&resource::split(value).plain).map_err(|error| corrupt(&error))?;
+    let mut object: Value =
+        serde_json::from_slice(&resource::split(value).plain).map_err(|error| corrupt(&error))?;
     object["apiVersion"] = format!("{}/{version}", kind.group).into();
     object["kind"] = kind.kind.as_str().into();
     Ok(object)
@@ -212,6 +228,8 @@ fn parse(kind: &Kind, version: &str, value: &[u8]) -> Result<Value, Status> {
 
 /// The stored form of a converted object, pruned by the schema of `kind`, with the managed fields of `original`.
 fn encode(kind: &Kind, object: &Value, original: &[u8]) -> Result<Bytes, Status> {
-    let invalid = |status| Status::internal(format!("conversion webhook for {} returned an invalid object: {status}", kind.kind));
+    let invalid = |status| {
+        Status::internal(format!("conversion webhook for {} returned an invalid object: {status}", kind.kind))
+    };
     put_together(kind.decode_value(object).map_err(invalid)?.to_stored(), resource::split(original).managed)
 }

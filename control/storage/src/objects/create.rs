@@ -55,7 +55,8 @@ impl Objects {
         ownership: &Ownership,
         commit: Commit,
     ) -> Result<Written, Status> {
-        let attributes = Attributes { kind, subresource: "", operation: Operation::Create, namespace, name: "", commit };
+        let attributes =
+            Attributes { kind, subresource: "", operation: Operation::Create, namespace, name: "", commit };
         let (mut snapshot, mut is_current) = self.first_look(&attributes).await?;
         // Managed fields of the object as the client sent it: a later try may begin with what the server has generated.
         let account = OnceLock::new();
@@ -68,7 +69,8 @@ impl Objects {
         // The same in each try: what an earlier one made of the object may name it.
         let (uid, mut names_tried) = (new_uid(), 0);
         for _ in 0..TRIES_MAX {
-            let prepared = self.prepare_create(kind, (namespace, &uid), draft.take(), (ownership, &account), &snapshot);
+            let prepared =
+                self.prepare_create(kind, (namespace, &uid), draft.take(), (ownership, &account), &snapshot);
             let prepared = match prepared {
                 Ok(prepared) => self.admit_new(&snapshot, attributes, prepared).await,
                 Err(refusal) => Err(refusal),
@@ -189,7 +191,8 @@ impl Objects {
         draft: &mut Draft,
     ) -> Result<Tried, Status> {
         let Prepared { object, key, value, stored, additions } = prepared;
-        let mut txn = Txn { compares: vec![Compare::Absent(key.clone())], ops: vec![Op::Put(key.clone(), stored)] };
+        let mut txn =
+            Txn { compares: vec![Compare::Absent(key.clone())], ops: vec![Op::Put(key.clone(), stored)] };
         txn.compares.extend(additions.compares);
         txn.ops.extend(additions.ops);
         let request = self.request(snapshot, attributes, Target::Main, object.as_ref(), None);

@@ -84,7 +84,8 @@ impl Objects {
         commit: Commit,
     ) -> Result<Deleted, Status> {
         let key = Bytes::from(kind.key(namespace, name));
-        let attributes = Attributes { kind, subresource: "", operation: Operation::Delete, namespace, name, commit };
+        let attributes =
+            Attributes { kind, subresource: "", operation: Operation::Delete, namespace, name, commit };
         let (mut snapshot, mut is_current) = self.first_look(&attributes).await?;
         for tried in 0..TRIES_MAX {
             let Some(entry) = snapshot.get(&key) else {

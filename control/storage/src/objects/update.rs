@@ -35,7 +35,11 @@ impl<'a> Change<'a> {
             Target::Main => "",
             Target::Scale => "scale",
             Target::Binding => "binding",
-            _ => kind.subresources.iter().find(|own| own.handler == Handler::Part(target)).map_or("", |own| own.name),
+            _ => kind
+                .subresources
+                .iter()
+                .find(|own| own.handler == Handler::Part(target))
+                .map_or("", |own| own.name),
         };
         Attributes { kind, subresource, operation: Operation::Update, namespace, name, commit }
     }
@@ -151,7 +155,8 @@ impl Objects {
     ) -> Result<Decided, Status> {
         let (kind, target, attributes) = (&**change.kind, change.target, change.attributes());
         let conversion = self.conversion(snapshot, kind);
-        let is_outdated = conversion.as_ref().is_some_and(|conversion| conversion.is_outdated(snapshot, entry));
+        let is_outdated =
+            conversion.as_ref().is_some_and(|conversion| conversion.is_outdated(snapshot, entry));
         let entry = &self.convert_entry(kind, entry).await?;
         let resource::Split { managed, plain } = resource::split(&entry.value);
         let old = match target {
@@ -166,7 +171,8 @@ impl Objects {
         let mut made = make(&Current { entry, plain: &plain, managed, object: old.as_ref() })?;
         let stored = Stored { managed, plain: &plain };
         // A binding was reviewed as such.
-        let phases = if target == Target::Binding { Phases::default() } else { self.phases(snapshot, &attributes) };
+        let phases =
+            if target == Target::Binding { Phases::default() } else { self.phases(snapshot, &attributes) };
         if phases.mutates {
             made = Box::pin(self.mutate_changed(change, snapshot, made, old.as_ref(), &stored)).await?;
         }
@@ -208,7 +214,14 @@ impl Objects {
         let sent = Sent::take(kind, made.object.as_mut(), target);
         write::prepare_update(kind, made.object.as_mut(), old, target)?;
         let (writer, plain) = (self.writer(kind, target), made.object.to_stored());
-        let account = managed_fields_of_changed(&writer, kind, sent, &made.ownership, stored, (made.object.as_ref(), &plain));
+        let account = managed_fields_of_changed(
+            &writer,
+            kind,
+            sent,
+            &made.ownership,
+            stored,
+            (made.object.as_ref(), &plain),
+        );
         Ok(Made { object, ownership: Ownership::Applied(account) })
     }
 
@@ -250,7 +263,13 @@ impl Objects {
         let mut txn = Txn { compares: vec![Compare::Modified(key, entry.modified)], ops: vec![op] };
         txn.compares.extend(additions.compares);
         txn.ops.extend(additions.ops);
-        let request = self.request(snapshot, change.attributes(), change.target, written.object.as_ref(), Some(old.as_ref()));
+        let request = self.request(
+            snapshot,
+            change.attributes(),
+            change.target,
+            written.object.as_ref(),
+            Some(old.as_ref()),
+        );
         let response = self.commit_within_quota(&request, txn).await?;
         if let Some(response) = response {
             if response.failed.is_some() {

@@ -161,7 +161,8 @@ impl<'a> Evaluator<'a> {
                 Ok(_) => format!("its value is nested more than {VALUE_DEPTH_MAX} levels deep"),
                 Err(error) => error,
             };
-            self.outcomes[index] = Some(Err(format!("composited variable {name:?} fails to evaluate: {error}")));
+            self.outcomes[index] =
+                Some(Err(format!("composited variable {name:?} fails to evaluate: {error}")));
         }
     }
 

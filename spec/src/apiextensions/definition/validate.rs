@@ -59,11 +59,15 @@ pub(super) fn definition(
 
 fn conversion_webhook(webhook: Option<&WebhookConversion>, path: &Path<'_>, errors: &mut FieldErrors) {
     let client_path = path.child("webhookClientConfig");
-    match webhook.and_then(|webhook| webhook.client_config.as_ref()).map(|client| (&client.url, &client.service)) {
+    match webhook
+        .and_then(|webhook| webhook.client_config.as_ref())
+        .map(|client| (&client.url, &client.service))
+    {
         None => errors.required(&client_path, "required when strategy is set to Webhook"),
         Some((Some(url), None)) => validation::webhook_url(&client_path.child("url"), url, errors),
         Some((None, Some(service))) => {
-            for (field, name) in [("service.name", &service.name), ("service.namespace", &service.namespace)] {
+            for (field, name) in [("service.name", &service.name), ("service.namespace", &service.namespace)]
+            {
                 if name.is_empty() {
                     errors.required(&client_path.child(field), "");
                 }

@@ -296,36 +296,29 @@ async fn a_field_is_kept_as_soon_as_its_definition_has_it() {
 }
 
 #[tokio::test]
-async fn what_a_webhook_would_have_to_convert_is_refused() {
-    let member = Member::start().await;
-    let mut definition = definition();
-    let newer = json!({"name": "v2", "served": true, "storage": false, "schema": {"openAPIV3Schema": {"type": "object"}}});
-    definition["spec"]["versions"].as_array_mut().expect("versions").push(newer);
-    definition["spec"]["conversion"] = json!({"strategy": "Webhook",
-        "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": {"url": "https://127.0.0.1/"}}});
-    let made = member.post(DEFINITIONS, &definition).await;
-    assert!(made.header("warning").contains("any version but v1 are refused"), "{}", made.text());
-    accept(&member, made.json()).await;
-    assert_eq!(member.get("/apis/example.com").await.json()["preferredVersion"]["version"], "v1");
-    let created = member.created(WIDGETS, &widget("a")).await;
-    let other = format!("{}/a", WIDGETS.replace("/v1/", "/v2/"));
-    let headers = [("content-type", "application/merge-patch+json")];
-    let labelled =
-        member.send(Method::PATCH, &other, &headers, br#"{"metadata":{"labels":{"a":"b"}}}"#).await;
-    for refused in [labelled, member.get(&other).await] {
-        assert_eq!(refused.code, 400);
-        assert!(refused.status().contains("use example.com/v1"), "{}", refused.text());
-    }
-    assert_eq!(member.get(&format!("{WIDGETS}/a")).await.json(), created);
-
+async fn a_change_of_the_storage_version_is_recorded_until_the_definition_is_deleted() {
+    let member = with_a_widget().await;
     let path = format!("{DEFINITIONS}/widgets.example.com");
     let mut moved = member.get(&path).await.json();
+    let newer = json!({"name": "v2", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
     moved["spec"]["versions"][0]["storage"] = json!(false);
-    moved["spec"]["versions"][1]["storage"] = json!(true);
-    let refused = member.put(&path, &moved).await;
-    assert!(refused.status().contains("keep v1 as the storage version"), "{}", refused.text());
-    assert_eq!(member.delete(&format!("{WIDGETS}/a"), None).await.code, 200);
+    moved["spec"]["versions"].as_array_mut().expect("versions").push(newer);
     assert_eq!(member.put(&path, &moved).await.code, 200);
+    // The stored format, version 1.
+    let records = || -> Vec<String> {
+        let range =
+            isopod_raft_store::KeyRange::prefix("/isopod/crd-storage-versions/v1/widgets.example.com/");
+        let snapshot = member.objects.store().snapshot();
+        snapshot
+            .range(&range)
+            .map(|(_, record)| String::from_utf8_lossy(&record.value).into_owned())
+            .collect()
+    };
+    assert_eq!(records(), ["v1"]);
+    let mut deleted = member.delete(&path, None).await.json();
+    deleted["metadata"]["finalizers"] = json!([]);
+    assert_eq!(member.put(&path, &deleted).await.code, 200);
+    assert!(records().is_empty());
 }
 
 /// It has the widget `a`.

@@ -14,7 +14,11 @@ use super::{Compiled, authorizer};
 
 const VARIABLE_PREFIX: &str = "@variable";
 
-pub(super) fn compile(text: &str, inputs: &[&'static str], declared: &[Variable]) -> Result<Compiled, String> {
+pub(super) fn compile(
+    text: &str,
+    inputs: &[&'static str],
+    declared: &[Variable],
+) -> Result<Compiled, String> {
     let compile = || {
         let (mut expression, mut variables, mut used) = (syntax::parse(text)?, Vec::new(), Vec::new());
         rewrite(&mut expression, declared, &mut variables)?;
