@@ -81,6 +81,7 @@ impl Wake {
 pub(crate) struct Cursor {
     topic: TopicId,
     range: KeyRange,
+    term: Option<u64>,
     position: Revision,
     /// The greatest progress told so far: when the topic forgets, less can be known than before.
     told: AtomicU64,
@@ -206,6 +207,11 @@ impl History {
     }
 
     pub(crate) fn subscribe(&self, range: KeyRange, from: Revision) -> Result<Cursor, WatchEnd> {
+        self.subscribe_to(range, None, from)
+    }
+
+    /// With a `term`, the cursor may skip changes whose old and new values both lack it.
+    pub(crate) fn subscribe_to(&self, range: KeyRange, term: Option<u64>, from: Revision) -> Result<Cursor, WatchEnd> {
         let mut inner = self.lock();
         if inner.closed {
             return Err(WatchEnd::Closed);
@@ -214,14 +220,14 @@ impl History {
             return Err(WatchEnd::Compacted { from, oldest: inner.floor });
         }
         let latest = inner.latest();
-        let (topic, changed) = inner.topics.join(&range, latest);
+        let (topic, changed) = inner.topics.join(&range, term, latest);
         let from = if mutant::planted(Mutant::WatchFromPast) { from.min(latest) } else { from };
         let from = Revision(from.0 - u64::from(mutant::planted(Mutant::WatchRepeats)));
-        Ok(Cursor { topic, range, position: from, told: AtomicU64::new(0), changed })
+        Ok(Cursor { topic, range, term, position: from, told: AtomicU64::new(0), changed })
     }
 
     pub(crate) fn unsubscribe(&self, cursor: &Cursor) {
-        self.lock().topics.leave(cursor.topic, &cursor.range);
+        self.lock().topics.leave(cursor.topic, &cursor.range, cursor.term);
     }
 
     pub(crate) fn read(&self, cursor: &mut Cursor) -> Read {
@@ -275,6 +281,7 @@ impl Inner {
         assert_eq!(commit.revision, self.latest().next(), "a revision is missing from the history");
         for event in &commit.events {
             self.topics.record(&event.key, commit.revision, self.floor, touched);
+            self.topics.record_terms(event, self.base.index.terms(), self.floor, touched);
         }
         let bytes = commit.events.iter().map(|event| weight(event)).sum();
         self.events += commit.events.len();

@@ -216,6 +216,13 @@ impl Store {
         Ok(Watch::new(self.shared.clone(), cursor))
     }
 
+    /// Like [`Self::watch`], but it may omit changes whose old and new values both lack the index term `term`, and is
+    /// not woken by them.
+    pub fn watch_of(&self, term: u64, range: KeyRange, from: Revision) -> Result<Watch, WatchEnd> {
+        let cursor = self.shared.history.subscribe_to(range, Some(term), from)?;
+        Ok(Watch::new(self.shared.clone(), cursor))
+    }
+
     /// Who leads, and every change of it.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.leadership.subscribe()

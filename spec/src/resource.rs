@@ -33,10 +33,10 @@ pub use declaration::{
 };
 pub use kind::{Codec, CustomSchema, Kind};
 pub use part::Part;
-pub use stored::{
+pub use stored::{text_at, 
     STORED_PREFIX, Split, join, metadata, plain_metadata, same_but_for_metadata, split, visit_labels,
 };
-pub(crate) use stored::{encode as encode_stored, encode_parts, text_at};
+pub(crate) use stored::{encode as encode_stored, encode_parts};
 
 /// Which part of an object an update writes; everything else is kept as stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

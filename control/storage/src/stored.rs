@@ -40,11 +40,25 @@ fn put(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
     out.write_fmt(text).expect("a Vec takes every write");
 }
 
-/// What the store's index says of a value: each label of an object.
-pub fn terms(_key: &[u8], value: &[u8], say: &mut dyn FnMut(u64)) {
+/// What the store's index says of a value: each label of an object, and the node of a pod.
+pub fn terms(key: &[u8], value: &[u8], say: &mut dyn FnMut(u64)) {
     if value.starts_with(STORED_PREFIX) {
         resource::visit_labels(value, |name, value| say(label_term(name, value)));
+        if key.starts_with(b"/registry/core/pods/")
+            && let Some(node) = resource::text_at(value, NODE_NAME).filter(|node| !node.is_empty())
+        {
+            say(node_term(&node));
+        }
     }
+}
+
+/// The field of a pod that is indexed.
+pub const NODE_NAME: &str = "spec.nodeName";
+
+/// The term of the pods that are bound to `node`.
+pub fn node_term(node: &str) -> u64 {
+    // No label has an empty name.
+    label_term("", node)
 }
 
 /// The term of the objects that have this label.

@@ -24,7 +24,7 @@ use isopod_node_pod::errors::chain;
 use isopod_node_pod::machine::Machine;
 use isopod_spec::node::INGRESS_ADDRESS_ANNOTATION;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ContainerImage, Node};
+use k8s_openapi::api::core::v1::{ContainerImage, Node, NodeCondition};
 use kube::Api;
 use kube::api::PostParams;
 use kube::runtime::watcher::{self, Event};
@@ -37,7 +37,7 @@ use crate::health;
 
 /// The Lease is renewed this often, a quarter of the time it lasts.
 const RENEW: Duration = Duration::from_secs(10);
-/// The object is written this often though nothing changed.
+/// The object is checked this often though nothing changed here.
 const REPORT: Duration = Duration::from_secs(300);
 /// Looks whether something changed: images come and go.
 const LOOK: Duration = Duration::from_secs(10);
@@ -251,7 +251,19 @@ impl Registration {
     async fn report_again(&mut self) -> Result<(), kube::Error> {
         let api: Api<Node> = Api::all(self.client.clone());
         let known = api.get(&self.facts.name).await?;
-        self.report(&known).await
+        // Every node watches every Node, so a write that only renews the heartbeat would cost the square of their number.
+        if self.is_current(&known) { Ok(()) } else { self.report(&known).await }
+    }
+
+    /// Whether the Node already has this node's status and conditions.
+    fn is_current(&self, known: &Node) -> bool {
+        let stored = known.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let is_stored = |own: &NodeCondition| {
+            stored.clone().any(|other| (&other.type_, &other.status, &other.reason) == (&own.type_, &own.status, &own.reason))
+        };
+        known.status.as_ref().is_some_and(|status| status.capacity.is_some())
+            && object::status(&self.facts, &self.images.all()) == self.reported
+            && object::conditions(known, self.health.now(), Timestamp::now()).iter().all(is_stored)
     }
 
     async fn report(&mut self, known: &Node) -> Result<(), kube::Error> {

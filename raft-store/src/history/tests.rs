@@ -56,6 +56,22 @@ fn keys(read: Read) -> Vec<String> {
 }
 
 #[test]
+fn a_watcher_of_a_term_sees_values_gain_and_lose_it_and_nothing_else() {
+    let machine = Machine::new().indexed(|_, value, say| say(value.len() as u64));
+    let history = History::new(machine.snapshot(), WIDE);
+    let from = machine.snapshot().revision;
+    let mut source = Source { machine, history, now: Duration::ZERO };
+    let mut cursor = source.history.subscribe_to(KeyRange::prefix("/a/"), Some(1), from).unwrap();
+    for (key, value) in [("/a/1", "x"), ("/a/2", "xx"), ("/b/1", "x"), ("/a/1", "xx"), ("/a/1", "xxx")] {
+        source.commit(vec![Txn::of(vec![Op::Put(key.into(), value.into())])]);
+    }
+    assert_eq!(keys(source.history.read(&mut cursor)), ["/a/1", "/a/1"]);
+    assert_eq!(source.history.progress(&cursor), source.machine.snapshot().revision);
+    source.history.unsubscribe(&cursor);
+    assert_eq!(source.history.lock().topics.indexed(), 0);
+}
+
+#[test]
 fn a_watcher_sees_its_range_from_its_revision_on() {
     let cases = [
         (KeyRange::prefix("/a/"), 1, vec!["/a/1", "/a/2"]),

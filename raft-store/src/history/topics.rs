@@ -1,7 +1,8 @@
 //! Who watches what: one topic per distinct range, found from a key without walking the other topics.
 //!
 //! Nearly all ranges are prefixes or single keys. Those are found by hash: one lookup per *distinct prefix
-//! length* in use, whatever the number of topics. Other ranges are few and tried one by one.
+//! length* in use, whatever the number of topics. Other ranges are few and tried one by one. A topic may be
+//! narrowed to an index term, so that a pod's change wakes its own node and not thousands of others.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -9,6 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use crate::event::Event;
+use crate::index::IndexFn;
 use crate::state::{KeyRange, Revision, successor};
 
 /// Revisions listed per topic. A watcher that lags further behind walks the shared history instead.
@@ -27,6 +30,7 @@ pub(crate) struct Topics {
     /// Length of a prefix in `by_prefix` → how many have it.
     prefix_lengths: BTreeMap<usize, usize>,
     others: Vec<(KeyRange, TopicId)>,
+    by_term: HashMap<u64, Vec<(KeyRange, TopicId)>>,
 }
 
 struct Topic {
@@ -81,15 +85,15 @@ impl Shape {
 
 impl Topics {
     /// Adds a watcher of `range`; a new topic is complete from `latest` on.
-    pub(crate) fn join(&mut self, range: &KeyRange, latest: Revision) -> (TopicId, Arc<Notify>) {
-        let id = self.find(range).unwrap_or_else(|| self.create(range, latest));
+    pub(crate) fn join(&mut self, range: &KeyRange, term: Option<u64>, latest: Revision) -> (TopicId, Arc<Notify>) {
+        let id = self.find(range, term).unwrap_or_else(|| self.create(range, term, latest));
         let topic = self.topic_mut(id);
         topic.watchers += 1;
         (id, topic.changed.clone())
     }
 
     /// Takes a watcher of `range` away, and the topic with the last one.
-    pub(crate) fn leave(&mut self, id: TopicId, range: &KeyRange) {
+    pub(crate) fn leave(&mut self, id: TopicId, range: &KeyRange, term: Option<u64>) {
         let topic = self.topic_mut(id);
         topic.watchers -= 1;
         if topic.watchers > 0 {
@@ -97,6 +101,14 @@ impl Topics {
         }
         self.slots[id.0] = None;
         self.free.push(id);
+        if let Some(term) = term {
+            let topics = self.by_term.entry(term).or_default();
+            topics.retain(|(_, other)| *other != id);
+            if topics.is_empty() {
+                self.by_term.remove(&term);
+            }
+            return;
+        }
         match Shape::of(range) {
             Shape::Key => drop(self.by_key.remove(&range.start)),
             Shape::Other => self.others.retain(|(_, other)| *other != id),
@@ -123,6 +135,23 @@ impl Topics {
             let topic = slots[id.0].as_mut().expect("an indexed topic exists");
             touched.add(topic);
             topic.push(revision, floor);
+        }
+    }
+
+    /// Notes the event in the topics of the terms that its old or its new value has.
+    pub(crate) fn record_terms(&mut self, event: &Event, terms: IndexFn, floor: Revision, touched: &mut Touched) {
+        let Self { slots, by_term, .. } = self;
+        if by_term.is_empty() {
+            return;
+        }
+        for entry in [&event.previous, &event.entry].into_iter().flatten() {
+            terms(&event.key, &entry.value, &mut |term| {
+                for (_, id) in by_term.get(&term).into_iter().flatten().filter(|(range, _)| range.contains(&event.key)) {
+                    let topic = slots[id.0].as_mut().expect("an indexed topic exists");
+                    touched.add(topic);
+                    topic.push(event.revision, floor);
+                }
+            });
         }
     }
 
@@ -159,7 +188,10 @@ impl Topics {
         self.slots.iter().flatten().map(|topic| topic.watchers).sum()
     }
 
-    fn find(&self, range: &KeyRange) -> Option<TopicId> {
+    fn find(&self, range: &KeyRange, term: Option<u64>) -> Option<TopicId> {
+        if let Some(term) = term {
+            return self.by_term.get(&term)?.iter().find(|(other, _)| other == range).map(|(_, id)| *id);
+        }
         match Shape::of(range) {
             Shape::Key => self.by_key.get(&range.start).copied(),
             Shape::Prefix => self.by_prefix.get(&range.start).copied(),
@@ -167,7 +199,7 @@ impl Topics {
         }
     }
 
-    fn create(&mut self, range: &KeyRange, latest: Revision) -> TopicId {
+    fn create(&mut self, range: &KeyRange, term: Option<u64>, latest: Revision) -> TopicId {
         let topic = Topic {
             watchers: 0,
             changed: Arc::new(Notify::new()),
@@ -179,6 +211,10 @@ impl Topics {
             TopicId(self.slots.len() - 1)
         });
         self.slots[id.0] = Some(topic);
+        if let Some(term) = term {
+            self.by_term.entry(term).or_default().push((range.clone(), id));
+            return id;
+        }
         match Shape::of(range) {
             Shape::Key => drop(self.by_key.insert(range.start.clone(), id)),
             Shape::Other => self.others.push((range.clone(), id)),
@@ -218,6 +254,6 @@ impl Topic {
 impl Topics {
     /// Topics that can be found by their range.
     pub(crate) fn indexed(&self) -> usize {
-        self.by_key.len() + self.by_prefix.len() + self.prefix_lengths.len() + self.others.len()
+        self.by_key.len() + self.by_prefix.len() + self.prefix_lengths.len() + self.others.len() + self.by_term.len()
     }
 }

@@ -121,7 +121,7 @@ fn find_labels<'s>(stored: &'s [u8], visit: &mut impl FnMut(&'s str, &'s str)) -
 
 /// The string at a path of field names (`spec.nodeName`) in a stored object; empty if the object has no such field. `None` if it is
 /// no stored object, or has something else there.
-pub(crate) fn text_at<'s>(stored: &'s [u8], path: &str) -> Option<Cow<'s, str>> {
+pub fn text_at<'s>(stored: &'s [u8], path: &str) -> Option<Cow<'s, str>> {
     let (mut cursor, mut inside, _) = in_metadata(stored)?;
     let mut names = path.split('.').peekable();
     if names.next_if_eq(&"metadata").is_none() {

@@ -9,7 +9,7 @@ use isopod_raft_store::{Entry, KeyRange};
 use isopod_spec::resource::{self, Kind, Object};
 use isopod_spec::selector::{FieldSelector, Selector};
 use isopod_spec::status::Status;
-use isopod_storage::stored::label_term;
+use isopod_storage::stored::{NODE_NAME, label_term, node_term};
 
 use super::query::Query;
 
@@ -21,6 +21,8 @@ const SELECTOR_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct Selection {
     labels: Selector,
     fields: FieldSelector,
+    /// The index term of the node, if this selects the pods of one.
+    node: Option<u64>,
 }
 
 impl Selection {
@@ -34,7 +36,9 @@ impl Selection {
         };
         let labels = Selector::parse(text("labelSelector")?)?;
         let fields = FieldSelector::parse(text("fieldSelector")?, kind)?;
-        Ok(Selection { labels, fields })
+        let is_pod = kind.group.is_empty() && kind.kind == "Pod";
+        let node = fields.exact(NODE_NAME).filter(|node| is_pod && !node.is_empty()).map(node_term);
+        Ok(Selection { labels, fields, node })
     }
 
     /// Whether nothing is left out.
@@ -54,7 +58,7 @@ impl Selection {
 
     /// What the store's index says of all selected objects, if anything.
     pub(crate) fn term(&self) -> Option<u64> {
-        self.labels.sole_values().next().map(|(name, value)| label_term(name, value))
+        self.node.or_else(|| self.labels.sole_values().next().map(|(name, value)| label_term(name, value)))
     }
 
     /// Whether this object is selected.

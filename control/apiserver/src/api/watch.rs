@@ -69,7 +69,11 @@ pub(crate) async fn watch(
             (None, revision)
         }
     };
-    let events = match api.objects.store().watch(range, from) {
+    let events = match selection.term() {
+        Some(term) => api.objects.store().watch_of(term, range, from),
+        None => api.objects.store().watch(range, from),
+    };
+    let events = match events {
         Ok(events) => events,
         Err(end) => return ended_already(end),
     };
