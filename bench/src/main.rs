@@ -17,6 +17,7 @@ mod disk;
 mod docker;
 mod endpoint;
 mod figure;
+mod fleet;
 mod hosting;
 mod http_load;
 mod in_process;
@@ -92,6 +93,8 @@ enum Benchmark {
     /// The API with 100,000 objects and with 10,000 watchers
     #[command(alias = "crowd")]
     Scale,
+    /// Three members with 5,000 simulated nodes and 150,000 pods, compared with a tenth of that
+    Fleet(fleet::Args),
     /// Scheduling latency and throughput on simulated nodes
     Scheduler,
     /// Latency and throughput of starting Wasm pods
@@ -176,6 +179,7 @@ async fn measure(bench: &Bench, benchmark: Benchmark) -> anyhow::Result<Vec<Figu
         Benchmark::Start => start::run(bench).await,
         Benchmark::Api(kubernetes) => api::run(bench, &kubernetes).await,
         Benchmark::Scale => scale::run(bench).await,
+        Benchmark::Fleet(args) => fleet::run(bench, &args).await,
         Benchmark::Scheduler => scheduler::run(bench).await,
         Benchmark::Pods => pods::run(bench).await,
         Benchmark::Density => density::run(bench).await,

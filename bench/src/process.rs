@@ -113,6 +113,12 @@ impl Server {
         Server::start(bench, command(&bench.isopod, Cores::All), &[&MEMBER, flags].concat()).await
     }
 
+    /// A member that joins the one at `address`.
+    pub(crate) async fn joining(bench: &Bench, address: &str, token: &str) -> anyhow::Result<Server> {
+        let args = [&["server", "--join", address, "--token", token], &MEMBER[2..]].concat();
+        Server::start(bench, command(&bench.isopod, Cores::All), &args).await
+    }
+
     /// Kills a member, and starts it again with the directory that it has.
     pub(crate) async fn restart_member(mut self, bench: &Bench) -> anyhow::Result<Server> {
         self.child.kill().await.context("cannot kill isopod")?;

@@ -211,7 +211,12 @@ impl History {
     }
 
     /// With a `term`, the cursor may skip changes whose old and new values both lack it.
-    pub(crate) fn subscribe_to(&self, range: KeyRange, term: Option<u64>, from: Revision) -> Result<Cursor, WatchEnd> {
+    pub(crate) fn subscribe_to(
+        &self,
+        range: KeyRange,
+        term: Option<u64>,
+        from: Revision,
+    ) -> Result<Cursor, WatchEnd> {
         let mut inner = self.lock();
         if inner.closed {
             return Err(WatchEnd::Closed);

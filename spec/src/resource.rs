@@ -33,8 +33,8 @@ pub use declaration::{
 };
 pub use kind::{Codec, CustomSchema, Kind};
 pub use part::Part;
-pub use stored::{text_at, 
-    STORED_PREFIX, Split, join, metadata, plain_metadata, same_but_for_metadata, split, visit_labels,
+pub use stored::{
+    STORED_PREFIX, Split, join, metadata, plain_metadata, same_but_for_metadata, split, text_at, visit_labels,
 };
 pub(crate) use stored::{encode as encode_stored, encode_parts};
 

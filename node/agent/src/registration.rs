@@ -259,7 +259,9 @@ impl Registration {
     fn is_current(&self, known: &Node) -> bool {
         let stored = known.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let is_stored = |own: &NodeCondition| {
-            stored.clone().any(|other| (&other.type_, &other.status, &other.reason) == (&own.type_, &own.status, &own.reason))
+            stored.clone().any(|other| {
+                (&other.type_, &other.status, &other.reason) == (&own.type_, &own.status, &own.reason)
+            })
         };
         known.status.as_ref().is_some_and(|status| status.capacity.is_some())
             && object::status(&self.facts, &self.images.all()) == self.reported

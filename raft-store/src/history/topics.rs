@@ -85,7 +85,12 @@ impl Shape {
 
 impl Topics {
     /// Adds a watcher of `range`; a new topic is complete from `latest` on.
-    pub(crate) fn join(&mut self, range: &KeyRange, term: Option<u64>, latest: Revision) -> (TopicId, Arc<Notify>) {
+    pub(crate) fn join(
+        &mut self,
+        range: &KeyRange,
+        term: Option<u64>,
+        latest: Revision,
+    ) -> (TopicId, Arc<Notify>) {
         let id = self.find(range, term).unwrap_or_else(|| self.create(range, term, latest));
         let topic = self.topic_mut(id);
         topic.watchers += 1;
@@ -139,14 +144,22 @@ impl Topics {
     }
 
     /// Notes the event in the topics of the terms that its old or its new value has.
-    pub(crate) fn record_terms(&mut self, event: &Event, terms: IndexFn, floor: Revision, touched: &mut Touched) {
+    pub(crate) fn record_terms(
+        &mut self,
+        event: &Event,
+        terms: IndexFn,
+        floor: Revision,
+        touched: &mut Touched,
+    ) {
         let Self { slots, by_term, .. } = self;
         if by_term.is_empty() {
             return;
         }
         for entry in [&event.previous, &event.entry].into_iter().flatten() {
             terms(&event.key, &entry.value, &mut |term| {
-                for (_, id) in by_term.get(&term).into_iter().flatten().filter(|(range, _)| range.contains(&event.key)) {
+                for (_, id) in
+                    by_term.get(&term).into_iter().flatten().filter(|(range, _)| range.contains(&event.key))
+                {
                     let topic = slots[id.0].as_mut().expect("an indexed topic exists");
                     touched.add(topic);
                     topic.push(event.revision, floor);
@@ -254,6 +267,10 @@ impl Topic {
 impl Topics {
     /// Topics that can be found by their range.
     pub(crate) fn indexed(&self) -> usize {
-        self.by_key.len() + self.by_prefix.len() + self.prefix_lengths.len() + self.others.len() + self.by_term.len()
+        self.by_key.len()
+            + self.by_prefix.len()
+            + self.prefix_lengths.len()
+            + self.others.len()
+            + self.by_term.len()
     }
 }
