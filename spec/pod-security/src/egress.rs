@@ -32,7 +32,8 @@ pub fn is_api_service(namespace: &str, name: &str) -> bool {
     (namespace, name) == ("default", "kubernetes")
 }
 
-fn is_node_local_host(host: &str) -> bool {
+/// The same for a name or an address in text, as far as the text alone tells.
+pub fn is_node_local_host(host: &str) -> bool {
     let host = host.to_ascii_lowercase();
     is_node_host(&host)
         || matches!(host.as_str(), "localhost" | "metadata.google.internal")
