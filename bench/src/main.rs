@@ -26,6 +26,7 @@ mod languages;
 mod latency;
 mod load;
 mod neighbours;
+mod network_policy;
 mod overload;
 mod pods;
 mod process;
@@ -115,6 +116,8 @@ enum Benchmark {
     Docker(docker::Args),
     /// HTTP throughput of Wasm pods, compared with plain wasmtime
     Serve,
+    /// HTTP throughput with 1,000 NetworkPolicies, compared with none
+    NetworkPolicy,
     /// The cost of a request without sockets, compared with plain wasmtime
     InProcess,
     /// Key-value calls of a guest on the built-in store, compared with Redis; needs redis-server
@@ -190,6 +193,7 @@ async fn measure(bench: &Bench, benchmark: Benchmark) -> anyhow::Result<Vec<Figu
         Benchmark::Soak(args) => soak::run(bench, &args).await,
         Benchmark::Docker(args) => docker::run(bench, &args).await,
         Benchmark::Serve => serve::run(bench).await,
+        Benchmark::NetworkPolicy => network_policy::run(bench).await,
         Benchmark::InProcess => in_process::run(bench).await,
         Benchmark::KeyValue => key_value::run(bench).await,
         Benchmark::Overload => overload::run(bench).await,

@@ -31,7 +31,8 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let (plain, without) = Box::pin(cluster(bench, 0)).await?;
     let (guarded, with) = Box::pin(cluster(bench, smoke::count(POLICIES))).await?;
     let mut figures = Vec::new();
-    for (index, what) in ["Requests from a client", "Requests that call another pod"].into_iter().enumerate() {
+    for (index, what) in ["Requests from a client", "Requests that call another pod"].into_iter().enumerate()
+    {
         let mut rates = [Vec::new(), Vec::new()];
         for _ in 0..smoke::count(ROUNDS) {
             rates[0].push(load(without[index]).await?);
@@ -52,9 +53,10 @@ async fn load(address: SocketAddr) -> anyhow::Result<f64> {
 
 /// A cluster with so many policies, and the addresses of the Services `back` and `front`.
 async fn cluster(bench: &Bench, policies: usize) -> anyhow::Result<(Server, [SocketAddr; 2])> {
-    let third = if policies == 0 { 44 } else { 46 };
-    let ranges = [format!("--pod-cidr=127.{third}.0.0/16"), format!("--service-cidr=127.{}.0.0/16", third + 1)];
-    let server = Server::dev_with(bench, Cores::First, &[&ranges[0], &ranges[1]]).await?;
+    let server = match policies {
+        0 => Server::dev(bench, Cores::First).await?,
+        _ => Server::second_dev(bench, Cores::First).await?,
+    };
     push_as(bench, &server.banner.kubeconfig, GREETER, BACK.image).await?;
     let mut connection = Connection::open(&Endpoint::read(&server.banner.kubeconfig)?).await?;
     namespace(&mut connection).await?;
@@ -65,7 +67,8 @@ async fn cluster(bench: &Bench, policies: usize) -> anyhow::Result<(Server, [Soc
     for number in 0..policies {
         // Only the last allows the load, so a check without a cached verdict reads them all.
         let is_last = number + 1 == policies;
-        let app = if is_last { vec!["front".to_owned(), "back".to_owned()] } else { vec![format!("app-{number}")] };
+        let app =
+            if is_last { vec!["front".to_owned(), "back".to_owned()] } else { vec![format!("app-{number}")] };
         let range = if is_last { "127.0.0.1/32" } else { "192.0.2.0/24" };
         let selector = json!({"matchExpressions": [{"key": "app", "operator": "In", "values": app}]});
         let peers = json!([{"podSelector": selector}, {"ipBlock": {"cidr": range}}]);

@@ -92,6 +92,12 @@ impl Server {
         Server::start(bench, command(&bench.isopod, cores), &DEV).await
     }
 
+    /// The same with other address ranges, to run next to that one.
+    pub(crate) async fn second_dev(bench: &Bench, cores: Cores) -> anyhow::Result<Server> {
+        let args = DEV.map(|arg| arg.replace("127.24.", "127.26.").replace("127.25.", "127.27."));
+        Server::start(bench, command(&bench.isopod, cores), &args.each_ref().map(String::as_str)).await
+    }
+
     /// The same, with so many open files at most.
     pub(crate) async fn dev_with_file_limit(bench: &Bench, files: u32) -> anyhow::Result<Server> {
         Server::start(bench, with_file_limit(bench, files), &DEV).await

@@ -12,6 +12,7 @@ mod local_cluster;
 mod logging;
 mod member;
 mod node;
+mod pod_security;
 mod progress;
 mod ranges;
 mod server;

@@ -33,6 +33,7 @@ mod run;
 mod signals;
 mod source;
 mod target;
+mod tenant;
 mod version;
 mod why;
 
@@ -74,6 +75,8 @@ enum Command {
     Why(why::Args),
     /// Read and change the built-in key-value stores
     Kv(kv::Args),
+    /// Create confined namespaces for teams or customers
+    Tenant(Box<tenant::Args>),
     #[command(flatten)]
     Admin(Box<admin::Command>),
     /// Print version information
@@ -96,6 +99,7 @@ fn main() -> ExitCode {
         Command::Delete(args) => block_on(delete::run(args)),
         Command::Why(args) => block_on(why::run(args)),
         Command::Kv(args) => block_on(kv::run(args)),
+        Command::Tenant(args) => block_on(tenant::run(*args)),
         Command::Admin(command) => return admin::run(*command, &matches),
         Command::Version(args) => version::run(&args, admin::WASMTIME_VERSION),
         Command::Completion(args) => completion::run::<Cli>(&args),

@@ -1,5 +1,6 @@
 //! `isopod run`: builds and pushes a source, or resolves an image, then deploys it by digest and prints its URL.
 
+mod hardening;
 mod objects;
 mod rollout;
 mod watch;
@@ -171,7 +172,11 @@ impl Deployer<'_> {
         let Deployer { client, namespace, .. } = self;
         let current = client::find(client, &self.deployment_path()).await?;
         let replicas = current.and_then(|current| current["spec"]["replicas"].as_u64()).unwrap_or(1);
-        for object in self.args.flags.objects(workload, replicas) {
+        let is_restricted = Box::pin(hardening::is_required(client, namespace)).await;
+        for mut object in self.args.flags.objects(workload, replicas) {
+            if is_restricted {
+                hardening::apply(&mut object);
+            }
             let origin = format!("the {}", object["kind"].as_str().unwrap_or_default());
             let manifest = Manifest::new(origin, object)?;
             // An existing claim keeps its size and class.

@@ -61,7 +61,7 @@ struct Access {
 }
 
 fn name(text: &str) -> Result<String, String> {
-    meta::dns_1123_label_faults(text).first().map_or_else(|| Ok(text.to_owned()), |fault| Err(fault.to_string()))
+    meta::dns_1123_label_faults(text).into_iter().next().map_or_else(|| Ok(text.to_owned()), Err)
 }
 
 fn validity(text: &str) -> Result<Duration, String> {
@@ -79,7 +79,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         }
         Verb::Kubeconfig(access) => {
             let name = &access.name;
-            ensure!(is_tenant(&client, name).await? == Some(true), "there is no tenant {name}: run `isopod tenant create {name}`");
+            ensure!(
+                is_tenant(&client, name).await? == Some(true),
+                "there is no tenant {name}: run `isopod tenant create {name}`"
+            );
             access
         }
     };
@@ -104,11 +107,16 @@ async fn create(client: &Client, name: &str, limits: &Limits, update: bool) -> a
     let edit = client::get(client, &Kind::of::<ClusterRole>().object("", "edit")).await;
     let edit = edit.context("cannot read the ClusterRole edit")?;
     let rules = edit["rules"].as_array().filter(|rules| !rules.is_empty());
-    let rules = rules.context("the ClusterRole edit has no rules yet: try again once the cluster has started")?;
+    let rules =
+        rules.context("the ClusterRole edit has no rules yet: try again once the cluster has started")?;
     for object in limits.objects(name, rules) {
         let manifest = Manifest::new(format!("the {}", object["kind"].as_str().unwrap_or_default()), object)?;
         let applied = apply::one(client, name, false, &manifest).await;
-        output::note(applied.with_context(|| format!("the tenant {name} is incomplete; repeat the command with --update"))?);
+        output::note(
+            applied.with_context(|| {
+                format!("the tenant {name} is incomplete; repeat the command with --update")
+            })?,
+        );
     }
     Ok(())
 }
@@ -120,7 +128,8 @@ async fn token(client: &Client, access: &Access) -> anyhow::Result<String> {
         "kind": "TokenRequest",
         "spec": { "expirationSeconds": access.duration.as_secs() },
     });
-    let issued = client::write(client, Request::post(path).header(CONTENT_TYPE, "application/json"), &body).await?;
+    let issued =
+        client::write(client, Request::post(path).header(CONTENT_TYPE, "application/json"), &body).await?;
     Ok(issued["status"]["token"].as_str().context("the response has no token")?.to_owned())
 }
 

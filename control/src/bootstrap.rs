@@ -14,6 +14,7 @@ mod tests;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use isopod_cluster::membership::record::MemberStore;
+use isopod_pod_security::Modes;
 use isopod_raft_store::WatchEnd;
 use isopod_spec::registry;
 use isopod_spec::resource::Resource;
@@ -51,14 +52,19 @@ const API_PORT_NAME: &str = "https";
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// Creates what is missing, trying until it succeeds, and again whenever the members change; until `shutdown`.
-pub(crate) async fn run(objects: Objects, config: Config, shutdown: CancellationToken) {
+pub(crate) async fn run(
+    objects: Objects,
+    config: Config,
+    pod_security: Option<Modes>,
+    shutdown: CancellationToken,
+) {
     let (store, member_store) = (objects.store().clone(), MemberStore::of(objects.store()));
     let mut members = store.members();
     loop {
         let state = store.snapshot();
         let voters = members.borrow_and_update().voters.clone();
         let places = places::of(&member_store.all(&state), &voters, config.api).await;
-        if let Err(status) = create(&objects, &config, &places).await {
+        if let Err(status) = create(&objects, &config, pod_security, &places).await {
             tracing::warn!(%status, "failed to create the bootstrap objects; retrying");
             match shutdown.run_until_cancelled(tokio::time::sleep(RETRY_AFTER)).await {
                 Some(()) => continue,
@@ -81,11 +87,19 @@ pub(crate) async fn run(objects: Objects, config: Config, shutdown: Cancellation
 }
 
 /// Creates what is missing and corrects where the API is.
-async fn create(objects: &Objects, config: &Config, places: &[SocketAddr]) -> Result<(), Status> {
+async fn create(
+    objects: &Objects,
+    config: &Config,
+    pod_security: Option<Modes>,
+    places: &[SocketAddr],
+) -> Result<(), Status> {
     objects.note_service_range().await?;
     for name in NAMESPACES {
         let metadata = ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() };
         keep(objects, Namespace { metadata, ..Namespace::default() }, |_, _| None).await?;
+    }
+    if let Some(defaults) = pod_security {
+        crate::pod_security::store_defaults(objects, defaults).await?;
     }
     keep(objects, service(config, places), at_real_port).await?;
     let slices = places::slices(places);

@@ -34,6 +34,8 @@ pub struct Config {
     pub nodes: isopod_controllers::NodeConfig,
     /// How fast such nodes lose their pods.
     pub(crate) eviction: isopod_controllers::EvictionRates,
+    /// Replaces the stored Pod Security default.
+    pub(crate) pod_security: Option<isopod_pod_security::Modes>,
     /// The objects that every cluster has.
     pub bootstrap: bootstrap::Config,
     /// Signs what Secrets of ServiceAccounts hold.
@@ -168,9 +170,9 @@ async fn lead(
         token_cleaner::run(for_tokens, token).await;
         "join tokens"
     });
-    let (token, bootstrap) = (stop.clone(), config.bootstrap.clone());
+    let (token, bootstrap, pod_security) = (stop.clone(), config.bootstrap.clone(), config.pod_security);
     tasks.spawn(async move {
-        bootstrap::run(objects, bootstrap, token).await;
+        bootstrap::run(objects, bootstrap, pod_security, token).await;
         "bootstrap"
     });
     tasks.spawn(async {

@@ -3,6 +3,7 @@
 
 pub mod bootstrap;
 pub mod leader;
+mod pod_security;
 pub mod run;
 mod serve;
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use isopod_pod_security::{
-    DEFAULTS_ANNOTATION, LABEL_PREFIX, Level, Modes, PodView, SYSTEM_NAMESPACE, Standard, Violation, check, details,
-    egress, reasons, validate_labels,
+    DEFAULTS_ANNOTATION, LABEL_PREFIX, Level, Modes, PodView, SYSTEM_NAMESPACE, Standard, Violation, check,
+    details, egress, reasons, validate_labels,
 };
 use isopod_raft_store::{KeyRange, Snapshot};
 use isopod_spec::core::pod::annotations::EGRESS;
@@ -90,10 +90,15 @@ impl PodSecurity {
             };
             request.annotate(&format!("{LABEL_PREFIX}enforce-policy"), modes.enforce.to_string());
             let enforced = violations(modes.enforce);
-            let unless_enforced = |standard| if standard == modes.enforce { enforced.clone() } else { violations(standard) };
+            let unless_enforced =
+                |standard| if standard == modes.enforce { enforced.clone() } else { violations(standard) };
             audit(request, modes.audit, &unless_enforced(modes.audit));
             if !enforced.is_empty() {
-                return Err(forbidden(format!("violates PodSecurity \"{}\": {}", modes.enforce, details(&enforced))));
+                return Err(forbidden(format!(
+                    "violates PodSecurity \"{}\": {}",
+                    modes.enforce,
+                    details(&enforced)
+                )));
             }
             warn(request, modes.warn, &unless_enforced(modes.warn));
         }
@@ -179,16 +184,20 @@ pub(crate) async fn store_defaults(objects: &Objects, defaults: Modes) -> Result
 /// A namespace's metadata. Most have no setting of this plugin, and are not decoded.
 fn settings(snapshot: &Snapshot, name: &str) -> Result<ObjectMeta, Status> {
     let has_any = |value: &[u8]| {
-        [LABEL_PREFIX, DEFAULTS_ANNOTATION, egress::CEILING].iter().any(|key| memmem::find(value, key.as_bytes()).is_some())
+        [LABEL_PREFIX, DEFAULTS_ANNOTATION, egress::CEILING]
+            .iter()
+            .any(|key| memmem::find(value, key.as_bytes()).is_some())
     };
-    let entry = snapshot.get(&registry::kind_of::<Namespace>().key("", name)).filter(|entry| has_any(&entry.value));
+    let entry =
+        snapshot.get(&registry::kind_of::<Namespace>().key("", name)).filter(|entry| has_any(&entry.value));
     Ok(entry.map(try_decode::<Namespace>).transpose()?.unwrap_or_default().metadata)
 }
 
 /// Whether a Node reports this address or host name. Searches the stored JSON, since decoding all Nodes is slow.
 fn is_node(snapshot: &Snapshot, host: &str) -> bool {
     let wanted = format!(r#""address":"{}""#, host.trim_end_matches('.').to_ascii_lowercase());
-    let (finder, nodes) = (memmem::Finder::new(&wanted), KeyRange::prefix(registry::kind_of::<Node>().prefix(None)));
+    let (finder, nodes) =
+        (memmem::Finder::new(&wanted), KeyRange::prefix(registry::kind_of::<Node>().prefix(None)));
     snapshot.range(&nodes).any(|(_, entry)| finder.find(&entry.value).is_some())
 }
 
@@ -264,14 +273,16 @@ fn template(object: &dyn Object) -> Option<&PodTemplateSpec> {
 
 /// The hosts other than pods that a Service, Endpoints or EndpointSlice leads to. Nodes do not trust `targetRef`.
 fn hosts(object: &dyn Object) -> BTreeSet<&str> {
-    let is_host = |target: &Option<ObjectReference>| target.as_ref().is_none_or(|to| to.kind.as_deref() != Some("Pod"));
+    let is_host =
+        |target: &Option<ObjectReference>| target.as_ref().is_none_or(|to| to.kind.as_deref() != Some("Pod"));
     if let Some(slice) = object.get::<EndpointSlice>() {
         let endpoints = slice.endpoints.iter().flatten().filter(|one| is_host(&one.target_ref));
         return endpoints.flat_map(|one| &one.addresses).map(String::as_str).collect();
     }
     if let Some(endpoints) = object.get::<Endpoints>() {
         let subsets = endpoints.subsets.iter().flatten();
-        let addresses = subsets.flat_map(|subset| subset.addresses.iter().chain(&subset.not_ready_addresses)).flatten();
+        let addresses =
+            subsets.flat_map(|subset| subset.addresses.iter().chain(&subset.not_ready_addresses)).flatten();
         return addresses.filter(|one| is_host(&one.target_ref)).map(|one| one.ip.as_str()).collect();
     }
     let name = object.get::<Service>().and_then(|service| service.spec.as_ref()?.external_name.as_deref());

@@ -77,6 +77,8 @@ pub struct Options {
     pub nodes: NodeConfig,
     /// How fast unreachable nodes lose their pods.
     pub eviction: EvictionRates,
+    /// Replaces the Pod Security modes of namespaces without labels.
+    pub pod_security: Option<isopod_pod_security::Modes>,
     /// The commit that `/version` reports.
     pub commit: &'static str,
     /// Keeps the cluster version from rising above this one. `None` allows the newest.

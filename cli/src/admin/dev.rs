@@ -34,6 +34,8 @@ pub(crate) struct Args {
     #[arg(long, env = "ISOPOD_SERVICE_CIDR", value_name = "CIDR")]
     pub(crate) service_cidr: Option<String>,
     #[command(flatten)]
+    pub(crate) admission: super::pod_security::Args,
+    #[command(flatten)]
     pub(crate) network: egress::Args,
     #[command(flatten)]
     pub(crate) eviction: kubelet::Eviction,

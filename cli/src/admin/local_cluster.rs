@@ -69,6 +69,7 @@ impl LocalCluster {
         ranges::check(&config, Some(pods)).await?;
         let mut options = isopod_control::run::Options::default();
         options.commit = crate::version::COMMIT;
+        options.pod_security = args.admission.pod_security;
         let member = Member::start_with(config, options).await?;
         let mut cluster = LocalCluster {
             started,

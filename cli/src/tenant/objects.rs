@@ -105,7 +105,8 @@ impl Limits {
     }
 
     fn namespace(&self, tenant: &str) -> Value {
-        let mut metadata = json!({ "name": tenant, "labels": { LABEL: tenant, "isopod.dev/registry": "private" } });
+        let mut metadata =
+            json!({ "name": tenant, "labels": { LABEL: tenant, "isopod.dev/registry": "private" } });
         for mode in ["enforce", "audit", "warn"] {
             metadata["labels"][format!("{LABEL_PREFIX}{mode}")] = self.level.as_str().into();
         }

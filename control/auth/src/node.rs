@@ -20,6 +20,8 @@ const RULES: &[(&str, &str, &str, &[&str])] = &[
     ("", "pods", "", &["get", "list", "watch", "delete"]),
     ("", "pods", "status", &["get", "update", "patch"]),
     ("", "services", "", &["get", "list", "watch"]),
+    ("", "namespaces", "", &["get", "list", "watch"]),
+    ("networking.k8s.io", "networkpolicies", "", &["get", "list", "watch"]),
     ("", "configmaps", "", &["get", "list", "watch"]),
     ("", "secrets", "", &["get", "list", "watch"]),
     ("", "persistentvolumeclaims", "", &["get"]),

@@ -6,6 +6,7 @@ use isopod_storage::objects::Objects;
 use isopod_storage::objects::chain::Chain;
 
 use super::Options;
+use crate::pod_security::PodSecurity;
 
 /// Makes every write through `objects` and its clones pass the chain.
 pub(super) fn install(objects: &Objects, options: &Options, access: &Access) {
@@ -13,6 +14,6 @@ pub(super) fn install(objects: &Objects, options: &Options, access: &Access) {
 }
 
 /// The validating plugins, in order.
-fn plugins(_options: &Options, _access: &Access) -> Vec<Box<dyn Plugin>> {
-    Vec::new()
+fn plugins(options: &Options, _access: &Access) -> Vec<Box<dyn Plugin>> {
+    vec![Box::new(PodSecurity { defaults: options.pod_security })]
 }

@@ -152,6 +152,7 @@ impl Parts<'_> {
             member: self.store.id(),
             nodes: self.options.nodes,
             eviction: self.options.eviction,
+            pod_security: self.options.pod_security,
             bootstrap,
             tokens,
             queues: self.queues.clone(),

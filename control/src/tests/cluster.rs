@@ -73,6 +73,7 @@ impl Cluster {
             member: objects.store().id(),
             nodes: NodeConfig { grace, grace_disconnected: SHORT_GRACE },
             eviction: isopod_controllers::EvictionRates::default(),
+            pod_security: None,
             bootstrap: bootstrap::Config {
                 api: "0.0.0.0:6443".parse().unwrap(),
                 service_address,

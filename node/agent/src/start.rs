@@ -26,6 +26,7 @@ use isopod_node_pod::env::Host;
 use isopod_node_pod::exec::Exec;
 use isopod_node_pod::logs::Logs;
 use isopod_node_pod::state::{Role, Slot, TargetContainer, WaitingReason};
+use isopod_node_policy::Enforcer;
 use isopod_node_volumes::sources::Sources;
 use isopod_node_volumes::{VolumeError, Volumes};
 use isopod_wasm::Runtime;
@@ -75,6 +76,8 @@ pub struct Starter {
     pub host: Host,
     /// Counts what is done.
     pub work: AgentMetrics,
+    /// Learns which pod has which address.
+    pub(crate) policy: Enforcer,
     preparing: Preparing,
     built_in_stores: Option<Arc<dyn BuiltInStores>>,
     turns: Semaphore,
@@ -187,6 +190,7 @@ impl Starter {
             events,
             host,
             work: AgentMetrics::default(),
+            policy: Enforcer::default(),
             preparing: Preparing::default(),
             built_in_stores: None,
             turns,
@@ -202,6 +206,12 @@ impl Starter {
     /// Lets clients connect to what runs.
     pub fn with_consoles(mut self, consoles: Consoles) -> Self {
         self.consoles = consoles;
+        self
+    }
+
+    /// Tells `policy` of the pods, and asks it about clients of their host ports.
+    pub fn with_policy(mut self, policy: Enforcer) -> Self {
+        self.policy = policy;
         self
     }
 

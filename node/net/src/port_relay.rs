@@ -31,6 +31,9 @@ pub struct PortRelay {
     _taking: Option<Receiving>,
 }
 
+/// Says whether the client with this address may pass.
+pub type Admit = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
+
 /// How a pod is reached.
 #[derive(Clone)]
 pub enum PodNetwork {
@@ -80,19 +83,40 @@ fn guest_source(to: SocketAddr, client: IpAddr, node: IpAddr) -> IpAddr {
 impl PortRelay {
     /// Opens a port of this machine, which leads to the pod's own address `to`. What passes is counted as the pod's.
     pub fn open(at: SocketAddr, to: SocketAddr, way: PodNetwork, traffic: Arc<Traffic>) -> io::Result<Self> {
+        Self::open_for(Arc::new(|_| true), at, to, way, traffic)
+    }
+
+    /// [`PortRelay::open`] for the clients that `admit` allows. Others are reset.
+    pub fn open_for(
+        admit: Admit,
+        at: SocketAddr,
+        to: SocketAddr,
+        way: PodNetwork,
+        traffic: Arc<Traffic>,
+    ) -> io::Result<Self> {
         let listener = bind(at, Sharing::Alone)?;
-        let task = AbortOnDropHandle::new(tokio::spawn(accept(listener, to, way, traffic)));
+        let task = AbortOnDropHandle::new(tokio::spawn(accept(listener, admit, to, way, traffic)));
         Ok(Self { _task: task, _taking: None })
     }
 
     /// The same for datagrams. The port is one that the pod declares, or one of the machine that leads there.
     pub fn take(at: &DatagramPort, to: SocketAddr, way: PodNetwork) -> io::Result<Self> {
+        Self::take_for(Arc::new(|_| true), at, to, way)
+    }
+
+    /// [`PortRelay::take`] for the clients that `admit` allows when their session begins.
+    pub fn take_for(admit: Admit, at: &DatagramPort, to: SocketAddr, way: PodNetwork) -> io::Result<Self> {
         let socket = std::net::UdpSocket::bind(at.addr())?;
         socket.set_nonblocking(true)?;
         let node = at.addr().ip();
         let carry = udp_relay::carry(UdpSocket::from_std(socket)?, move |client| {
-            let way = way.clone();
-            Box::pin(async move { way.datagrams(to, client.ip(), node).await })
+            let (way, is_allowed) = (way.clone(), admit(client.ip()));
+            Box::pin(async move {
+                if !is_allowed {
+                    return Err(io::ErrorKind::PermissionDenied.into());
+                }
+                way.datagrams(to, client.ip(), node).await
+            })
         });
         Ok(Self { _task: AbortOnDropHandle::new(tokio::spawn(carry)), _taking: Some(at.taking()) })
     }
@@ -118,7 +142,7 @@ impl PortRelay {
     }
 }
 
-async fn accept(listener: TcpListener, to: SocketAddr, way: PodNetwork, traffic: Arc<Traffic>) {
+async fn accept(listener: TcpListener, admit: Admit, to: SocketAddr, way: PodNetwork, traffic: Arc<Traffic>) {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -127,6 +151,7 @@ async fn accept(listener: TcpListener, to: SocketAddr, way: PodNetwork, traffic:
             continue;
         }
         match listener.accept().await {
+            Ok((stream, peer)) if !admit(peer.ip()) => Stream::from(stream).reset(),
             Ok((stream, peer)) => {
                 connections.spawn(carry(stream, peer.ip(), to, way.clone(), traffic.clone()));
             }

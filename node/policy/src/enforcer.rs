@@ -119,7 +119,10 @@ impl Enforcer {
     pub fn behind_host_port(&self, uid: &str, host_port: u16) -> Option<SocketAddr> {
         let pods = self.0.pods.load();
         let pod = pods.with_host_ports.get(uid)?;
-        pod.host_ports.iter().find(|(host, _)| *host == host_port).map(|(_, port)| SocketAddr::new(pod.addr, *port))
+        pod.host_ports
+            .iter()
+            .find(|(host, _)| *host == host_port)
+            .map(|(_, port)| SocketAddr::new(pod.addr, *port))
     }
 
     /// Whether the namespace must not reach nodes and link-local addresses.
@@ -195,7 +198,10 @@ impl Enforcer {
             };
             match denied {
                 Denied::Policy(direction) => {
-                    format!("{traffic} is denied: no rule of NetworkPolicy {} allows it", self.names(pod, direction))
+                    format!(
+                        "{traffic} is denied: no rule of NetworkPolicy {} allows it",
+                        self.names(pod, direction)
+                    )
                 }
                 Denied::Node | Denied::Ceiling => format!("{traffic} is denied: {denied}"),
             }
@@ -209,7 +215,8 @@ impl Enforcer {
 
     fn names(&self, pod: &LocalPod, direction: Direction) -> String {
         let rules = self.0.rules.load();
-        let all: Vec<&str> = rules.policies.isolating(pod.identity(), direction).map(|one| one.name()).collect();
+        let all: Vec<&str> =
+            rules.policies.isolating(pod.identity(), direction).map(|one| one.name()).collect();
         let named: Vec<String> = all.iter().take(NAMED_POLICIES).map(|name| format!("{name:?}")).collect();
         match all.len() - named.len() {
             0 => named.join(" or "),

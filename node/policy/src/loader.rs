@@ -130,7 +130,9 @@ impl Loader {
             }
             let listed = api.list(&ListParams::default().limit(1)).await;
             if matches!(listed, Err(kube::Error::Api(status)) if status.code == 403) {
-                tracing::warn!("not enforcing NetworkPolicies until the members are upgraded: reading them is forbidden");
+                tracing::warn!(
+                    "not enforcing NetworkPolicies until the members are upgraded: reading them is forbidden"
+                );
                 self.loaded.send_replace(true);
             }
         }
@@ -140,7 +142,8 @@ impl Loader {
 /// The parts of a Namespace that rules depend on.
 fn trimmed(namespace: &Namespace) -> ObjectMeta {
     let annotations = namespace.annotations().iter();
-    let annotations = annotations.filter(|(key, _)| [DEFAULTS_ANNOTATION, egress::CEILING].contains(&key.as_str()));
+    let annotations =
+        annotations.filter(|(key, _)| [DEFAULTS_ANNOTATION, egress::CEILING].contains(&key.as_str()));
     ObjectMeta {
         name: namespace.metadata.name.clone(),
         labels: namespace.metadata.labels.clone(),

@@ -31,10 +31,14 @@ pub(crate) struct Pods {
 
 impl LocalPod {
     pub(crate) fn new(pod: &Pod, addr: IpAddr, hasher: &RandomState) -> LocalPod {
-        let containers = pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+        let containers = pod
+            .spec
+            .iter()
+            .flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
         let ports = containers.flat_map(|container| container.ports.iter().flatten());
         let named_ports: Box<[NamedPort]> = ports.clone().filter_map(named_port).collect();
-        let (uid, identity) = (pod.metadata.uid.as_deref().unwrap_or_default(), Identity::encode(&pod.metadata));
+        let (uid, identity) =
+            (pod.metadata.uid.as_deref().unwrap_or_default(), Identity::encode(&pod.metadata));
         LocalPod {
             addr,
             uid: uid.into(),

@@ -43,7 +43,8 @@ impl Rules {
             Some((name, Limits { is_confined, ceiling: egress::ceiling(namespace) }))
         };
         let limits: HashMap<String, Limits> = namespaces.iter().filter_map(limits_of).collect();
-        let has_limits = defaults.is_confined() || limits.values().any(|one| one.is_confined || one.ceiling.is_some());
+        let has_limits =
+            defaults.is_confined() || limits.values().any(|one| one.is_confined || one.ceiling.is_some());
         Rules {
             is_empty: policies.is_empty() && !has_limits,
             policies: PolicySet::new(policies, namespaces),

@@ -24,7 +24,8 @@ fn set_pod(enforcer: &Enforcer, last: u8, role: &str) {
 
 fn set_rules(enforcer: &Enforcer, specs: &[Value], namespaces: Value) {
     let policy = |spec| json!({"metadata": {"namespace": "a", "name": "policy"}, "spec": spec});
-    let policies = specs.iter().map(|spec| Arc::new(Policy::new(&serde_json::from_value(policy(spec)).unwrap())));
+    let policies =
+        specs.iter().map(|spec| Arc::new(Policy::new(&serde_json::from_value(policy(spec)).unwrap())));
     enforcer.set_rules(Rules::new(policies.collect(), serde_json::from_value(namespaces).unwrap()));
 }
 
@@ -46,7 +47,11 @@ fn verdicts_follow_labels_and_policies_and_denials_are_counted() {
     set_pod(&enforcer, 2, "server");
     assert!(enforcer.allows_all());
     let from = json!([{"podSelector": {"matchLabels": {"role": "front"}}}]);
-    set_rules(&enforcer, &[json!({"ingress": [{"from": from, "ports": [{"port": "http"}]}]})], json!([{"name": "a"}]));
+    set_rules(
+        &enforcer,
+        &[json!({"ingress": [{"from": from, "ports": [{"port": "http"}]}]})],
+        json!([{"name": "a"}]),
+    );
     assert_eq!(enforcer.check(local), Ok(()));
     assert_eq!(enforcer.check(to_server(Origin::RemotePod(addr(9), "a:far:role=front"))), Ok(()));
     assert_eq!(enforcer.check(to_server(Origin::RemotePod(addr(9), "b:far:role=front"))), denied);
@@ -76,7 +81,10 @@ fn the_cluster_default_confines_unlabelled_and_unknown_namespaces() {
         {"name": "a", "annotations": {"isopod.dev/egress-ceiling": "example.com:443"}},
     ]);
     set_rules(&enforcer, &[], namespaces);
-    assert_eq!(["kube-system", "open", "a", "new"].map(|name| enforcer.is_confined(name)), [false, false, true, true]);
+    assert_eq!(
+        ["kube-system", "open", "a", "new"].map(|name| enforcer.is_confined(name)),
+        [false, false, true, true]
+    );
     let below = [Some(443), None, Some(80)].map(|port| enforcer.is_below_ceiling("a", "example.com", port));
     assert_eq!(below, [true, true, false]);
     assert!(enforcer.is_below_ceiling("open", "example.org", Some(80)));

@@ -37,6 +37,7 @@ pub fn sentences(facts: &Facts, now: Timestamp) -> Vec<String> {
     let problems = problems(facts);
     lines.extend(problems.iter().map(Problem::sentence));
     lines.extend(ports::mismatches(facts));
+    lines.extend(super::policies::sentences(facts));
     lines.extend(nodes(facts));
     lines.extend(links(facts));
     lines.extend(warning(facts, now));

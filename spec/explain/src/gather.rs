@@ -23,6 +23,8 @@ pub struct Facts {
     pub nodes: Vec<Value>,
     /// Endpoint slices, when it is a Service.
     pub slices: Vec<Value>,
+    /// The NetworkPolicies of the pods' namespace.
+    pub policies: Vec<Value>,
 }
 
 /// Read access to the API, with the rights of whoever asks for the explanation.
@@ -47,7 +49,9 @@ pub async fn facts<S: Source>(source: &S, namespace: &str, object: Value) -> Res
         "Service" => slices(source, namespace, name_of(&object)).await?,
         _ => Vec::new(),
     };
-    Ok(Facts { object, owners, pods, events, nodes, slices })
+    let path = format!("/apis/networking.k8s.io/v1/namespaces/{}/networkpolicies", escape(namespace));
+    let policies = if pods.is_empty() { Vec::new() } else { source.list(&path).await.unwrap_or_default() };
+    Ok(Facts { policies, object, owners, pods, events, nodes, slices })
 }
 
 /// The object's kind, or an empty string.

@@ -4,6 +4,7 @@
 
 mod explain;
 mod gather;
+mod policies;
 mod ports;
 
 pub use self::explain::sentences;

@@ -48,7 +48,11 @@ impl PolicySet {
     }
 
     /// The policies that isolate a pod in a direction.
-    pub fn isolating<'a>(&'a self, pod: Identity<'a>, direction: Direction) -> impl Iterator<Item = &'a Policy> {
+    pub fn isolating<'a>(
+        &'a self,
+        pod: Identity<'a>,
+        direction: Direction,
+    ) -> impl Iterator<Item = &'a Policy> {
         let all = self.by_namespace.get(pod.namespace).into_iter().flatten();
         all.map(Arc::as_ref).filter(move |policy| policy.isolates(pod, direction))
     }
@@ -65,7 +69,9 @@ impl PolicySet {
             let Some(pod) = own.pod else { continue };
             let namespace = other.pod.and_then(|pod| self.namespaces.get(pod.namespace)).map(Arc::as_ref);
             let mut policies = self.isolating(pod, direction).peekable();
-            if policies.peek().is_some() && !policies.any(|policy| policy.allows(direction, flow, other, namespace)) {
+            if policies.peek().is_some()
+                && !policies.any(|policy| policy.allows(direction, flow, other, namespace))
+            {
                 return Err(direction);
             }
         }

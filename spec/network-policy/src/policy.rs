@@ -37,8 +37,14 @@ struct Rule {
 #[derive(Debug, PartialEq)]
 enum Peer {
     /// Without `namespaces`, in the policy's own namespace.
-    Pods { namespaces: Option<Selector>, pods: Selector },
-    Block { range: IpNet, except: Vec<IpNet> },
+    Pods {
+        namespaces: Option<Selector>,
+        pods: Selector,
+    },
+    Block {
+        range: IpNet,
+        except: Vec<IpNet>,
+    },
 }
 
 #[derive(Debug, PartialEq)]
@@ -51,11 +57,14 @@ impl Policy {
     /// Parses a policy.
     pub fn new(policy: &NetworkPolicy) -> Policy {
         let spec = policy.spec.clone().unwrap_or_default();
-        let ingress = spec.ingress.iter().flatten().map(|rule| Rule::new(rule.from.as_deref(), rule.ports.as_deref()));
-        let egress = spec.egress.iter().flatten().map(|rule| Rule::new(rule.to.as_deref(), rule.ports.as_deref()));
+        let ingress =
+            spec.ingress.iter().flatten().map(|rule| Rule::new(rule.from.as_deref(), rule.ports.as_deref()));
+        let egress =
+            spec.egress.iter().flatten().map(|rule| Rule::new(rule.to.as_deref(), rule.ports.as_deref()));
         let (ingress, egress): (Vec<_>, Vec<_>) = (ingress.collect(), egress.collect());
         let types = spec.policy_types.as_deref().unwrap_or_default();
-        let has = |name: &str, by_default| types.iter().any(|own| own == name) || (types.is_empty() && by_default);
+        let has =
+            |name: &str, by_default| types.iter().any(|own| own == name) || (types.is_empty() && by_default);
         Policy {
             namespace: policy.metadata.namespace.clone().unwrap_or_default(),
             name: policy.metadata.name.clone().unwrap_or_default(),
@@ -109,7 +118,10 @@ impl Peer {
     fn new(peer: &NetworkPolicyPeer) -> Option<Peer> {
         if let Some(block) = &peer.ip_block {
             let except = block.except.iter().flatten().map(|range| range.parse().ok());
-            return Some(Peer::Block { range: block.cidr.parse().ok()?, except: except.collect::<Option<_>>()? });
+            return Some(Peer::Block {
+                range: block.cidr.parse().ok()?,
+                except: except.collect::<Option<_>>()?,
+            });
         }
         Some(Peer::Pods {
             namespaces: peer.namespace_selector.as_ref().map(|selector| Selector::of(Some(selector))),
@@ -131,7 +143,9 @@ impl Peer {
                     NAMESPACE_NAME => Some(pod.namespace),
                     _ => namespace?.labels.as_ref()?.get(key).map(String::as_str),
                 };
-                namespaces.as_ref().map_or(pod.namespace == own_namespace, |selector| selector.matches_by(label))
+                namespaces
+                    .as_ref()
+                    .map_or(pod.namespace == own_namespace, |selector| selector.matches_by(label))
                     && pods.matches_by(|key| pod.label(key))
             }
         }
@@ -151,10 +165,9 @@ impl Port {
     fn matches(&self, flow: &Flow<'_>) -> bool {
         match self {
             Port::Range(range) => range.contains(&i32::from(flow.port)),
-            Port::Named(name) => flow
-                .named_ports
-                .iter()
-                .any(|named| *named.name == **name && (named.protocol, named.port) == (flow.protocol, flow.port)),
+            Port::Named(name) => flow.named_ports.iter().any(|named| {
+                *named.name == **name && (named.protocol, named.port) == (flow.protocol, flow.port)
+            }),
         }
     }
 }

@@ -45,7 +45,9 @@ fn model_peer(peer: &Value, policy: &Value, (host, pod): Host) -> bool {
     let block = &peer["ipBlock"];
     if !block.is_null() {
         let is_excepted = items(&block["except"]).iter().any(|range| model_contains(range, host));
-        return model_contains(&block["cidr"], host) && !is_excepted && (pod.is_none() || block["cidr"] != "0.0.0.0/0");
+        return model_contains(&block["cidr"], host)
+            && !is_excepted
+            && (pod.is_none() || block["cidr"] != "0.0.0.0/0");
     }
     let Some((namespace, app, _)) = pod else { return false };
     let label = NAMESPACES.iter().find(|(name, _)| *name == namespace).map(|(_, label)| *label);
@@ -60,8 +62,12 @@ fn model_port(rule: &Value, to: Host, port: u16, protocol: &str) -> bool {
     rule["protocol"] == protocol
         && match &rule["port"] {
             Value::Null => true,
-            Value::String(name) => name == "http" && protocol == "TCP" && to.1.is_some_and(|pod| pod.2 == port),
-            first => (first.as_u64()..=rule["endPort"].as_u64().or(first.as_u64())).contains(&Some(port.into())),
+            Value::String(name) => {
+                name == "http" && protocol == "TCP" && to.1.is_some_and(|pod| pod.2 == port)
+            }
+            first => {
+                (first.as_u64()..=rule["endPort"].as_u64().or(first.as_u64())).contains(&Some(port.into()))
+            }
         }
 }
 
@@ -100,7 +106,9 @@ fn model(policies: &[Value], from: Host, to: Host, port: u16, protocol: &str) ->
 
 fn set_of(policies: &[Value]) -> PolicySet {
     let parse = |policy: &Value| Arc::new(Policy::new(&serde_json::from_value(policy.clone()).unwrap()));
-    let namespace = |(name, app)| Arc::new(serde_json::from_value(json!({"name": name, "labels": {"app": app}})).unwrap());
+    let namespace = |(name, app)| {
+        Arc::new(serde_json::from_value(json!({"name": name, "labels": {"app": app}})).unwrap())
+    };
     PolicySet::new(policies.iter().map(parse), NAMESPACES.map(namespace))
 }
 
@@ -139,8 +147,10 @@ fn rules(field: &'static str) -> impl Strategy<Value = Vec<Value>> {
     let range = || select(vec!["0.0.0.0/0", "10.0.0.0/24", "10.0.0.0/30", "10.0.0.5/32", "::/0"]);
     let peer = prop_oneof![
         selector().prop_map(|pods| json!({"podSelector": pods})),
-        (selector(), option::of(selector())).prop_map(|(all, pods)| json!({"namespaceSelector": all, "podSelector": pods})),
-        (range(), vec(range(), 0..2)).prop_map(|(cidr, except)| json!({"ipBlock": {"cidr": cidr, "except": except}})),
+        (selector(), option::of(selector()))
+            .prop_map(|(all, pods)| json!({"namespaceSelector": all, "podSelector": pods})),
+        (range(), vec(range(), 0..2))
+            .prop_map(|(cidr, except)| json!({"ipBlock": {"cidr": cidr, "except": except}})),
     ];
     let numbers = select(vec![
         json!({}),
@@ -153,7 +163,11 @@ fn rules(field: &'static str) -> impl Strategy<Value = Vec<Value>> {
         port["protocol"] = json!(protocol);
         port
     });
-    vec((vec(peer, 0..3), vec(port, 0..3)).prop_map(move |(peers, ports)| json!({field: peers, "ports": ports})), 0..3)
+    vec(
+        (vec(peer, 0..3), vec(port, 0..3))
+            .prop_map(move |(peers, ports)| json!({field: peers, "ports": ports})),
+        0..3,
+    )
 }
 
 fn policy() -> impl Strategy<Value = Value> {
@@ -190,7 +204,9 @@ proptest! {
 fn defaults_unreadable_parts_and_the_name_label_behave_as_documented() {
     let (from, to) = ((1, Some(("b", None, 80))), (2, Some(("a", None, 80))));
     let from_peer = |peer: Value| json!({"ingress": [{"from": [peer]}]});
-    let named = |name| from_peer(json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": name}}}));
+    let named = |name| {
+        from_peer(json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": name}}}))
+    };
     for (spec, is_allowed) in [
         (json!({}), false),
         (json!({"ingress": [{}]}), true),
@@ -208,8 +224,12 @@ fn defaults_unreadable_parts_and_the_name_label_behave_as_documented() {
 #[test]
 fn an_identity_is_bounded_and_keeps_its_namespace() {
     let labels = (0..10_000).map(|number| (format!("key-{number}"), "value".to_owned()));
-    let pod = ObjectMeta { namespace: Some("a".into()), labels: Some(labels.collect()), ..ObjectMeta::default() };
+    let pod =
+        ObjectMeta { namespace: Some("a".into()), labels: Some(labels.collect()), ..ObjectMeta::default() };
     let text = Identity::encode(&pod);
     assert!(text.len() <= 16 * 1024 && !text.contains(' '));
-    assert_eq!((Identity::decode(&text).namespace, Identity::decode(&text).label("key-0")), ("a", Some("value")));
+    assert_eq!(
+        (Identity::decode(&text).namespace, Identity::decode(&text).label("key-0")),
+        ("a", Some("value"))
+    );
 }

@@ -47,8 +47,13 @@ const SYSCTLS: &[(&str, u32)] = &[
 ];
 
 /// The same for SELinux types.
-const SELINUX_TYPES: &[(&str, u32)] =
-    &[("", 0), ("container_t", 0), ("container_init_t", 0), ("container_kvm_t", 0), ("container_engine_t", 31)];
+const SELINUX_TYPES: &[(&str, u32)] = &[
+    ("", 0),
+    ("container_t", 0),
+    ("container_init_t", 0),
+    ("container_kvm_t", 0),
+    ("container_engine_t", 31),
+];
 
 /// Leaves out the checks that `restricted` replaces by stricter ones.
 pub(crate) fn check(standard: Standard, pod: &PodView<'_>) -> Vec<Violation> {
@@ -105,7 +110,10 @@ fn app_armor(pod: &PodView<'_>) -> Option<Violation> {
         1 => "forbidden AppArmor profile",
         _ => "forbidden AppArmor profiles",
     };
-    violation(reason, format!("{} must not set AppArmor profile type to {}", parts.join(" and "), quoted(values)))
+    violation(
+        reason,
+        format!("{} must not set AppArmor profile type to {}", parts.join(" and "), quoted(values)),
+    )
 }
 
 pub(crate) fn capabilities(pod: &PodView<'_>) -> Option<Violation> {
@@ -134,15 +142,22 @@ fn collect<T: Ord>(items: impl Iterator<Item = T>, all: &mut BTreeSet<T>) -> boo
 
 fn host_namespaces(pod: &PodView<'_>) -> Option<Violation> {
     let spec = pod.spec;
-    let fields =
-        [(spec.host_network, "hostNetwork=true"), (spec.host_pid, "hostPID=true"), (spec.host_ipc, "hostIPC=true")];
-    let set: Vec<&str> = fields.iter().filter(|(value, _)| *value == Some(true)).map(|(_, text)| *text).collect();
+    let fields = [
+        (spec.host_network, "hostNetwork=true"),
+        (spec.host_pid, "hostPID=true"),
+        (spec.host_ipc, "hostIPC=true"),
+    ];
+    let set: Vec<&str> =
+        fields.iter().filter(|(value, _)| *value == Some(true)).map(|(_, text)| *text).collect();
     violation("host namespaces", Some(set.join(", ")).filter(|text| !text.is_empty())?)
 }
 
 fn host_paths(pod: &PodView<'_>) -> Option<Violation> {
     let volumes = pod.spec.volumes.iter().flatten().filter(|volume| volume.host_path.is_some());
-    violation("hostPath volumes", counted("volume", &volumes.map(|volume| volume.name.as_str()).collect::<Vec<_>>())?)
+    violation(
+        "hostPath volumes",
+        counted("volume", &volumes.map(|volume| volume.name.as_str()).collect::<Vec<_>>())?,
+    )
 }
 
 fn host_ports(pod: &PodView<'_>) -> Option<Violation> {
@@ -161,7 +176,10 @@ pub(crate) fn probe_hosts(pod: &PodView<'_>) -> Option<Violation> {
     let mut names = pod.containers_where(|container| collect(hosts_of(container), &mut hosts));
     names.sort_unstable();
     let (containers, noun) = (counted("container", &names)?, plural("probe or lifecycle host", hosts.len()));
-    violation("probe or lifecycle host", format!("{containers} {} {noun} {}", verb_use(names.len()), quoted(hosts)))
+    violation(
+        "probe or lifecycle host",
+        format!("{containers} {} {noun} {}", verb_use(names.len()), quoted(hosts)),
+    )
 }
 
 fn hosts_of<'a>(container: &ContainerView<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
@@ -170,14 +188,18 @@ fn hosts_of<'a>(container: &ContainerView<'a>) -> impl Iterator<Item = &'a str> 
     probes
         .chain(hooks.map(|hook| (&hook.http_get, &hook.tcp_socket)))
         .flat_map(|(http, tcp)| {
-            [http.as_ref().and_then(|get| get.host.as_deref()), tcp.as_ref().and_then(|tcp| tcp.host.as_deref())]
+            [
+                http.as_ref().and_then(|get| get.host.as_deref()),
+                tcp.as_ref().and_then(|tcp| tcp.host.as_deref()),
+            ]
         })
         .flatten()
         .filter(|host| !host.is_empty())
 }
 
 fn privileged(pod: &PodView<'_>) -> Option<Violation> {
-    let names = pod.containers_where(|one| one.context.is_some_and(|context| context.privileged == Some(true)));
+    let names =
+        pod.containers_where(|one| one.context.is_some_and(|context| context.privileged == Some(true)));
     let containers = counted("container", &names)?;
     violation("privileged", format!("{containers} must not set securityContext.privileged=true"))
 }
@@ -189,7 +211,10 @@ fn proc_mount(pod: &PodView<'_>) -> Option<Violation> {
         collect(mount.into_iter().filter(|mount| *mount != "Default"), &mut values)
     });
     let containers = counted("container", &names)?;
-    violation("procMount", format!("{containers} must not set securityContext.procMount to {}", quoted(values)))
+    violation(
+        "procMount",
+        format!("{containers} must not set securityContext.procMount to {}", quoted(values)),
+    )
 }
 
 fn se_linux(standard: Standard, pod: &PodView<'_>) -> Option<Violation> {
@@ -223,7 +248,10 @@ pub(crate) fn seccomp(pod: &PodView<'_>) -> Option<Violation> {
         |profile| is_unconfined(&profile.type_, &mut types),
     );
     let (setters, types) = (setters.text()?, quoted(types));
-    violation("seccompProfile", format!("{setters} must not set securityContext.seccompProfile.type to {types}"))
+    violation(
+        "seccompProfile",
+        format!("{setters} must not set securityContext.seccompProfile.type to {types}"),
+    )
 }
 
 fn seccomp_annotations(pod: &PodView<'_>) -> Option<Violation> {
@@ -232,7 +260,9 @@ fn seccomp_annotations(pod: &PodView<'_>) -> Option<Violation> {
         key == "seccomp.security.alpha.kubernetes.io/pod"
             || container.is_some_and(|name| pod.containers.iter().any(|one| one.name == name))
     };
-    let is_allowed = |value: &str| matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/");
+    let is_allowed = |value: &str| {
+        matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/")
+    };
     let bad = pod.annotations().filter(|(key, value)| applies(key) && !is_allowed(value));
     let bad: Vec<_> = bad.map(|(key, value)| format!("{key}={value:?}")).collect();
     let detail = || format!("forbidden {} {}", plural("annotation", bad.len()), bad.join(", "));
@@ -252,5 +282,8 @@ fn host_process(pod: &PodView<'_>) -> Option<Violation> {
         |options| options.host_process == Some(true),
     );
     let setters = setters.text()?;
-    violation("hostProcess", format!("{setters} must not set securityContext.windowsOptions.hostProcess=true"))
+    violation(
+        "hostProcess",
+        format!("{setters} must not set securityContext.windowsOptions.hostProcess=true"),
+    )
 }

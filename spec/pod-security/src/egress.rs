@@ -44,7 +44,10 @@ pub fn is_node_local_host(host: &str) -> bool {
 /// The pod's egress rules that name a node or a link-local address.
 pub fn node_grants(pod: &ObjectMeta, is_node: &dyn Fn(&str) -> bool) -> Option<Violation> {
     let rules = rules_where(pod, |rule| is_node_local_host(&rule.host()) || is_node(&rule.host()))?;
-    violation("egress to the node or link-local addresses", format!("annotation {EGRESS} must not include {rules}"))
+    violation(
+        "egress to the node or link-local addresses",
+        format!("annotation {EGRESS} must not include {rules}"),
+    )
 }
 
 fn rules_where(pod: &ObjectMeta, is_bad: impl Fn(&EgressRule) -> bool) -> Option<String> {

@@ -11,7 +11,9 @@ mod restricted;
 #[cfg(test)]
 mod tests;
 
-pub use self::modes::{DEFAULTS_ANNOTATION, LABEL_PREFIX, Level, Modes, SYSTEM_NAMESPACE, Standard, validate_labels};
+pub use self::modes::{
+    DEFAULTS_ANNOTATION, LABEL_PREFIX, Level, Modes, SYSTEM_NAMESPACE, Standard, validate_labels,
+};
 pub use self::pod::{PodView, Violation};
 
 /// What `pod` violates of `standard`, in Kubernetes' order, followed by Isopod's own checks.

@@ -60,8 +60,10 @@ impl Modes {
     pub fn of(name: &str, namespace: &ObjectMeta, defaults: Modes) -> Modes {
         let defaults = if name == SYSTEM_NAMESPACE { Modes::default() } else { defaults };
         let read = |mode: &str, default: Standard, if_invalid: Level| Standard {
-            level: label(namespace, mode, "").map_or(default.level, |text| text.parse().unwrap_or(if_invalid)),
-            version: label(namespace, mode, "-version").map_or(default.version, |text| version(text).flatten()),
+            level: label(namespace, mode, "")
+                .map_or(default.level, |text| text.parse().unwrap_or(if_invalid)),
+            version: label(namespace, mode, "-version")
+                .map_or(default.version, |text| version(text).flatten()),
         };
         let enforce = read("enforce", defaults.enforce, Level::Restricted);
         let mut warn = read("warn", defaults.warn, Level::Privileged);

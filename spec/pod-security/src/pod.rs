@@ -68,7 +68,10 @@ impl<'a> PodView<'a> {
     }
 
     /// The names of the containers for which `is_bad` holds.
-    pub(crate) fn containers_where(&self, mut is_bad: impl FnMut(&ContainerView<'a>) -> bool) -> Vec<&'a str> {
+    pub(crate) fn containers_where(
+        &self,
+        mut is_bad: impl FnMut(&ContainerView<'a>) -> bool,
+    ) -> Vec<&'a str> {
         self.containers.iter().filter(|one| is_bad(one)).map(|one| one.name).collect()
     }
 
@@ -80,7 +83,8 @@ impl<'a> PodView<'a> {
         mut is_bad: impl FnMut(T) -> bool,
     ) -> Setters<'a> {
         let pod = self.context().and_then(of_pod).is_some_and(&mut is_bad);
-        let containers = self.containers_where(|one| one.context.and_then(&of_container).is_some_and(&mut is_bad));
+        let containers =
+            self.containers_where(|one| one.context.and_then(&of_container).is_some_and(&mut is_bad));
         Setters { pod, containers }
     }
 }

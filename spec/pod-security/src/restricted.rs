@@ -29,9 +29,11 @@ pub(crate) fn check(standard: Standard, pod: &PodView<'_>) -> Vec<Violation> {
 }
 
 fn escalation(pod: &PodView<'_>) -> Option<Violation> {
-    let names =
-        pod.containers_where(|one| one.context.and_then(|context| context.allow_privilege_escalation) != Some(false));
-    let detail = format!("{} must set securityContext.allowPrivilegeEscalation=false", counted("container", &names)?);
+    let names = pod.containers_where(|one| {
+        one.context.and_then(|context| context.allow_privilege_escalation) != Some(false)
+    });
+    let detail =
+        format!("{} must set securityContext.allowPrivilegeEscalation=false", counted("container", &names)?);
     violation("allowPrivilegeEscalation != false", detail)
 }
 
@@ -42,7 +44,8 @@ fn capabilities(pod: &PodView<'_>) -> Option<Violation> {
     });
     let kept = counted("container", &names)
         .map(|containers| format!(r#"{containers} must set securityContext.capabilities.drop=["ALL"]"#));
-    let faults: Vec<_> = kept.into_iter().chain(baseline::added_capabilities(pod, &["NET_BIND_SERVICE"])).collect();
+    let faults: Vec<_> =
+        kept.into_iter().chain(baseline::added_capabilities(pod, &["NET_BIND_SERVICE"])).collect();
     violation("unrestricted capabilities", (!faults.is_empty()).then(|| faults.join("; "))?)
 }
 
@@ -52,7 +55,10 @@ fn volumes(pod: &PodView<'_>) -> Option<Violation> {
     let volumes = counted("volume", &names)?;
     let types: BTreeSet<String> = bad.into_iter().map(type_of).collect();
     let noun = plural("restricted volume type", types.len());
-    violation("restricted volume types", format!("{volumes} {} {noun} {}", verb_use(names.len()), quoted(types)))
+    violation(
+        "restricted volume types",
+        format!("{volumes} {} {noun} {}", verb_use(names.len()), quoted(types)),
+    )
 }
 
 fn is_allowed(volume: &Volume) -> bool {
@@ -77,15 +83,20 @@ fn type_of(volume: &Volume) -> String {
 
 fn non_root(pod: &PodView<'_>) -> Option<Violation> {
     const REASON: &str = "runAsNonRoot != true";
-    let setters = pod.setters(|context| context.run_as_non_root, |context| context.run_as_non_root, |value| !value);
+    let setters =
+        pod.setters(|context| context.run_as_non_root, |context| context.run_as_non_root, |value| !value);
     if let Some(setters) = setters.text() {
         return violation(REASON, format!("{setters} must not set securityContext.runAsNonRoot=false"));
     }
     if pod.context().is_some_and(|context| context.run_as_non_root.is_some()) {
         return None;
     }
-    let names = pod.containers_where(|one| one.context.is_none_or(|context| context.run_as_non_root.is_none()));
-    violation(REASON, format!("pod or {} must set securityContext.runAsNonRoot=true", counted("container", &names)?))
+    let names =
+        pod.containers_where(|one| one.context.is_none_or(|context| context.run_as_non_root.is_none()));
+    violation(
+        REASON,
+        format!("pod or {} must set securityContext.runAsNonRoot=true", counted("container", &names)?),
+    )
 }
 
 fn root_user(pod: &PodView<'_>) -> Option<Violation> {
@@ -97,10 +108,13 @@ fn missing_seccomp(pod: &PodView<'_>) -> Option<Violation> {
     if pod.context().is_some_and(|context| context.seccomp_profile.is_some()) {
         return None;
     }
-    let names = pod.containers_where(|one| one.context.is_none_or(|context| context.seccomp_profile.is_none()));
+    let names =
+        pod.containers_where(|one| one.context.is_none_or(|context| context.seccomp_profile.is_none()));
     let containers = counted("container", &names)?;
     violation(
         "seccompProfile",
-        format!(r#"pod or {containers} must set securityContext.seccompProfile.type to "RuntimeDefault" or "Localhost""#),
+        format!(
+            r#"pod or {containers} must set securityContext.seccompProfile.type to "RuntimeDefault" or "Localhost""#
+        ),
     )
 }

@@ -32,7 +32,11 @@ fn messages_are_those_of_kube_apiserver() {
         for (standards, expected) in lines.map(|line| line.split_once(" => ").unwrap()) {
             for standard in standards.split(' ') {
                 let found = details(&check_upstream(standard.parse().unwrap(), &view));
-                assert_eq!(if found.is_empty() { "allowed" } else { &found }, expected, "{name} at {standard}");
+                assert_eq!(
+                    if found.is_empty() { "allowed" } else { &found },
+                    expected,
+                    "{name} at {standard}"
+                );
                 compared += 1;
             }
         }
@@ -46,9 +50,21 @@ fn ephemeral_containers_old_versions_and_windows_are_no_way_around_baseline() {
     let probe = json!({"tcpSocket": {"host": "192.0.2.1", "port": 22}});
     let added = json!({"capabilities": {"add": ["SYS_ADMIN"]}});
     for (standard, spec, reason) in [
-        ("baseline", json!({"containers": [], "ephemeralContainers": [{"name": "a", "securityContext": {"privileged": true}}]}), "privileged"),
-        ("baseline:v1.30", json!({"containers": [{"name": "a", "startupProbe": probe}]}), "probe or lifecycle host"),
-        ("restricted", json!({"os": {"name": "windows"}, "containers": [{"name": "a", "securityContext": added}]}), "non-default capabilities"),
+        (
+            "baseline",
+            json!({"containers": [], "ephemeralContainers": [{"name": "a", "securityContext": {"privileged": true}}]}),
+            "privileged",
+        ),
+        (
+            "baseline:v1.30",
+            json!({"containers": [{"name": "a", "startupProbe": probe}]}),
+            "probe or lifecycle host",
+        ),
+        (
+            "restricted",
+            json!({"os": {"name": "windows"}, "containers": [{"name": "a", "securityContext": added}]}),
+            "non-default capabilities",
+        ),
     ] {
         let (metadata, spec) = (ObjectMeta::default(), serde_json::from_value(spec).unwrap());
         let found = reasons(&check(standard.parse().unwrap(), &PodView::new(&metadata, &spec), &|_| false));
@@ -119,7 +135,11 @@ fn a_rule_must_lie_within_the_ceiling() {
         ("none", "example.com", false),
     ] {
         let namespace = meta(json!({"annotations": {egress::CEILING: ceiling}}));
-        assert_eq!(egress::beyond_ceiling(&granted(rule), &namespace).is_none(), is_within, "{rule} in {ceiling}");
+        assert_eq!(
+            egress::beyond_ceiling(&granted(rule), &namespace).is_none(),
+            is_within,
+            "{rule} in {ceiling}"
+        );
     }
     assert_eq!(egress::beyond_ceiling(&granted("*"), &ObjectMeta::default()), None);
 }

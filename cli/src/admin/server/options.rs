@@ -39,6 +39,8 @@ pub(super) struct ClusterFlags {
     /// The same while at least three nodes, and 55% of all, are unhealthy
     #[arg(long, env = "ISOPOD_SECONDARY_NODE_EVICTION_RATE", value_name = "RATE", default_value_t = EvictionRates::default().secondary, value_parser = rate)]
     secondary_node_eviction_rate: f64,
+    #[command(flatten)]
+    admission: crate::admin::pod_security::Args,
 }
 
 impl ClusterFlags {
@@ -55,6 +57,7 @@ impl ClusterFlags {
         options.nodes.grace_disconnected = self.node_disconnect_grace_period;
         options.eviction.primary = self.node_eviction_rate;
         options.eviction.secondary = self.secondary_node_eviction_rate;
+        options.pod_security = self.admission.pod_security;
         Ok(options)
     }
 }

@@ -278,7 +278,8 @@ fn monitors_read_the_metrics_of_nodes_and_no_object() {
 #[test]
 fn nodes_reach_what_their_pods_name_and_other_nodes_do_not() {
     const OF_ALL: &Rights = &[
-        (READ, "", "nodes services"),
+        (READ, "", "namespaces nodes services"),
+        (READ, "networking.k8s.io", "networkpolicies"),
         (READ, "discovery.k8s.io", "endpointslices"),
         ("create patch update", "", "events"),
         ("create patch update", "events.k8s.io", "events"),

@@ -89,6 +89,7 @@ impl Agent {
         let Some(entry) = self.pods.get_mut(uid) else { return false };
         entry.state.address = self.addresses.assign();
         if let Some(address) = entry.state.address {
+            self.starter.policy.set_pod(address, &entry.state.pod);
             self.starter.local.lease(address, uid.clone());
             return true;
         }

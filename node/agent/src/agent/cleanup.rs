@@ -90,6 +90,7 @@ impl Agent {
         if let Some(address) = entry.state.address {
             self.addresses.release(address);
             self.starter.local.release(address);
+            self.starter.policy.remove_pod(address);
         }
         self.starter.work.forget(&entry.state.pod);
         self.starter.sources.forget(uid);

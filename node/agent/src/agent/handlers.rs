@@ -93,6 +93,9 @@ impl Agent {
             Some(entry) => {
                 entry.update(pod);
                 self.starter.volumes.pod_changed(&entry.state.pod);
+                if let Some(address) = entry.state.address {
+                    self.starter.policy.set_pod(address, &entry.state.pod);
+                }
             }
             None => self.add(pod)?,
         }
@@ -111,6 +114,7 @@ impl Agent {
             entry.state.address = None;
         }
         if let Some(address) = entry.state.address {
+            self.starter.policy.set_pod(address, &entry.state.pod);
             self.starter.local.lease(address, uid.clone());
         }
         if entry.written.start_time.is_some() && self.starter.volumes.has_lost_files(&entry.state.pod) {

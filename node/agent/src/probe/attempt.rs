@@ -108,6 +108,10 @@ async fn connect(host: Option<&str>, port: u16, target: &Target) -> Result<TcpSt
     let network = if host.is_none() { target.local.network(target.address) } else { None };
     let connected = match network {
         Some(network) => network.connect(SocketAddr::new(target.address, port), None).await,
+        // A program of the node that listens on all addresses would answer in the pod's place.
+        None if host.is_none() && !target.local.has_socket(SocketAddr::new(target.address, port)) => {
+            Err(std::io::ErrorKind::ConnectionRefused.into())
+        }
         None => TcpStream::connect((name.as_str(), port)).await,
     };
     connected.map_err(|error| {

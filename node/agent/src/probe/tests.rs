@@ -130,6 +130,7 @@ async fn an_attempt_goes_on_when_nobody_waits() {
     let listener = tokio::net::TcpListener::bind("127.42.250.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let local = LocalPods::default();
+    let _listening = local.port(listener.local_addr().unwrap()).unwrap().listening();
     let probe = json!({"httpGet": {"port": port}, "timeoutSeconds": 60});
     let mut prober = prober(&local, json!({"readinessProbe": probe}));
     // Given up as soon as the connection is made.
@@ -153,8 +154,9 @@ async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin + 'static, status: u
 #[tokio::test]
 async fn a_container_that_does_not_listen_refuses_the_connection() {
     let local = LocalPods::default();
-    // An address that nobody binds, and a port that was free a moment ago.
-    let port = std::net::TcpListener::bind("127.42.250.1:0").unwrap().local_addr().unwrap().port();
+    // Another program has the port, and must not answer for the container.
+    let other = std::net::TcpListener::bind("127.42.250.1:0").unwrap();
+    let port = other.local_addr().unwrap().port();
     let mut prober = prober(&local, json!({"readinessProbe": {"tcpSocket": {"port": port}}}));
     let want = format!("dial tcp 127.42.250.1:{port}: connect: connection refused");
     assert_eq!(prober.next().await, failed(Purpose::Readiness, &want));
@@ -165,6 +167,7 @@ async fn a_container_that_listens_itself_is_asked_over_tcp() {
     let listener = tokio::net::TcpListener::bind("127.42.250.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let local = LocalPods::default();
+    let _listening = local.port(listener.local_addr().unwrap()).unwrap().listening();
     let mut prober = prober(&local, json!({"readinessProbe": {"httpGet": {"port": port}}}));
     let server = async { answer(listener.accept().await.unwrap().0, 503).await };
     let (finding, ()) = tokio::join!(prober.next(), server);
@@ -185,6 +188,7 @@ async fn a_container_that_listens_itself_is_asked_over_tls() {
     let listener = tokio::net::TcpListener::bind("127.42.250.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let local = LocalPods::default();
+    let _listening = local.port(listener.local_addr().unwrap()).unwrap().listening();
     let probe = json!({"httpGet": {"port": port, "scheme": "HTTPS"}, "timeoutSeconds": 60});
     let mut prober = prober(&local, json!({"readinessProbe": probe}));
     let server = async {

@@ -8,9 +8,10 @@ use isopod_docker::Sandbox;
 use isopod_node_client::events::Kind;
 use isopod_node_net::local::{DatagramPort, HttpHandler, PodIdentity, Port, Registration};
 use isopod_node_net::netns::HostRoutes;
-use isopod_node_net::port_relay::{PodNetwork, PortRelay};
+use isopod_node_net::port_relay::{Admit, PodNetwork, PortRelay};
 use isopod_node_pod::identity::identity;
 use isopod_node_pod::state::{WaitingReason, spec};
+use isopod_node_policy::{Attempt, Origin, Protocol};
 use k8s_openapi::api::core::v1::{Container as Declared, ContainerPort};
 
 use super::{Request, StartError, Starter};
@@ -103,17 +104,29 @@ impl Starter {
         };
         let connections = wanted(is_tcp).into_iter().filter_map(|(at, port)| {
             let (to, way, traffic) = (inside(port), way.clone(), Arc::clone(&traffic));
-            let open = move || PortRelay::open(at, to, way.clone(), Arc::clone(&traffic));
+            let admit = self.admit(at, to, Protocol::Tcp);
+            let open = move || PortRelay::open_for(admit.clone(), at, to, way.clone(), Arc::clone(&traffic));
             PortRelay::when_free(open, |error| failed(at, port, error))
         });
         let datagrams = wanted(is_udp).into_iter().filter_map(|(at, port)| {
             let (taken, to, way) = (self.local.datagram_port(at), inside(port), way.clone());
+            let admit = self.admit(at, to, Protocol::Udp);
             PortRelay::when_free(
-                move || PortRelay::take(&taken, to, way.clone()),
+                move || PortRelay::take_for(admit.clone(), &taken, to, way.clone()),
                 |error| failed(at, port, error),
             )
         });
         connections.chain(datagrams).collect()
+    }
+
+    /// Applies NetworkPolicies to the clients of a host port. At the pod's own address, a client is the node itself or
+    /// has passed the proxy's check.
+    fn admit(&self, at: SocketAddr, to: SocketAddr, protocol: Protocol) -> Admit {
+        let (policy, is_own) = (self.policy.clone(), at == to);
+        Arc::new(move |client: IpAddr| {
+            is_own
+                || policy.check(Attempt { from: Origin::Client(client.to_canonical()), to, protocol }).is_ok()
+        })
     }
 
     /// The scheduler keeps host ports apart, also those on which nothing listens: better said than found out.
