@@ -375,10 +375,7 @@ fn is_automatic(volume: &Volume) -> bool {
 }
 
 /// Checks that each `subPathExpr` of the container expands to a path inside its volume.
-pub fn check_sub_paths(
-    container: &k8s_openapi::api::core::v1::Container,
-    variables: &BTreeMap<String, String>,
-) -> Result<(), String> {
+pub fn check_sub_paths(container: &Container, variables: &BTreeMap<String, String>) -> Result<(), String> {
     for mount in container.volume_mounts.iter().flatten() {
         let Some(path) = sub_path(mount, variables)? else { continue };
         if path.starts_with('/') {

@@ -135,7 +135,7 @@ proptest! {
     #[test]
     fn random_text_gives_json_or_an_error(text in "[a-c:\\-\\[\\]{}&*!|>'\"#%@~, \n\t0-9.<?]{0,80}") {
         if let Ok(json) = yaml_to_json(text.as_bytes()) {
-            prop_assert!(serde_json::from_slice::<serde_json::Value>(&json).is_ok(), "{text:?}");
+            prop_assert!(serde_json::from_slice::<Value>(&json).is_ok(), "{text:?}");
         }
     }
 
@@ -151,7 +151,7 @@ proptest! {
         let at = at.index(yaml.len());
         yaml[at] = byte;
         if let Ok(json) = yaml_to_json(&yaml) {
-            prop_assert!(serde_json::from_slice::<serde_json::Value>(&json).is_ok());
+            prop_assert!(serde_json::from_slice::<Value>(&json).is_ok());
         }
     }
 }
