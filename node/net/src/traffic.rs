@@ -4,12 +4,14 @@
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
+use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
+use isopod_traffic::Client;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
@@ -21,6 +23,30 @@ use crate::body::Body;
 pub struct Traffic {
     received: AtomicU64,
     sent: AtomicU64,
+    workload: OnceLock<Client>,
+}
+
+const TRACE_HEADERS: [HeaderName; 2] = [HeaderName::from_static("traceparent"), HeaderName::from_static("tracestate")];
+
+/// The W3C trace context of a traced request to a guest. The runtime copies this extension to the requests that the guest
+/// sends meanwhile, so that they join the trace even if the guest knows nothing of it.
+#[derive(Debug, Clone)]
+pub struct TraceContext([Option<HeaderValue>; 2]);
+
+impl TraceContext {
+    /// The context in these headers.
+    pub fn of(headers: &HeaderMap) -> TraceContext {
+        TraceContext(TRACE_HEADERS.map(|name| headers.get(name).cloned()))
+    }
+
+    /// Adds it to headers that have no context of their own.
+    pub fn add_to(self, headers: &mut HeaderMap) {
+        if TraceContext::of(headers).0 == [None, None] {
+            for (name, value) in TRACE_HEADERS.into_iter().zip(self.0).filter_map(|(name, value)| Some((name, value?))) {
+                headers.try_insert(name, value).ok();
+            }
+        }
+    }
 }
 
 /// What a pod has received and sent, in bytes.
@@ -33,6 +59,16 @@ pub struct TrafficTotals {
 }
 
 impl Traffic {
+    /// The workload that the pod's requests are counted for.
+    pub fn workload(&self) -> Option<&Client> {
+        self.workload.get()
+    }
+
+    /// Names that workload. Only the first call has an effect.
+    pub fn set_workload(&self, workload: impl FnOnce() -> Client) {
+        self.workload.get_or_init(workload);
+    }
+
     /// What was carried so far.
     pub fn carried(&self) -> TrafficTotals {
         TrafficTotals {

@@ -4,6 +4,8 @@ use std::net::IpAddr;
 
 use isopod_node_net::local::{LocalPods, PodIdentity};
 use isopod_spec::core::pod::annotations;
+use isopod_spec::helpers;
+use isopod_traffic::Client;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::logs::PodRef;
@@ -23,5 +25,22 @@ pub fn identity(pod: &Pod, addr: IpAddr, local: &LocalPods) -> PodIdentity {
     let PodRef { namespace, name, uid } = pod_ref(pod);
     // What admission let through can be read.
     let egress = annotations::egress(pod.metadata.annotations.as_ref()).unwrap_or_default();
+    local.traffic(addr).set_workload(|| workload(pod));
     PodIdentity { namespace, name, uid, addr, egress, traffic: local.traffic(addr) }
+}
+
+/// The top-level owner of a pod, as far as the pod itself shows it.
+fn workload(pod: &Pod) -> Client {
+    let meta = &pod.metadata;
+    let owner = helpers::controller_of(meta);
+    let (kind, name) = owner.map_or(("Pod", helpers::name(meta)), |owner| (owner.kind.as_str(), owner.name.as_str()));
+    let (kind, name) = match (kind, name.rsplit_once('-')) {
+        ("ReplicaSet", Some((parent, hash))) if helpers::label(meta, "pod-template-hash") == Some(hash) => {
+            ("Deployment", parent)
+        }
+        // A CronJob names its Jobs by the minutes since 1970.
+        ("Job", Some((parent, minutes))) if minutes.len() == 8 && minutes.parse::<u32>().is_ok() => ("CronJob", parent),
+        _ => (kind, name),
+    };
+    Client::Workload { namespace: helpers::namespace(meta).to_owned(), kind: kind.to_owned(), name: name.to_owned() }
 }
