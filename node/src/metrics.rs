@@ -43,6 +43,11 @@ impl Collector for RuntimeCollector {
         for (name, help, count) in [
             ("isopod_runtime_live_instances", "Live component instances", self.0.instances_in_use()),
             (
+                "isopod_runtime_loaded_artifacts",
+                "Artifacts whose compiled code is in memory",
+                u32::try_from(self.0.in_use().len()).unwrap_or(u32::MAX),
+            ),
+            (
                 "isopod_runtime_live_instances_max",
                 "Maximum number of live component instances",
                 self.0.live_instances(),

@@ -30,6 +30,8 @@ use crate::wasi::guest::Guest;
 
 /// Artifacts kept although no container runs them now, because the next one is likely to be soon.
 const KEPT: usize = 32;
+/// An artifact that no container runs at two checks in a row, this far apart, is unloaded. Its code stays on the disk.
+const UNLOAD_CHECK: Duration = Duration::from_secs(10);
 /// A compilation that uses no CPU is stopped after this many times its CPU time limit.
 const WALL_TIME_FACTOR: u32 = 10;
 
@@ -98,7 +100,8 @@ struct Inner {
 #[derive(Default)]
 struct Index {
     slots: HashMap<Digest, Arc<Slot>>,
-    recent: VecDeque<Arc<Artifact>>,
+    /// Each with whether the last check found it unused.
+    recent: VecDeque<(Arc<Artifact>, bool)>,
     /// The last artifacts that can never run, so that restarts of their pods do not compile them again.
     rejected: VecDeque<(Digest, PrepareError)>,
 }
@@ -137,6 +140,26 @@ impl Artifacts {
         let index = self.inner.index();
         let used = index.slots.iter().filter(|(_, slot)| is_alive(slot));
         used.map(|(digest, _)| digest.as_str().to_owned()).collect()
+    }
+
+    /// Unloads unused artifacts, for as long as it is polled.
+    pub(crate) async fn unload_periodically(self) {
+        loop {
+            tokio::time::sleep(UNLOAD_CHECK).await;
+            self.unload_unused();
+        }
+    }
+
+    pub(crate) fn unload_unused(&self) {
+        let mut unloaded = Vec::new();
+        self.inner.index().recent.retain_mut(|(artifact, was_unused)| {
+            let is_unused = Arc::strong_count(artifact) == 1;
+            let expires = std::mem::replace(was_unused, is_unused) && is_unused;
+            unloaded.extend(expires.then(|| Arc::clone(artifact)));
+            !expires
+        });
+        // Unmapping takes a while, and the lock is free by now.
+        drop(unloaded);
     }
 
     /// Deletes compiled code of others. Returns how many bytes that gave. Blocks on the disk.
@@ -330,7 +353,7 @@ impl Index {
     }
 
     fn keep(&mut self, artifact: Arc<Artifact>) {
-        self.recent.push_back(artifact);
+        self.recent.push_back((artifact, false));
         if self.recent.len() > KEPT {
             self.recent.pop_front();
             // Slots of artifacts that are gone; one that is being prepared has another owner.

@@ -152,6 +152,7 @@ pub enum StartError {
 pub struct Runtime {
     host: Arc<Host>,
     artifacts: Artifacts,
+    _unloader: Arc<tokio_util::task::AbortOnDropHandle<()>>,
     live_instances: u32,
 }
 
@@ -199,7 +200,8 @@ impl Runtime {
 
             handle: tokio::runtime::Handle::current(),
         };
-        Ok(Self { host: Arc::new(host), artifacts, live_instances })
+        let unloader = tokio_util::task::AbortOnDropHandle::new(host.handle.spawn(artifacts.clone().unload_periodically()));
+        Ok(Self { host: Arc::new(host), artifacts, _unloader: Arc::new(unloader), live_instances })
     }
 
     /// Makes an artifact ready to start: checked and compiled in a subprocess or

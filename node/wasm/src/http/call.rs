@@ -52,6 +52,7 @@ impl Linked {
                 answer_alone(&proxy, store, request, sender).await.map(drop)
             }
             Self::P3(linked) => {
+                store.data_mut().outgoing.serve(&request);
                 let service = linked.instantiate_async(&mut *store).await?;
                 let work = store.run_concurrent(async |guests| {
                     let (is_read, gone) = oneshot::channel::<()>();
@@ -76,6 +77,7 @@ pub(super) async fn answer_alone(
     sender: ResponseSender,
 ) -> wasmtime::Result<bool> {
     let scheme = scheme(&request);
+    store.data_mut().outgoing.serve(&request);
     let mut http = store.data_mut().http();
     let request = http.new_incoming_request(scheme, request.map(incoming))?;
     let has_responded = Arc::new(AtomicBool::new(false));

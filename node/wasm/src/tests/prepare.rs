@@ -150,6 +150,21 @@ async fn an_artifact_is_made_once_and_shared() {
 }
 
 #[tokio::test]
+async fn an_unused_artifact_is_unloaded_and_loads_again_without_compiling() {
+    let node = Node::new();
+    let artifact = node.artifact("hello").await;
+    let digest = artifact.digest().to_owned();
+    let stays = || {
+        node.runtime.artifacts.unload_unused();
+        node.runtime.cached(&digest).is_some()
+    };
+    assert!(stays() && stays() && stays());
+    drop(artifact);
+    assert_eq!([stays(), stays()], [true, false]);
+    node.runtime.prepare(&digest, Bytes::new()).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_runtime_started_again_finds_the_compiled_code() {
     let node = Node::new();
     let artifact = node.artifact("hello").await;

@@ -130,7 +130,7 @@ pub(crate) struct Guest {
     pub(crate) files: OpenFiles,
     wasi: WasiCtx,
     http: WasiHttpCtx,
-    outgoing: Outgoing,
+    pub(crate) outgoing: Outgoing,
     /// When it was last counted what the host holds for it.
     counted_at: Instant,
     /// The handles that it lost for holding too much. They go with the store: whoever waits for its response must hear of the trap first.

@@ -16,6 +16,7 @@ use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, StreamBody};
 use isopod_node_net::body::{Body, BoxError, empty_body};
 use isopod_node_net::local::OutboundError;
+use isopod_node_net::traffic::TraceContext;
 use isopod_node_pod::errors::chain;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -43,11 +44,25 @@ type Exchange = Box<dyn Future<Output = Result<(), Error>> + Send>;
 /// One instance's way out.
 pub(crate) struct Outgoing {
     grants: Arc<Grants>,
+    /// Of the request that the instance serves, if it serves one at a time and that is traced.
+    trace: Option<TraceContext>,
 }
 
 impl Outgoing {
     pub(crate) fn new(grants: Arc<Grants>) -> Self {
-        Self { grants }
+        Self { grants, trace: None }
+    }
+
+    /// Makes the requests that are sent from now on part of the trace of `incoming`.
+    pub(crate) fn serve(&mut self, incoming: &Request<Body>) {
+        self.trace = incoming.extensions().get().cloned();
+    }
+
+    fn send(&self, mut request: Request<WasiBody>, options: RequestOptions) -> Sent {
+        if let Some(trace) = &self.trace {
+            request.extensions_mut().insert(trace.clone());
+        }
+        send(&self.grants, request, options)
     }
 }
 
@@ -103,7 +118,7 @@ impl WasiHttpHooks for Outgoing {
         options: Option<RequestOptions>,
         _: Exchange,
     ) -> Box<dyn Future<Output = Result<(Response<WasiBody>, Exchange), Error>> + Send> {
-        let sent = send(&self.grants, request, options.unwrap_or_default());
+        let sent = self.send(request, options.unwrap_or_default());
         Box::new(async move { Ok((sent.await?, Box::new(std::future::ready(Ok(()))) as Exchange)) })
     }
 

@@ -15,7 +15,7 @@ use wasmtime_wasi_http::p2::body::HostIncomingBody;
 use wasmtime_wasi_http::p2::types::{HostIncomingResponse, HostOutgoingRequest};
 use wasmtime_wasi_http::{FieldMap, RequestOptions, WasiBody, WasiHttpView as _};
 
-use super::{DEFAULT_SCHEME, Sent, send};
+use super::{DEFAULT_SCHEME, Sent};
 use crate::wasi::guest::Guest;
 
 /// A `future-incoming-response`. Dropped, it gives its request up.
@@ -65,7 +65,7 @@ pub(crate) fn handle(
         request.authority = guest.grants.outbound.default_authority().map(str::to_owned);
     }
     let sent = match as_http(request) {
-        Ok(request) => send(&guest.grants, request, options.unwrap_or_default()),
+        Ok(request) => guest.outgoing.send(request, options.unwrap_or_default()),
         Err(code) => return Ok(Err(code)),
     };
     Ok(Ok(guest.table.push(Awaited(MaybeDone::Future(sent)))?))
