@@ -7,6 +7,7 @@ mod demo;
 mod dev;
 mod drill;
 mod egress;
+mod telemetry;
 mod kubelet;
 mod local_cluster;
 mod logging;

@@ -122,6 +122,8 @@ pub struct Options {
     pub link_port: Option<u16>,
     /// The cluster's range of Service addresses. Needed if it is outside 127.0.0.0/8.
     pub service_cidr: Option<Range>,
+    /// The access log and the export of spans.
+    pub telemetry: isopod_telemetry::Telemetry,
 }
 
 /// A node that has registered, or that starts from its cache. Nothing runs before [`Node::run`].
@@ -241,6 +243,8 @@ impl Node {
         let docker = docker(&config, &local).await?;
         let (mut registry, work, known) = counters(&config);
         let mut proxy = proxy(&config, range, local.clone(), &mut registry)?;
+        options.telemetry.register(registry.sub_registry_with_prefix("isopod_proxy"));
+        proxy.record_with(options.telemetry.clone());
         let claims = Claims::new(cache.reading(&client), &config.name, &data("claims"));
         let (consoles, (ask, asked)) = (Consoles::default(), handle::channel());
         let usage = Usage::new(&config.name, ask.clone());
@@ -252,6 +256,7 @@ impl Node {
         let numbers = numbers(&config, registry, &machine, &work, &volumes, usage.clone(), client.clone());
         let server = server_config(&config, range, local.clone());
         let server = Server::bind(server, logs.clone(), consoles.clone(), claims.clone(), numbers).await?;
+        let server = server.with_activity(proxy.handle().activity());
         proxy.join(network(&config, &options, &api, &server))?;
         let (events, event_writer) = Events::new(client.clone(), &config.name);
         let (services, service_watch) = Services::new(client.clone());

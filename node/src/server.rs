@@ -8,6 +8,7 @@ mod caller;
 mod log;
 mod metrics;
 mod routes;
+mod traffic;
 mod tunnels;
 
 use std::collections::BTreeSet;
@@ -28,6 +29,7 @@ use isopod_node_pod::logs::Logs;
 use isopod_node_streams::exec::Streams;
 use isopod_node_streams::port_forward::{PodDialer, PortForwarder};
 use isopod_node_volumes::Claims;
+use isopod_proxy::activity::Activity;
 use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -77,6 +79,7 @@ pub struct Server {
     logs: Logs,
     claims: Claims,
     metrics: MetricSources,
+    activity: Option<Activity>,
 }
 
 /// Why the server cannot be set up.
@@ -124,7 +127,14 @@ impl Server {
             logs,
             claims,
             metrics,
+            activity: None,
         })
+    }
+
+    /// Also answers questions about the proxy's traffic.
+    #[must_use]
+    pub fn with_activity(self, activity: Activity) -> Self {
+        Self { activity: Some(activity), ..self }
     }
 
     /// What the server shows itself as, to be replaced.
@@ -143,6 +153,7 @@ impl Server {
         let forwarder = PortForwarder::new(self.pods, shutdown.clone());
         let streams = Streams::new(self.consoles, shutdown.clone());
         let router = routes::router(self.logs, self.claims, self.metrics, forwarder.clone(), streams.clone());
+        let router = router.merge(self.activity.map(traffic::router).unwrap_or_default());
         let acceptor = Acceptor { tls: self.tls, groups: self.groups, router, shutdown: shutdown.clone() };
         loop {
             // Cancel-safe: the listener and the channel keep what was not taken.

@@ -38,6 +38,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     pub(crate) network: egress::Args,
     #[command(flatten)]
+    pub(crate) telemetry: super::telemetry::Args,
+    #[command(flatten)]
     pub(crate) eviction: kubelet::Eviction,
     #[command(flatten)]
     pub(crate) wasm: compile::RuntimeArgs,

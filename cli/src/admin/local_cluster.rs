@@ -67,6 +67,8 @@ impl LocalCluster {
             limits: Limits::default(),
         };
         ranges::check(&config, Some(pods)).await?;
+        let mut node_options = Options::default();
+        node_options.telemetry = args.telemetry.open()?;
         let mut options = isopod_control::run::Options::default();
         options.commit = crate::version::COMMIT;
         options.pod_security = args.admission.pod_security;
@@ -86,7 +88,7 @@ impl LocalCluster {
         let local = member.local_nodes();
         let member_shutdown = cluster.shutdown.clone();
         cluster.tasks.spawn(async move { member.run(member_shutdown).await.context("the member failed") });
-        cluster.start_nodes(configs, &local, args.pod_cidr.is_some()).await?;
+        cluster.start_nodes(configs, &node_options, &local, args.pod_cidr.is_some()).await?;
         if !is_recorded {
             record_node_count(&data_dir, &cluster.nodes)?;
         }
@@ -97,6 +99,7 @@ impl LocalCluster {
     async fn start_nodes(
         &mut self,
         configs: Vec<NodeConfig>,
+        options: &Options,
         member: &LocalNodes,
         has_flag: bool,
     ) -> anyhow::Result<()> {
@@ -104,7 +107,7 @@ impl LocalCluster {
             let name = config.name.clone();
             // Cancel-safe: a failed component aborts the start, and nothing is polled again.
             let node = tokio::select! {
-                node = Box::pin(start_node(config, member, has_flag)) => node.with_context(|| format!("cannot start node {name}"))?,
+                node = Box::pin(start_node(config, options.clone(), member, has_flag)) => node.with_context(|| format!("cannot start node {name}"))?,
                 Some(ended) = self.tasks.join_next() => return Err(ended?.err().unwrap_or_else(|| anyhow::anyhow!("the cluster stopped during startup"))),
             };
             if let Some(ingress) = node.ingress() {
@@ -172,7 +175,7 @@ impl LocalCluster {
 }
 
 /// Starts a node with its stored pod range, or else the one in `config`. `has_flag` is whether `--pod-cidr` was given.
-async fn start_node(mut config: NodeConfig, member: &LocalNodes, has_flag: bool) -> anyhow::Result<Node> {
+async fn start_node(mut config: NodeConfig, mut options: Options, member: &LocalNodes, has_flag: bool) -> anyhow::Result<Node> {
     let (name, wanted) = (&config.name, parse(&config.pod_cidr)?);
     let range = match member.adopt(name).await? {
         Some(range) => range,
@@ -184,7 +187,6 @@ async fn start_node(mut config: NodeConfig, member: &LocalNodes, has_flag: bool)
         ));
     }
     config.pod_cidr = range.to_string();
-    let mut options = Options::default();
     options.service_cidr = Some(member.service_cidr().parse()?);
     Ok(Node::start_with(config, options).await?)
 }

@@ -25,13 +25,18 @@ pub(crate) fn compile(
     stats: &Arc<ServiceStats>,
     intern: &mut dyn FnMut(SocketAddr, Locality) -> Arc<Endpoint>,
 ) -> ServiceRoute {
+    let wake_timeout = slices.iter().filter_map(|slice| slice.wake_timeout).max();
     let ports = match service.reach {
         Addressing::Alias(_) => Vec::new(),
         Addressing::Addresses(_) | Addressing::Headless => service
             .ports
             .iter()
             .map(|port| {
-                let (protocol, candidates) = candidates(port, service, slices, zone, |slice| &slice.ports);
+                let (protocol, mut candidates) = candidates(port, service, slices, zone, |slice| &slice.ports);
+                if wake_timeout.is_some() {
+                    // A new pod is safer than one that may exit at any moment.
+                    candidates.retain(|_, (state, ..)| *state != EndpointState::Draining);
+                }
                 Arc::new(PortRoute {
                     service: Arc::clone(name),
                     name: port.name.clone(),
@@ -40,6 +45,7 @@ pub(crate) fn compile(
                     protocol: port.protocol.or(protocol),
                     affinity: service.affinity,
                     stats: Arc::clone(stats),
+                    wake_timeout,
                     inside: backends(&candidates, service.internal, intern),
                     outside: backends(&candidates, service.external, intern),
                 })

@@ -3,19 +3,27 @@
 pub(crate) mod dial;
 pub(crate) mod endpoint;
 mod forward;
+mod http1;
 pub(crate) mod link;
 pub(crate) mod remote;
 pub(crate) mod response;
 pub(crate) mod routes;
 pub(crate) mod splice;
 pub(crate) mod upgrade;
+pub(crate) mod wake;
 
+use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use http::Request;
 use isopod_node_net::local::{Caller, LocalPods};
 use isopod_node_net::range::Range;
+use isopod_node_net::traffic::Traffic;
+use isopod_telemetry::{Hop, Record, Telemetry};
+use isopod_traffic::Client;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
@@ -23,10 +31,35 @@ use self::endpoint::{Clock, Endpoint, Endpoints};
 use self::link::Peers;
 use self::remote::Wire;
 use self::routes::{Backends, PortRoute, Route, Routes};
+use self::wake::WakeQueue;
 use crate::balance::{self, State};
 use crate::facts::{Affinity, AppProtocol, Locality};
 use crate::metrics::Metrics;
 use crate::sessions::Sessions;
+
+/// How long a request waits for the first routes after a start.
+const STARTUP_WAIT: Duration = Duration::from_secs(5);
+
+/// Who sends a request or opens a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Source {
+    /// The calling pod's address, or the client's.
+    pub(crate) addr: IpAddr,
+    /// Whether it came through a public listener or the ingress address.
+    pub(crate) is_ingress: bool,
+}
+
+impl From<Caller> for Source {
+    fn from(Caller { addr }: Caller) -> Source {
+        Source { addr, is_ingress: false }
+    }
+}
+
+/// How statistics name a caller, given its counters if it is a pod of this node.
+pub(crate) fn client_of(pod: Option<&Traffic>) -> &Client {
+    static EXTERNAL: Client = Client::External;
+    pod.and_then(Traffic::workload).unwrap_or(&EXTERNAL)
+}
 
 /// What the data path works with. Reading the routes takes no lock.
 pub(crate) struct DataPath {
@@ -37,6 +70,9 @@ pub(crate) struct DataPath {
     pub(crate) metrics: Metrics,
     pub(crate) clock: Clock,
     pub(crate) sessions: Sessions,
+    pub(crate) wakes: WakeQueue,
+    /// With the node's name.
+    pub(crate) telemetry: OnceLock<(Telemetry, Arc<str>)>,
     /// Owns the tasks that shutdown waits for.
     pub(crate) tasks: TaskTracker,
     /// Owns the tasks of outgoing connections, which may be idle.
@@ -46,6 +82,8 @@ pub(crate) struct DataPath {
     routes: ArcSwap<Routes>,
     /// Counts the swaps.
     swaps: watch::Sender<u64>,
+    /// Addresses whose route has changed since the listeners last asked.
+    changed: Mutex<HashSet<SocketAddr>>,
 }
 
 impl DataPath {
@@ -65,6 +103,9 @@ impl DataPath {
             metrics,
             clock: Clock::start(),
             sessions: Sessions::new(),
+            wakes: WakeQueue::default(),
+            telemetry: OnceLock::new(),
+            changed: Mutex::default(),
             tasks,
             pod_range,
             routes: ArcSwap::default(),
@@ -77,10 +118,28 @@ impl DataPath {
         self.routes.load()
     }
 
-    /// Puts new routes in the place of the old.
-    pub(crate) fn swap(&self, routes: Routes) {
+    /// Puts new routes in the place of the old, from which they differ at the `changed` addresses.
+    pub(crate) fn swap(&self, routes: Routes, changed: Vec<SocketAddr>) {
         self.routes.store(Arc::new(routes));
+        self.changed.lock().unwrap_or_else(PoisonError::into_inner).extend(changed);
         self.swaps.send_modify(|swaps| *swaps += 1);
+    }
+
+    /// The addresses whose route has changed since the last call.
+    pub(crate) fn take_changed(&self) -> HashSet<SocketAddr> {
+        std::mem::take(&mut self.changed.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Waits some seconds for the first routes; false if there are none yet.
+    pub(crate) async fn first_routes(&self) -> bool {
+        let mut swaps = self.swaps();
+        tokio::time::timeout(STARTUP_WAIT, swaps.wait_for(|swaps| *swaps > 0)).await.is_ok()
+    }
+
+    /// Starts the span and the access log's line of one hop, if either is on.
+    pub(crate) fn record<B>(&self, hop: Hop, client: IpAddr, request: &mut Request<B>) -> Option<Box<Record>> {
+        let (telemetry, node) = self.telemetry.get()?;
+        telemetry.begin(node, hop, client, request)
     }
 
     /// Tells of each swap from now on.
@@ -89,7 +148,7 @@ impl DataPath {
     }
 
     /// Picks the endpoint for a request, leaving out those tried before.
-    pub(crate) fn pick(&self, route: &Route, caller: Caller, tried: &[SocketAddr]) -> Option<Arc<Endpoint>> {
+    pub(crate) fn pick(&self, route: &Route, caller: Source, tried: &[SocketAddr]) -> Option<Arc<Endpoint>> {
         let Backends { endpoints, preferred, .. } = route.backends();
         let state = |index: usize| {
             let endpoint = &endpoints[index];
@@ -102,7 +161,7 @@ impl DataPath {
             }
         };
         let among_first = |count| match route.port.affinity {
-            Affinity::None => balance::least_loaded(count, rand::random(), state),
+            Affinity::None => balance::least_loaded(count, if count > 1 { rand::random() } else { 0 }, state),
             Affinity::ClientIp(idle) => {
                 let session = self.sessions.number(&route.port.service, caller.addr, idle);
                 balance::by_client(count, (caller.addr, session), |index| endpoints[index].addr, state)

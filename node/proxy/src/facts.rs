@@ -7,6 +7,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use isopod_spec::apps::scale_to_zero::{WAKE_LABEL, WAKE_SECONDS};
 use isopod_spec::core::service::balancer::{self, Balancer};
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
@@ -128,6 +129,8 @@ pub(crate) struct SliceFacts {
     /// Those of protocol UDP.
     pub(crate) datagrams: Vec<SlicePort>,
     pub(crate) endpoints: Vec<EndpointFacts>,
+    /// Set if the Service selects a Deployment that scales to zero.
+    pub(crate) wake_timeout: Option<Duration>,
 }
 
 /// A port that each endpoint of a slice has.
@@ -237,7 +240,9 @@ impl SliceFacts {
             let all = slice.ports.iter().flatten();
             all.filter(|port| is_wanted(port.protocol.as_deref())).filter_map(SlicePort::of).collect()
         };
+        let seconds = isopod_spec::helpers::label(&slice.metadata, WAKE_LABEL).and_then(|text| text.parse().ok());
         SliceFacts {
+            wake_timeout: seconds.filter(|seconds| WAKE_SECONDS.contains(seconds)).map(Duration::from_secs),
             ports: ports(is_tcp),
             datagrams: ports(is_udp),
             endpoints: slice.endpoints.iter().flatten().filter_map(|e| EndpointFacts::of(e, node)).collect(),

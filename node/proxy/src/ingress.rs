@@ -3,25 +3,21 @@
 //! Names under `localhost` resolve to loopback (RFC 6761), so they work in browsers and curl without setup. An extra
 //! leading label selects a port by name or number.
 
-use std::time::Duration;
-
 use http::header::HOST;
 use http::uri::Authority;
 use http::{Request, Response, StatusCode, Version};
 use isopod_node_net::body::Body;
-use isopod_node_net::local::Caller;
+use isopod_telemetry::Hop;
+use isopod_traffic::Client;
 
-use crate::data_path::DataPath;
-use crate::data_path::response::{ResponseBody, text};
+use crate::data_path::{DataPath, Source};
+use crate::data_path::response::{ResponseBody, attach, text};
 use crate::data_path::routes::{Route, Routes, ServiceRoute, Side};
 use crate::facts::Addressing;
-use crate::headers::{add_forwarded, strip_request};
+use crate::headers::add_forwarded;
 
 /// Hosts listed to a caller that named none of them; a page, not a dump.
 const MAX_LISTED: usize = 100;
-
-/// How long a request waits for the first routes after a start.
-const STARTUP_WAIT: Duration = Duration::from_secs(5);
 
 /// Where a host name leads.
 #[derive(Debug)]
@@ -34,30 +30,29 @@ enum Found {
 /// Answers a request that came in at the ingress address.
 pub(crate) async fn answer(
     path: &DataPath,
-    caller: Caller,
+    caller: Source,
     mut request: Request<Body>,
 ) -> Response<ResponseBody> {
+    let record = path.record(Hop::Ingress, caller.addr, &mut request);
     let host = host(&request).map(str::to_owned);
     let look_up = |version| find(&path.routes(), host.as_deref(), version, caller);
     let mut found = look_up(request.version());
     if matches!(found, Found::Nothing(..)) {
-        let mut swaps = path.swaps();
-        if Box::pin(tokio::time::timeout(STARTUP_WAIT, swaps.wait_for(|swaps| *swaps > 0))).await.is_err() {
-            let line =
-                "this node has not loaded the cluster's Services yet; its log says what it is waiting for";
-            return text(StatusCode::SERVICE_UNAVAILABLE, line.to_owned());
-        }
-        found = look_up(request.version());
+        let line = "this node has not loaded the cluster's Services yet; its log says what it is waiting for";
+        found = match Box::pin(path.first_routes()).await {
+            true => look_up(request.version()),
+            false => Found::Nothing(StatusCode::SERVICE_UNAVAILABLE, line.to_owned()),
+        };
     }
-    match found {
+    let mut response = match found {
         Found::Route(route) => {
-            // First, or the client could name what is added as a header of its connection, and so have it removed.
-            strip_request(&mut request);
             add_forwarded(request.headers_mut(), caller.addr, host.as_deref());
-            path.forward(route, caller, request).await
+            path.forward(route, caller, &Client::Ingress, request).await
         }
         Found::Nothing(status, line) => text(status, line),
-    }
+    };
+    attach(record, &mut response);
+    response
 }
 
 /// The host that a request is for: of its URI where that is absolute (RFC 9112 §3.2.2), else of its header.
@@ -68,7 +63,7 @@ fn host(request: &Request<Body>) -> Option<&str> {
     }
 }
 
-fn find(routes: &Routes, host: Option<&str>, version: Version, caller: Caller) -> Found {
+fn find(routes: &Routes, host: Option<&str>, version: Version, caller: Source) -> Found {
     let hosts = |routes| {
         if caller.addr.is_loopback() {
             hosts(routes)

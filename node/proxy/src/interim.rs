@@ -1,83 +1,72 @@
 //! Passes the 1xx responses of an HTTP/1 backend on to the client (RFC 9110 §15.2).
+//!
+//! The backend's connection is read in the task of the client's, so the queue is a task-local value and a request
+//! without interim responses pays nothing for it.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Context;
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt as _;
-use futures::task::AtomicWaker;
-use http::header::EXPECT;
-use http::{HeaderMap, Request, StatusCode};
-use http_body::Body as _;
-use http_body_util::{BodyExt as _, BodyStream, StreamBody};
-use isopod_node_net::body::{Body, empty_body};
-use tokio::sync::Notify;
+use http::{HeaderMap, StatusCode};
 
-/// How long a body waits for a backend that may not know `Expect`.
-const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Beyond this many unwritten bytes, further interim responses are dropped.
 const QUEUE_BYTES: usize = 64 * 1024;
 
-/// The interim responses that wait to be written to one client. Its requests carry it as an extension.
-#[derive(Clone, Default)]
-pub(crate) struct Interim(Arc<(Mutex<Vec<u8>>, AtomicWaker)>);
+tokio::task_local! {
+    static CLIENT: Option<Arc<Interim>>;
+}
+
+/// The interim responses that wait to be written to one client.
+#[derive(Default)]
+pub(crate) struct Interim {
+    is_understood: AtomicBool,
+    is_pending: AtomicBool,
+    queue: Mutex<Vec<u8>>,
+}
+
+/// Runs `future` with `client` as the receiver of interim responses.
+pub(crate) fn scope<F: Future>(client: Option<Arc<Interim>>, future: F) -> impl Future<Output = F::Output> {
+    CLIENT.scope(client, future)
+}
+
+/// Queues an interim response for the client of the current task, if there is one.
+pub(crate) fn relay(status: StatusCode, headers: &HeaderMap) {
+    let Ok(Some(client)) = CLIENT.try_with(Clone::clone) else { return };
+    let mut queue = client.queue();
+    if client.is_understood.load(Ordering::Relaxed) && queue.len() < QUEUE_BYTES {
+        let reason = status.canonical_reason().unwrap_or_default();
+        queue.extend(format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).bytes());
+        for (name, value) in headers {
+            queue.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
+        }
+        queue.extend(b"\r\n");
+        client.is_pending.store(true, Ordering::Relaxed);
+    }
+}
 
 impl Interim {
     fn queue(&self) -> MutexGuard<'_, Vec<u8>> {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn push(&self, status: StatusCode, headers: &HeaderMap) {
-        let mut queue = self.queue();
-        if queue.len() < QUEUE_BYTES {
-            let reason = status.canonical_reason().unwrap_or_default();
-            queue.extend(format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).bytes());
-            for (name, value) in headers {
-                queue.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
-            }
-            queue.extend(b"\r\n");
-            self.0.1.wake();
-        }
+    /// Says whether the client of the current request understands interim responses.
+    pub(crate) fn set_understood(&self, is_understood: bool) {
+        self.is_understood.store(is_understood, Ordering::Relaxed);
     }
 
-    /// Takes what waits; the task is woken when there is more.
-    pub(crate) fn take(&self, cx: &Context<'_>) -> Bytes {
-        self.0.1.register(cx.waker());
-        std::mem::take(&mut *self.queue()).into()
+    /// Takes what waits.
+    pub(crate) fn take(&self) -> Option<Bytes> {
+        self.is_pending.load(Ordering::Relaxed).then(|| {
+            self.is_pending.store(false, Ordering::Relaxed);
+            std::mem::take(&mut *self.queue()).into()
+        })
     }
 
     /// Lets the connection write what waits, and drops what it cannot: nothing may follow the final response.
     pub(crate) async fn finish(&self) {
-        if !self.queue().is_empty() {
+        if self.is_pending.load(Ordering::Relaxed) {
             tokio::task::yield_now().await;
-            self.queue().clear();
+            self.take();
         }
     }
-}
-
-/// Notified by the backend's `100 Continue`.
-#[derive(Clone, Default)]
-struct Continue(Arc<Notify>);
-
-/// Prepares a request for an HTTP/1 backend.
-pub(crate) fn relay(request: &mut Request<Body>) {
-    let Some(client) = request.extensions().get::<Interim>().cloned() else { return };
-    let mut proceed = request.extensions().get::<Continue>().cloned();
-    if proceed.is_none() && request.headers().contains_key(EXPECT) && !request.body().is_end_stream() {
-        // The first read of the body sends `100 Continue` to the client, so it waits for the backend's.
-        let Continue(signal) =
-            proceed.insert(request.extensions_mut().get_or_insert_default::<Continue>().clone()).clone();
-        let body = std::mem::replace(request.body_mut(), empty_body());
-        let delayed = async move {
-            tokio::time::timeout(CONTINUE_TIMEOUT, signal.notified()).await.ok();
-            BodyStream::new(body)
-        };
-        *request.body_mut() = StreamBody::new(delayed.flatten_stream()).boxed_unsync();
-    }
-    hyper::ext::on_informational(request, move |response| match (response.status(), &proceed) {
-        (StatusCode::CONTINUE, Some(Continue(signal))) => signal.notify_one(),
-        (StatusCode::CONTINUE, None) => {}
-        (status, _) => client.push(status, response.headers()),
-    });
 }

@@ -5,13 +5,15 @@
 //! `listen`, `connection`, `ingress` or `outbound`, and then `data_path`, which picks an endpoint and calls it: in
 //! process, over the link to another node, or over a socket.
 //!
-//! Invariants: requests take no lock; only single addresses are bound; a request is retried only if none of it was
+//! Invariants: requests share no lock but that of an endpoint's pool; only single addresses are bound; a request is retried only if none of it was
 //! delivered; all of the proxy's tasks end before [`Proxy::run`] returns.
 
+pub mod activity;
 mod balance;
 mod compile;
 mod connection;
 mod data_path;
+pub mod edge;
 mod facts;
 pub(crate) mod headers;
 mod host_access;
@@ -43,13 +45,16 @@ use isopod_node_net::local::{LocalPods, Outbound};
 use isopod_node_net::netns::HostRoutes;
 use isopod_node_net::range::Range;
 use isopod_spec::core::pod::egress::Egress;
+use isopod_telemetry::Telemetry;
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::activity::Activity;
 use self::connection::{Server, Target};
 use self::data_path::{DataPath, link};
+use self::edge::Edge;
 use self::listen::Listeners;
 use self::metrics::Metrics;
 use self::observe::Observer;
@@ -164,6 +169,7 @@ pub struct Handle {
     ingress_addr: Option<SocketAddr>,
     link_port: Option<u16>,
     outbound: Arc<dyn Outbound>,
+    edge: Edge,
     synced: watch::Receiver<bool>,
 }
 
@@ -177,6 +183,7 @@ impl Proxy {
             Arc::new(DataPath::new(local, Metrics::registered(registry), config.pod_range, config.node_addr));
         let outside = EgressClient::new(config.egress.clone(), Spawn(path.pooled.clone()));
         let server = Arc::new(Server::new(&path));
+        let edge = Edge { path: Arc::clone(&path), server: Arc::clone(&server) };
         let out = OutboundProxy {
             path: Arc::clone(&path),
             outside: Arc::new(outside),
@@ -186,7 +193,7 @@ impl Proxy {
         };
         let (synced, is_synced) = watch::channel(false);
         let handle =
-            Handle { ingress_addr, link_port: None, outbound: Arc::new(out.clone()), synced: is_synced };
+            Handle { ingress_addr, link_port: None, outbound: Arc::new(out.clone()), edge, synced: is_synced };
         Ok(Proxy {
             config,
             path,
@@ -226,6 +233,11 @@ impl Proxy {
             .dialer
             .get_or_init(|| Arc::new(link::Dialer { tls: connector, address: own, tasks, close }));
         Ok(())
+    }
+
+    /// Records requests in this access log and as spans. Only the first call has an effect.
+    pub fn record_with(&self, telemetry: Telemetry) {
+        self.path.telemetry.get_or_init(|| (telemetry, self.config.node_name.as_str().into()));
     }
 
     /// What others need of it.
@@ -290,6 +302,9 @@ impl Proxy {
         if let Some(dialer) = path.peers.dialer.get() {
             dialer.close.cancel();
         }
+        if let Some((telemetry, _)) = path.telemetry.get().cloned() {
+            tokio::task::spawn_blocking(move || telemetry.flush()).await.ok();
+        }
     }
 }
 
@@ -311,6 +326,16 @@ impl Handle {
     /// The way out for requests of this node's pods.
     pub fn outbound(&self) -> Arc<dyn Outbound> {
         Arc::clone(&self.outbound)
+    }
+
+    /// The way in for public listeners.
+    pub fn edge(&self) -> Edge {
+        self.edge.clone()
+    }
+
+    /// What the control plane asks about traffic.
+    pub fn activity(&self) -> Activity {
+        Activity(Arc::clone(&self.edge.path))
     }
 
     /// Waits until the routes are those of the cluster for the first time; never, if the proxy has ended.

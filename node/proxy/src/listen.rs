@@ -1,7 +1,8 @@
 //! Keeps one listener open for each address of a Service or a local pod.
 //!
 //! Level-triggered: an address has a listener exactly while something serves it. An address that cannot be bound (a
-//! privileged port, a port in use) is reported on its Service or Pod and retried periodically.
+//! privileged port, a port in use) is reported on its Service or Pod and retried periodically. Only a
+//! limited number of Services at zero keep a listener on their cluster address.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -18,9 +19,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::connection::{Server, Target, serve};
 use crate::data_path::DataPath;
-use crate::data_path::routes::{Route, Routes};
+use crate::data_path::routes::{Route, Routes, Side};
 use crate::facts::Locality;
-use crate::listener_permit::ListenerPermit;
+use crate::listener_permit::{ListenerPermit, limit_at_zero};
 use crate::report::{Report, Reporter, Subject};
 
 /// How often an address that could not be had is tried again.
@@ -47,6 +48,9 @@ pub(crate) struct Listeners {
     stop: CancellationToken,
     pods: Table,
     services: Table,
+    /// Cluster addresses of Services at zero that may have a listener, and those beyond the limit.
+    at_zero: HashSet<SocketAddr>,
+    skipped: HashSet<SocketAddr>,
 }
 
 /// The addresses that are wanted. Those that failed are few, and are counted and tried again without a look at the others.
@@ -67,11 +71,6 @@ impl Table {
     fn remove(&mut self, addr: SocketAddr) -> Option<Listener> {
         self.failed.remove(&addr);
         self.all.remove(&addr)
-    }
-
-    fn retain(&mut self, is_wanted: impl Fn(SocketAddr) -> bool) {
-        self.all.retain(|addr, _| is_wanted(*addr));
-        self.failed.retain(|addr| is_wanted(*addr));
     }
 }
 
@@ -105,6 +104,8 @@ impl Listeners {
             stop,
             pods: Table::default(),
             services: Table::default(),
+            at_zero: HashSet::new(),
+            skipped: HashSet::new(),
         }
     }
 
@@ -165,14 +166,37 @@ impl Listeners {
     }
 
     async fn follow_services(&mut self) {
-        let routes = Arc::clone(&self.path.routes());
-        self.services.retain(|addr| routes.by_addr(addr).is_some());
-        for (count, (addr, route)) in routes.host_addresses().enumerate() {
-            // What failed has its own timer: there may be many, and routes change often.
-            if !self.services.all.contains_key(&addr) {
-                self.open_service(addr, route, &routes);
-            }
+        for (count, addr) in self.path.take_changed().into_iter().enumerate() {
+            self.follow_service(addr);
             rest(count).await;
+        }
+    }
+
+    fn follow_service(&mut self, addr: SocketAddr) {
+        let routes = Arc::clone(&self.path.routes());
+        let mut route = routes.by_addr(addr);
+        if !route.is_some_and(|route| route.side == Side::Inside && route.port.is_at_zero()) {
+            self.at_zero.remove(&addr);
+            self.skipped.remove(&addr);
+        } else if self.at_zero.contains(&addr) || self.at_zero.len() < limit_at_zero() {
+            self.at_zero.insert(addr);
+            self.skipped.remove(&addr);
+        } else {
+            if self.skipped.is_empty() {
+                tracing::warn!(
+                    limit = limit_at_zero(),
+                    "too many Services are at zero to listen on all their cluster addresses; pods, node ports and \
+                     the ingress still reach them"
+                );
+            }
+            self.skipped.insert(addr);
+            route = None;
+        }
+        match route {
+            None => drop(self.services.remove(addr)),
+            // What failed has its own timer: there may be many, and routes change often.
+            Some(_) if self.services.all.contains_key(&addr) => {}
+            Some(route) => self.open_service(addr, route, &routes),
         }
     }
 
@@ -186,6 +210,9 @@ impl Listeners {
 
     async fn retry(&mut self) {
         self.follow_pods(self.pods.failed.clone()).await;
+        let room = limit_at_zero().saturating_sub(self.at_zero.len());
+        let admitted: Vec<_> = self.skipped.iter().copied().take(room).collect();
+        admitted.into_iter().for_each(|addr| self.follow_service(addr));
         let routes = Arc::clone(&self.path.routes());
         for (count, addr) in self.services.failed.clone().into_iter().enumerate() {
             if let Some(route) = routes.by_addr(addr) {
@@ -258,6 +285,7 @@ impl Listeners {
         let gauge = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         self.path.metrics.listeners.set(gauge(all - failed));
         self.path.metrics.listeners_failed.set(gauge(failed));
+        self.path.metrics.listeners_skipped.set(gauge(self.skipped.len()));
     }
 }
 
@@ -314,6 +342,9 @@ impl Accept {
 
     async fn accept(&self) {
         loop {
+            if !matches!(self.target, Target::Pod(_)) {
+                isopod_node_net::handover::resumed().await;
+            }
             let (stream, peer) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) if is_of_the_connection(&error) => continue,

@@ -9,6 +9,12 @@ use rustix::process::{Resource, getrlimit};
 /// By all nodes of this process, which have one limit together.
 static TAKEN: AtomicU64 = AtomicU64::new(0);
 
+/// How many Services at zero keep a listener on their cluster address, which only programs of the host need.
+pub(crate) fn limit_at_zero() -> usize {
+    const MOST: u64 = if cfg!(test) { 2 } else { 256 };
+    getrlimit(Resource::Nofile).current.map_or(MOST, |files| (files / 16).min(MOST)) as usize
+}
+
 /// Room for the socket of one address, until it is dropped.
 pub(crate) struct ListenerPermit(());
 

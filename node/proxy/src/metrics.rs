@@ -1,22 +1,29 @@
 //! The proxy's metrics, registered under the prefix of the given registry.
 
+mod counters;
+mod exposition;
+#[cfg(test)]
+mod tests;
+
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::hash::Hash;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Instant;
 
 use http::StatusCode;
-use prometheus_client::encoding::EncodeLabelSet;
+use isopod_traffic::{Client, Report, ServiceTraffic};
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use self::counters::{Codes, Edges, Latencies, Load};
 use crate::facts::ServiceName;
 
 /// The proxy's metrics; a clone counts into the same.
 #[derive(Clone, Default)]
 pub(crate) struct Metrics {
-    requests: Arc<Requests>,
+    tables: Arc<Tables>,
     /// Requests and connections that were tried on another endpoint.
     pub(crate) retries: Counter,
     /// Endpoints left alone for a while after a failure.
@@ -27,112 +34,171 @@ pub(crate) struct Metrics {
     pub(crate) listeners: Gauge,
     /// Addresses that should be listened on and cannot be.
     pub(crate) listeners_failed: Gauge,
+    /// Cluster addresses of Services at zero that have no listener.
+    pub(crate) listeners_skipped: Gauge,
     /// Other nodes whose link is down.
     pub(crate) peers_down: Gauge,
+    /// Requests and connections that wait for a Deployment to scale up from zero.
+    pub(crate) wake_waiting: Gauge,
+    /// Those that were refused or timed out.
+    pub(crate) wake_failures: Counter,
 }
 
-/// The answered requests, and who counts them: one for each Service, so that a Service deleted and made again
-/// goes on with the same counters.
-#[derive(Default)]
-struct Requests {
-    family: Family<RequestLabels, Counter>,
-    services: Mutex<HashMap<Arc<ServiceName>, Weak<ServiceStats>>>,
+/// The counters of all Services and routes.
+struct Tables {
+    started: Instant,
+    epoch: u64,
+    services: Table<Arc<ServiceName>, ServiceStats>,
+    routes: Table<RouteName, RouteStats>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct RequestLabels {
-    namespace: String,
-    service: String,
-    code: u16,
+impl Default for Tables {
+    fn default() -> Tables {
+        let epoch = rand::random::<u32>().into();
+        Tables { started: Instant::now(), epoch, services: Table(Mutex::default()), routes: Table(Mutex::default()) }
+    }
+}
+
+impl Tables {
+    /// Microseconds since the proxy was made.
+    fn now(&self) -> u64 {
+        let elapsed = self.started.elapsed();
+        elapsed.as_secs() * 1_000_000 + u64::from(elapsed.subsec_micros())
+    }
+}
+
+/// Counters by name, for as long as anybody holds them.
+struct Table<K, V>(Mutex<HashMap<K, Weak<V>>>);
+
+impl<K: Hash + Eq, V> Table<K, V> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<K, Weak<V>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn get_or_insert(&self, key: K, make: impl FnOnce() -> V) -> Arc<V> {
+        let mut all = self.lock();
+        all.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let value = Arc::new(make());
+            all.insert(key, Arc::downgrade(&value));
+            value
+        })
+    }
+
+    /// Removes a dropped value, unless it has a successor already.
+    fn release(&self, key: &K) {
+        let mut all = self.lock();
+        if all.get(key).is_some_and(|value| value.strong_count() == 0) {
+            all.remove(key);
+        }
+    }
+
+    fn values(&self) -> Vec<Arc<V>> {
+        self.lock().values().filter_map(Weak::upgrade).collect()
+    }
 }
 
 impl Metrics {
     /// Metrics that `registry` exposes.
     pub(crate) fn registered(registry: &mut Registry) -> Metrics {
-        let metrics = Metrics::default();
-        let Metrics { requests, retries, ejections, connections, listeners, listeners_failed, peers_down } =
-            metrics.clone();
-        registry.register("requests", "HTTP requests by service and status code", requests.family.clone());
-        registry.register("retries", "Requests and connections retried on another endpoint", retries);
-        registry.register("ejections", "Endpoints temporarily ejected after a failure", ejections);
-        registry.register("connections", "Open client connections", connections);
-        registry.register("listeners", "Addresses with an open listener", listeners);
-        registry.register(
-            "listeners_failed",
-            "Addresses whose listener could not be opened",
-            listeners_failed,
-        );
-        registry.register("peers_down", "Other nodes whose link is down", peers_down);
-        metrics
+        let all = Metrics::default();
+        registry.register_collector(Box::new(exposition::Exposition(Arc::clone(&all.tables))));
+        for (name, help, counter) in [
+            ("retries", "Requests and connections retried on another endpoint", &all.retries),
+            ("ejections", "Endpoints temporarily ejected after a failure", &all.ejections),
+            ("wake_failures", "Requests that failed while waiting for a scale-up from zero", &all.wake_failures),
+        ] {
+            registry.register(name, help, counter.clone());
+        }
+        for (name, help, gauge) in [
+            ("connections", "Open client connections", &all.connections),
+            ("listeners", "Addresses with an open listener", &all.listeners),
+            ("listeners_failed", "Addresses whose listener could not be opened", &all.listeners_failed),
+            ("listeners_skipped", "Cluster addresses of Services at zero without a listener", &all.listeners_skipped),
+            ("peers_down", "Other nodes whose link is down", &all.peers_down),
+            ("wake_waiting", "Requests waiting for a scale-up from zero", &all.wake_waiting),
+        ] {
+            registry.register(name, help, gauge.clone());
+        }
+        all
+    }
+
+    /// Microseconds since the proxy was made.
+    pub(crate) fn now(&self) -> u64 {
+        self.tables.now()
     }
 
     /// The counters of one Service; they leave the registry when the last holder drops them.
     pub(crate) fn service(&self, name: &Arc<ServiceName>) -> Arc<ServiceStats> {
-        let mut services = self.requests.services.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(stats) = services.get(name).and_then(Weak::upgrade) {
-            return stats;
-        }
-        let stats = Arc::new(ServiceStats {
-            name: Arc::clone(name),
-            requests: Arc::clone(&self.requests),
-            by_code: [const { OnceLock::new() }; COMMON_CODES.len()],
-        });
-        services.insert(Arc::clone(name), Arc::downgrade(&stats));
-        stats
+        let make = || ServiceStats { name: Arc::clone(name), tables: Arc::clone(&self.tables), used: OnceLock::new() };
+        self.tables.services.get_or_insert(Arc::clone(name), make)
+    }
+
+    /// The same for an Ingress or an HTTPRoute.
+    pub(crate) fn route(&self, kind: &'static str, namespace: &str, name: &str) -> Arc<RouteStats> {
+        let name = RouteName { kind, namespace: namespace.into(), name: name.into() };
+        let make = || RouteStats { name: name.clone(), tables: Arc::clone(&self.tables), used: OnceLock::new() };
+        self.tables.routes.get_or_insert(name.clone(), make)
+    }
+
+    /// The counters of the Services of one namespace, or of all.
+    pub(crate) fn report(&self, namespace: Option<&str>) -> Report {
+        let (all, now) = (self.tables.services.values(), self.now());
+        let wanted = all.iter().filter(|stats| namespace.is_none_or(|wanted| *stats.name.namespace == *wanted));
+        let services = wanted.filter_map(|stats| stats.traffic(now)).collect();
+        Report { epoch: self.tables.epoch, uptime_micros: now, services }
     }
 }
 
-/// Codes whose counters are found without a lock; others are rare.
-const COMMON_CODES: [u16; 24] = [
-    200, 201, 202, 204, 206, 301, 302, 303, 304, 307, 308, 400, 401, 403, 404, 405, 409, 410, 422, 429, 500,
-    502, 503, 504,
-];
-
-/// The counters of one Service.
+/// The counters of one Service. They take memory only once it has had traffic.
 pub(crate) struct ServiceStats {
     name: Arc<ServiceName>,
-    requests: Arc<Requests>,
-    by_code: [OnceLock<Counter>; COMMON_CODES.len()],
+    tables: Arc<Tables>,
+    used: OnceLock<Box<ServiceCounters>>,
+}
+
+#[derive(Default)]
+struct ServiceCounters {
+    load: Load,
+    codes: Codes,
+    edges: Edges,
 }
 
 impl ServiceStats {
-    /// Counts an answer.
-    pub(crate) fn answered(&self, code: StatusCode) {
-        match COMMON_CODES.binary_search(&code.as_u16()) {
-            Ok(index) => self.by_code[index].get_or_init(|| self.counter(code.as_u16())).inc(),
-            Err(_) => self.counter(code.as_u16()).inc(),
-        };
+    fn counters(&self) -> &ServiceCounters {
+        self.used.get_or_init(Box::default)
     }
 
-    /// Answers counted so far.
+    /// Counts a request or a connection as in flight until the guard is dropped.
+    pub(crate) fn enter(self: &Arc<Self>) -> Active {
+        let started = self.tables.now();
+        self.counters().load.enter(started);
+        Active { stats: Arc::clone(self), started }
+    }
+
+    /// Microseconds since the last traffic ended, or since the proxy was made.
+    pub(crate) fn idle_micros(&self) -> u64 {
+        let now = self.tables.now();
+        self.used.get().map_or(now, |used| used.load.idle(now))
+    }
+
+    fn traffic(&self, now: u64) -> Option<ServiceTraffic> {
+        let used = self.used.get()?;
+        let (in_flight, busy_micros) = used.load.read(now);
+        let (namespace, name) = (self.name.namespace.to_string(), self.name.name.to_string());
+        Some(ServiceTraffic { namespace, name, in_flight, busy_micros, edges: used.edges.read() })
+    }
+
+    /// Responses counted so far.
     #[cfg(test)]
-    pub(crate) fn count(&self, code: StatusCode) -> u64 {
-        self.counter(code.as_u16()).get()
-    }
-
-    fn counter(&self, code: u16) -> Counter {
-        self.requests.family.get_or_create_owned(&self.labels(code))
-    }
-
-    fn labels(&self, code: u16) -> RequestLabels {
-        RequestLabels {
-            namespace: self.name.namespace.to_string(),
-            service: self.name.name.to_string(),
-            code,
-        }
+    pub(crate) fn count(&self, status: StatusCode) -> u64 {
+        let codes = self.counters().codes.read();
+        codes.iter().find(|(code, _)| *code == status.as_u16()).map_or(0, |(_, count)| *count)
     }
 }
 
 impl Drop for ServiceStats {
     fn drop(&mut self) {
-        let mut services = self.requests.services.lock().unwrap_or_else(PoisonError::into_inner);
-        // A successor may have been made since the last holder let go; the counters are its own now.
-        if services.get(&self.name).is_some_and(|stats| stats.strong_count() == 0) {
-            services.remove(&self.name);
-            for code in 100..600 {
-                self.requests.family.remove(&self.labels(code));
-            }
-        }
+        self.tables.services.release(&self.name);
     }
 }
 
@@ -142,32 +208,63 @@ impl fmt::Debug for ServiceStats {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// A request or a connection that is in flight to a Service.
+pub(crate) struct Active {
+    stats: Arc<ServiceStats>,
+    started: u64,
+}
 
-    fn exposed(registry: &Registry) -> String {
-        let mut text = String::new();
-        prometheus_client::encoding::text::encode(&mut text, registry).unwrap();
-        text
+impl Active {
+    /// Counts the head of the response.
+    pub(crate) fn responded(&self, client: &Client, status: StatusCode) {
+        let (counters, now) = (self.stats.counters(), self.stats.tables.now());
+        counters.codes.count(status);
+        counters.edges.of(client).latencies.count(status, now.saturating_sub(self.started));
     }
 
-    #[test]
-    fn answers_are_counted_by_service_and_code_until_the_service_goes() {
-        let mut registry = Registry::default();
-        let metrics = Metrics::registered(registry.sub_registry_with_prefix("isopod_proxy"));
-        let stats = metrics.service(&Arc::new(ServiceName::new("shop", "web")));
-        for code in [200, 200, 418] {
-            stats.answered(StatusCode::from_u16(code).unwrap());
-        }
-        let text = exposed(&registry);
-        for line in [
-            r#"isopod_proxy_requests_total{namespace="shop",service="web",code="200"} 2"#,
-            r#"isopod_proxy_requests_total{namespace="shop",service="web",code="418"} 1"#,
-        ] {
-            assert!(text.contains(line), "{text}");
-        }
-        drop(stats);
-        assert!(!exposed(&registry).contains("web"));
+    /// Counts a connection that is relayed as bytes.
+    pub(crate) fn connected(&self, client: &Client) {
+        self.stats.counters().edges.of(client).connected();
+    }
+}
+
+impl Drop for Active {
+    fn drop(&mut self) {
+        self.stats.counters().load.leave(self.stats.tables.now());
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct RouteName {
+    kind: &'static str,
+    namespace: Arc<str>,
+    name: Arc<str>,
+}
+
+/// The counters of one Ingress or HTTPRoute.
+pub(crate) struct RouteStats {
+    name: RouteName,
+    tables: Arc<Tables>,
+    used: OnceLock<Box<(Codes, Latencies)>>,
+}
+
+impl RouteStats {
+    /// Counts the head of the response to a request that arrived at `started`, a value of [`Metrics::now`].
+    pub(crate) fn responded(&self, status: StatusCode, started: u64) {
+        let (codes, latencies) = &**self.used.get_or_init(Box::default);
+        codes.count(status);
+        latencies.count(status, self.tables.now().saturating_sub(started));
+    }
+}
+
+impl Drop for RouteStats {
+    fn drop(&mut self) {
+        self.tables.routes.release(&self.name);
+    }
+}
+
+impl fmt::Debug for RouteStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}/{}", self.name.kind, self.name.namespace, self.name.name)
     }
 }

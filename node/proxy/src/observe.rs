@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep_until};
 use crate::compile::compile;
 use crate::data_path::DataPath;
 use crate::data_path::link::NodeFacts;
-use crate::data_path::routes::{Routes, ServiceRoute};
 use crate::facts::{ServiceFacts, ServiceName, SliceFacts, service_of};
 use crate::metrics::ServiceStats;
 use crate::watches::Watches;
@@ -32,8 +31,8 @@ const LONGEST_REST: Duration = Duration::from_millis(250);
 /// How often endpoints that nobody names any more are forgotten, and idle connections closed.
 const SWEEP: Duration = Duration::from_secs(30);
 
-/// Connections to endpoints that nobody used for this long are closed: sooner than servers commonly do.
-const POOL_IDLE: Duration = Duration::from_secs(45);
+/// Connections to endpoints that nobody used between two sweeps are closed: sooner than servers commonly do.
+const POOL_IDLE: Duration = Duration::from_secs(20);
 
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
@@ -61,7 +60,6 @@ type SliceKey = (Box<str>, Box<str>);
 struct ObservedState {
     facts: ServiceFacts,
     stats: Arc<ServiceStats>,
-    route: Option<Arc<ServiceRoute>>,
 }
 
 /// Objects by key, and which of them a list that is being read has shown so far.
@@ -203,7 +201,7 @@ impl Observer {
             Some(known) => known.facts = facts,
             None => {
                 let stats = self.path.metrics.service(&name);
-                self.services.all.insert(Arc::clone(&name), ObservedState { facts, stats, route: None });
+                self.services.all.insert(Arc::clone(&name), ObservedState { facts, stats });
             }
         }
         self.dirty.insert(name);
@@ -268,18 +266,18 @@ impl Observer {
         if std::mem::take(&mut self.have_nodes_changed) {
             self.path.peers.update(&self.node, &self.nodes.all);
         }
-        for name in std::mem::take(&mut self.dirty) {
-            let Some(known) = self.services.all.get_mut(&name) else { continue };
-            let keys = self.of_service.get(&name).into_iter().flatten();
-            let slices: Vec<_> = keys.filter_map(|key| Some(&self.slices.all.get(key)?.1)).collect();
-            let endpoints = &self.path.endpoints;
-            let mut intern = |addr, place| endpoints.intern(addr, place);
-            let route =
-                compile(&name, &known.facts, &slices, self.zone.as_deref(), &known.stats, &mut intern);
-            known.route = Some(Arc::new(route));
-        }
-        let compiled = self.services.all.values().filter_map(|known| known.route.clone());
-        self.path.swap(Routes::new(compiled, self.node_addr).balanced_at(self.node_addr));
+        let dirty = std::mem::take(&mut self.dirty);
+        let changes = dirty.into_iter().map(|name| {
+            let route = self.services.all.get_key_value(&name).map(|(name, known)| {
+                let keys = self.of_service.get(name).into_iter().flatten();
+                let slices: Vec<_> = keys.filter_map(|key| Some(&self.slices.all.get(key)?.1)).collect();
+                let mut intern = |addr, place| self.path.endpoints.intern(addr, place);
+                Arc::new(compile(name, &known.facts, &slices, self.zone.as_deref(), &known.stats, &mut intern))
+            });
+            (name, route)
+        });
+        let (routes, changed) = self.path.routes().updated(changes, self.node_addr);
+        self.path.swap(routes, changed);
         self.synced.send_if_modified(|synced| !std::mem::replace(synced, true));
     }
 }

@@ -15,15 +15,17 @@ use http::{Method, Request, Response};
 use http_body_util::BodyExt;
 use isopod_node_net::body::Body;
 use isopod_node_net::local::{Caller, Connected, Outbound, OutboundError, PodIdentity};
-use isopod_node_net::traffic::Traffic;
+use isopod_node_net::traffic::{TraceContext, Traffic};
 
 use self::egress::EgressClient;
 use self::udp::Relays;
 use crate::connection::Server;
-use crate::data_path::DataPath;
+use crate::data_path::{DataPath, client_of};
 use crate::data_path::endpoint::Endpoint;
 use crate::data_path::routes::{Route, Routes, ServiceRoute, Side};
 use crate::facts::Addressing;
+use crate::headers::strip_request;
+use crate::interim;
 use crate::names::{Lookup, lookup};
 
 /// External names followed for one request: a chain that is longer goes in circles.
@@ -55,19 +57,26 @@ impl Outbound for OutboundProxy {
     fn send(
         &self,
         from: &PodIdentity,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> BoxFuture<'static, Result<Response<Body>, OutboundError>> {
         let destination = self.destination(from, &request);
         let path = Arc::clone(&self.path);
         // Shared by all threads: a call in process does not touch it.
         let is_outside = matches!(destination, Ok(Destination::Outside { .. }));
         let outside = is_outside.then(|| Arc::clone(&self.outside));
-        let (caller, traffic) = (Caller { addr: from.addr }, Arc::clone(&from.traffic));
-        Box::pin(async move {
+        if !is_outside {
+            strip_request(&mut request);
+            if let Some(context) = request.extensions_mut().remove::<TraceContext>() {
+                context.add_to(request.headers_mut());
+            }
+        }
+        let (caller, traffic) = (Caller { addr: from.addr }.into(), Arc::clone(&from.traffic));
+        // This may run in the task of the guest's own client, which must not get its interim responses.
+        Box::pin(interim::scope(None, async move {
             let destination = destination?;
             let request = request.map(|body| traffic.count(body, Traffic::sent));
             let answer = match destination {
-                Destination::Service(route) => path.forward(route, caller, request).await,
+                Destination::Service(route) => path.forward(route, caller, client_of(Some(&traffic)), request).await,
                 Destination::Pod(endpoint) => path.call_pod(&endpoint, caller, request).await,
                 Destination::Outside { host, port } => {
                     let outside = outside.expect("taken for this destination");
@@ -76,7 +85,7 @@ impl Outbound for OutboundProxy {
                 }
             };
             Ok(answer.map(|body| traffic.count(body.boxed_unsync(), Traffic::received)))
-        })
+        }))
     }
 
     fn connect(
@@ -189,7 +198,10 @@ impl OutboundProxy {
 /// A port of a Service. A headless one has no address of its own: its name leads to its pods, at their ports.
 fn to_service(service: &ServiceRoute, name: &str, port: u16) -> Result<Destination, OutboundError> {
     let found = match service.reach {
-        Addressing::Headless => service.ports.iter().find(|known| known.is_served_at(port)),
+        Addressing::Headless => {
+            let served = service.ports.iter().find(|known| known.is_served_at(port));
+            served.or_else(|| service.port(port).filter(|known| known.is_at_zero()))
+        }
         Addressing::Addresses(_) | Addressing::Alias(_) => service.port(port),
     };
     if let Some(found) = found {

@@ -68,7 +68,7 @@ impl Services {
     fn of(routes: &Routes) -> Self {
         let mut all = Self::default();
         for (addr, route) in routes.addresses() {
-            match (route.side, route.backends().endpoints.is_empty()) {
+            match (route.side, route.backends().endpoints.is_empty() && route.port.wake_timeout.is_none()) {
                 (Side::Inside, true) => _ = all.refused.insert(addr),
                 // The node's address may be the pod's own too: its programs may have the port.
                 (Side::Outside, true) => {}

@@ -13,6 +13,7 @@ mod pair;
 mod relay;
 mod remote;
 mod updates;
+mod wake;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU8, Ordering};

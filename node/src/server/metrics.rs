@@ -137,7 +137,7 @@ fn encoded(counted: Result<String, std::fmt::Error>, accept: &str) -> Response<B
     }
 }
 
-fn json(told: &impl Serialize) -> Response<Body> {
+pub(super) fn json(told: &impl Serialize) -> Response<Body> {
     match serde_json::to_vec(told) {
         Ok(json) => with_type(text(StatusCode::OK, json), "application/json"),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),

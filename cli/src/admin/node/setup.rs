@@ -42,6 +42,8 @@ pub(crate) struct Flags {
     #[command(flatten)]
     network: egress::Args,
     #[command(flatten)]
+    telemetry: crate::admin::telemetry::Args,
+    #[command(flatten)]
     kubelet: kubelet::Args,
     #[command(flatten)]
     eviction: kubelet::Eviction,
@@ -202,6 +204,7 @@ impl Setup {
         }
         let mut options = Options::default();
         options.link_port = flags.link_port;
+        options.telemetry = flags.telemetry.open()?;
         options.service_cidr = Some(joined.grant.service_cidr.parse()?);
         let node = Node::start_with(config(&flags, data_dir, joined, preferred)?, options).await;
         node.with_context(|| format!("cannot start node {name}"))

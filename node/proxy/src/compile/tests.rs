@@ -15,8 +15,12 @@ use crate::metrics::Metrics;
 
 /// Compiles a Service of this spec with these slices on node `here`, and renders all that was made of it.
 fn check(spec: Value, slices: &[Value], expected: Expect) {
-    let routes = Routes::new([compiled("web", spec, json!({}), slices)], [127, 0, 0, 1].into());
+    let routes = table([compiled("web", spec, json!({}), slices)], [127, 0, 0, 1].into());
     expected.assert_eq(&render(&routes));
+}
+
+fn table<const N: usize>(services: [Arc<ServiceRoute>; N], node: std::net::IpAddr) -> Routes {
+    Routes::default().updated(services.map(|service| (Arc::clone(&service.name), Some(service))), node).0
 }
 
 fn compiled(name: &str, spec: Value, status: Value, slices: &[Value]) -> Arc<ServiceRoute> {
@@ -339,10 +343,9 @@ fn a_load_balancer_has_its_ports_at_the_node_s_address_but_for_those_of_endpoint
     let slices = [slice(ports.clone(), json!([{"addresses": ["127.0.0.1"]}]))];
     let api = compiled("api", with(one_port(), "ports", ports), json!({}), &slices);
     let node = [127, 0, 0, 1].into();
-    let routes = Routes::new([balancer, api], node).balanced_at(node);
+    let routes = table([balancer, api], node);
     let at = |port| SocketAddr::new(node, port);
     assert!(routes.by_addr(at(80)).is_some() && routes.by_addr(at(6443)).is_none());
     assert!(routes.takers(at(5353)).is_some() && routes.takers(at(5354)).is_none());
-    assert!(routes.host_addresses().any(|(addr, _)| addr == at(80)));
     assert!(routes.addresses().all(|(addr, _)| addr != at(80)), "in a pod's network the port is the pod's");
 }

@@ -9,7 +9,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use isopod_node_net::traffic::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -19,11 +18,11 @@ use crate::interim::Interim;
 /// cancelled once its response has made no progress for this long.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) struct ClientSocket {
-    stream: Stream,
+pub(super) struct ClientSocket<S> {
+    stream: S,
     /// Requests whose responses are not complete.
     open: Arc<AtomicU32>,
-    interim: Interim,
+    interim: Arc<Interim>,
     /// The unwritten part of an interim response.
     unwritten: Bytes,
     /// hyper has written since it last flushed, so it may hold more.
@@ -32,8 +31,8 @@ pub(super) struct ClientSocket {
     half_closed: Option<Pin<Box<Sleep>>>,
 }
 
-impl ClientSocket {
-    pub(super) fn new(stream: Stream, open: Arc<AtomicU32>, interim: Interim) -> ClientSocket {
+impl<S: AsyncWrite + Unpin> ClientSocket<S> {
+    pub(super) fn new(stream: S, open: Arc<AtomicU32>, interim: Arc<Interim>) -> Self {
         ClientSocket { stream, open, interim, unwritten: Bytes::new(), is_writing: false, half_closed: None }
     }
 
@@ -50,7 +49,7 @@ impl ClientSocket {
     }
 }
 
-impl AsyncRead for ClientSocket {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientSocket<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -67,7 +66,7 @@ impl AsyncRead for ClientSocket {
     }
 }
 
-impl AsyncWrite for ClientSocket {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ClientSocket<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(buf)])
     }
@@ -94,8 +93,10 @@ impl AsyncWrite for ClientSocket {
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.is_writing = false;
         ready!(self.poll_interim(cx))?;
-        self.unwritten = self.interim.take(cx);
-        ready!(self.poll_interim(cx))?;
+        if let Some(interim) = self.interim.take() {
+            self.unwritten = interim;
+            ready!(self.poll_interim(cx))?;
+        }
         if !self.is_responding() && self.half_closed.take().is_some() {
             cx.waker().wake_by_ref();
         }

@@ -5,7 +5,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_node_net::local::Caller;
 use isopod_node_net::netns::LOCALHOST;
 use isopod_node_net::traffic::Stream;
 use isopod_node_net::udp_relay::Upstream;
@@ -13,7 +12,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use super::DataPath;
+use super::{DataPath, Source};
 use super::endpoint::Endpoint;
 use super::link::{Envelope, Peer};
 use super::remote::ConnectError;
@@ -51,14 +50,14 @@ impl DataPath {
         place != Locality::Here && self.peers.owner(addr.ip()).is_some_and(|peer| peer.is_down())
     }
 
-    pub(crate) fn envelope(&self, destination: SocketAddr, place: Locality, caller: Caller) -> Envelope {
+    pub(crate) fn envelope(&self, destination: SocketAddr, place: Locality, caller: Source) -> Envelope {
         // Where nodes share a machine, a caller may have the address of a pod that this node cannot vouch for.
         let source = if self.peers.owner(caller.addr).is_some() { self.node_addr } else { caller.addr };
-        Envelope { source, destination, pod: place.pod() }
+        Envelope { source, destination, pod: place.pod(), is_ingress: caller.is_ingress }
     }
 
     /// Opens a TCP connection on a caller's behalf.
-    pub(crate) async fn open(&self, endpoint: &Endpoint, caller: Caller) -> Result<Stream, ConnectError> {
+    pub(crate) async fn open(&self, endpoint: &Endpoint, caller: Source) -> Result<Stream, ConnectError> {
         let addr = endpoint.addr;
         if let Some(peer) = self.peer_for(addr, endpoint.place)? {
             let tunnel = Box::pin(peer.connect(self.envelope(addr, endpoint.place, caller))).await;
@@ -86,7 +85,7 @@ impl DataPath {
         &self,
         to: SocketAddr,
         place: Locality,
-        caller: Caller,
+        caller: Source,
     ) -> io::Result<Upstream> {
         match self.peer_for(to, place).map_err(io::Error::other)? {
             Some(peer) => Ok(peer.datagrams(self.envelope(to, place, caller))),
@@ -101,7 +100,7 @@ impl DataPath {
     }
 
     /// A UDP socket that is connected to a pod of this node.
-    pub(crate) async fn local_datagrams(&self, to: SocketAddr, caller: Caller) -> io::Result<UdpSocket> {
+    pub(crate) async fn local_datagrams(&self, to: SocketAddr, caller: Source) -> io::Result<UdpSocket> {
         match self.local.network(to.ip()) {
             Some(network) => network.datagrams_to(to, Some(caller.addr)).await,
             None if self.local.takes_datagrams(to) => connected(self.source_for(to.ip(), caller), to).await,
@@ -111,7 +110,7 @@ impl DataPath {
 
     /// The address to bind in the machine's own network. Pod addresses never leave the machine, and a pod never sees
     /// 127.0.0.1: where the caller's address cannot be bound, it sees the node's.
-    fn source_for(&self, to: IpAddr, Caller { addr: caller }: Caller) -> Option<IpAddr> {
+    fn source_for(&self, to: IpAddr, Source { addr: caller, .. }: Source) -> Option<IpAddr> {
         let fits = |source: &IpAddr| *source != LOCALHOST && source.is_ipv4() == to.is_ipv4();
         if !self.is_pod_address(to) {
             return (to.is_loopback() && self.is_pod_address(caller)).then_some(caller).filter(fits);

@@ -52,6 +52,9 @@ pub(crate) struct Endpoint {
     in_flight: AtomicU32,
     failures: AtomicU32,
     ejected_until_ms: AtomicU64,
+    /// Until then it gets no traffic through a Service, because its Deployment is scaling to zero.
+    retired_until_ms: AtomicU64,
+    was_reached: AtomicBool,
 }
 
 impl Endpoint {
@@ -65,6 +68,8 @@ impl Endpoint {
             in_flight: AtomicU32::new(0),
             failures: AtomicU32::new(0),
             ejected_until_ms: AtomicU64::new(0),
+            retired_until_ms: AtomicU64::new(0),
+            was_reached: AtomicBool::new(false),
         }
     }
 
@@ -75,8 +80,9 @@ impl Endpoint {
     }
 
     /// What the balancer needs to know. The clock is read only where something was ejected.
-    pub(crate) fn state(&self, now_ms: impl FnOnce() -> u64) -> State {
-        if self.is_silent() {
+    pub(crate) fn state(&self, now_ms: impl Fn() -> u64) -> State {
+        let retired_until = self.retired_until_ms.load(Ordering::SeqCst);
+        if self.is_silent() || (retired_until != 0 && now_ms() < retired_until) {
             return State::Unusable;
         }
         let load = self.in_flight.load(Ordering::Relaxed);
@@ -85,6 +91,16 @@ impl Endpoint {
             until if now_ms() >= until => State::Fit(load),
             _ => State::Ejected(load),
         }
+    }
+
+    /// Keeps traffic away from it until then; 0 ends that.
+    pub(crate) fn retire(&self, until_ms: u64) {
+        self.retired_until_ms.store(until_ms, Ordering::SeqCst);
+    }
+
+    /// Whether it has taken traffic and may take more, as opposed to starting or stopping.
+    pub(crate) fn is_serving(&self, now_ms: impl Fn() -> u64) -> bool {
+        self.was_reached.load(Ordering::Relaxed) && self.state(now_ms) != State::Unusable
     }
 
     /// Whether it is a pod of this node that answers nobody: it is starting or gone. Its address must not be tried
@@ -127,6 +143,9 @@ impl Endpoint {
 
     /// Notes that the endpoint was reached.
     pub(crate) fn reached(&self) {
+        if !self.was_reached.load(Ordering::Relaxed) {
+            self.was_reached.store(true, Ordering::Relaxed);
+        }
         if self.failures.load(Ordering::Relaxed) != 0 {
             self.failures.store(0, Ordering::Relaxed);
             self.ejected_until_ms.store(0, Ordering::Relaxed);

@@ -1,38 +1,31 @@
 //! Forwards one request: picks an endpoint, calls it, and retries elsewhere if nothing was delivered.
 //!
 //! If every known endpoint is gone or refuses, as happens briefly during a rolling update, the request waits for
-//! newer routes.
+//! newer routes; see `wake`.
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::{Request, Response, StatusCode};
 use isopod_node_net::body::Body;
 use isopod_node_net::local::{CallError, Caller};
-use isopod_node_net::traffic::Traffic;
-use tokio::time::{Instant, timeout};
+use isopod_node_net::traffic::{TraceContext, Traffic};
+use isopod_telemetry::{Hop, Record};
+use isopod_traffic::Client;
 
-use super::DataPath;
+use super::{DataPath, Source};
 use super::endpoint::Endpoint;
 use super::remote::{ConnectError, Failed, Wire};
-use super::response::{ResponseBody, text};
+use super::response::{ResponseBody, attach, text};
 use super::routes::Route;
-use super::upgrade::Offer;
+use super::upgrade::{Offer, Switched};
+use super::wake::Wait;
 use crate::facts::Policy;
-use crate::headers::{is_grpc, strip_request, strip_response};
+use crate::headers::{is_grpc, strip_response};
 
 /// Endpoints tried for one request before the client hears of it.
 const MAX_ATTEMPTS: usize = 3;
-
-/// How long a request waits for an endpoint that takes it. Longer than news takes to arrive, shorter than a
-/// client's patience.
-pub(crate) const LONGEST_HOLD: Duration = Duration::from_secs(1);
-
-/// How often a waiting request looks again, besides at each change of the routes: a container that restarts
-/// at the same address changes no route.
-const HOLD_TICK: Duration = Duration::from_millis(20);
 
 /// Why an attempt gave no answer.
 enum AttemptError {
@@ -49,65 +42,65 @@ enum Outcome {
 }
 
 impl DataPath {
-    /// Has an endpoint of the route answer, and counts the answer.
+    /// Has an endpoint of the route answer a request without hop-by-hop headers, and counts the response for `client`.
     pub(crate) async fn forward(
         &self,
-        route: Route,
-        caller: Caller,
-        mut request: Request<Body>,
-    ) -> Response<ResponseBody> {
-        strip_request(&mut request);
-        let stats = Arc::clone(&route.port.stats);
-        let mut response = self.answer(route, caller, request).await;
-        strip_response(&mut response);
-        stats.answered(response.status());
-        response
-    }
-
-    async fn answer(
-        &self,
         mut route: Route,
-        caller: Caller,
+        caller: Source,
+        client: &Client,
         mut request: Request<Body>,
     ) -> Response<ResponseBody> {
+        let active = route.port.stats.enter();
+        let mut record = self.record_service(&route, caller, &mut request);
         let mut tried: Vec<SocketAddr> = Vec::new();
-        let mut held_since: Option<Instant> = None;
-        let mut setback = AttemptError::Refused;
-        loop {
+        let (mut wait, mut setback) = (Wait::default(), AttemptError::Refused);
+        let mut response = loop {
             let picked = if tried.len() < MAX_ATTEMPTS { self.pick(&route, caller, &tried) } else { None };
             let Some(endpoint) = picked else {
-                let since = *held_since.get_or_insert_with(Instant::now);
-                if !may_hold(&route, &setback) || since.elapsed() >= LONGEST_HOLD {
-                    return no_endpoint(&route, &setback);
-                }
-                route = self.hold(route).await;
+                route = match Box::pin(wait.next(self, &route, may_hold(&route, &setback))).await {
+                    Ok(Some(renewed)) => renewed,
+                    Ok(None) => break no_endpoint(&route, &setback),
+                    Err(error) => {
+                        break text(StatusCode::SERVICE_UNAVAILABLE, format!("service {}: {error}", route.port.service));
+                    }
+                };
                 tried.clear();
                 continue;
             };
+            if let Some(record) = &mut record {
+                record.set_endpoint(endpoint.addr);
+            }
             match self.attempt(&endpoint, &route, caller, request).await {
-                Outcome::Answered(response) => return response,
+                Outcome::Answered(response) => break response,
                 Outcome::Unsent(unsent, why) => {
                     self.metrics.retries.inc();
                     tried.push(endpoint.addr);
                     (request, setback) = (unsent, why);
                 }
             }
+        };
+        strip_response(&mut response);
+        active.responded(client, response.status());
+        match response.extensions_mut().get_mut::<Switched>() {
+            Some(switched) => switched._active = Some(Arc::new(active)),
+            None => response.body_mut().set_active(active),
         }
+        attach(record, &mut response);
+        response
     }
 
-    /// Waits for a change of the routes, or a moment; the route as it is then.
-    pub(crate) async fn hold(&self, route: Route) -> Route {
-        let mut swaps = self.swaps();
-        // Either way it is time to look again.
-        let _ = timeout(HOLD_TICK, swaps.changed()).await;
-        self.routes().renewed(&route).unwrap_or(route)
+    fn record_service(&self, route: &Route, caller: Source, request: &mut Request<Body>) -> Option<Box<Record>> {
+        let hop = if caller.is_ingress { Hop::Backend } else { Hop::Service };
+        let mut record = self.record(hop, caller.addr, request)?;
+        record.set_service(&route.port.service.namespace, &route.port.service.name);
+        Some(record)
     }
 
     async fn attempt(
         &self,
         endpoint: &Arc<Endpoint>,
         route: &Route,
-        caller: Caller,
+        caller: Source,
         request: Request<Body>,
     ) -> Outcome {
         let about = ErrorSubject::Service(route, endpoint);
@@ -125,10 +118,9 @@ impl DataPath {
     pub(crate) async fn call_pod(
         &self,
         endpoint: &Arc<Endpoint>,
-        caller: Caller,
-        mut request: Request<Body>,
+        caller: Source,
+        request: Request<Body>,
     ) -> Response<ResponseBody> {
-        strip_request(&mut request);
         let about = ErrorSubject::Pod(endpoint);
         // As in balancing: a pod of this node is called in process or not at all.
         let outcome = if endpoint.is_called_in_process() {
@@ -151,12 +143,14 @@ impl DataPath {
     pub(crate) async fn call_handler(
         &self,
         endpoint: &Arc<Endpoint>,
-        caller: Caller,
-        request: Request<Body>,
+        caller: Source,
+        mut request: Request<Body>,
     ) -> Option<Response<ResponseBody>> {
+        let record = self.record(Hop::Link, caller.addr, &mut request);
         let outcome = self.call_local(endpoint, ErrorSubject::Pod(endpoint), caller, request).await;
         let Outcome::Answered(mut response) = outcome else { return None };
         strip_response(&mut response);
+        attach(record, &mut response);
         Some(response)
     }
 
@@ -164,30 +158,39 @@ impl DataPath {
         &self,
         endpoint: &Arc<Endpoint>,
         about: ErrorSubject<'_>,
-        caller: Caller,
-        request: Request<Body>,
+        caller: Source,
+        mut request: Request<Body>,
     ) -> Outcome {
         let in_flight = endpoint.enter();
         let registered = endpoint.slot.registered();
-        let (call, traffic) = match registered.as_ref() {
+        let (call, traffic, record) = match registered.as_ref() {
             Some(_) if request.extensions().get::<Offer>().is_some() => {
                 return Outcome::Answered(no_upgrade(about));
             }
             Some(local) => {
+                let mut record = self.record(Hop::Guest, caller.addr, &mut request);
+                if let Some(record) = &mut record {
+                    record.set_pod(&local.pod.namespace, &local.pod.name);
+                    let context = TraceContext::of(request.headers());
+                    request.extensions_mut().insert(context);
+                }
                 let traffic = Arc::clone(&local.pod.traffic);
                 let request = request.map(|body| traffic.count(body, Traffic::received));
-                (local.handler.call(caller, request), traffic)
+                (local.handler.call(Caller { addr: caller.addr }, request), traffic, record)
             }
             None => return Outcome::Unsent(request, AttemptError::Refused),
         };
         drop(registered);
-        match call.await {
-            Ok(response) => Outcome::Answered(
-                response.map(|body| ResponseBody::local(traffic.count(body, Traffic::sent), in_flight)),
-            ),
-            Err(CallError::Refused(request)) => Outcome::Unsent(*request, AttemptError::Refused),
-            Err(error) => Outcome::Answered(failed_call(about, &error)),
-        }
+        let mut response = match call.await {
+            Ok(response) => {
+                endpoint.reached();
+                response.map(|body| ResponseBody::local(traffic.count(body, Traffic::sent), in_flight))
+            }
+            Err(CallError::Refused(request)) => return Outcome::Unsent(*request, AttemptError::Refused),
+            Err(error) => failed_call(about, &error),
+        };
+        attach(record, &mut response);
+        Outcome::Answered(response)
     }
 
     async fn call_remote(
@@ -195,7 +198,7 @@ impl DataPath {
         endpoint: &Arc<Endpoint>,
         wire: Wire,
         about: ErrorSubject<'_>,
-        caller: Caller,
+        caller: Source,
         request: Request<Body>,
     ) -> Outcome {
         match self.send(endpoint, wire, about, caller, request).await {
@@ -228,11 +231,11 @@ impl DataPath {
         endpoint: &Arc<Endpoint>,
         wire: Wire,
         about: ErrorSubject<'_>,
-        caller: Caller,
+        caller: Source,
         mut request: Request<Body>,
     ) -> Result<Response<ResponseBody>, Failed> {
-        let in_flight = endpoint.enter();
         if request.extensions().get::<Offer>().is_some() {
+            let in_flight = endpoint.enter();
             return match Box::pin(self.upgrade(endpoint, caller, request)).await {
                 Err(Failed::Connect(_, ConnectError::HttpOnly)) => Ok(no_upgrade(about)),
                 sent => Ok(sent?.map(|body| ResponseBody::local(body, in_flight))),
@@ -240,15 +243,16 @@ impl DataPath {
         }
         if !endpoint.is_remote_handler() {
             let wire = if is_grpc(&request) { Wire::Http2 } else { wire };
-            match self.exchange(&in_flight, wire, caller, request).await {
+            match self.exchange(endpoint, wire, caller, request).await {
                 Err(Failed::Connect(unsent, ConnectError::HttpOnly)) => request = *unsent,
-                sent => return Ok(sent?.map(|body| ResponseBody::remote(body, in_flight))),
+                sent => return sent,
             }
         }
         let Ok(Some(peer)) = self.peer_for(endpoint.addr, endpoint.place) else {
             return Err(Failed::Connect(Box::new(request), ConnectError::Unavailable));
         };
-        let response = peer.request(self.envelope(endpoint.addr, endpoint.place, caller), request).await?;
+        let in_flight = endpoint.enter();
+        let response = Box::pin(peer.request(self.envelope(endpoint.addr, endpoint.place, caller), request)).await?;
         Ok(response.map(|body| ResponseBody::local(body, in_flight)))
     }
 }

@@ -4,31 +4,30 @@
 //! the real client. A failure before anything was sent returns the request for a retry.
 
 use std::io;
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, Request, Response};
+use http::{Request, Response};
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use hyper::body::Incoming;
-use hyper::client::conn::{http1, http2};
+use http_body_util::BodyExt as _;
+use hyper::client::conn::http2;
 use hyper_util::rt::TokioIo;
 use isopod_node_net::body::{Body, BoxError, empty_body};
-use isopod_node_net::local::Caller;
 use tokio::time::Instant;
 
-use super::DataPath;
 use super::endpoint::{Endpoint, InFlight};
+use super::http1::{self, Connection, Download};
+use super::response::ResponseBody;
+use super::{DataPath, Source};
 use crate::headers::{ask_for_trailers, drop_repeated_host, keep_body_of_get, to_origin_form};
-use crate::interim;
 use crate::spawn::Spawn;
 
 /// Connections an endpoint keeps idle; beyond, the oldest is closed. A caller with more requests at once than this opens
 /// some anew.
-const MAX_IDLE: usize = 64;
+const MAX_IDLE: usize = 128;
 
 /// How requests travel over a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,21 +37,21 @@ pub(crate) enum Wire {
     Http2,
 }
 
-/// The idle connections to one endpoint.
+/// The idle connections to one endpoint. Those of HTTP/2 stay here while they are used.
 #[derive(Default)]
 pub(crate) struct Pool {
-    idle: Mutex<Vec<Idle>>,
+    http1: IdleList<Box<Connection>>,
+    http2: IdleList<http2::SendRequest<Body>>,
 }
 
-struct Idle {
-    source: IpAddr,
-    since: Instant,
-    sender: Sender,
-}
+/// Connections of one kind, the most recently used last.
+struct IdleList<C>(Mutex<Vec<Idle<C>>>);
 
-enum Sender {
-    Http1(http1::SendRequest<Body>),
-    Http2(http2::SendRequest<Body>),
+struct Idle<C> {
+    source: Source,
+    /// Set by the first sweep that finds it, so that a request reads no clock.
+    since: Option<Instant>,
+    connection: C,
 }
 
 /// Why there is no response.
@@ -88,151 +87,150 @@ impl ConnectError {
     }
 }
 
-impl Pool {
-    /// Closes what nobody used for this long.
-    pub(crate) fn close_idle(&self, unused: Duration) {
-        self.idle().retain(|idle| idle.since.elapsed() < unused && !idle.sender.is_closed());
-    }
-
-    /// A connection from this source that can take a request at once.
-    fn take(&self, source: IpAddr, wire: Wire) -> Option<Sender> {
-        let mut idle = self.idle();
-        idle.retain(|idle| !idle.sender.is_closed());
-        let found = idle.iter().rposition(|idle| {
-            idle.source == source && idle.sender.wire() == wire && idle.sender.is_ready()
-        })?;
-        if let Sender::Http2(sender) = &idle[found].sender {
-            let shared = sender.clone();
-            idle[found].since = Instant::now();
-            return Some(Sender::Http2(shared));
-        }
-        Some(idle.remove(found).sender)
-    }
-
-    fn put(&self, source: IpAddr, sender: Sender) {
-        let mut idle = self.idle();
-        if !sender.is_closed() {
-            if idle.len() >= MAX_IDLE {
-                idle.remove(0);
-            }
-            idle.push(Idle { source, since: Instant::now(), sender });
-        }
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<Idle>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+impl<C> Default for IdleList<C> {
+    fn default() -> Self {
+        IdleList(Mutex::default())
     }
 }
 
-impl Sender {
-    fn wire(&self) -> Wire {
-        match self {
-            Sender::Http1(_) => Wire::Http1,
-            Sender::Http2(_) => Wire::Http2,
+impl<C> IdleList<C> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Idle<C>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn put(&self, source: Source, connection: C) {
+        let mut idle = self.lock();
+        if idle.len() >= MAX_IDLE {
+            idle.remove(0);
+        }
+        idle.push(Idle { source, since: None, connection });
+    }
+
+    fn sweep(&self, unused: Duration, is_open: impl Fn(&mut C) -> bool) {
+        self.lock().retain_mut(|idle| {
+            idle.since.get_or_insert_with(Instant::now).elapsed() < unused && is_open(&mut idle.connection)
+        });
+    }
+}
+
+impl Pool {
+    /// Closes what the server has closed, and what nobody has used since a call that was at least `unused` ago.
+    pub(crate) fn close_idle(&self, unused: Duration) {
+        self.http1.sweep(unused, |connection| connection.is_usable());
+        self.http2.sweep(unused, |sender| !sender.is_closed());
+    }
+
+    fn take_http1(&self, source: Source) -> Option<Box<Connection>> {
+        loop {
+            let mut connection = {
+                let mut idle = self.http1.lock();
+                let found = idle.iter().rposition(|idle| idle.source == source)?;
+                idle.remove(found).connection
+            };
+            if connection.is_usable() {
+                return Some(connection);
+            }
         }
     }
 
-    fn is_ready(&self) -> bool {
-        match self {
-            Sender::Http1(sender) => sender.is_ready(),
-            Sender::Http2(sender) => sender.is_ready(),
-        }
-    }
-
-    fn is_closed(&self) -> bool {
-        match self {
-            Sender::Http1(sender) => sender.is_closed(),
-            Sender::Http2(sender) => sender.is_closed(),
-        }
-    }
-
-    /// Sends; a request that was never written comes back with the error.
-    async fn send(
-        &mut self,
-        request: Request<Body>,
-    ) -> Result<Response<Incoming>, (hyper::Error, Option<Request<Body>>)> {
-        let sent = match self {
-            Sender::Http1(sender) => sender.try_send_request(request).await,
-            Sender::Http2(sender) => sender.try_send_request(request).await,
-        };
-        sent.map_err(|mut failed| {
-            let unsent = failed.take_message();
-            (failed.into_error(), unsent)
-        })
+    fn share_http2(&self, source: Source) -> Option<http2::SendRequest<Body>> {
+        let mut idle = self.http2.lock();
+        idle.retain(|idle| !idle.connection.is_closed());
+        let found = idle.iter_mut().rfind(|idle| idle.source == source && idle.connection.is_ready())?;
+        found.since = None;
+        Some(found.connection.clone())
     }
 }
 
 impl DataPath {
-    /// Sends a request to the endpoint that `in_flight` counts it for.
+    /// Sends a request to an endpoint, where it counts as in flight until its response is dropped.
     pub(crate) async fn exchange(
         &self,
-        in_flight: &InFlight,
+        endpoint: &Arc<Endpoint>,
         wire: Wire,
-        caller: Caller,
+        caller: Source,
         mut request: Request<Body>,
-    ) -> Result<Response<Received>, Failed> {
-        let (endpoint, source) = (in_flight.endpoint(), caller.addr);
+    ) -> Result<Response<ResponseBody>, Failed> {
+        let in_flight = endpoint.enter();
         if self.is_node_down(endpoint.addr, endpoint.place) {
             endpoint.pool.close_idle(Duration::ZERO);
         }
-        while let Some(mut sender) = endpoint.pool.take(source, wire) {
-            prepare(&mut request, wire).await;
-            let again = repeatable(&request);
-            match sender.send(request).await {
-                Ok(response) => return Ok(received(response, endpoint, source, sender)),
-                // The server closed the connection just as it was to be used again, as servers may at any
-                // time (RFC 9112 §9.3.1): try the next.
-                Err((_, Some(unsent))) => request = unsent,
-                // What was sent is repeated once, on a new connection (RFC 9110 §9.2.2).
-                Err((error, None)) => {
-                    request = again
-                        .filter(|_| is_closed_by_server(&error))
-                        .ok_or_else(|| Failed::Lost(error.into()))?;
-                    break;
+        if wire == Wire::Http2 {
+            let response = Box::pin(self.exchange_http2(endpoint, caller, request)).await?;
+            return Ok(response.map(|body| ResponseBody::local(body, in_flight)));
+        }
+        let mut pooled = endpoint.pool.take_http1(caller);
+        loop {
+            let may_repeat = pooled.is_some() && is_repeatable(&request);
+            let connection = match pooled.take() {
+                Some(connection) => connection,
+                None => match Box::pin(self.open(endpoint, caller)).await {
+                    Ok(stream) => Connection::new(stream),
+                    Err(error) => return Err(Failed::Connect(Box::new(request), error)),
+                },
+            };
+            ask_for_trailers(&mut request);
+            to_origin_form(&mut request);
+            if !request.body().is_end_stream() {
+                Box::pin(keep_body_of_get(&mut request)).await;
+            }
+            match connection.send(&mut request, &self.pooled).await {
+                Ok(response) => {
+                    let received = |body| Received { body: Some(body), source: caller, in_flight };
+                    return Ok(response.map(received).map(ResponseBody::remote));
                 }
+                // A server may close an idle connection at any time (RFC 9112 §9.3.1). The request is repeated once, on
+                // a new connection (RFC 9110 §9.2.2).
+                Err(http1::Error::Closed) if may_repeat => {}
+                Err(error) => return Err(Failed::Lost(error.into())),
             }
-        }
-        let mut sender = match Box::pin(self.connect(endpoint, caller, wire)).await {
-            Ok(sender) => sender,
-            Err(error) => return Err(Failed::Connect(Box::new(request), error)),
-        };
-        prepare(&mut request, wire).await;
-        if let Sender::Http2(shared) = &sender {
-            endpoint.pool.put(source, Sender::Http2(shared.clone()));
-        }
-        match sender.send(request).await {
-            Ok(response) => Ok(received(response, endpoint, source, sender)),
-            Err((error, Some(unsent))) => Err(Failed::Connect(Box::new(unsent), error.into())),
-            Err((error, None)) => Err(Failed::Lost(error.into())),
         }
     }
 
-    async fn connect(&self, endpoint: &Endpoint, caller: Caller, wire: Wire) -> Result<Sender, ConnectError> {
+    async fn exchange_http2(
+        &self,
+        endpoint: &Endpoint,
+        caller: Source,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, Failed> {
+        let mut may_reuse = true;
+        loop {
+            let pooled = may_reuse.then(|| endpoint.pool.share_http2(caller)).flatten();
+            let is_reused = pooled.is_some();
+            let mut sender = match pooled {
+                Some(sender) => sender,
+                None => match Box::pin(self.connect_http2(endpoint, caller)).await {
+                    Ok(sender) => sender,
+                    Err(error) => return Err(Failed::Connect(Box::new(request), error)),
+                },
+            };
+            drop_repeated_host(&mut request);
+            let copy = (is_reused && is_repeatable(&request)).then(|| without_body(&request));
+            let mut failed = match sender.try_send_request(request).await {
+                Ok(response) => return Ok(response.map(|body| body.map_err(Into::into).boxed_unsync())),
+                Err(failed) => failed,
+            };
+            request = match (failed.take_message(), failed.into_error()) {
+                (Some(unsent), _) if is_reused => unsent,
+                (Some(unsent), error) => return Err(Failed::Connect(Box::new(unsent), error.into())),
+                (None, error) => {
+                    copy.filter(|_| is_closed_by_server(&error)).ok_or_else(|| Failed::Lost(error.into()))?
+                }
+            };
+            may_reuse = false;
+        }
+    }
+
+    async fn connect_http2(
+        &self,
+        endpoint: &Endpoint,
+        caller: Source,
+    ) -> Result<http2::SendRequest<Body>, ConnectError> {
         let io = TokioIo::new(self.open(endpoint, caller).await?);
-        Ok(match wire {
-            Wire::Http1 => {
-                let (sender, connection) = http1::handshake(io).await?;
-                self.pooled.spawn(connection);
-                Sender::Http1(sender)
-            }
-            Wire::Http2 => {
-                let (sender, connection) = http2::handshake(Spawn(self.pooled.clone()), io).await?;
-                self.pooled.spawn(connection);
-                Sender::Http2(sender)
-            }
-        })
-    }
-}
-
-/// Gives a request the form that the connection needs. Idempotent.
-async fn prepare(request: &mut Request<Body>, wire: Wire) {
-    if wire == Wire::Http1 {
-        ask_for_trailers(request);
-        to_origin_form(request);
-        keep_body_of_get(request).await;
-        interim::relay(request);
-    } else {
-        drop_repeated_host(request);
+        let (sender, connection) = http2::handshake(Spawn(self.pooled.clone()), io).await?;
+        self.pooled.spawn(connection);
+        endpoint.pool.http2.put(caller, sender.clone());
+        Ok(sender)
     }
 }
 
@@ -245,58 +243,32 @@ fn is_closed_by_server(error: &hyper::Error) -> bool {
         || cause.is_some_and(|cause| matches!(cause.kind(), BrokenPipe | ConnectionReset))
 }
 
-/// A copy of a request that may be sent twice without harm: of an idempotent method, without a body.
-fn repeatable(request: &Request<Body>) -> Option<Request<Body>> {
-    let idempotent = [Method::GET, Method::HEAD, Method::OPTIONS, Method::PUT, Method::DELETE, Method::TRACE];
-    if !idempotent.contains(request.method()) || !request.body().is_end_stream() {
-        return None;
-    }
+/// Whether a request may be sent twice without harm.
+fn is_repeatable(request: &Request<Body>) -> bool {
+    request.method().is_idempotent() && request.body().is_end_stream()
+}
+
+fn without_body(request: &Request<Body>) -> Request<Body> {
     let mut copy = Request::new(empty_body());
     *copy.method_mut() = request.method().clone();
     *copy.uri_mut() = request.uri().clone();
     *copy.version_mut() = request.version();
     *copy.headers_mut() = request.headers().clone();
-    if request.uri().authority().is_some() {
-        *copy.extensions_mut() = request.extensions().clone();
-    }
-    Some(copy)
+    copy
 }
 
-/// A response's body; its end gives the connection back to the pool.
+/// The body of an HTTP/1 response. Dropping it after its end returns the connection to the pool.
 pub(crate) struct Received {
-    body: Incoming,
-    lease: Option<Lease>,
-    /// It was read to its end, which a body in chunks does not say of itself.
-    has_ended: bool,
-}
-
-/// An HTTP/1 connection, which has one request at a time. (HTTP/2 connections stay in the pool.)
-struct Lease {
-    endpoint: Arc<Endpoint>,
-    source: IpAddr,
-    sender: http1::SendRequest<Body>,
-}
-
-fn received(
-    response: Response<Incoming>,
-    endpoint: &Arc<Endpoint>,
-    source: IpAddr,
-    sender: Sender,
-) -> Response<Received> {
-    let lease = match sender {
-        Sender::Http1(sender) => Some(Lease { endpoint: Arc::clone(endpoint), source, sender }),
-        Sender::Http2(_) => None,
-    };
-    response.map(|body| Received { body, lease, has_ended: false })
+    /// None only while it is dropped.
+    body: Option<Download>,
+    source: Source,
+    in_flight: InFlight,
 }
 
 impl Drop for Received {
     fn drop(&mut self) {
-        // A connection whose response was not read to its end cannot be used again.
-        if let Some(Lease { endpoint, source, sender }) = self.lease.take()
-            && (self.has_ended || self.body.is_end_stream())
-        {
-            endpoint.pool.put(source, Sender::Http1(sender));
+        if let Some(connection) = self.body.take().and_then(Download::into_connection) {
+            self.in_flight.endpoint().pool.http1.put(self.source, connection);
         }
     }
 }
@@ -309,20 +281,15 @@ impl HttpBody for Received {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
-        match &frame {
-            None => self.has_ended = true,
-            Some(Err(_)) => self.lease = None,
-            Some(Ok(_)) => {}
-        }
-        Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
+        let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        body.poll_frame(cx).map(|frame| frame.map_err(BoxError::from).transpose())
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.body.as_ref().is_none_or(Download::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.body.as_ref().map(Download::size_hint).unwrap_or_default()
     }
 }

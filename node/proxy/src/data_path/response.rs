@@ -10,20 +10,24 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use isopod_node_net::body::{Body, BoxError};
+use isopod_telemetry::Record;
 
 use super::endpoint::InFlight;
 use super::remote::Received;
+use crate::metrics::Active;
 
-/// The body of an answer. It is not boxed once more, and holds what the request occupies until it is sent.
-pub(crate) struct ResponseBody {
-    source: Source,
-    _in_flight: Option<InFlight>,
-    _open: Option<OpenRequests>,
+/// The body of a response. It holds what the request occupies until it is dropped.
+pub struct ResponseBody {
+    content: Content,
+    active: Option<Active>,
+    open: Option<OpenRequests>,
+    #[expect(clippy::vec_box, reason = "records are large, and boxed while their request is in flight")]
+    records: Vec<Box<Record>>,
 }
 
-enum Source {
+enum Content {
     Text(Option<Bytes>),
-    Local(Body),
+    Boxed { body: Body, _in_flight: Option<InFlight> },
     Remote(Received),
 }
 
@@ -45,27 +49,54 @@ impl Drop for OpenRequests {
 }
 
 impl ResponseBody {
+    fn new(content: Content) -> ResponseBody {
+        ResponseBody { content, active: None, open: None, records: Vec::new() }
+    }
+
+    /// Any body.
+    pub fn boxed(body: Body) -> ResponseBody {
+        ResponseBody::new(Content::Boxed { body, _in_flight: None })
+    }
+
     /// A response that holds no pooled connection, such as that of a pod that runs in process.
     pub(crate) fn local(body: Body, in_flight: InFlight) -> ResponseBody {
-        ResponseBody { source: Source::Local(body), _in_flight: Some(in_flight), _open: None }
+        ResponseBody::new(Content::Boxed { body, _in_flight: Some(in_flight) })
     }
 
-    /// The response that came over a connection.
-    pub(crate) fn remote(body: Received, in_flight: InFlight) -> ResponseBody {
-        ResponseBody { source: Source::Remote(body), _in_flight: Some(in_flight), _open: None }
+    /// The response that came over an HTTP/1 connection.
+    pub(crate) fn remote(body: Received) -> ResponseBody {
+        ResponseBody::new(Content::Remote(body))
     }
 
-    /// The same, counted as open on its connection until it is sent.
-    pub(crate) fn counted(self, open: OpenRequests) -> ResponseBody {
-        ResponseBody { _open: Some(open), ..self }
+    /// Counts it as open on its connection until it is sent.
+    pub(crate) fn set_open(&mut self, open: OpenRequests) {
+        self.open = Some(open);
+    }
+
+    /// Counts it as in flight to its Service until it is sent.
+    pub(crate) fn set_active(&mut self, active: Active) {
+        self.active = Some(active);
     }
 }
 
-/// An answer of the proxy itself: one line that says what is wrong.
-pub(crate) fn text(status: StatusCode, mut line: String) -> Response<ResponseBody> {
+impl From<Body> for ResponseBody {
+    fn from(body: Body) -> ResponseBody {
+        ResponseBody::boxed(body)
+    }
+}
+
+/// Notes a response in the record of its request, which then ends with the response's body.
+pub(crate) fn attach(record: Option<Box<Record>>, response: &mut Response<ResponseBody>) {
+    if let Some(mut record) = record {
+        record.responded(response);
+        response.body_mut().records.push(record);
+    }
+}
+
+/// A response of the proxy itself: one line that says what is wrong.
+pub fn text(status: StatusCode, mut line: String) -> Response<ResponseBody> {
     line.push('\n');
-    let source = Source::Text(Some(line.into()));
-    let mut response = Response::new(ResponseBody { source, _in_flight: None, _open: None });
+    let mut response = Response::new(ResponseBody::new(Content::Text(Some(line.into()))));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     response
@@ -79,26 +110,30 @@ impl HttpBody for ResponseBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        match &mut self.source {
-            Source::Text(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
-            Source::Local(body) => Pin::new(body).poll_frame(cx),
-            Source::Remote(body) => Pin::new(body).poll_frame(cx),
+        let polled = match &mut self.content {
+            Content::Text(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
+            Content::Boxed { body, .. } => Pin::new(body).poll_frame(cx),
+            Content::Remote(body) => Pin::new(body).poll_frame(cx),
+        };
+        if let Poll::Ready(Some(Ok(frame))) = &polled {
+            self.records.iter_mut().for_each(|record| record.sent(frame.data_ref().map_or(0, Bytes::len)));
         }
+        polled
     }
 
     fn is_end_stream(&self) -> bool {
-        match &self.source {
-            Source::Text(bytes) => bytes.is_none(),
-            Source::Local(body) => body.is_end_stream(),
-            Source::Remote(body) => body.is_end_stream(),
+        match &self.content {
+            Content::Text(bytes) => bytes.is_none(),
+            Content::Boxed { body, .. } => body.is_end_stream(),
+            Content::Remote(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
-        match &self.source {
-            Source::Text(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)),
-            Source::Local(body) => body.size_hint(),
-            Source::Remote(body) => body.size_hint(),
+        match &self.content {
+            Content::Text(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)),
+            Content::Boxed { body, .. } => body.size_hint(),
+            Content::Remote(body) => body.size_hint(),
         }
     }
 }

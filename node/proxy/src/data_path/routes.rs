@@ -1,12 +1,12 @@
 //! The immutable routing table that the data path reads. A change of a Service replaces it atomically.
 //!
-//! Unchanged parts are shared between successive tables.
+//! Successive tables share what is unchanged, so the cost of a change does not grow with the number of Services.
 
-use std::collections::hash_map::Entry as MapEntry;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::endpoint::Endpoint;
 use crate::facts::{Addressing, Affinity, AppProtocol, Locality, Policy, ServiceName};
@@ -14,17 +14,25 @@ use crate::metrics::ServiceStats;
 use crate::names::{Directory, spelled_address};
 
 /// Everything the proxy knows of where requests go.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(crate) struct Routes {
-    by_addr: HashMap<SocketAddr, Route>,
+    by_addr: imbl::HashMap<SocketAddr, Route>,
+    /// By namespace, then name, so that a lookup allocates nothing.
+    services: imbl::HashMap<Arc<str>, imbl::HashMap<Arc<str>, Arc<ServiceRoute>>>,
+    /// The Services that `derived` is computed from.
+    contributors: imbl::OrdMap<Arc<ServiceName>, Arc<ServiceRoute>>,
+    derived: Arc<Derived>,
+}
+
+/// The tables in which Services depend on each other. They are rebuilt whole.
+#[derive(Default)]
+struct Derived {
     /// The ports of load balancers, at the node's address.
     balanced: HashMap<SocketAddr, Route>,
     /// Where Services take datagrams.
     datagrams: HashMap<SocketAddr, (Arc<DatagramRoute>, Side)>,
     /// The pods behind them, by address and port.
     takers: HashMap<SocketAddr, Locality>,
-    /// By namespace, then name, so that a lookup allocates nothing.
-    services: HashMap<Box<str>, HashMap<Box<str>, Arc<ServiceRoute>>>,
 }
 
 /// A Service's port, as seen by who calls it.
@@ -75,6 +83,8 @@ pub(crate) struct PortRoute {
     pub(crate) protocol: AppProtocol,
     pub(crate) affinity: Affinity,
     pub(crate) stats: Arc<ServiceStats>,
+    /// How long a request waits for a pod, if the Service scales up from zero.
+    pub(crate) wake_timeout: Option<Duration>,
     pub(crate) inside: Backends,
     pub(crate) outside: Backends,
 }
@@ -107,72 +117,80 @@ pub(crate) struct Backends {
 }
 
 impl Routes {
-    /// The table of these services. `node_port_addr` is where node ports listen.
-    pub(crate) fn new(
-        services: impl IntoIterator<Item = Arc<ServiceRoute>>,
-        node_port_addr: IpAddr,
-    ) -> Routes {
-        let mut all: Vec<_> = services.into_iter().collect();
-        // Two Services never have the same address; if they did, the answer must not change from one table
-        // to the next.
-        all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        let mut routes = Routes::default();
-        for service in all {
-            for (addr, route) in service.addresses(node_port_addr) {
-                if let MapEntry::Vacant(free) = routes.by_addr.entry(addr) {
-                    free.insert(route);
+    /// This table with some Services replaced or removed, and the addresses whose route may differ there. Node ports and
+    /// load balancers listen at `node`.
+    pub(crate) fn updated(
+        &self,
+        changes: impl IntoIterator<Item = (Arc<ServiceName>, Option<Arc<ServiceRoute>>)>,
+        node: IpAddr,
+    ) -> (Routes, Vec<SocketAddr>) {
+        let (mut routes, mut changed, mut must_derive) = (self.clone(), Vec::new(), false);
+        for (name, service) in changes {
+            for (addr, _) in self.service(&name.namespace, &name.name).iter().flat_map(|old| old.addresses(node)) {
+                // A newer Service may have been given the address.
+                if routes.by_addr.get(&addr).is_some_and(|route| route.port.service == name) {
+                    routes.by_addr.remove(&addr);
+                }
+                changed.push(addr);
+            }
+            must_derive |= routes.contributors.remove(&name).is_some();
+            let named = routes.services.entry(Arc::from(&*name.namespace)).or_default();
+            let Some(service) = service else {
+                named.remove(&*name.name);
+                if named.is_empty() {
+                    routes.services.remove(&*name.namespace);
+                }
+                continue;
+            };
+            named.insert(Arc::from(&*name.name), Arc::clone(&service));
+            for (addr, route) in service.addresses(node) {
+                routes.by_addr.insert(addr, route);
+                changed.push(addr);
+            }
+            if service.is_balanced || !service.datagrams.is_empty() || service.tcp_at(node).next().is_some() {
+                must_derive = true;
+                routes.contributors.insert(name, service);
+            }
+        }
+        if must_derive {
+            routes.derived = Arc::new(routes.derive(node));
+            changed.extend(self.derived.balanced.keys().chain(routes.derived.balanced.keys()));
+        }
+        (routes, changed)
+    }
+
+    fn derive(&self, node: IpAddr) -> Derived {
+        let mut derived = Derived::default();
+        for service in self.contributors.values() {
+            for port in &service.datagrams {
+                derived.takers.extend(port.inside.iter().chain(port.outside.iter()).copied());
+                for (addr, side) in service.reach.addresses(port.port, port.node_port, node) {
+                    derived.datagrams.entry(addr).or_insert_with(|| (Arc::clone(port), side));
+                }
+            }
+        }
+        // A load balancer gets the ports that are free. One with the API's port would cut pods off from the API.
+        let mut taken: HashSet<_> = self.contributors.values().flat_map(|service| service.tcp_at(node)).collect();
+        for service in self.contributors.values().filter(|service| service.is_balanced && !node.is_unspecified()) {
+            for port in &service.ports {
+                let addr = SocketAddr::new(node, port.port);
+                if taken.insert(addr) {
+                    derived.balanced.insert(addr, Route { port: Arc::clone(port), side: Side::Outside });
                 }
             }
             for port in &service.datagrams {
-                routes.takers.extend(port.inside.iter().chain(port.outside.iter()).copied());
-                for (addr, side) in service.reach.addresses(port.port, port.node_port, node_port_addr) {
-                    routes.datagrams.entry(addr).or_insert_with(|| (Arc::clone(port), side));
+                let addr = SocketAddr::new(node, port.port);
+                if !derived.takers.contains_key(&addr) {
+                    derived.datagrams.entry(addr).or_insert_with(|| (Arc::clone(port), Side::Outside));
                 }
             }
-            let named = routes.services.entry(service.name.namespace.clone()).or_default();
-            named.insert(service.name.name.clone(), service);
         }
-        routes
-    }
-
-    /// The same table with the ports of load balancers at the node's address, as far as they are free there.
-    pub(crate) fn balanced_at(mut self, node: IpAddr) -> Routes {
-        let mut all: Vec<_> = self.services().filter(|service| service.is_balanced).cloned().collect();
-        if all.is_empty() || node.is_unspecified() {
-            return self;
-        }
-        all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        // An address of a Service is no endpoint: one with the API's port would cut pods off from the API.
-        let served: HashSet<SocketAddr> = self
-            .services()
-            .flat_map(|service| &service.ports)
-            .flat_map(|port| port.inside.endpoints.iter().chain(port.outside.endpoints.iter()))
-            .map(|endpoint| endpoint.addr)
-            .filter(|addr| addr.ip() == node)
-            .collect();
-        for port in all.iter().flat_map(|service| &service.ports) {
-            let addr = SocketAddr::new(node, port.port);
-            if self.by_addr(addr).is_none() && !served.contains(&addr) {
-                self.balanced.insert(addr, Route { port: Arc::clone(port), side: Side::Outside });
-            }
-        }
-        for port in all.iter().flat_map(|service| &service.datagrams) {
-            let addr = SocketAddr::new(node, port.port);
-            if !self.takers.contains_key(&addr) {
-                self.datagrams.entry(addr).or_insert_with(|| (Arc::clone(port), Side::Outside));
-            }
-        }
-        self
+        derived
     }
 
     /// The route that an address stands for.
     pub(crate) fn by_addr(&self, addr: SocketAddr) -> Option<&Route> {
-        self.by_addr.get(&addr).or_else(|| self.balanced.get(&addr))
-    }
-
-    /// Every address that the proxy answers for a Service on the node itself.
-    pub(crate) fn host_addresses(&self) -> impl Iterator<Item = (SocketAddr, &Route)> {
-        self.addresses().chain(self.balanced.iter().map(|(addr, route)| (*addr, route)))
+        self.by_addr.get(&addr).or_else(|| self.derived.balanced.get(&addr))
     }
 
     /// The Services' own addresses and node ports. Not the ports of load balancers: in a pod's network the node's address
@@ -183,18 +201,18 @@ impl Routes {
 
     /// Where datagrams to this address go, if a Service has it.
     pub(crate) fn takers(&self, addr: SocketAddr) -> Option<(&UdpBackends, &DatagramRoute)> {
-        let (port, side) = self.datagrams.get(&addr)?;
+        let (port, side) = self.derived.datagrams.get(&addr)?;
         Some((if *side == Side::Inside { &port.inside } else { &port.outside }, port))
     }
 
     /// Every address at which a Service takes datagrams.
     pub(crate) fn datagrams(&self) -> impl Iterator<Item = (SocketAddr, &DatagramRoute, Side)> {
-        self.datagrams.iter().map(|(addr, (port, side))| (*addr, &**port, *side))
+        self.derived.datagrams.iter().map(|(addr, (port, side))| (*addr, &**port, *side))
     }
 
     /// Where the pod is that takes datagrams at this address, if one of a Service does.
     pub(crate) fn taker(&self, addr: SocketAddr) -> Option<Locality> {
-        self.takers.get(&addr).copied()
+        self.derived.takers.get(&addr).copied()
     }
 
     /// The Service of this name.
@@ -204,7 +222,7 @@ impl Routes {
 
     /// All Services.
     pub(crate) fn services(&self) -> impl Iterator<Item = &Arc<ServiceRoute>> {
-        self.services.values().flat_map(HashMap::values)
+        self.services.values().flat_map(|named| named.values())
     }
 
     /// The same route in this table, if the Service still has the port.
@@ -251,6 +269,15 @@ impl ServiceRoute {
         self.ports.iter().find(http).or_else(|| self.ports.first())
     }
 
+    /// Its node ports and endpoints at the node's address.
+    fn tcp_at(&self, node: IpAddr) -> impl Iterator<Item = SocketAddr> {
+        self.ports.iter().flat_map(move |port| {
+            let endpoints = port.inside.endpoints.iter().chain(port.outside.endpoints.iter());
+            let node_port = port.node_port.map(|number| SocketAddr::new(node, number));
+            endpoints.map(|endpoint| endpoint.addr).filter(move |addr| addr.ip() == node).chain(node_port)
+        })
+    }
+
     fn addresses(&self, node_port_addr: IpAddr) -> Vec<(SocketAddr, Route)> {
         let of_port = |port: &Arc<PortRoute>| {
             let route = |side| Route { port: Arc::clone(port), side };
@@ -290,6 +317,11 @@ impl Route {
 }
 
 impl PortRoute {
+    /// Whether it has no endpoint, and traffic would scale its Deployment up.
+    pub(crate) fn is_at_zero(&self) -> bool {
+        self.wake_timeout.is_some() && self.inside.endpoints.is_empty()
+    }
+
     /// Whether pods serve it at this port of theirs.
     pub(crate) fn is_served_at(&self, port: u16) -> bool {
         self.inside.endpoints.iter().any(|endpoint| endpoint.addr.port() == port)

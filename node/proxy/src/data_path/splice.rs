@@ -3,16 +3,15 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use isopod_node_net::local::Caller;
 use isopod_node_net::traffic::Stream;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::DataPath;
+use super::{DataPath, Source, client_of};
 use super::endpoint::InFlight;
-use super::forward::LONGEST_HOLD;
 use super::remote::ConnectError;
 use super::routes::Route;
+use super::wake::Wait;
+use crate::metrics::Active;
 
 /// Endpoints tried before the client's connection is closed.
 const MAX_ATTEMPTS: usize = 3;
@@ -38,16 +37,18 @@ pub(crate) async fn until_stopped<E: std::fmt::Display>(
 
 /// What connecting to a Service found.
 pub(crate) enum Backend {
-    Socket(Stream, InFlight),
+    Socket(Stream, (InFlight, Active)),
     /// A `wasi:http` handler: the connection is to be served as HTTP.
     Handler,
+    /// The Service is at zero and got no pod, for this reason.
+    NotWoken(String),
     None,
 }
 
-/// Connects to an endpoint of the route. If its pods have just gone, waits a moment for newer routes.
+/// Connects to an endpoint of the route. If its pods have just gone or are yet to start, waits for them.
 pub(crate) async fn connect(path: &DataPath, route: &Route, peer: SocketAddr) -> Backend {
-    let (caller, mut route) = (Caller { addr: peer.ip() }, route.clone());
-    let mut held_since = None;
+    let (caller, mut route) = (Source { addr: peer.ip(), is_ingress: false }, route.clone());
+    let (active, mut wait) = (route.port.stats.enter(), Wait::default());
     loop {
         let (mut tried, mut may_hold) = (Vec::new(), false);
         while tried.len() < MAX_ATTEMPTS
@@ -64,7 +65,8 @@ pub(crate) async fn connect(path: &DataPath, route: &Route, peer: SocketAddr) ->
             match path.open(&endpoint, caller).await {
                 Ok(stream) => {
                     endpoint.reached();
-                    return Backend::Socket(stream, in_flight);
+                    active.connected(client_of(path.local.traffic_of(caller.addr).as_deref()));
+                    return Backend::Socket(stream, (in_flight, active));
                 }
                 Err(ConnectError::HttpOnly) => return Backend::Handler,
                 Err(error) => {
@@ -78,10 +80,13 @@ pub(crate) async fn connect(path: &DataPath, route: &Route, peer: SocketAddr) ->
                 }
             }
         }
-        if !may_hold || held_since.get_or_insert_with(Instant::now).elapsed() >= LONGEST_HOLD {
-            tracing::debug!(service = %route.port.service, "no endpoint accepted the connection");
-            return Backend::None;
-        }
-        route = path.hold(route).await;
+        route = match Box::pin(wait.next(path, &route, may_hold)).await {
+            Ok(Some(renewed)) => renewed,
+            Ok(None) => {
+                tracing::debug!(service = %route.port.service, "no endpoint accepted the connection");
+                return Backend::None;
+            }
+            Err(error) => return Backend::NotWoken(format!("service {}: {error}", route.port.service)),
+        };
     }
 }

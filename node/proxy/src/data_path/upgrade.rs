@@ -8,12 +8,12 @@ use http_body_util::BodyExt as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use isopod_node_net::body::{Body, BoxError};
-use isopod_node_net::local::Caller;
 
-use super::DataPath;
+use super::{DataPath, Source};
 use super::endpoint::{Endpoint, InFlight};
 use super::remote::Failed;
 use crate::headers::to_origin_form;
+use crate::metrics::Active;
 
 /// Marks such a request, with its `Upgrade` header.
 #[derive(Clone)]
@@ -25,6 +25,8 @@ pub(crate) struct Switched {
     client: OnUpgrade,
     pod: OnUpgrade,
     _in_flight: Arc<InFlight>,
+    /// Keeps the Service from counting as idle.
+    pub(super) _active: Option<Arc<Active>>,
 }
 
 impl Switched {
@@ -41,7 +43,7 @@ impl DataPath {
     pub(crate) async fn upgrade(
         &self,
         endpoint: &Arc<Endpoint>,
-        caller: Caller,
+        caller: Source,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, Failed> {
         let stream = match self.open(endpoint, caller).await {
@@ -67,6 +69,7 @@ impl DataPath {
                 client,
                 pod,
                 _in_flight: Arc::new(endpoint.enter()),
+                _active: None,
             });
         }
         Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()))

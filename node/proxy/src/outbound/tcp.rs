@@ -61,6 +61,7 @@ impl OutboundProxy {
         match splice::connect(&self.path, &route, peer).await {
             Backend::Socket(far, in_flight) => Ok(passed_on(far, in_flight)),
             Backend::Handler => Ok(self.served(Target::Service(to), peer, CancellationToken::new())),
+            Backend::NotWoken(why) => Err(refused(to, why)),
             Backend::None => {
                 Err(refused(to, format!("no pod of service {} accepted the connection", route.port.service)))
             }
@@ -81,7 +82,7 @@ impl OutboundProxy {
             return Err(refused(endpoint.addr, "the pod is not listening on that port".to_owned()));
         }
         let in_flight = endpoint.enter();
-        match self.path.open(&endpoint, Caller { addr: peer.ip() }).await {
+        match self.path.open(&endpoint, Caller { addr: peer.ip() }.into()).await {
             Err(ConnectError::HttpOnly) => {
                 Ok(self.served(Target::Pod(endpoint), peer, CancellationToken::new()))
             }

@@ -233,7 +233,7 @@ pub(crate) fn to_service(
         Box::pin(async move {
             match path.taker(client, at, None) {
                 UdpTarget::Pod(to, place) => {
-                    path.open_datagrams(to, place, Caller { addr: client.ip() }).await
+                    path.open_datagrams(to, place, Caller { addr: client.ip() }.into()).await
                 }
                 UdpTarget::Nobody | UdpTarget::Outside => {
                     Err(io::Error::other("no pod is receiving datagrams"))

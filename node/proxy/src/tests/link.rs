@@ -103,7 +103,7 @@ async fn the_receiver_dials_only_its_own_pods_for_the_senders_own() {
     pair.far.observe(Event::Apply(third.node("third", None))).await;
     let peer = pair.near.path.peers.owner(pod.ip()).unwrap();
     let connect = async |source, destination| {
-        let tunnel = peer.connect(Envelope { source, destination, pod: None }).await;
+        let tunnel = peer.connect(Envelope { source, destination, pod: None, is_ingress: false }).await;
         tunnel.map_or_else(|error| error.to_string(), |_| "connected".to_owned())
     };
     let own = pair.near.pod_addr(5);

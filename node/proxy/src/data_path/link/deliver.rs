@@ -13,7 +13,6 @@ use h2::server::SendResponse;
 use http::header::{CONTENT_LENGTH, EXPECT};
 use http::{Method, Request, Response, StatusCode};
 use http_body::Body as _;
-use isopod_node_net::local::Caller;
 use isopod_node_net::{tcp_relay, udp_relay};
 use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -21,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::body::{Inbound, send_body};
 use super::protocol::{Envelope, HEADER, Kind, REPLAY_BYTES, Refusal};
 use super::tunnel::Tunnel;
-use crate::data_path::DataPath;
+use crate::data_path::{DataPath, Source};
 use crate::data_path::endpoint::Endpoint;
 use crate::data_path::response::ResponseBody;
 use crate::facts::{Locality, PodId};
@@ -49,7 +48,7 @@ impl Receiver {
         let _permit = self.streams.try_acquire().map_err(|_| Refusal::Unavailable)?;
         let header = request.headers_mut().remove(HEADER);
         let (kind, envelope) = header.as_ref().and_then(Envelope::decode).ok_or(Refusal::Forbidden)?;
-        let caller = Caller { addr: self.admit(envelope)? };
+        let caller = Source { addr: self.admit(envelope)?, is_ingress: envelope.is_ingress };
         let endpoint = self.path.endpoints.intern(envelope.destination, Locality::Here);
         match kind {
             Kind::Http => self.request(&endpoint, caller, request, respond).await,
@@ -59,7 +58,7 @@ impl Receiver {
     }
 
     /// The caller's address as the pod is to see it, if the sender may send this.
-    fn admit(&self, Envelope { source, destination, pod }: Envelope) -> Result<IpAddr, Refusal> {
+    fn admit(&self, Envelope { source, destination, pod, .. }: Envelope) -> Result<IpAddr, Refusal> {
         let path = &self.path;
         let sender = path.peers.named(&self.node).ok_or(Refusal::Forbidden)?;
         let is_senders_pod = sender.range.contains(&source);
@@ -80,7 +79,7 @@ impl Receiver {
     async fn request(
         &self,
         endpoint: &Arc<Endpoint>,
-        caller: Caller,
+        caller: Source,
         request: Request<RecvStream>,
         respond: &mut Respond,
     ) -> Result<(), Refusal> {
@@ -114,7 +113,7 @@ impl Receiver {
     async fn connection(
         &self,
         endpoint: &Arc<Endpoint>,
-        caller: Caller,
+        caller: Source,
         stream: RecvStream,
         respond: &mut Respond,
     ) -> Result<(), Refusal> {
@@ -136,7 +135,7 @@ impl Receiver {
     async fn datagrams(
         &self,
         endpoint: &Endpoint,
-        caller: Caller,
+        caller: Source,
         stream: RecvStream,
         respond: &mut Respond,
     ) -> Result<(), Refusal> {

@@ -43,7 +43,11 @@ impl Listener {
         let (connections, streams) =
             (Arc::new(Semaphore::new(CONNECTIONS)), Arc::new(Semaphore::new(STREAMS)));
         let mut handshakes = std::collections::VecDeque::new();
-        while let Some(accepted) = stop.run_until_cancelled(self.socket.accept()).await {
+        let accept = || async {
+            isopod_node_net::handover::resumed().await;
+            self.socket.accept().await
+        };
+        while let Some(accepted) = stop.run_until_cancelled(accept()).await {
             let Ok((tcp, from)) =
                 accepted.inspect_err(|error| tracing::warn!(%error, "failed to accept link connection"))
             else {

@@ -44,6 +44,8 @@ pub(crate) struct Envelope {
     pub(crate) destination: SocketAddr,
     /// None: whichever pod has the address.
     pub(crate) pod: Option<PodId>,
+    /// The source is a client of the ingress. Nodes of release 0.1 neither send nor read this.
+    pub(crate) is_ingress: bool,
 }
 
 impl Envelope {
@@ -54,7 +56,8 @@ impl Envelope {
             Kind::Udp => "udp",
         };
         let pod = self.pod.map_or(0, |pod| pod.0);
-        let text = format!("{kind} {} {} {pod:x}", self.source, self.destination);
+        let ingress = if self.is_ingress { " ingress" } else { "" };
+        let text = format!("{kind} {} {} {pod:x}{ingress}", self.source, self.destination);
         HeaderValue::try_from(text).expect("addresses and numbers are ASCII")
     }
 
@@ -70,7 +73,8 @@ impl Envelope {
         let source = words.next()?.parse::<IpAddr>().ok()?.to_canonical();
         let destination = words.next()?.parse().ok()?;
         let pod = u64::from_str_radix(words.next()?, 16).ok()?;
-        Some((kind, Envelope { source, destination, pod: (pod != 0).then_some(PodId(pod)) }))
+        let is_ingress = words.any(|word| word == "ingress");
+        Some((kind, Envelope { source, destination, pod: (pod != 0).then_some(PodId(pod)), is_ingress }))
     }
 }
 

@@ -1,0 +1,205 @@
+//! The HTTP server of all listeners.
+//!
+//! When its listener closes, a connection finishes its open requests and accepts no new ones. One periodic timer per
+//! connection enforces the timeouts, because a timer per request would slow the hot path.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use http::header::{CONNECTION, EXPECT, UPGRADE};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
+use http_body_util::BodyExt as _;
+use hyper::body::{Body as _, Incoming};
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use hyper_util::server::conn::auto;
+use isopod_node_net::body::{Body, empty_body};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::body::RequestBody;
+use super::socket::ClientSocket;
+use crate::data_path::response::{OpenRequests, ResponseBody, text};
+use crate::data_path::upgrade::{Offer, Switched};
+use crate::data_path::{DataPath, splice};
+use crate::headers::{ForProxy, asks_to_leave_http, strip_request};
+use crate::interim::{self, Interim};
+use crate::spawn::Spawn;
+
+/// A connection that has not brought a whole request head by now is closed.
+pub(super) const FIRST_REQUEST: Duration = Duration::from_secs(10);
+
+/// A connection without a request for this long, and at most twice as long, is closed. Longer than the
+/// minute and a half that common clients keep theirs, so that it is they who close.
+const IDLE: Duration = Duration::from_secs(100);
+
+/// How long a connection may take to end once asked to.
+const GRACE: Duration = Duration::from_secs(30);
+
+/// The most bytes a request's head may have; the number of headers is limited to hyper's 100.
+const MAX_HEAD_BYTES: usize = 64 * 1024;
+
+/// The most requests that one HTTP/2 connection may have open.
+const MAX_STREAMS: u32 = 256;
+
+/// Answers the requests of one connection.
+pub trait Handler: Send + Sync + 'static {
+    /// Answers a request whose hop-by-hop headers have been removed.
+    fn handle(&self, request: Request<Body>) -> impl Future<Output = Response<ResponseBody>> + Send;
+}
+
+/// What a listener stands for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// One Service or pod, which may itself be a forward proxy.
+    Address,
+    /// Many Services, told apart by host name.
+    Edge,
+}
+
+/// The HTTP server's settings, for all connections.
+pub(crate) struct Server {
+    builder: auto::Builder<Spawn>,
+    tasks: TaskTracker,
+}
+
+/// What a connection's requests have in common.
+struct Connection<H> {
+    handler: H,
+    role: Role,
+    tasks: TaskTracker,
+    /// Requests whose answers are not all sent.
+    open: Arc<AtomicU32>,
+    /// Whether there was a request since the timer last fired.
+    was_used: AtomicBool,
+    interim: Arc<Interim>,
+    /// Set by the response with which the connection leaves HTTP.
+    switched: OnceLock<Switched>,
+}
+
+impl Server {
+    pub(crate) fn new(path: &DataPath) -> Server {
+        let mut builder = auto::Builder::new(Spawn(path.tasks.clone()));
+        builder.http1().max_buf_size(MAX_HEAD_BYTES);
+        builder
+            .http2()
+            .max_header_list_size(u32::try_from(MAX_HEAD_BYTES).expect("64 KiB fit"))
+            .max_concurrent_streams(MAX_STREAMS);
+        Server { builder, tasks: path.tasks.clone() }
+    }
+
+    /// Serves a connection to its end, or gracefully to an earlier one once `stop` is cancelled.
+    pub(crate) async fn serve<S, H>(&self, stream: S, peer: SocketAddr, handler: H, role: Role, stop: CancellationToken)
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        H: Handler,
+    {
+        let connection = Arc::new(Connection {
+            handler,
+            role,
+            tasks: self.tasks.clone(),
+            open: Arc::default(),
+            was_used: AtomicBool::new(false),
+            interim: Arc::default(),
+            switched: OnceLock::new(),
+        });
+        interim::scope(Some(Arc::clone(&connection.interim)), self.serve_http(&connection, stream, peer, &stop)).await;
+        if let Some(switched) = connection.switched.get() {
+            Box::pin(splice::until_stopped(switched.clone().relay(), stop)).await;
+        }
+    }
+
+    async fn serve_http<S, H>(&self, connection: &Arc<Connection<H>>, stream: S, peer: SocketAddr, stop: &CancellationToken)
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        H: Handler,
+    {
+        let requests = Arc::clone(connection);
+        let service = service_fn(move |request| {
+            requests.was_used.store(true, Ordering::Relaxed);
+            Arc::clone(&requests).answer(request, OpenRequests::new(Arc::clone(&requests.open)))
+        });
+        let socket = ClientSocket::new(stream, Arc::clone(&connection.open), Arc::clone(&connection.interim));
+        let mut serving = std::pin::pin!(self.builder.serve_connection_with_upgrades(TokioIo::new(socket), service));
+        let mut timer = std::pin::pin!(tokio::time::sleep(FIRST_REQUEST));
+        let mut ending = false;
+        loop {
+            // All branches are polled in place and lose nothing when another comes first.
+            tokio::select! {
+                biased;
+                ended = serving.as_mut() => {
+                    if let Err(error) = ended {
+                        tracing::debug!(%peer, error, "client connection failed");
+                    }
+                    return;
+                }
+                () = stop.cancelled(), if !ending => ending = true,
+                () = timer.as_mut() => {
+                    if ending {
+                        return;
+                    }
+                    let was_used = connection.was_used.swap(false, Ordering::Relaxed);
+                    ending = !was_used && connection.open.load(Ordering::Relaxed) == 0;
+                    timer.as_mut().reset(tokio::time::Instant::now() + IDLE);
+                }
+            }
+            if ending {
+                serving.as_mut().graceful_shutdown();
+                timer.as_mut().reset(tokio::time::Instant::now() + GRACE);
+            }
+        }
+    }
+}
+
+impl<H: Handler> Connection<H> {
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        open: OpenRequests,
+    ) -> Result<Response<ResponseBody>, Infallible> {
+        let is_http_1 = request.version() != Version::HTTP_2;
+        let expects = is_http_1 && !request.body().is_end_stream() && request.headers().contains_key(EXPECT);
+        let awaits_continue = expects.then(|| Arc::new(AtomicBool::new(true)));
+        let mut request = request.map(|body| match body.is_end_stream() {
+            true => empty_body(),
+            false if is_http_1 => RequestBody::new(body, awaits_continue.clone(), self.tasks.clone()).boxed_unsync(),
+            false => body.map_err(Into::into).boxed_unsync(),
+        });
+        let mut response = if self.prepare(&mut request) {
+            self.handler.handle(request).await
+        } else {
+            let line = "CONNECT is forwarded only over HTTP/1 at the address of a Service";
+            text(StatusCode::NOT_IMPLEMENTED, line.to_owned())
+        };
+        self.interim.finish().await;
+        // In both cases the client may never send the rest of its body.
+        let is_abandoned = awaits_continue.is_some_and(|awaits| awaits.load(Ordering::Relaxed))
+            || (is_http_1 && response.status() == StatusCode::PAYLOAD_TOO_LARGE);
+        if let Some(switched) = response.extensions_mut().remove() {
+            self.switched.set(switched).ok();
+        } else if is_abandoned {
+            response.headers_mut().try_insert(CONNECTION, HeaderValue::from_static("close")).ok();
+        }
+        response.body_mut().set_open(open);
+        Ok(response)
+    }
+
+    /// Notes what the hop-by-hop headers ask for, and removes them. False for a CONNECT that cannot be forwarded.
+    fn prepare(&self, request: &mut Request<Body>) -> bool {
+        let may_be_proxy = request.version() != Version::HTTP_2 && self.role == Role::Address;
+        if may_be_proxy && request.uri().authority().is_some() {
+            request.extensions_mut().insert(ForProxy);
+        }
+        if asks_to_leave_http(request) {
+            let offer = Offer(request.headers().get(UPGRADE).cloned());
+            request.extensions_mut().insert(offer);
+        }
+        self.interim.set_understood(request.version() == Version::HTTP_11);
+        strip_request(request);
+        may_be_proxy || request.method() != Method::CONNECT
+    }
+}

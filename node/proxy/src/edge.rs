@@ -1,0 +1,127 @@
+//! What a public listener needs of the proxy: an HTTP server, a way to Services, and the accounting of routes.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use http::{Request, Response, StatusCode};
+use isopod_node_net::body::Body;
+use isopod_telemetry::{Hop, Record};
+use isopod_traffic::Client;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::sync::CancellationToken;
+
+pub use crate::connection::Handler;
+use crate::connection::{Role, Server};
+use crate::data_path::response::attach;
+pub use crate::data_path::response::{ResponseBody, text};
+use crate::data_path::routes::{Route, Side};
+use crate::data_path::{DataPath, Source};
+use crate::metrics::RouteStats;
+
+/// The proxy as a public listener uses it. A cheap clone.
+#[derive(Clone)]
+pub struct Edge {
+    pub(crate) path: Arc<DataPath>,
+    pub(crate) server: Arc<Server>,
+}
+
+/// A port of a Service.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Backend {
+    /// The Service's namespace.
+    pub namespace: String,
+    /// The Service's name.
+    pub service: String,
+    /// Which of its ports.
+    pub port: Port,
+}
+
+/// A Service's port by number or by name.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Port {
+    /// Its `port`.
+    Number(u16),
+    /// Its `name`.
+    Name(String),
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Port::Number(number) => write!(f, "{number}"),
+            Port::Name(name) => f.write_str(name),
+        }
+    }
+}
+
+/// The metrics of one Ingress or HTTPRoute. They are exposed for as long as a clone exists.
+#[derive(Debug, Clone)]
+pub struct RouteLabel(Arc<RouteStats>);
+
+/// One request at a public listener, from its arrival to its response.
+pub struct Visit {
+    started: u64,
+    record: Option<Box<Record>>,
+}
+
+impl Edge {
+    /// Serves HTTP/1 or HTTP/2 on a connection to its end, or gracefully to an earlier one once `stop` is cancelled.
+    /// Upgrades are relayed and CONNECT is refused.
+    pub async fn serve<S, H>(&self, stream: S, peer: SocketAddr, handler: H, stop: CancellationToken)
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        H: Handler,
+    {
+        Box::pin(self.server.serve(stream, peer, handler, Role::Edge, stop)).await;
+    }
+
+    /// The label of a route; `kind` is that of its object.
+    pub fn route_label(&self, kind: &'static str, namespace: &str, name: &str) -> RouteLabel {
+        RouteLabel(self.path.metrics.route(kind, namespace, name))
+    }
+
+    /// Starts the timer, the span and the access log's line of a request.
+    pub fn begin<B>(&self, request: &mut Request<B>, client: IpAddr) -> Visit {
+        Visit { started: self.path.metrics.now(), record: self.path.record(Hop::Ingress, client, request) }
+    }
+
+    /// Has an endpoint of the Service answer a request, and scales its Deployment up from zero if need be.
+    pub async fn send(&self, backend: &Backend, client: IpAddr, request: Request<Body>) -> Response<ResponseBody> {
+        let mut route = self.route(backend);
+        if route.is_none() && Box::pin(self.path.first_routes()).await {
+            route = self.route(backend);
+        }
+        let Some(route) = route else {
+            let Backend { namespace, service, port } = backend;
+            let line = format!("service {namespace}/{service} does not exist or has no TCP port {port}");
+            return text(StatusCode::SERVICE_UNAVAILABLE, line);
+        };
+        self.path.forward(route, Source { addr: client, is_ingress: true }, &Client::Ingress, request).await
+    }
+
+    fn route(&self, backend: &Backend) -> Option<Route> {
+        let routes = self.path.routes();
+        let service = routes.service(&backend.namespace, &backend.service)?;
+        let port = match &backend.port {
+            Port::Number(number) => service.port(*number),
+            Port::Name(name) => service.ports.iter().find(|port| *port.name == **name),
+        };
+        // As for any ingress controller in the cluster, `externalTrafficPolicy` does not apply.
+        Some(Route { port: Arc::clone(port?), side: Side::Inside })
+    }
+}
+
+impl Visit {
+    /// Counts the response for the route that matched, if any did.
+    pub fn finish(mut self, route: Option<&RouteLabel>, mut response: Response<ResponseBody>) -> Response<ResponseBody> {
+        if let Some(RouteLabel(stats)) = route {
+            stats.responded(response.status(), self.started);
+            if let Some(record) = &mut self.record {
+                record.set_route(format!("{stats:?}"));
+            }
+        }
+        attach(self.record, &mut response);
+        response
+    }
+}
