@@ -7,7 +7,6 @@ mod demo;
 mod dev;
 mod drill;
 mod egress;
-mod telemetry;
 mod kubelet;
 mod local_cluster;
 mod logging;
@@ -18,6 +17,7 @@ mod progress;
 mod ranges;
 mod server;
 mod snapshot;
+mod telemetry;
 mod token;
 
 use std::process::ExitCode;

@@ -175,7 +175,12 @@ impl LocalCluster {
 }
 
 /// Starts a node with its stored pod range, or else the one in `config`. `has_flag` is whether `--pod-cidr` was given.
-async fn start_node(mut config: NodeConfig, mut options: Options, member: &LocalNodes, has_flag: bool) -> anyhow::Result<Node> {
+async fn start_node(
+    mut config: NodeConfig,
+    mut options: Options,
+    member: &LocalNodes,
+    has_flag: bool,
+) -> anyhow::Result<Node> {
     let (name, wanted) = (&config.name, parse(&config.pod_cidr)?);
     let range = match member.adopt(name).await? {
         Some(range) => range,

@@ -1,4 +1,4 @@
-//! Plans the replica count of a HorizontalPodAutoscaler from pod usage and earlier recommendations.
+//! Plans the replica count of a HorizontalPodAutoscaler from pod usage, traffic and earlier recommendations.
 //!
 //! `replicas` computes the recommendation of one metric and `behavior` limits its rate of change. Rules, reasons and
 //! messages follow Kubernetes' `pkg/controller/podautoscaler`.
@@ -6,6 +6,7 @@
 mod behavior;
 pub(crate) mod controller;
 mod replicas;
+mod requests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,6 +36,8 @@ pub(crate) struct Observed {
     pub(crate) pods: Vec<Arc<Pod>>,
     /// What they use, by name. A pod that was not measured is missing.
     pub(crate) usage: BTreeMap<String, Sample>,
+    /// The requests that they get.
+    pub(crate) traffic: requests::Traffic,
 }
 
 /// What a pod uses.
@@ -162,7 +165,12 @@ impl<'a> Evaluation<'a> {
         let (mut most, mut failures, mut statuses) = (None::<Recommendation>, Vec::new(), Vec::new());
         let metrics = self.autoscaler.spec.metrics.as_deref().unwrap_or_default();
         for metric in metrics {
-            match replicas::wanted(metric, self.autoscaler.spec.behavior.as_ref(), observed, self.now) {
+            let behavior = self.autoscaler.spec.behavior.as_ref();
+            let wanted = match requests::is_used_by(metric) {
+                true => requests::wanted(metric, &replicas::Tolerance::of(behavior), observed),
+                false => replicas::wanted(metric, behavior, observed, self.now),
+            };
+            match wanted {
                 Ok((wanted, status)) => {
                     statuses.push(status);
                     if most.as_ref().is_none_or(|most| wanted.replicas > most.replicas) {

@@ -28,6 +28,7 @@ mod pod_collector;
 pub(crate) mod pods;
 mod replica_set;
 mod revisions;
+mod scale_to_zero;
 mod stateful_set;
 mod taint_eviction;
 #[cfg(test)]
@@ -98,6 +99,11 @@ pub fn spawn_all(tasks: &mut JoinSet<&'static str>, context: &Context, feed: &mu
     starter.start(cluster_roles::ClusterRoles);
     starter.start(certificate_signer::CertificateSigner::new(config.authority.clone(), store));
     starter.start(DefinitionController::default());
+    let scaling = scale_to_zero::run(context.clone(), feed.subscribe());
+    tasks.spawn(async {
+        scaling.await;
+        scale_to_zero::NAME
+    });
 }
 
 struct Starter<'a> {

@@ -15,6 +15,7 @@ mod throttle;
 use std::sync::Arc;
 
 use isopod_raft_store::{Entry, KeyRange, Revision, Snapshot};
+use isopod_spec::apps::scale_to_zero;
 use isopod_spec::helpers;
 use isopod_spec::registry::{self, Kinds};
 use isopod_spec::resource::{Kind, Part, Resource};
@@ -204,7 +205,7 @@ cached! {
     services: Service, filed by its_selector;
     endpoints: Endpoints;
     endpoint_slices: EndpointSlice by service_of;
-    deployments: Deployment;
+    deployments: Deployment, filed by its_template_labels;
     replica_sets: ReplicaSet;
     replication_controllers: ReplicationController;
     stateful_sets: StatefulSet;
@@ -237,6 +238,17 @@ fn node_of(pod: &Pod) -> Option<String> {
 fn its_labels(index: &mut LabelIndex, key: &ObjectKey, old: Option<&Pod>, new: Option<&Pod>) {
     let [old, new] = [old, new].map(|pod| pod?.metadata.labels.as_ref());
     index.set_labels(key, old, new);
+}
+
+/// Only Deployments that scale to zero are looked for.
+fn its_template_labels(
+    index: &mut LabelIndex,
+    key: &ObjectKey,
+    old: Option<&Deployment>,
+    new: Option<&Deployment>,
+) {
+    let [old, new] = [old, new].map(|own| own.filter(|own| scale_to_zero::settings(&own.metadata).is_some()));
+    index.set_labels(key, old.and_then(store::template_labels), new.and_then(store::template_labels));
 }
 
 fn its_selector(index: &mut LabelIndex, key: &ObjectKey, old: Option<&Service>, new: Option<&Service>) {

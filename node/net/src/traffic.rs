@@ -4,8 +4,8 @@
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -26,7 +26,8 @@ pub struct Traffic {
     workload: OnceLock<Client>,
 }
 
-const TRACE_HEADERS: [HeaderName; 2] = [HeaderName::from_static("traceparent"), HeaderName::from_static("tracestate")];
+const TRACE_HEADERS: [HeaderName; 2] =
+    [HeaderName::from_static("traceparent"), HeaderName::from_static("tracestate")];
 
 /// The W3C trace context of a traced request to a guest. The runtime copies this extension to the requests that the guest
 /// sends meanwhile, so that they join the trace even if the guest knows nothing of it.
@@ -42,7 +43,9 @@ impl TraceContext {
     /// Adds it to headers that have no context of their own.
     pub fn add_to(self, headers: &mut HeaderMap) {
         if TraceContext::of(headers).0 == [None, None] {
-            for (name, value) in TRACE_HEADERS.into_iter().zip(self.0).filter_map(|(name, value)| Some((name, value?))) {
+            for (name, value) in
+                TRACE_HEADERS.into_iter().zip(self.0).filter_map(|(name, value)| Some((name, value?)))
+            {
                 headers.try_insert(name, value).ok();
             }
         }

@@ -33,14 +33,21 @@ pub fn identity(pod: &Pod, addr: IpAddr, local: &LocalPods) -> PodIdentity {
 fn workload(pod: &Pod) -> Client {
     let meta = &pod.metadata;
     let owner = helpers::controller_of(meta);
-    let (kind, name) = owner.map_or(("Pod", helpers::name(meta)), |owner| (owner.kind.as_str(), owner.name.as_str()));
+    let (kind, name) =
+        owner.map_or(("Pod", helpers::name(meta)), |owner| (owner.kind.as_str(), owner.name.as_str()));
     let (kind, name) = match (kind, name.rsplit_once('-')) {
         ("ReplicaSet", Some((parent, hash))) if helpers::label(meta, "pod-template-hash") == Some(hash) => {
             ("Deployment", parent)
         }
         // A CronJob names its Jobs by the minutes since 1970.
-        ("Job", Some((parent, minutes))) if minutes.len() == 8 && minutes.parse::<u32>().is_ok() => ("CronJob", parent),
+        ("Job", Some((parent, minutes))) if minutes.len() == 8 && minutes.parse::<u32>().is_ok() => {
+            ("CronJob", parent)
+        }
         _ => (kind, name),
     };
-    Client::Workload { namespace: helpers::namespace(meta).to_owned(), kind: kind.to_owned(), name: name.to_owned() }
+    Client::Workload {
+        namespace: helpers::namespace(meta).to_owned(),
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+    }
 }

@@ -30,11 +30,15 @@ impl Activity {
     /// Service whose requests this node would not hold yet.
     pub fn check(&self, check: &IdleCheck) -> u64 {
         let routes = self.0.routes();
-        let services: Vec<_> = check.services.iter().map(|name| routes.service(&check.namespace, name)).collect();
+        let services: Vec<_> =
+            check.services.iter().map(|name| routes.service(&check.namespace, name)).collect();
         let ports = || services.iter().flatten().flat_map(|service| &service.ports);
         let retire_until = |until_ms| {
-            let endpoints = ports().flat_map(|port| port.inside.endpoints.iter().chain(port.outside.endpoints.iter()));
-            endpoints.filter(|endpoint| check.pods.contains(&endpoint.addr.ip())).for_each(|own| own.retire(until_ms));
+            let endpoints =
+                ports().flat_map(|port| port.inside.endpoints.iter().chain(port.outside.endpoints.iter()));
+            endpoints
+                .filter(|endpoint| check.pods.contains(&endpoint.addr.ip()))
+                .for_each(|own| own.retire(until_ms));
         };
         // Before the load is read: a request that is not seen there sees this.
         if check.action == Action::Retire {

@@ -32,7 +32,8 @@ pub(crate) fn compile(
             .ports
             .iter()
             .map(|port| {
-                let (protocol, mut candidates) = candidates(port, service, slices, zone, |slice| &slice.ports);
+                let (protocol, mut candidates) =
+                    candidates(port, service, slices, zone, |slice| &slice.ports);
                 if wake_timeout.is_some() {
                     // A new pod is safer than one that may exit at any moment.
                     candidates.retain(|_, (state, ..)| *state != EndpointState::Draining);

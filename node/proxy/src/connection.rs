@@ -81,7 +81,8 @@ pub(crate) async fn serve(
     }
     let caller = Source { addr: peer.ip().to_canonical(), is_ingress: matches!(target, Target::Ingress) };
     let role = if caller.is_ingress { Role::Edge } else { Role::Address };
-    let dispatcher = Dispatcher { traffic: path.local.traffic_of(caller.addr), path, target, caller, wake_error };
+    let dispatcher =
+        Dispatcher { traffic: path.local.traffic_of(caller.addr), path, target, caller, wake_error };
     Box::pin(server.serve(stream, peer, dispatcher, role, stop)).await;
 }
 
@@ -120,7 +121,9 @@ impl Handler for Dispatcher {
             Target::Service(addr) => {
                 let route = path.routes().by_addr(*addr).cloned();
                 match route {
-                    Some(route) => path.forward(route, caller, client_of(self.traffic.as_deref()), request).await,
+                    Some(route) => {
+                        path.forward(route, caller, client_of(self.traffic.as_deref()), request).await
+                    }
                     None => text(
                         StatusCode::SERVICE_UNAVAILABLE,
                         format!("no service has the address {addr} any more"),

@@ -137,7 +137,12 @@ impl DataPath {
     }
 
     /// Starts the span and the access log's line of one hop, if either is on.
-    pub(crate) fn record<B>(&self, hop: Hop, client: IpAddr, request: &mut Request<B>) -> Option<Box<Record>> {
+    pub(crate) fn record<B>(
+        &self,
+        hop: Hop,
+        client: IpAddr,
+        request: &mut Request<B>,
+    ) -> Option<Box<Record>> {
         let (telemetry, node) = self.telemetry.get()?;
         telemetry.begin(node, hop, client, request)
     }

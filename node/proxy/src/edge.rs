@@ -87,7 +87,12 @@ impl Edge {
     }
 
     /// Has an endpoint of the Service answer a request, and scales its Deployment up from zero if need be.
-    pub async fn send(&self, backend: &Backend, client: IpAddr, request: Request<Body>) -> Response<ResponseBody> {
+    pub async fn send(
+        &self,
+        backend: &Backend,
+        client: IpAddr,
+        request: Request<Body>,
+    ) -> Response<ResponseBody> {
         let mut route = self.route(backend);
         if route.is_none() && Box::pin(self.path.first_routes()).await {
             route = self.route(backend);
@@ -114,7 +119,11 @@ impl Edge {
 
 impl Visit {
     /// Counts the response for the route that matched, if any did.
-    pub fn finish(mut self, route: Option<&RouteLabel>, mut response: Response<ResponseBody>) -> Response<ResponseBody> {
+    pub fn finish(
+        mut self,
+        route: Option<&RouteLabel>,
+        mut response: Response<ResponseBody>,
+    ) -> Response<ResponseBody> {
         if let Some(RouteLabel(stats)) = route {
             stats.responded(response.status(), self.started);
             if let Some(record) = &mut self.record {

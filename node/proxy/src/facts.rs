@@ -240,7 +240,8 @@ impl SliceFacts {
             let all = slice.ports.iter().flatten();
             all.filter(|port| is_wanted(port.protocol.as_deref())).filter_map(SlicePort::of).collect()
         };
-        let seconds = isopod_spec::helpers::label(&slice.metadata, WAKE_LABEL).and_then(|text| text.parse().ok());
+        let seconds =
+            isopod_spec::helpers::label(&slice.metadata, WAKE_LABEL).and_then(|text| text.parse().ok());
         SliceFacts {
             wake_timeout: seconds.filter(|seconds| WAKE_SECONDS.contains(seconds)).map(Duration::from_secs),
             ports: ports(is_tcp),

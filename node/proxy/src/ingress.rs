@@ -10,9 +10,9 @@ use isopod_node_net::body::Body;
 use isopod_telemetry::Hop;
 use isopod_traffic::Client;
 
-use crate::data_path::{DataPath, Source};
 use crate::data_path::response::{ResponseBody, attach, text};
 use crate::data_path::routes::{Route, Routes, ServiceRoute, Side};
+use crate::data_path::{DataPath, Source};
 use crate::facts::Addressing;
 use crate::headers::add_forwarded;
 

@@ -192,8 +192,13 @@ impl Proxy {
             relays: Arc::new(Relays::cluster()),
         };
         let (synced, is_synced) = watch::channel(false);
-        let handle =
-            Handle { ingress_addr, link_port: None, outbound: Arc::new(out.clone()), edge, synced: is_synced };
+        let handle = Handle {
+            ingress_addr,
+            link_port: None,
+            outbound: Arc::new(out.clone()),
+            edge,
+            synced: is_synced,
+        };
         Ok(Proxy {
             config,
             path,

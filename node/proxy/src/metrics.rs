@@ -55,7 +55,12 @@ struct Tables {
 impl Default for Tables {
     fn default() -> Tables {
         let epoch = rand::random::<u32>().into();
-        Tables { started: Instant::now(), epoch, services: Table(Mutex::default()), routes: Table(Mutex::default()) }
+        Tables {
+            started: Instant::now(),
+            epoch,
+            services: Table(Mutex::default()),
+            routes: Table(Mutex::default()),
+        }
     }
 }
 
@@ -105,7 +110,11 @@ impl Metrics {
         for (name, help, counter) in [
             ("retries", "Requests and connections retried on another endpoint", &all.retries),
             ("ejections", "Endpoints temporarily ejected after a failure", &all.ejections),
-            ("wake_failures", "Requests that failed while waiting for a scale-up from zero", &all.wake_failures),
+            (
+                "wake_failures",
+                "Requests that failed while waiting for a scale-up from zero",
+                &all.wake_failures,
+            ),
         ] {
             registry.register(name, help, counter.clone());
         }
@@ -113,7 +122,11 @@ impl Metrics {
             ("connections", "Open client connections", &all.connections),
             ("listeners", "Addresses with an open listener", &all.listeners),
             ("listeners_failed", "Addresses whose listener could not be opened", &all.listeners_failed),
-            ("listeners_skipped", "Cluster addresses of Services at zero without a listener", &all.listeners_skipped),
+            (
+                "listeners_skipped",
+                "Cluster addresses of Services at zero without a listener",
+                &all.listeners_skipped,
+            ),
             ("peers_down", "Other nodes whose link is down", &all.peers_down),
             ("wake_waiting", "Requests waiting for a scale-up from zero", &all.wake_waiting),
         ] {
@@ -129,21 +142,27 @@ impl Metrics {
 
     /// The counters of one Service; they leave the registry when the last holder drops them.
     pub(crate) fn service(&self, name: &Arc<ServiceName>) -> Arc<ServiceStats> {
-        let make = || ServiceStats { name: Arc::clone(name), tables: Arc::clone(&self.tables), used: OnceLock::new() };
+        let make = || ServiceStats {
+            name: Arc::clone(name),
+            tables: Arc::clone(&self.tables),
+            used: OnceLock::new(),
+        };
         self.tables.services.get_or_insert(Arc::clone(name), make)
     }
 
     /// The same for an Ingress or an HTTPRoute.
     pub(crate) fn route(&self, kind: &'static str, namespace: &str, name: &str) -> Arc<RouteStats> {
         let name = RouteName { kind, namespace: namespace.into(), name: name.into() };
-        let make = || RouteStats { name: name.clone(), tables: Arc::clone(&self.tables), used: OnceLock::new() };
+        let make =
+            || RouteStats { name: name.clone(), tables: Arc::clone(&self.tables), used: OnceLock::new() };
         self.tables.routes.get_or_insert(name.clone(), make)
     }
 
     /// The counters of the Services of one namespace, or of all.
     pub(crate) fn report(&self, namespace: Option<&str>) -> Report {
         let (all, now) = (self.tables.services.values(), self.now());
-        let wanted = all.iter().filter(|stats| namespace.is_none_or(|wanted| *stats.name.namespace == *wanted));
+        let wanted =
+            all.iter().filter(|stats| namespace.is_none_or(|wanted| *stats.name.namespace == *wanted));
         let services = wanted.filter_map(|stats| stats.traffic(now)).collect();
         Report { epoch: self.tables.epoch, uptime_micros: now, services }
     }

@@ -272,7 +272,14 @@ impl Observer {
                 let keys = self.of_service.get(name).into_iter().flatten();
                 let slices: Vec<_> = keys.filter_map(|key| Some(&self.slices.all.get(key)?.1)).collect();
                 let mut intern = |addr, place| self.path.endpoints.intern(addr, place);
-                Arc::new(compile(name, &known.facts, &slices, self.zone.as_deref(), &known.stats, &mut intern))
+                Arc::new(compile(
+                    name,
+                    &known.facts,
+                    &slices,
+                    self.zone.as_deref(),
+                    &known.stats,
+                    &mut intern,
+                ))
             });
             (name, route)
         });

@@ -20,9 +20,9 @@ use isopod_node_net::traffic::{TraceContext, Traffic};
 use self::egress::EgressClient;
 use self::udp::Relays;
 use crate::connection::Server;
-use crate::data_path::{DataPath, client_of};
 use crate::data_path::endpoint::Endpoint;
 use crate::data_path::routes::{Route, Routes, ServiceRoute, Side};
+use crate::data_path::{DataPath, client_of};
 use crate::facts::Addressing;
 use crate::headers::strip_request;
 use crate::interim;
@@ -76,7 +76,9 @@ impl Outbound for OutboundProxy {
             let destination = destination?;
             let request = request.map(|body| traffic.count(body, Traffic::sent));
             let answer = match destination {
-                Destination::Service(route) => path.forward(route, caller, client_of(Some(&traffic)), request).await,
+                Destination::Service(route) => {
+                    path.forward(route, caller, client_of(Some(&traffic)), request).await
+                }
                 Destination::Pod(endpoint) => path.call_pod(&endpoint, caller, request).await,
                 Destination::Outside { host, port } => {
                     let outside = outside.expect("taken for this destination");

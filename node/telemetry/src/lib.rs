@@ -66,7 +66,8 @@ impl Telemetry {
             telemetry.log = Some(log.map_err(|source| Error::AccessLog { path: path.clone(), source })?);
         }
         if let Some(endpoint) = &config.otlp_endpoint {
-            let spans = Spans::new(endpoint, config.sample_ratio.unwrap_or(1.0), telemetry.failed_exports.clone());
+            let spans =
+                Spans::new(endpoint, config.sample_ratio.unwrap_or(1.0), telemetry.failed_exports.clone());
             telemetry.spans = Some(Arc::new(spans.map_err(Error::Spans)?));
         }
         Ok(telemetry)

@@ -38,9 +38,12 @@ impl Spans {
         })?;
         // This fails only if a provider is installed already.
         rustls::crypto::ring::default_provider().install_default().ok();
-        let http = reqwest::Client::builder().timeout(EXPORT_TIMEOUT).build().map_err(|error| error.to_string())?;
-        let client = Collector { http, runtime: Handle::current(), failures, is_failing: AtomicBool::new(false) };
-        let exporter = SpanExporter::builder().with_http().with_http_client(client).with_endpoint(url).build();
+        let http =
+            reqwest::Client::builder().timeout(EXPORT_TIMEOUT).build().map_err(|error| error.to_string())?;
+        let client =
+            Collector { http, runtime: Handle::current(), failures, is_failing: AtomicBool::new(false) };
+        let exporter =
+            SpanExporter::builder().with_http().with_http_client(client).with_endpoint(url).build();
         let provider = SdkTracerProvider::builder()
             .with_batch_exporter(exporter.map_err(|error| error.to_string())?)
             .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(ratio))))
@@ -79,7 +82,8 @@ impl Spans {
 }
 
 fn traces_url(endpoint: &str) -> Option<String> {
-    let mut url = reqwest::Url::parse(endpoint).ok().filter(|url| matches!(url.scheme(), "http" | "https"))?;
+    let mut url =
+        reqwest::Url::parse(endpoint).ok().filter(|url| matches!(url.scheme(), "http" | "https"))?;
     if url.path() == "/" {
         url.set_path("/v1/traces");
     }
@@ -99,7 +103,8 @@ struct Collector {
 impl HttpClient for Collector {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let (http, request) = (self.http.clone(), reqwest::Request::try_from(request)?);
-        let sent = self.runtime.spawn(async move { Ok::<_, reqwest::Error>(http.execute(request).await?.status()) });
+        let sent =
+            self.runtime.spawn(async move { Ok::<_, reqwest::Error>(http.execute(request).await?.status()) });
         let status = sent.await?.map_err(reqwest::Error::without_url);
         let is_failure = !status.as_ref().is_ok_and(|status| status.is_success());
         let was_failing = self.is_failing.swap(is_failure, Ordering::Relaxed);

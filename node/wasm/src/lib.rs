@@ -200,7 +200,9 @@ impl Runtime {
 
             handle: tokio::runtime::Handle::current(),
         };
-        let unloader = tokio_util::task::AbortOnDropHandle::new(host.handle.spawn(artifacts.clone().unload_periodically()));
+        let unloader = tokio_util::task::AbortOnDropHandle::new(
+            host.handle.spawn(artifacts.clone().unload_periodically()),
+        );
         Ok(Self { host: Arc::new(host), artifacts, _unloader: Arc::new(unloader), live_instances })
     }
 

@@ -10,7 +10,7 @@ use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 
-use super::scale;
+use super::{scale, scale_to_zero};
 use crate::core::pod::default_template;
 use crate::core::workload::{self, Counts, SPEC, STATUS};
 use crate::defaults;
@@ -46,6 +46,7 @@ impl Resource for Deployment {
             self.metadata.labels.clone_from(&old.metadata.labels);
         }
         workload::keep_unwritten(target, (&mut self.spec, &old.spec), (&mut self.status, &old.status));
+        scale_to_zero::prepare_update(self, old, target);
     }
 
     /// Annotations count as well: they are copied to the replica sets.
@@ -67,6 +68,7 @@ impl Resource for Deployment {
             validate_strategy(strategy, &SPEC.child("strategy"), errors);
         }
         validate_deadline(spec, errors);
+        scale_to_zero::validate(&self.metadata, errors);
     }
 
     fn validate_update(&self, old: &Self, target: Target, errors: &mut FieldErrors) {
@@ -78,7 +80,9 @@ impl Resource for Deployment {
     }
 
     fn warnings(&self) -> Vec<String> {
-        workload::warnings(self.spec.as_ref().map(|spec| &spec.template))
+        let mut warnings = workload::warnings(self.spec.as_ref().map(|spec| &spec.template));
+        warnings.extend(scale_to_zero::warning(&self.metadata));
+        warnings
     }
 
     fn columns() -> Vec<Column> {

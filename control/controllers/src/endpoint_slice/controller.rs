@@ -7,6 +7,7 @@ use std::time::Duration;
 use isopod_reconcile::cache::{Change, Delta, ObjectKey, SERVICE_NAME, View};
 use isopod_reconcile::events::Level;
 use isopod_reconcile::runner::{Context, Controller, Planned};
+use isopod_spec::apps::scale_to_zero::{WAKE_LABEL, settings};
 use isopod_spec::helpers;
 use isopod_spec::status::Status;
 use isopod_storage::objects::DeleteOptions;
@@ -34,6 +35,16 @@ impl Controller for EndpointSliceController {
     fn wakes(&mut self, change: &Change, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
         match change {
             Change::EndpointSlice(delta) => delta.both().for_each(|slice| wake_service(slice, wake)),
+            Change::Deployment(delta) => {
+                let facts = [&delta.old, &delta.new].map(|own| {
+                    let own = own.as_ref()?;
+                    Some((settings(&own.metadata)?, &own.spec.as_ref()?.template.metadata))
+                });
+                if facts[0] != facts[1] {
+                    let services = delta.both().flat_map(|own| view.services.selecting_template(own));
+                    services.for_each(|service| wake(ObjectKey::of(&service.metadata)));
+                }
+            }
             change => wake_services(change, view, wake),
         }
     }
@@ -46,7 +57,7 @@ impl Controller for EndpointSliceController {
         let zones = zones_of(&pods, view);
         let place = key.to_string();
         let slices = view.endpoint_slices.by_index(&place).filter(|slice| is_ours(slice)).cloned().collect();
-        let actions = plan(service, &Observed { pods, zones, slices });
+        let actions = plan(&with_wake_label(service, view), &Observed { pods, zones, slices });
         Planned { plan: (!actions.is_empty()).then(|| (Arc::clone(service), actions)), again_after: None }
     }
 
@@ -61,6 +72,17 @@ impl Controller for EndpointSliceController {
             }
         })
     }
+}
+
+/// Slices get their Service's labels. This adds the one that tells nodes to hold requests while there is no pod.
+fn with_wake_label(service: &Arc<Service>, view: &View) -> Arc<Service> {
+    let all = view.deployments.scaling_to_zero_behind(service).filter_map(|own| settings(&own.metadata));
+    let mut service = Arc::clone(service);
+    if let Some(timeout) = all.map(|settings| settings.wake_timeout).max() {
+        let labels = Arc::make_mut(&mut service).metadata.labels.get_or_insert_default();
+        labels.insert(WAKE_LABEL.to_owned(), timeout.as_secs().to_string());
+    }
+    service
 }
 
 /// Carries out actions, up to the first that fails.

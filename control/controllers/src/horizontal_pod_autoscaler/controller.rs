@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use isopod_kubelet_client::traffic;
 use isopod_reconcile::cache::{Change as Changed, ObjectKey, View};
 use isopod_reconcile::events::{Occurrence, reference};
 use isopod_reconcile::runner::{Context, Controller, Planned};
@@ -13,21 +14,31 @@ use isopod_spec::selector::Selector;
 use isopod_spec::stats::{ContainerStats, PodStats};
 use isopod_spec::status::Status;
 use isopod_storage::objects::{Change, Commit, decode_stored};
+use isopod_traffic::{Report, ServiceTraffic};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::behavior::History;
+use super::requests::{self, Load, Traffic};
 use super::{Amounts, Observed, Plan, Sample, ScaleEvent, plan, unable};
 
 /// Between two looks at the load, as upstream.
 const PERIOD: Duration = Duration::from_secs(15);
+
+/// The time over which the first look measures traffic.
+const FIRST_WINDOW: Duration = Duration::from_secs(2);
+
+/// The reports of nodes, by name.
+type Reports = HashMap<String, Report>;
 
 /// Scales targets by their load.
 #[derive(Debug, Default)]
 pub(crate) struct AutoscalingController {
     /// What was done lately, by autoscaler. Lost with the leadership, as upstream.
     histories: HashMap<ObjectKey, Arc<Mutex<History>>>,
+    /// The traffic counters at the last look.
+    reports: HashMap<ObjectKey, Arc<Mutex<Reports>>>,
 }
 
 /// An autoscaler to be looked after, and all that was seen.
@@ -35,6 +46,7 @@ pub(crate) struct Task {
     autoscaler: Arc<HorizontalPodAutoscaler>,
     view: View,
     history: Arc<Mutex<History>>,
+    reports: Arc<Mutex<Reports>>,
 }
 
 impl Controller for AutoscalingController {
@@ -46,10 +58,14 @@ impl Controller for AutoscalingController {
         match (&delta.old, &delta.new) {
             (_, None) => {
                 self.histories.remove(&delta.key);
+                self.reports.remove(&delta.key);
             }
             // Its status is written here, after each look.
             (Some(old), Some(new)) if old.spec == new.spec => {}
-            _ => wake(delta.key.clone()),
+            _ => {
+                self.reports.remove(&delta.key);
+                wake(delta.key.clone());
+            }
         }
     }
 
@@ -59,6 +75,7 @@ impl Controller for AutoscalingController {
             autoscaler: autoscaler.clone(),
             view: view.clone(),
             history: self.histories.entry(key.clone()).or_default().clone(),
+            reports: self.reports.entry(key.clone()).or_default().clone(),
         };
         Planned { plan: Some(task), again_after: Some(PERIOD) }
     }
@@ -97,7 +114,8 @@ impl Task {
         };
         let pods = self.view.pods.matching(helpers::namespace(&self.autoscaler.metadata), &scale.selector);
         let usage = self.usage(context, &pods).await;
-        let observed = Observed { replicas: scale.replicas, pods, usage };
+        let traffic = Box::pin(self.traffic(context, &pods)).await;
+        let observed = Observed { replicas: scale.replicas, pods, usage, traffic };
         let before = self.history.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let Plan { rescale, status, events, history } =
             plan(&self.autoscaler, &observed, &before, Timestamp::now());
@@ -154,6 +172,69 @@ impl Task {
         let own =
             measured.filter_map(|pod| Some(((*uids.get(pod.pod_ref.uid.as_str())?).to_owned(), sample(pod))));
         own.collect()
+    }
+
+    /// The Services that the autoscaler names or that select these pods, each with the pods' share of its traffic.
+    fn services(&self, pods: &[Arc<Pod>]) -> BTreeMap<String, Load> {
+        let namespace = helpers::namespace(&self.autoscaler.metadata);
+        let is_serving = |pod: &&Arc<Pod>| helpers::is_active(pod) && helpers::is_ready(pod);
+        let metrics = self.autoscaler.spec.metrics.iter().flatten();
+        let named = metrics.filter_map(|metric| Some(&metric.object.as_ref()?.described_object.name));
+        let mut own: BTreeMap<ObjectKey, u32> =
+            named.map(|name| (ObjectKey::new(namespace, name), 0)).collect();
+        for key in pods.iter().filter(is_serving).flat_map(|pod| self.view.services.selecting(pod)) {
+            *own.entry(key.clone()).or_default() += 1;
+        }
+        let load = |(key, own): (ObjectKey, u32)| {
+            let all = self.view.pods.behind(self.view.services.get(&key)?).filter(is_serving).count().max(1);
+            Some((key.name().to_owned(), Load { share: f64::from(own) / all as f64, ..Load::default() }))
+        };
+        own.into_iter().filter_map(load).collect()
+    }
+
+    /// The traffic since the last look, if a metric needs it.
+    async fn traffic(&self, context: &Context, pods: &[Arc<Pod>]) -> Traffic {
+        let mut earlier = std::mem::take(&mut *self.reports.lock().unwrap_or_else(PoisonError::into_inner));
+        if pods.is_empty() || !self.autoscaler.spec.metrics.iter().flatten().any(requests::is_used_by) {
+            return Traffic { services: self.services(&[]), is_partial: true };
+        }
+        let services = self.services(pods);
+        // A Service that is new among these has no earlier counters to compare with.
+        let is_known = |name: &String| {
+            earlier.values().all(|report| report.services.iter().any(|own| own.name == *name))
+        };
+        if earlier.is_empty() || !services.keys().all(is_known) {
+            earlier = self.fetch(context, &services).await.0;
+            tokio::time::sleep(FIRST_WINDOW).await;
+        }
+        let (later, is_partial) = self.fetch(context, &services).await;
+        let mut traffic = Traffic { services, is_partial };
+        for (node, report) in &later {
+            match earlier.get(node) {
+                Some(before) => traffic.add(before, report),
+                None => traffic.is_partial = true,
+            }
+        }
+        *self.reports.lock().unwrap_or_else(PoisonError::into_inner) = later;
+        traffic
+    }
+
+    /// The counters of exactly these Services on all ready nodes, and whether some node did not answer.
+    async fn fetch(&self, context: &Context, services: &BTreeMap<String, Load>) -> (Reports, bool) {
+        let nodes = self.view.nodes.iter().map(|(_, node)| node).filter(|node| traffic::is_ready(node));
+        let (nodes, namespace) = (nodes.cloned().collect(), helpers::namespace(&self.autoscaler.metadata));
+        let mut answers = traffic::reports(&*context.nodes, nodes, Some(namespace)).await;
+        for error in &answers.missing {
+            tracing::warn!(%error, "failed to get traffic metrics for an autoscaler");
+        }
+        for (_, report) in &mut answers.reports {
+            let counters = |name: &String| {
+                let counted = report.services.iter().find(|own| own.name == *name).cloned();
+                counted.unwrap_or_else(|| ServiceTraffic { name: name.clone(), ..ServiceTraffic::default() })
+            };
+            report.services = services.keys().map(counters).collect();
+        }
+        (answers.reports.into_iter().collect(), !answers.missing.is_empty())
     }
 
     async fn rescale(&self, context: &Context, kind: &Arc<Kind>, to: i32) -> Result<(), Status> {

@@ -82,14 +82,13 @@ impl<'a> Measure<'a> {
             }
             _ => {
                 let reason = match metric.type_.as_str() {
-                    "Pods" => "FailedGetPodsMetric",
-                    "Object" => "FailedGetObjectMetric",
                     "External" => "FailedGetExternalMetric",
                     _ => "InvalidMetricSourceType",
                 };
                 let kind = &metric.type_;
-                let message =
-                    format!("metrics of type {kind} are not supported: only the cpu and memory of pods are");
+                let message = format!(
+                    "metrics of type {kind} are not supported: use Resource, ContainerResource, Pods or Object"
+                );
                 Err(Failure { reason, message, metric: kind.to_lowercase() })
             }
         }
@@ -254,13 +253,13 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
 }
 
 /// How far use may be off the target.
-struct Tolerance {
+pub(super) struct Tolerance {
     up: f64,
     down: f64,
 }
 
 impl Tolerance {
-    fn of(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> Tolerance {
+    pub(super) fn of(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> Tolerance {
         let of = |rules: Option<&HPAScalingRules>| {
             let own = rules.and_then(|rules| Amount::try_from(rules.tolerance.as_ref()?).ok());
             own.map_or(TOLERANCE, |own| own.milli_value() as f64 / 1000.0)
@@ -271,7 +270,7 @@ impl Tolerance {
         }
     }
 
-    fn covers(&self, ratio: f64) -> bool {
+    pub(super) fn covers(&self, ratio: f64) -> bool {
         1.0 - self.down <= ratio && ratio <= 1.0 + self.up
     }
 }
@@ -327,6 +326,6 @@ impl Measure<'_> {
 }
 
 #[allow(clippy::cast_possible_truncation, reason = "a float beyond the range becomes the nearest bound")]
-fn ceil(number: f64) -> i32 {
+pub(super) fn ceil(number: f64) -> i32 {
     number.ceil() as i32
 }

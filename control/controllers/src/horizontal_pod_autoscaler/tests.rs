@@ -58,6 +58,7 @@ fn observed(used: &[Option<i64>], now: Timestamp) -> Observed {
         replicas: i32::try_from(used.len()).unwrap(),
         pods: (0..used.len()).map(|number| pod(number, "True", 1000)).collect(),
         usage: samples.collect(),
+        traffic: requests::Traffic::default(),
     }
 }
 
@@ -227,9 +228,9 @@ fn other_metrics_and_missing_requests_are_told_of() {
         &observed(&[Some(1)], now),
         expect![[r#"
             AbleToScale=True SucceededGetScale: the HPA controller was able to get the target's current scale
-            ScalingActive=False FailedGetPodsMetric: the HPA was unable to compute the replica count: metrics of type Pods are not supported: only the cpu and memory of pods are
-            FailedGetPodsMetric: metrics of type Pods are not supported: only the cpu and memory of pods are
-            FailedComputeMetricsReplicas: invalid metrics (1 invalid out of 1), first error is: failed to get pods metric value: metrics of type Pods are not supported: only the cpu and memory of pods are"#]],
+            ScalingActive=False FailedGetPodsMetric: the HPA was unable to compute the replica count: unknown metric hits: use requests_per_second or requests_in_flight
+            FailedGetPodsMetric: unknown metric hits: use requests_per_second or requests_in_flight
+            FailedComputeMetricsReplicas: invalid metrics (1 invalid out of 1), first error is: failed to get pods metric value: unknown metric hits: use requests_per_second or requests_in_flight"#]],
     );
     let target = json!({"type": "Utilization", "averageUtilization": 50});
     let own = json!({"name": "cpu", "container": "other", "target": target});

@@ -4,9 +4,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use isopod_spec::helpers;
+use isopod_spec::helpers::{self, StringMap};
 use isopod_spec::resource::Resource;
 use isopod_spec::selector::Selector;
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Pod, Service};
 
 use super::Cached;
@@ -147,6 +148,38 @@ impl Store<Service> {
         let keys = self.by_label.selecting(helpers::namespace(&pod.metadata), pod.metadata.labels.as_ref());
         keys.into_iter().filter(|key| self.get(key).is_some_and(|service| selects(service, pod)))
     }
+
+    /// The Services that select the pods of a Deployment's template.
+    pub fn selecting_template(&self, deployment: &Deployment) -> impl Iterator<Item = &Arc<Service>> {
+        let keys =
+            self.by_label.selecting(helpers::namespace(&deployment.metadata), template_labels(deployment));
+        keys.into_iter()
+            .filter_map(|key| self.get(key))
+            .filter(|service| selects_template(service, deployment))
+    }
+}
+
+impl Store<Deployment> {
+    /// The Deployments that scale to zero and whose pods a Service selects.
+    pub fn scaling_to_zero_behind(&self, service: &Service) -> impl Iterator<Item = &Arc<Deployment>> {
+        let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+        let keys = self.by_label.having(helpers::namespace(&service.metadata), pairs(selector));
+        keys.into_iter()
+            .flatten()
+            .filter_map(|key| self.get(key))
+            .filter(|own| selects_template(service, own))
+    }
+}
+
+pub(super) fn template_labels(deployment: &Deployment) -> Option<&StringMap> {
+    deployment.spec.as_ref()?.template.metadata.as_ref()?.labels.as_ref()
+}
+
+fn selects_template(service: &Service, deployment: &Deployment) -> bool {
+    let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    selector.zip(template_labels(deployment)).is_some_and(|(selector, labels)| {
+        !selector.is_empty() && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
+    })
 }
 
 fn selects(service: &Service, pod: &Pod) -> bool {

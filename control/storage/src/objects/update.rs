@@ -110,6 +110,21 @@ impl Objects {
         self.update_owned(change, Reach::Whole, &mut |current| make(current).map(Made::from)).await
     }
 
+    /// The same, but every field keeps its manager.
+    pub async fn update_unmanaged(
+        &self,
+        change: &Change<'_>,
+        mut make: impl FnMut(&Current<'_>) -> Result<Box<dyn Object>, Status> + Send,
+    ) -> Result<Written, Status> {
+        let mut make = |current: &Current<'_>| {
+            Ok(Made {
+                object: make(current)?,
+                ownership: Ownership::Applied(current.managed.map(str::to_owned)),
+            })
+        };
+        self.update_owned(change, Reach::Whole, &mut make).await
+    }
+
     /// The same for a `make` that may decide about ownership itself, or that leaves most of the object alone.
     pub async fn update_owned(
         &self,

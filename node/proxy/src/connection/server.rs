@@ -93,8 +93,14 @@ impl Server {
     }
 
     /// Serves a connection to its end, or gracefully to an earlier one once `stop` is cancelled.
-    pub(crate) async fn serve<S, H>(&self, stream: S, peer: SocketAddr, handler: H, role: Role, stop: CancellationToken)
-    where
+    pub(crate) async fn serve<S, H>(
+        &self,
+        stream: S,
+        peer: SocketAddr,
+        handler: H,
+        role: Role,
+        stop: CancellationToken,
+    ) where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
         H: Handler,
     {
@@ -107,14 +113,23 @@ impl Server {
             interim: Arc::default(),
             switched: OnceLock::new(),
         });
-        interim::scope(Some(Arc::clone(&connection.interim)), self.serve_http(&connection, stream, peer, &stop)).await;
+        interim::scope(
+            Some(Arc::clone(&connection.interim)),
+            self.serve_http(&connection, stream, peer, &stop),
+        )
+        .await;
         if let Some(switched) = connection.switched.get() {
             Box::pin(splice::until_stopped(switched.clone().relay(), stop)).await;
         }
     }
 
-    async fn serve_http<S, H>(&self, connection: &Arc<Connection<H>>, stream: S, peer: SocketAddr, stop: &CancellationToken)
-    where
+    async fn serve_http<S, H>(
+        &self,
+        connection: &Arc<Connection<H>>,
+        stream: S,
+        peer: SocketAddr,
+        stop: &CancellationToken,
+    ) where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
         H: Handler,
     {
@@ -124,7 +139,8 @@ impl Server {
             Arc::clone(&requests).answer(request, OpenRequests::new(Arc::clone(&requests.open)))
         });
         let socket = ClientSocket::new(stream, Arc::clone(&connection.open), Arc::clone(&connection.interim));
-        let mut serving = std::pin::pin!(self.builder.serve_connection_with_upgrades(TokioIo::new(socket), service));
+        let mut serving =
+            std::pin::pin!(self.builder.serve_connection_with_upgrades(TokioIo::new(socket), service));
         let mut timer = std::pin::pin!(tokio::time::sleep(FIRST_REQUEST));
         let mut ending = false;
         loop {
@@ -166,7 +182,9 @@ impl<H: Handler> Connection<H> {
         let awaits_continue = expects.then(|| Arc::new(AtomicBool::new(true)));
         let mut request = request.map(|body| match body.is_end_stream() {
             true => empty_body(),
-            false if is_http_1 => RequestBody::new(body, awaits_continue.clone(), self.tasks.clone()).boxed_unsync(),
+            false if is_http_1 => {
+                RequestBody::new(body, awaits_continue.clone(), self.tasks.clone()).boxed_unsync()
+            }
             false => body.map_err(Into::into).boxed_unsync(),
         });
         let mut response = if self.prepare(&mut request) {

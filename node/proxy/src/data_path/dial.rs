@@ -12,10 +12,10 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use super::{DataPath, Source};
 use super::endpoint::Endpoint;
 use super::link::{Envelope, Peer};
 use super::remote::ConnectError;
+use super::{DataPath, Source};
 use crate::facts::Locality;
 
 /// A connection that is not made in this time is tried elsewhere.

@@ -14,13 +14,13 @@ use isopod_node_net::traffic::{TraceContext, Traffic};
 use isopod_telemetry::{Hop, Record};
 use isopod_traffic::Client;
 
-use super::{DataPath, Source};
 use super::endpoint::Endpoint;
 use super::remote::{ConnectError, Failed, Wire};
 use super::response::{ResponseBody, attach, text};
 use super::routes::Route;
 use super::upgrade::{Offer, Switched};
 use super::wake::Wait;
+use super::{DataPath, Source};
 use crate::facts::Policy;
 use crate::headers::{is_grpc, strip_response};
 
@@ -61,7 +61,10 @@ impl DataPath {
                     Ok(Some(renewed)) => renewed,
                     Ok(None) => break no_endpoint(&route, &setback),
                     Err(error) => {
-                        break text(StatusCode::SERVICE_UNAVAILABLE, format!("service {}: {error}", route.port.service));
+                        break text(
+                            StatusCode::SERVICE_UNAVAILABLE,
+                            format!("service {}: {error}", route.port.service),
+                        );
                     }
                 };
                 tried.clear();
@@ -89,7 +92,12 @@ impl DataPath {
         response
     }
 
-    fn record_service(&self, route: &Route, caller: Source, request: &mut Request<Body>) -> Option<Box<Record>> {
+    fn record_service(
+        &self,
+        route: &Route,
+        caller: Source,
+        request: &mut Request<Body>,
+    ) -> Option<Box<Record>> {
         let hop = if caller.is_ingress { Hop::Backend } else { Hop::Service };
         let mut record = self.record(hop, caller.addr, request)?;
         record.set_service(&route.port.service.namespace, &route.port.service.name);
@@ -252,7 +260,8 @@ impl DataPath {
             return Err(Failed::Connect(Box::new(request), ConnectError::Unavailable));
         };
         let in_flight = endpoint.enter();
-        let response = Box::pin(peer.request(self.envelope(endpoint.addr, endpoint.place, caller), request)).await?;
+        let response =
+            Box::pin(peer.request(self.envelope(endpoint.addr, endpoint.place, caller), request)).await?;
         Ok(response.map(|body| ResponseBody::local(body, in_flight)))
     }
 }

@@ -146,7 +146,8 @@ impl Connection {
                 Err(error) => error,
             };
             use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-            let is_closed = !*has_received && matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof);
+            let is_closed =
+                !*has_received && matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof);
             return Poll::Ready(Err(if is_closed { Error::Closed } else { error.into() }));
         }
     }

@@ -126,7 +126,9 @@ impl Routes {
     ) -> (Routes, Vec<SocketAddr>) {
         let (mut routes, mut changed, mut must_derive) = (self.clone(), Vec::new(), false);
         for (name, service) in changes {
-            for (addr, _) in self.service(&name.namespace, &name.name).iter().flat_map(|old| old.addresses(node)) {
+            for (addr, _) in
+                self.service(&name.namespace, &name.name).iter().flat_map(|old| old.addresses(node))
+            {
                 // A newer Service may have been given the address.
                 if routes.by_addr.get(&addr).is_some_and(|route| route.port.service == name) {
                     routes.by_addr.remove(&addr);
@@ -170,8 +172,11 @@ impl Routes {
             }
         }
         // A load balancer gets the ports that are free. One with the API's port would cut pods off from the API.
-        let mut taken: HashSet<_> = self.contributors.values().flat_map(|service| service.tcp_at(node)).collect();
-        for service in self.contributors.values().filter(|service| service.is_balanced && !node.is_unspecified()) {
+        let mut taken: HashSet<_> =
+            self.contributors.values().flat_map(|service| service.tcp_at(node)).collect();
+        for service in
+            self.contributors.values().filter(|service| service.is_balanced && !node.is_unspecified())
+        {
             for port in &service.ports {
                 let addr = SocketAddr::new(node, port.port);
                 if taken.insert(addr) {

@@ -6,11 +6,11 @@ use std::time::Duration;
 use isopod_node_net::traffic::Stream;
 use tokio_util::sync::CancellationToken;
 
-use super::{DataPath, Source, client_of};
 use super::endpoint::InFlight;
 use super::remote::ConnectError;
 use super::routes::Route;
 use super::wake::Wait;
+use super::{DataPath, Source, client_of};
 use crate::metrics::Active;
 
 /// Endpoints tried before the client's connection is closed.

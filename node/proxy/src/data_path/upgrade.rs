@@ -9,9 +9,9 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use isopod_node_net::body::{Body, BoxError};
 
-use super::{DataPath, Source};
 use super::endpoint::{Endpoint, InFlight};
 use super::remote::Failed;
+use super::{DataPath, Source};
 use crate::headers::to_origin_form;
 use crate::metrics::Active;
 

@@ -61,7 +61,10 @@ impl WakeQueue {
         let wait = if self.state().total > 0 { REMINDER } else { DEMAND_WAIT };
         drop(timeout(wait, versions.wait_for(|version| Some(*version) != after)).await);
         let version = *versions.borrow();
-        let named = |name: &ServiceName| ServiceRef { namespace: name.namespace.to_string(), name: name.name.to_string() };
+        let named = |name: &ServiceName| ServiceRef {
+            namespace: name.namespace.to_string(),
+            name: name.name.to_string(),
+        };
         let mut state = self.state();
         let timed_out = state.timed_out.drain().map(|name| named(&name)).collect();
         Demand { version, waiting: state.waiting.keys().map(|name| named(name)).collect(), timed_out }
@@ -94,7 +97,8 @@ impl<'a> Ticket<'a> {
 
     fn expire(&self) {
         let mut state = self.path.wakes.state();
-        let is_new = state.timed_out.len() < QUEUE_PER_NODE && state.timed_out.insert(Arc::clone(&self.service));
+        let is_new =
+            state.timed_out.len() < QUEUE_PER_NODE && state.timed_out.insert(Arc::clone(&self.service));
         drop(state);
         if is_new {
             self.path.wakes.announce();
@@ -125,7 +129,11 @@ impl fmt::Display for WakeError {
         match self {
             WakeError::QueueFull => f.write_str("too many requests are waiting for a pod to start"),
             WakeError::TimedOut(timeout) => {
-                write!(f, "no pod became ready within {}s; see the events of its Deployment", timeout.as_secs())
+                write!(
+                    f,
+                    "no pod became ready within {}s; see the events of its Deployment",
+                    timeout.as_secs()
+                )
             }
         }
     }
@@ -169,7 +177,8 @@ impl<'a> Wait<'a> {
             None => return Ok(None),
         };
         let mut swaps = path.swaps();
-        let has_changed = |_: &u64| path.routes().renewed(route).is_none_or(|new| !Arc::ptr_eq(&new.port, &route.port));
+        let has_changed =
+            |_: &u64| path.routes().renewed(route).is_none_or(|new| !Arc::ptr_eq(&new.port, &route.port));
         drop(timeout(interval, swaps.wait_for(has_changed)).await);
         Ok(path.routes().renewed(route))
     }

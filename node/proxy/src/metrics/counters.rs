@@ -28,7 +28,14 @@ impl Codes {
     pub(super) fn count(&self, status: StatusCode) {
         match COMMON_CODES.iter().position(|code| *code == status.as_u16()) {
             Some(index) => _ = self.common[index].fetch_add(1, Relaxed),
-            None => *self.rare.lock().unwrap_or_else(PoisonError::into_inner).entry(status.as_u16()).or_default() += 1,
+            None => {
+                *self
+                    .rare
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .entry(status.as_u16())
+                    .or_default() += 1
+            }
         }
     }
 
@@ -129,7 +136,11 @@ pub(super) struct Edges {
 
 fn claim<'a>(slot: &'a Slot, client: &Client) -> &'a EdgeCounters {
     slot.get_or_init(|| {
-        Box::new(EdgeCounters { client: client.clone(), connections: AtomicU64::new(0), latencies: Latencies::default() })
+        Box::new(EdgeCounters {
+            client: client.clone(),
+            connections: AtomicU64::new(0),
+            latencies: Latencies::default(),
+        })
     })
 }
 
@@ -140,7 +151,8 @@ impl Edges {
             Client::External => claim(&self.external, client),
             Client::Other => claim(&self.other, client),
             Client::Workload { .. } => {
-                let own = self.workloads.iter().map(|slot| claim(slot, client)).find(|edge| edge.client == *client);
+                let own =
+                    self.workloads.iter().map(|slot| claim(slot, client)).find(|edge| edge.client == *client);
                 own.unwrap_or_else(|| claim(&self.other, &Client::Other))
             }
         }

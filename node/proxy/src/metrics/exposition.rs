@@ -54,11 +54,13 @@ fn encode_rows(encoder: &mut DescriptorEncoder<'_>, prefix: &str, by: &str, rows
     for row in rows {
         for (code, count) in &row.codes {
             let code = code.to_string();
-            let labels: Vec<(&str, &str)> = row.labels.iter().copied().chain([("code", code.as_str())]).collect();
+            let labels: Vec<(&str, &str)> =
+                row.labels.iter().copied().chain([("code", code.as_str())]).collect();
             counter.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(count, None)?;
         }
     }
-    let (name, help) = (format!("{prefix}request_duration_seconds"), format!("Time until the response head by {by}."));
+    let (name, help) =
+        (format!("{prefix}request_duration_seconds"), format!("Time until the response head by {by}."));
     let mut histogram = encoder.encode_descriptor(&name, &help, None, MetricType::Histogram)?;
     let seconds = |micros: u64| micros as f64 / 1e6;
     for Row { labels, counts, .. } in rows {

@@ -40,7 +40,8 @@ fn callers_beyond_the_limit_are_counted_together() {
     let metrics = Metrics::default();
     let stats = metrics.service(&Arc::new(ServiceName::new("shop", "web")));
     for number in (0..100).chain([0]) {
-        let client = Client::Workload { namespace: "shop".into(), kind: "Job".into(), name: number.to_string() };
+        let client =
+            Client::Workload { namespace: "shop".into(), kind: "Job".into(), name: number.to_string() };
         stats.enter().responded(&client, StatusCode::BAD_GATEWAY);
     }
     let traffic = metrics.report(Some("shop")).services.remove(0);

@@ -87,7 +87,13 @@ async fn a_retired_pod_gets_no_request_unless_the_service_was_in_use() {
     cluster.routes_to(1).await;
     let check = |action, idle_millis| {
         let (services, pods) = (vec!["web".to_owned()], vec![cluster.pod_addr(1)]);
-        cluster.handle.activity().check(&IdleCheck { namespace: "shop".into(), services, pods, idle_millis, action })
+        cluster.handle.activity().check(&IdleCheck {
+            namespace: "shop".into(),
+            services,
+            pods,
+            idle_millis,
+            action,
+        })
     };
     let route = cluster.path.routes().by_addr(addr).cloned().unwrap();
     let is_usable = || cluster.path.pick(&route, Caller { addr: addr.ip() }.into(), &[]).is_some();

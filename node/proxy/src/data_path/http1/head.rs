@@ -44,18 +44,23 @@ pub(super) fn parse(input: &Bytes, is_head: bool) -> io::Result<Option<(Head, us
     }
     let mut fields = [const { MaybeUninit::uninit() }; MAX_HEADERS];
     let mut parsed = httparse::Response::new(&mut []);
-    let status = httparse::ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, input, &mut fields);
-    let httparse::Status::Complete(length) = status.map_err(io::Error::other)? else { return incomplete(input) };
+    let status =
+        httparse::ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, input, &mut fields);
+    let httparse::Status::Complete(length) = status.map_err(io::Error::other)? else {
+        return incomplete(input);
+    };
     let status = StatusCode::from_u16(parsed.code.unwrap_or(0)).map_err(io::Error::other)?;
     let mut headers = HeaderMap::with_capacity(parsed.headers.len());
-    let (mut content_length, mut is_chunked, mut closes, mut persists) = (None, None, false, parsed.version == Some(1));
+    let (mut content_length, mut is_chunked, mut closes, mut persists) =
+        (None, None, false, parsed.version == Some(1));
     for field in &*parsed.headers {
         let is = |name: &str| field.name.eq_ignore_ascii_case(name);
         let words = || field.value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
         if is("content-length") {
             let is_first = content_length.is_none();
             for word in words() {
-                let length = decimal(word).filter(|length| content_length.is_none_or(|known| known == *length));
+                let length =
+                    decimal(word).filter(|length| content_length.is_none_or(|known| known == *length));
                 content_length = Some(length.ok_or_else(|| invalid("invalid content-length"))?);
             }
             if let (true, Some(first)) = (is_first, words().next()) {
@@ -66,7 +71,8 @@ pub(super) fn parse(input: &Bytes, is_head: bool) -> io::Result<Option<(Head, us
         } else if is("connection") {
             let mut names_headers = false;
             for word in words() {
-                let (is_close, is_keep) = (word.eq_ignore_ascii_case(b"close"), word.eq_ignore_ascii_case(b"keep-alive"));
+                let (is_close, is_keep) =
+                    (word.eq_ignore_ascii_case(b"close"), word.eq_ignore_ascii_case(b"keep-alive"));
                 (closes, persists) = (closes || is_close, persists || is_keep);
                 names_headers |= !is_close && !is_keep;
             }
@@ -138,6 +144,7 @@ fn value(input: &Bytes, part: &[u8]) -> io::Result<HeaderValue> {
 
 /// Digits only: no sign and no space.
 pub(super) fn decimal(text: &[u8]) -> Option<u64> {
-    let digit = |sum: u64, byte: &u8| sum.checked_mul(10)?.checked_add(char::from(*byte).to_digit(10)?.into());
+    let digit =
+        |sum: u64, byte: &u8| sum.checked_mul(10)?.checked_add(char::from(*byte).to_digit(10)?.into());
     text.iter().try_fold(0, digit).filter(|_| !text.is_empty())
 }

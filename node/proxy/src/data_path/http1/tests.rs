@@ -41,20 +41,40 @@ async fn responses_are_framed_alike_however_they_are_split() {
     let chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n";
     let table = [
         ("GET", "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok".to_owned(), "200 ok reused"),
-        ("GET", "HTTP/1.1 200 OK\r\nContent-Length: 2, 2\r\nConnection: Close\r\n\r\nok".into(), "200 ok closed"),
+        (
+            "GET",
+            "HTTP/1.1 200 OK\r\nContent-Length: 2, 2\r\nConnection: Close\r\n\r\nok".into(),
+            "200 ok closed",
+        ),
         ("GET", "HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok".into(), "200 ok closed"),
-        ("GET", "HTTP/1.0 200 OK\r\nConnection: keep-alive\r\nContent-Length: 0\r\n\r\n".into(), "200  reused"),
+        (
+            "GET",
+            "HTTP/1.0 200 OK\r\nConnection: keep-alive\r\nContent-Length: 0\r\n\r\n".into(),
+            "200  reused",
+        ),
         ("GET", "HTTP/1.1 200\r\n\r\nto the end".into(), "200 to the end closed"),
         ("HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n".into(), "200  reused"),
-        ("GET", "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 304 X\r\nContent-Length: 9\r\n\r\n".into(), "304  reused"),
+        (
+            "GET",
+            "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 304 X\r\nContent-Length: 9\r\n\r\n".into(),
+            "304  reused",
+        ),
         ("GET", format!("{chunked}\r\n1;x=y\r\no\r\nA\r\nk123456789\r\n0\r\n\r\n"), "200 ok123456789 reused"),
         ("GET", format!("{chunked}\r\n0\r\nX-Sum: 7\r\n\r\n"), r#"200 {"x-sum": "7"} reused"#),
         ("GET", format!("{chunked}Content-Length: 1\r\n\r\n2\r\nok\r\n0\r\n\r\n"), "200 ok closed"),
         ("GET", format!("{chunked}\r\n1\r\nok\r\n"), "a chunk is longer than its size"),
         ("GET", format!("{chunked}\r\n\r\n"), "invalid chunk size"),
         ("GET", format!("{chunked}\r\n1ffffffffffffffff\r\n"), "invalid chunk size"),
-        ("GET", format!("{chunked}\r\n2\r\nok\r\n"), "the connection was closed before the end of the response"),
-        ("GET", "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\n".into(), "invalid content-length"),
+        (
+            "GET",
+            format!("{chunked}\r\n2\r\nok\r\n"),
+            "the connection was closed before the end of the response",
+        ),
+        (
+            "GET",
+            "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\n".into(),
+            "invalid content-length",
+        ),
         ("GET", "HTTP/1.1 200 OK\r\nContent-Length: +2\r\n\r\n".into(), "invalid content-length"),
         ("GET", "HTTP/1.1 101 Switching Protocols\r\n\r\n".into(), "the server switched protocols unasked"),
         ("GET", "HTTP/1.1 200 OK\r\nServ".into(), "unexpected end of file"),
@@ -70,13 +90,18 @@ async fn responses_are_framed_alike_however_they_are_split() {
                 server.write_all(response.as_bytes()).await.ok();
             };
             let (received, ()) = tokio::join!(receive(connection, request), serve);
-            assert_eq!(received.unwrap_or_else(|error| error.to_string()), expected, "{response:?} by {size}");
+            assert_eq!(
+                received.unwrap_or_else(|error| error.to_string()),
+                expected,
+                "{response:?} by {size}"
+            );
         }
     }
 }
 
 fn streamed(parts: &[&'static str]) -> Body {
-    let frames: Vec<_> = parts.iter().map(|part| Ok::<_, BoxError>(Frame::data(Bytes::from(*part)))).collect();
+    let frames: Vec<_> =
+        parts.iter().map(|part| Ok::<_, BoxError>(Frame::data(Bytes::from(*part)))).collect();
     StreamBody::new(stream::iter(frames)).boxed_unsync()
 }
 
@@ -86,12 +111,18 @@ async fn the_framing_headers_of_a_request_match_its_body() {
         (None, full_body("abc"), "content-length: 3\r\n\r\nabc"),
         (Some("0"), empty_body(), "content-length: 0\r\n\r\n"),
         (Some("3"), streamed(&["ab", "cdef"]), "content-length: 3\r\n\r\nabc"),
-        (None, streamed(&["ab", "", "c"]), "transfer-encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n"),
+        (
+            None,
+            streamed(&["ab", "", "c"]),
+            "transfer-encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n",
+        ),
     ];
     for (length, body, expected) in table {
         let (connection, mut server) = pipe(3);
         let mut request = Request::post("/a?b").header("host", "web").body(body).unwrap();
-        request.headers_mut().extend(length.map(|length| (http::header::CONTENT_LENGTH, length.parse().unwrap())));
+        request
+            .headers_mut()
+            .extend(length.map(|length| (http::header::CONTENT_LENGTH, length.parse().unwrap())));
         let serve = async {
             let sent = read_until(&mut server, expected).await;
             server.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();

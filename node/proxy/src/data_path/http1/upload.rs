@@ -84,7 +84,15 @@ impl Upload {
         output.extend_from_slice(b"\r\n");
         let body = (remaining != Some(0)).then(|| std::mem::replace(request.body_mut(), empty_body()));
         let expectation = (expects && body.is_some()).then(|| Box::pin(sleep(CONTINUE_TIMEOUT)));
-        Upload { output, written: 0, body, data: Bytes::new(), remaining, expectation, has_write_failed: false }
+        Upload {
+            output,
+            written: 0,
+            body,
+            data: Bytes::new(),
+            remaining,
+            expectation,
+            has_write_failed: false,
+        }
     }
 
     /// The server has asked for the body.
@@ -107,7 +115,11 @@ impl Upload {
     }
 
     /// Sends what can be sent now. Only the body's failure is an error: a server that stops reading may still respond.
-    pub(super) fn advance(&mut self, cx: &mut Context<'_>, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut Context<'_>,
+        stream: &mut (impl AsyncWrite + Unpin),
+    ) -> io::Result<()> {
         while !self.is_complete() && !self.has_write_failed {
             if self.written == 0
                 && let Poll::Ready(gathered) = self.poll_gather(cx)
@@ -178,7 +190,8 @@ impl Upload {
     }
 
     fn write_data(&mut self) {
-        let limit = self.remaining.map_or(WRITE_BYTES, |remaining| remaining.min(WRITE_BYTES as u64) as usize);
+        let limit =
+            self.remaining.map_or(WRITE_BYTES, |remaining| remaining.min(WRITE_BYTES as u64) as usize);
         let data = self.data.split_to(self.data.len().min(limit));
         match &mut self.remaining {
             Some(remaining) => {

@@ -20,9 +20,9 @@ use tokio_util::sync::CancellationToken;
 use super::body::{Inbound, send_body};
 use super::protocol::{Envelope, HEADER, Kind, REPLAY_BYTES, Refusal};
 use super::tunnel::Tunnel;
-use crate::data_path::{DataPath, Source};
 use crate::data_path::endpoint::Endpoint;
 use crate::data_path::response::ResponseBody;
+use crate::data_path::{DataPath, Source};
 use crate::facts::{Locality, PodId};
 
 type Respond = SendResponse<Bytes>;

@@ -1,0 +1,67 @@
+//! Explains why a Deployment that was scaled up from zero takes no requests.
+
+use std::sync::Arc;
+
+use isopod_spec::helpers;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::Pod;
+
+pub(super) fn reason(deployment: &Deployment, pods: &[&Arc<Pod>]) -> String {
+    if let Some(pod) = pods.first() {
+        return format!("pod {} {}", helpers::name(&pod.metadata), pod_state(pod));
+    }
+    let mut conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let failure = conditions.find(|condition| condition.type_ == "ReplicaFailure");
+    failure.and_then(|condition| condition.message.clone()).unwrap_or_else(|| "no pod was created".to_owned())
+}
+
+fn pod_state(pod: &Pod) -> String {
+    if helpers::is_ready(pod) {
+        return "is ready but accepts no connection; check the Service's targetPort and traffic policy"
+            .to_owned();
+    }
+    if let Some(unscheduled) = helpers::pod_condition(pod, "PodScheduled").filter(|own| own.status == "False")
+    {
+        return format!("cannot be scheduled: {}", unscheduled.message.as_deref().unwrap_or_default());
+    }
+    let lists =
+        pod.status.iter().flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
+    match lists.flatten().flatten().find_map(|container| container.state.as_ref()?.waiting.as_ref()) {
+        Some(waiting) => {
+            let parts: Vec<_> =
+                [&waiting.reason, &waiting.message].into_iter().flatten().map(String::as_str).collect();
+            format!("is waiting: {}", parts.join(": "))
+        }
+        None => format!("is {} and not ready; check its log and its readiness probe", helpers::phase(pod)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_reason_names_what_holds_the_pod_back() {
+        let waiting = json!({"waiting": {"reason": "ErrImagePull", "message": "not found"}});
+        let container = json!({"name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": waiting});
+        let unscheduled = json!({"type": "PodScheduled", "status": "False", "message": "0/1 nodes"});
+        for (status, expected) in [
+            (json!({"containerStatuses": [container]}), "pod p is waiting: ErrImagePull: not found"),
+            (json!({"conditions": [unscheduled]}), "pod p cannot be scheduled: 0/1 nodes"),
+            (
+                json!({"conditions": [{"type": "Ready", "status": "True"}]}),
+                "pod p is ready but accepts no connection",
+            ),
+            (json!({"phase": "Running"}), "pod p is Running and not ready"),
+        ] {
+            let pod = Arc::new(
+                serde_json::from_value(json!({"metadata": {"name": "p"}, "status": status})).unwrap(),
+            );
+            let reason = reason(&Deployment::default(), &[&pod]);
+            assert!(reason.starts_with(expected), "{reason}");
+        }
+        assert_eq!(reason(&Deployment::default(), &[]), "no pod was created");
+    }
+}
