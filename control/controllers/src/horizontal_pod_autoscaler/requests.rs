@@ -184,7 +184,7 @@ mod tests {
         let services = [("web".to_owned(), Load { per_second: 100.0, in_flight: 12.0, share: 0.5 })].into();
         let observed = Observed {
             replicas: 2,
-            pods: vec![Arc::new(serde_json::from_value(pod).unwrap()); 2],
+            pods: (0..2).map(|_| Arc::new(serde_json::from_value(pod.clone()).unwrap())).collect(),
             usage: BTreeMap::new(),
             traffic: Traffic { services, is_partial },
         };

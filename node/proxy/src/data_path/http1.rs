@@ -12,6 +12,7 @@ mod upload;
 
 use std::future::poll_fn;
 use std::io;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 
@@ -138,14 +139,13 @@ impl Connection {
                 continue;
             }
             let error = match ready!(self.poll_fill(cx)) {
-                Ok(0) => io::ErrorKind::UnexpectedEof.into(),
+                Ok(0) => io::Error::from(UnexpectedEof),
                 Ok(_) => {
                     *has_received = true;
                     continue;
                 }
                 Err(error) => error,
             };
-            use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
             let is_closed =
                 !*has_received && matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof);
             return Poll::Ready(Err(if is_closed { Error::Closed } else { error.into() }));
