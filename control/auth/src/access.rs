@@ -3,11 +3,12 @@
 //! Each member keeps an index of RBAC objects and pods from a watch, so a decision reads nothing from the store and its
 //! cost depends only on the caller's roles.
 
+mod audit;
 mod follow;
 mod identify;
 
 use std::ops::ControlFlow;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -20,6 +21,7 @@ use crate::attributes::Attributes;
 use crate::authorize::{self, Decision};
 use crate::identity::{Identity, MASTERS};
 use crate::node::Pods;
+use crate::oidc;
 use crate::rbac::{Policy, escalation};
 use crate::tokens::{SigningKey, Tokens};
 
@@ -36,6 +38,7 @@ pub struct Access {
 struct Shared {
     store: Store,
     tokens: Tokens,
+    oidc: OnceLock<Arc<oidc::Authenticator>>,
     policy: ArcSwap<Policy>,
     /// Never held while anything waits or can panic.
     pods: RwLock<Pods>,
@@ -49,6 +52,7 @@ impl Access {
         let access = Access {
             shared: Arc::new(Shared {
                 tokens: Tokens::new(key),
+                oidc: OnceLock::new(),
                 policy: ArcSwap::default(),
                 pods: RwLock::default(),
                 seen: watch::Sender::new(Revision::default()),
@@ -57,6 +61,11 @@ impl Access {
         };
         access.shared.read_all(&access.shared.store.snapshot());
         access
+    }
+
+    /// Also accepts the tokens of an OpenID Connect provider. Only the first call has an effect.
+    pub fn accept_oidc(&self, authenticator: Arc<oidc::Authenticator>) {
+        self.shared.oidc.get_or_init(|| authenticator);
     }
 
     /// Follows the store until `shutdown`, or until it is closed.
@@ -76,6 +85,12 @@ impl Access {
 
     /// May the caller do this?
     pub async fn authorize(&self, identity: &Identity, attributes: &Attributes<'_>) -> Decision {
+        let decision = self.decide_when_current(identity, attributes).await;
+        audit::decided(attributes, &decision);
+        decision
+    }
+
+    async fn decide_when_current(&self, identity: &Identity, attributes: &Attributes<'_>) -> Decision {
         if attributes.hands_on_rights() {
             // What its rules give is decided later, where nothing can be waited for.
             self.caught_up().await;

@@ -1,24 +1,33 @@
 //! The cluster's certificate authority: one ECDSA P-256 key signs every identity.
 //!
-//! `ca.crt` and `ca.key` are created once in `<data>/pki`, readable by the owner only. Server and client certificates
-//! are reissued at every start, so address changes and expiry need no renewal command.
+//! `ca.crt` and `ca.key` are in `<data>/pki`, readable by the owner only. Server and client certificates are reissued at
+//! every start, so address changes and expiry need no renewal command. A rotation replaces the key at run time.
+
+mod material;
+mod version;
 
 use std::io::{self, Write as _};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, fs};
 
 use isopod_spec::node::server_name;
+use jiff::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
-    IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
+    IsCa, KeyPair, KeyUsagePurpose, SanType,
 };
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest as _, Sha256};
+use tokio::sync::watch;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer as _, X509CertificationRequest};
+
+pub use self::material::Material;
+use self::version::Version;
 
 /// How long the authority itself is valid: ten years, as kubeadm's.
 const CA_LIFE: Duration = Duration::from_secs(3650 * 24 * 3600);
@@ -121,7 +130,7 @@ impl Subject {
 /// A certificate and its private key, PEM.
 #[derive(Clone)]
 pub struct IssuedCertificate {
-    /// The certificate, PEM.
+    /// The certificate, PEM. After a rotation the CA's cross-certificate follows it.
     pub certificate_pem: String,
     /// Its private key, PKCS #8 PEM.
     pub key_pem: String,
@@ -139,81 +148,124 @@ impl IssuedCertificate {
     }
 }
 
-/// Signs the cluster's certificates.
-pub struct CertificateAuthority {
-    certificate_pem: String,
-    key_pem: String,
-    issuer: Issuer<'static, KeyPair>,
+/// Signs the cluster's certificates. Clones share their state, which a rotation changes.
+#[derive(Clone)]
+pub struct CertificateAuthority(Arc<Shared>);
+
+struct Shared {
+    first: Version,
+    /// The number of the current version.
+    changed: watch::Sender<usize>,
 }
 
 impl CertificateAuthority {
     /// Reads the authority from `<data>/pki`, or makes it there on first start.
     pub fn load_or_create(data_dir: &Path) -> Result<CertificateAuthority, Error> {
-        let (certificate, key) = files(data_dir);
-        if certificate.exists() && key.exists() {
-            return CertificateAuthority::load(&certificate, &key);
+        Material::finish_writing(data_dir)?;
+        if let Some(authority) = CertificateAuthority::load(data_dir)? {
+            return Ok(authority);
         }
         let authority = CertificateAuthority::generate()?;
         authority.write(data_dir)?;
         Ok(authority)
     }
 
+    /// Reads the authority from `<data>/pki`, if there is one, and writes nothing.
+    pub fn load(data_dir: &Path) -> Result<Option<CertificateAuthority>, Error> {
+        let Some(material) = Material::read(data_dir)? else { return Ok(None) };
+        let damaged = |name: &str, source| Error::Damaged { path: data_dir.join(name), source };
+        KeyPair::from_pem(&material.key_pem).map_err(|source| damaged(material::KEY, source))?;
+        CertificateAuthority::of(material).map(Some).map_err(|source| damaged(material::CERTIFICATE, source))
+    }
+
     /// The authority of a cluster that this member joins; nothing is written yet.
     pub fn received(certificate_pem: String, key_pem: String) -> Result<CertificateAuthority, Error> {
-        let pair = KeyPair::from_pem(&key_pem)?;
-        let issuer = Issuer::from_ca_cert_pem(&certificate_pem, pair)?;
-        Ok(CertificateAuthority { certificate_pem, key_pem, issuer })
+        Ok(CertificateAuthority::of(Material { certificate_pem, key_pem, cross_pem: String::new() })?)
+    }
+
+    fn of(material: Material) -> Result<CertificateAuthority, rcgen::Error> {
+        let first = Version::new(material)?;
+        Ok(CertificateAuthority(Arc::new(Shared { first, changed: watch::Sender::new(0) })))
     }
 
     /// Writes it to `<data>/pki`.
     pub fn write(&self, data_dir: &Path) -> Result<(), Error> {
-        let (certificate, key) = files(data_dir);
-        let directory = data_dir.join("pki");
-        fs::create_dir_all(&directory).map_err(|source| Error::Io { path: directory, source })?;
-        write_private(&key, self.key_pem.as_bytes())?;
-        write_private(&certificate, self.certificate_pem.as_bytes())
-    }
-
-    fn load(certificate: &Path, key: &Path) -> Result<CertificateAuthority, Error> {
-        let read = |path: &Path| {
-            fs::read_to_string(path).map_err(|source| Error::Io { path: path.to_owned(), source })
-        };
-        let (certificate_pem, key_pem) = (read(certificate)?, read(key)?);
-        let pair =
-            KeyPair::from_pem(&key_pem).map_err(|source| Error::Damaged { path: key.to_owned(), source })?;
-        let issuer = Issuer::from_ca_cert_pem(&certificate_pem, pair)
-            .map_err(|source| Error::Damaged { path: certificate.to_owned(), source })?;
-        Ok(CertificateAuthority { certificate_pem, key_pem, issuer })
+        self.material().write(data_dir)
     }
 
     /// A new authority that lives in memory only.
     pub fn generate() -> Result<CertificateAuthority, Error> {
         let pair = KeyPair::generate()?;
-        let key_pem = pair.serialize_pem();
-        let mut params = valid_for(CertificateParams::default(), CA_LIFE);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "isopod-ca");
-        params.key_usages =
-            vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-        let certificate = params.self_signed(&pair)?;
-        let issuer = Issuer::new(params, pair);
-        Ok(CertificateAuthority { certificate_pem: certificate.pem(), key_pem, issuer })
+        CertificateAuthority::received(authority("isopod-ca").self_signed(&pair)?.pem(), pair.serialize_pem())
     }
 
-    /// The authority's own certificate, PEM: what clients trust.
+    /// A new CA to follow this one. This one signs its cross-certificate, so clients that trust only this one accept
+    /// what the new one issues.
+    pub fn successor(&self) -> Result<Material, Error> {
+        let pair = KeyPair::generate()?;
+        // A name of its own keeps path building simple for every TLS library.
+        let id = AuthorityHash(Sha256::digest(pair.public_key_raw()).into()).to_string();
+        let mut params = authority(&format!("isopod-ca-{}", &id[..8]));
+        let certificate_pem = params.self_signed(&pair)?.pem();
+        params.use_authority_key_identifier_extension = true;
+        let cross_pem = params.signed_by(&pair, &self.current().issuer)?.pem();
+        Ok(Material { certificate_pem, key_pem: pair.serialize_pem(), cross_pem })
+    }
+
+    /// Writes `material` to `<data>/pki`, then signs and verifies with it. Blocks.
+    pub fn replace(&self, material: Material, data_dir: &Path) -> Result<(), Error> {
+        let version = Version::new(material)?;
+        version.material.write(data_dir)?;
+        self.0.changed.send_modify(|number| {
+            self.current().append(version);
+            *number += 1;
+        });
+        Ok(())
+    }
+
+    pub(crate) fn current(&self) -> &Version {
+        self.0.first.last()
+    }
+
+    /// How often it was replaced since it was loaded.
+    pub fn version(&self) -> usize {
+        *self.0.changed.borrow()
+    }
+
+    /// Waits until its version is another than `version`.
+    pub async fn changed_since(&self, version: usize) {
+        // The sender lives in `self`.
+        let _ = self.0.changed.subscribe().wait_for(|now| *now != version).await;
+    }
+
+    /// Its certificates and key.
+    pub fn material(&self) -> &Material {
+        &self.current().material
+    }
+
+    /// What clients trust, PEM: the authority's certificate, followed during a rotation by the previous one.
     pub fn certificate_pem(&self) -> &str {
-        &self.certificate_pem
+        &self.material().certificate_pem
     }
 
-    /// The same as TLS wants it.
+    /// The certificate that signs, as TLS wants it.
     pub fn certificate_der(&self) -> CertificateDer<'static> {
-        CertificateDer::from_pem_slice(self.certificate_pem.as_bytes())
-            .expect("PEM that was read or made here")
+        self.trusted()[0].clone()
+    }
+
+    /// The certificates of [`Self::certificate_pem`]; at least one.
+    pub fn trusted(&self) -> &[CertificateDer<'static>] {
+        &self.current().trusted
+    }
+
+    /// When the certificate that signs expires.
+    pub fn expires_at(&self) -> Timestamp {
+        self.current().expires_at
     }
 
     /// The authority's key, PEM: for another member of the cluster only.
     pub fn key_pem(&self) -> &str {
-        &self.key_pem
+        &self.material().key_pem
     }
 
     /// A client certificate for `subject`.
@@ -252,7 +304,8 @@ impl CertificateAuthority {
         Ok((client, self.issue_server_for(&subject.user, addresses, &[&server_name(name)], life)?))
     }
 
-    fn issue_client_for(&self, subject: &Subject, life: Duration) -> Result<IssuedCertificate, Error> {
+    /// A client certificate for `subject`, valid for `life`.
+    pub fn issue_client_for(&self, subject: &Subject, life: Duration) -> Result<IssuedCertificate, Error> {
         self.sign(client(subject, life))
     }
 
@@ -264,7 +317,8 @@ impl CertificateAuthority {
         let mut params = client(&subject, life);
         params.use_authority_key_identifier_extension = true;
         let request = CertificateSigningRequestParams { params, ..request };
-        Ok(request.signed_by(&self.issuer)?.pem())
+        let current = self.current();
+        Ok(request.signed_by(&current.issuer)?.pem() + &current.material.cross_pem)
     }
 
     /// A server certificate for the addresses and names that clients connect to.
@@ -313,9 +367,19 @@ impl CertificateAuthority {
     fn sign(&self, mut params: CertificateParams) -> Result<IssuedCertificate, Error> {
         params.use_authority_key_identifier_extension = true;
         let pair = KeyPair::generate()?;
-        let certificate = params.signed_by(&pair, &self.issuer)?;
-        Ok(IssuedCertificate { certificate_pem: certificate.pem(), key_pem: pair.serialize_pem() })
+        let current = self.current();
+        let certificate_pem = params.signed_by(&pair, &current.issuer)?.pem() + &current.material.cross_pem;
+        Ok(IssuedCertificate { certificate_pem, key_pem: pair.serialize_pem() })
     }
+}
+
+fn authority(name: &str) -> CertificateParams {
+    let mut params = valid_for(CertificateParams::default(), CA_LIFE);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.key_usages =
+        vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
+    params
 }
 
 fn client(subject: &Subject, life: Duration) -> CertificateParams {
@@ -356,11 +420,6 @@ fn subject_of(request_pem: &str) -> Result<Subject, Unsigned> {
 /// The name in a member's certificate, whatever its address is: whoever connects to a member knows whom it wants.
 pub fn peer_name(member: u64) -> String {
     format!("member-{member}{PEER_DOMAIN}")
-}
-
-/// Certificate and key of the authority.
-fn files(data_dir: &Path) -> (PathBuf, PathBuf) {
-    (data_dir.join("pki/ca.crt"), data_dir.join("pki/ca.key"))
 }
 
 fn valid_for(mut params: CertificateParams, life: Duration) -> CertificateParams {

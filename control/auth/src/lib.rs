@@ -10,6 +10,7 @@ pub mod ca;
 pub mod identity;
 pub mod kubeconfig;
 pub(crate) mod node;
+pub mod oidc;
 pub mod rbac;
 pub mod tls;
 pub mod tokens;

@@ -38,6 +38,7 @@ const RULES: &[(&str, &str, &str, &[&str])] = &[
     ("authorization.k8s.io", "selfsubjectaccessreviews", "", &["create"]),
     (GROUP, "nodes", "connection", &["get"]),
     (GROUP, "nodes", "certificates", &["create"]),
+    (GROUP, "nodes", "authority", &["create"]),
     (GROUP, "keyvaluestores", "", &["get", "update"]),
 ];
 

@@ -1,11 +1,13 @@
 //! TLS configurations for the cluster's listeners and clients.
 
+mod current;
 mod pinned;
 mod renewing;
 
 use std::sync::Arc;
 
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::client::Resumption;
+use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -40,15 +42,12 @@ pub fn server(
     authority: &CertificateAuthority,
     own: RenewingCertificate,
 ) -> Result<Arc<ServerConfig>, Error> {
-    let roots = Arc::new(roots(authority.certificate_pem())?);
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(roots, provider()).allow_unauthenticated().build()?;
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(Error::Certificate)?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(verifier(authority, true))
         // The authority's own certificate is for those who know only its hash: machines that join.
-        .with_cert_resolver(Arc::new(own.followed_by(authority.certificate_der())?));
+        .with_cert_resolver(Arc::new(own.followed_by(authority)?));
     config.alpn_protocols = ALPN.iter().map(|protocol| protocol.to_vec()).collect();
     never_resume(&mut config);
     Ok(Arc::new(config))
@@ -60,17 +59,34 @@ fn never_resume(config: &mut ServerConfig) {
     config.send_tls13_tickets = 0;
 }
 
-/// A client that trusts the cluster's authority only and shows `renewing`.
+/// A client that trusts only the certificates in `authority_pem`, and presents `own`.
 pub fn client(authority_pem: &str, own: RenewingCertificate) -> Result<ClientConfig, Error> {
-    client_of(authority_pem, Arc::new(own))
-}
-
-fn client_of(authority_pem: &str, own: Arc<RenewingCertificate>) -> Result<ClientConfig, Error> {
     Ok(ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(Error::Certificate)?
         .with_root_certificates(roots(authority_pem)?)
-        .with_client_cert_resolver(own))
+        .with_client_cert_resolver(Arc::new(own)))
+}
+
+/// As [`client`], for a member: its trust and its certificate follow rotations of `authority`.
+pub fn member_client(authority: &CertificateAuthority, own: RenewingCertificate) -> Result<ClientConfig, Error> {
+    client_of(authority, Arc::new(own.following(authority)))
+}
+
+fn client_of(authority: &CertificateAuthority, own: Arc<RenewingCertificate>) -> Result<ClientConfig, Error> {
+    let mut config = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(Error::Certificate)?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier(authority, false))
+        .with_client_cert_resolver(own);
+    // A resumed session would skip verification after a rotation.
+    config.resumption = Resumption::disabled();
+    Ok(config)
+}
+
+fn verifier(authority: &CertificateAuthority, allows_anonymous: bool) -> Arc<current::Verifier> {
+    Arc::new(current::Verifier { authority: authority.clone(), allows_anonymous })
 }
 
 /// Both ends of the connections between members.
@@ -84,15 +100,13 @@ pub struct PeerTls {
 
 /// Connections between members: both sides must show a certificate of the authority; `renewing` is this member's.
 pub fn peers(authority: &CertificateAuthority, own: RenewingCertificate) -> Result<PeerTls, Error> {
-    let own = Arc::new(own);
-    let trusted = Arc::new(roots(authority.certificate_pem())?);
-    let verifier = WebPkiClientVerifier::builder_with_provider(trusted, provider()).build()?;
+    let own = Arc::new(own.following(authority));
     let mut server = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(Error::Certificate)?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(verifier(authority, false))
         .with_cert_resolver(own.clone());
-    let mut client = client_of(authority.certificate_pem(), own)?;
+    let mut client = client_of(authority, own)?;
     never_resume(&mut server);
     server.alpn_protocols = vec![b"h2".to_vec()];
     client.alpn_protocols = vec![b"h2".to_vec()];
@@ -126,10 +140,11 @@ pub fn pinned_client(authority: AuthorityHash) -> Result<ClientConfig, Error> {
 
 fn roots(authority_pem: &str) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
-    let certificate = CertificateDer::from_pem_slice(authority_pem.as_bytes())
-        .map_err(|_| Error::Root(rustls::Error::General("not a PEM certificate".into())))?;
-    roots.add(certificate).map_err(Error::Root)?;
-    Ok(roots)
+    let invalid = || Error::Root(rustls::Error::General("not a PEM certificate".into()));
+    for certificate in CertificateDer::pem_slice_iter(authority_pem.as_bytes()) {
+        roots.add(certificate.map_err(|_| invalid())?).map_err(Error::Root)?;
+    }
+    if roots.is_empty() { Err(invalid()) } else { Ok(roots) }
 }
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {

@@ -5,11 +5,12 @@
 use std::sync::Arc;
 
 use http::HeaderMap;
+use isopod_audit::current;
 use isopod_raft_store::Snapshot;
 use isopod_spec::status::{GroupResource, Status};
 use jiff::Timestamp;
 
-use super::Access;
+use super::{Access, audit};
 use crate::attributes::{Attributes, ResourceAttributes};
 use crate::authorize::Decision;
 use crate::identity::{ANONYMOUS, AUTHENTICATED, Identity, UNAUTHENTICATED};
@@ -29,10 +30,11 @@ impl Access {
         headers: &HeaderMap,
     ) -> Result<Arc<Identity>, Status> {
         let own = self.own(connection, headers).await?;
-        match wanted(headers)? {
-            None => Ok(own),
-            Some(wanted) => self.impersonate(&own, wanted).await.map(Arc::new),
-        }
+        current::authenticated(|| audit::user(&own));
+        let Some(wanted) = wanted(headers)? else { return Ok(own) };
+        let impersonated = self.impersonate(&own, wanted).await?;
+        current::impersonates(|| audit::user(&impersonated));
+        Ok(Arc::new(impersonated))
     }
 
     /// The certificate counts before a token, as upstream.
@@ -49,6 +51,14 @@ impl Access {
 
     /// Who the bearer of `token` is. What it is bound to may have been made a moment ago, at another member.
     pub async fn check_token(&self, token: &str, audiences: &[&str]) -> Result<Accepted, Refused> {
+        if let Some(oidc) = self.shared.oidc.get()
+            && let Some(token) = oidc.recognize(token)
+        {
+            // As in Kubernetes, an ID token is valid for the API's own audience only.
+            let (identity, own) = (Box::pin(oidc.verify(&token)).await?, vec![ISSUER.to_owned()]);
+            let is_wanted = audiences.contains(&ISSUER);
+            return if is_wanted { Ok(Accepted { identity, audiences: own }) } else { Err(Refused::Audience(own)) };
+        }
         let check = |state: Snapshot| self.shared.tokens.check(token, audiences, &state, Timestamp::now());
         match check(self.shared.store.snapshot()) {
             Err(gone @ Refused::Gone(_)) => check(self.shared.store.linearizable().await.map_err(|_| gone)?),

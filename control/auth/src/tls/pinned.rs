@@ -78,7 +78,7 @@ impl ServerCertVerifier for Verifier {
         let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider))
             .build()
             .map_err(|error| rustls::Error::General(error.to_string()))?;
-        usual.verify_server_cert(end_entity, &[], server_name, ocsp_response, now).map_err(
+        usual.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now).map_err(
             |error| match error {
                 error if is_of_another_time(&error) => VerifyError::Clock.into(),
                 rustls::Error::InvalidCertificate(

@@ -1,7 +1,7 @@
 //! A certificate that renews itself well before it expires.
 //!
 //! A member may outlive its certificate, or start before its clock is set. A handshake that finds the certificate old
-//! or not yet valid reissues it from the local CA, so no timer or restart is needed.
+//! or not yet valid, or the CA rotated, reissues it from the local CA, so no timer or restart is needed.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -12,9 +12,10 @@ use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
 
 use super::{Error, provider};
-use crate::ca::{self, IssuedCertificate};
+use crate::ca::{self, CertificateAuthority, IssuedCertificate};
 
 /// Makes another certificate for the same names.
 type Issue = dyn Fn() -> Result<IssuedCertificate, ca::Error> + Send + Sync;
@@ -26,14 +27,18 @@ const SET_BACK: Duration = Duration::from_secs(300);
 pub struct RenewingCertificate {
     held: ArcSwap<Held>,
     issue: Box<Issue>,
-    /// What is shown after it.
-    chain: Vec<CertificateDer<'static>>,
+    /// The CA whose rotations replace it.
+    authority: Option<CertificateAuthority>,
+    /// Whether that CA's own certificates end the chain.
+    sends_roots: bool,
     renew_after: Duration,
 }
 
 struct Held {
     key: Arc<CertifiedKey>,
     made_at: SystemTime,
+    /// The version of the CA when it was issued.
+    version: usize,
 }
 
 impl RenewingCertificate {
@@ -46,25 +51,32 @@ impl RenewingCertificate {
         issue: impl Fn() -> Result<IssuedCertificate, ca::Error> + Send + Sync + 'static,
     ) -> Result<RenewingCertificate, Error> {
         let renew_after = life / 3 * 2;
-        let held = ArcSwap::from_pointee(Held::new(&issue()?, &[])?);
-        Ok(RenewingCertificate { held, issue: Box::new(issue), chain: Vec::new(), renew_after })
+        let held = ArcSwap::from_pointee(Held::new(&issue()?, &[], 0)?);
+        Ok(RenewingCertificate { held, issue: Box::new(issue), authority: None, sends_roots: false, renew_after })
     }
 
-    /// The same, and `certificate` is shown after it.
-    ///
-    /// # Errors
-    /// They cannot be used.
-    pub(super) fn followed_by(
-        mut self,
-        certificate: CertificateDer<'static>,
-    ) -> Result<RenewingCertificate, Error> {
-        self.chain.push(certificate);
+    /// The same, but also reissued after each rotation of `authority`.
+    #[must_use]
+    pub fn following(mut self, authority: &CertificateAuthority) -> RenewingCertificate {
+        self.authority = Some(authority.clone());
+        self
+    }
+
+    /// As [`Self::following`], and the authority's own certificates end the chain.
+    pub(super) fn followed_by(mut self, authority: &CertificateAuthority) -> Result<RenewingCertificate, Error> {
+        (self.authority, self.sends_roots) = (Some(authority.clone()), true);
         self.renew()?;
         Ok(self)
     }
 
+    fn version(&self) -> usize {
+        self.authority.as_ref().map_or(0, CertificateAuthority::version)
+    }
+
     fn renew(&self) -> Result<(), Error> {
-        let held = Held::new(&(self.issue)()?, &self.chain)?;
+        let version = self.version();
+        let roots = self.authority.as_ref().filter(|_| self.sends_roots).map(CertificateAuthority::trusted);
+        let held = Held::new(&(self.issue)()?, roots.unwrap_or_default(), version)?;
         self.held.store(Arc::new(held));
         Ok(())
     }
@@ -72,7 +84,7 @@ impl RenewingCertificate {
     fn current(&self) -> Arc<CertifiedKey> {
         // Two handshakes at once may each make one; both are good.
         let (now, made_at) = (SystemTime::now(), self.held.load().made_at);
-        if now >= made_at + self.renew_after || now + SET_BACK < made_at {
+        if now >= made_at + self.renew_after || now + SET_BACK < made_at || self.held.load().version != self.version() {
             match self.renew() {
                 Ok(()) => tracing::info!("renewed this process's certificate"),
                 Err(error) => tracing::error!(%error, "failed to renew this process's certificate"),
@@ -83,11 +95,11 @@ impl RenewingCertificate {
 }
 
 impl Held {
-    fn new(issued: &IssuedCertificate, chain: &[CertificateDer<'static>]) -> Result<Held, Error> {
-        let mut shown = vec![issued.certificate_der()];
-        shown.extend_from_slice(chain);
+    fn new(issued: &IssuedCertificate, roots: &[CertificateDer<'static>], version: usize) -> Result<Held, Error> {
+        let mut shown: Vec<_> = CertificateDer::pem_slice_iter(issued.certificate_pem.as_bytes()).flatten().collect();
+        shown.extend_from_slice(roots);
         let key = CertifiedKey::from_der(shown, issued.key_der(), &provider()).map_err(Error::Certificate)?;
-        Ok(Held { key: Arc::new(key), made_at: SystemTime::now() })
+        Ok(Held { key: Arc::new(key), made_at: SystemTime::now(), version })
     }
 }
 
@@ -116,7 +128,7 @@ impl ResolvesClientCert for RenewingCertificate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ca::{CertificateAuthority, LIFE, Subject};
+    use crate::ca::{LIFE, Subject};
 
     fn own(life: Duration) -> RenewingCertificate {
         let authority = CertificateAuthority::generate().expect("an authority");
@@ -138,16 +150,16 @@ mod tests {
         let own = own(LIFE);
         let made = own.current();
         let soon = SystemTime::now() + SET_BACK / 2;
-        own.held.store(Arc::new(Held { key: made.clone(), made_at: soon }));
+        own.held.store(Arc::new(Held { key: made.clone(), made_at: soon, version: 0 }));
         assert!(Arc::ptr_eq(&own.current(), &made), "others take it already");
-        own.held.store(Arc::new(Held { key: made.clone(), made_at: soon + SET_BACK }));
+        own.held.store(Arc::new(Held { key: made.clone(), made_at: soon + SET_BACK, version: 0 }));
         assert!(!Arc::ptr_eq(&own.current(), &made));
     }
 
     #[test]
     fn what_follows_the_certificate_follows_the_new_one_too() {
         let authority = CertificateAuthority::generate().expect("an authority");
-        let own = own(Duration::ZERO).followed_by(authority.certificate_der()).expect("sound");
+        let own = own(Duration::ZERO).followed_by(&authority).expect("sound");
         for _ in 0..2 {
             let shown = own.current();
             assert_eq!(shown.cert.len(), 2);
