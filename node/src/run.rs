@@ -26,11 +26,12 @@ use isopod_agent::{health, pressure};
 use isopod_docker::{Choice, Docker};
 use isopod_images::Images;
 use isopod_node_client::cache::Cache;
+pub use isopod_node_client::cache::CacheKeys;
 use isopod_node_client::direct::DirectClient;
 use isopod_node_client::events::{EventWriter, Events};
 use isopod_node_client::members::Members;
 use isopod_node_client::persist::{PersistFn, PersistedState, Persister};
-use isopod_node_client::renewal::Renewal;
+use isopod_node_client::renewal::{Authority, Renewal};
 use isopod_node_client::renewal::metrics::ExpiryCollector;
 use isopod_node_client::{ApiClient, Identity, InProcessApi, api_client};
 use isopod_node_net::listener::Sharing;
@@ -122,6 +123,8 @@ pub struct Options {
     pub link_port: Option<u16>,
     /// The cluster's range of Service addresses. Needed if it is outside 127.0.0.0/8.
     pub service_cidr: Option<Range>,
+    /// The keys that encrypt the cache on disk.
+    pub cache_keys: CacheKeys,
     /// The access log and the export of spans.
     pub telemetry: isopod_telemetry::Telemetry,
 }
@@ -151,6 +154,7 @@ pub struct Node {
 struct ClusterTasks {
     members: Members,
     renewal: Renewal,
+    authority: Authority,
     keeper: Persister,
     /// None for a node whose only member is in the same process.
     tunnels: Option<Tunnels>,
@@ -169,6 +173,9 @@ impl ClusterTasks {
             config.beside.is_none().then(|| Tunnels::new(&config.name, &api, &config.authority_pem, server));
         let ApiClient { client, servers, shown: to_api } = api;
         let receiver = known.subscribe();
+        let authority = Authority::load(&config.data_dir, &config.authority_pem);
+        authority.apply(&to_api);
+        authority.apply(&server.shown());
         let renewal = Renewal {
             client: client.clone(),
             name: config.name.clone(),
@@ -182,6 +189,7 @@ impl ClusterTasks {
             tunnels: tunnels.transpose()?,
             members: Members { client, servers, told, known },
             renewal,
+            authority,
             keeper: Persister { known: receiver, keep: config.keep.clone() },
         })
     }
@@ -237,7 +245,7 @@ impl Node {
         let api = api_client(&told, config.beside.clone(), &config.authority_pem, &client_identity(&config))?;
         let client = api.client.clone();
         let data = close_to_others(&config.data_dir)?;
-        let cache = open_cache(&config, &api, data("cache")).await?;
+        let cache = open_cache(&config, &api, data("cache"), options.cache_keys.clone()).await?;
         let (logs, local) = (Logs::new(data("logs")), LocalPods::default());
         let images = open_images(&config, client.clone()).await?;
         let docker = docker(&config, &local).await?;
@@ -346,7 +354,7 @@ impl Node {
         parts.spawn("volume refresher", self.refresher.run(work.clone()));
         parts.spawn("registration", self.registration.run(work.clone()));
         parts.spawn("member watch", self.ties.members.run(work.clone()));
-        parts.spawn("certificate renewal", self.ties.renewal.run(work.clone()));
+        parts.spawn("certificate renewal", self.ties.renewal.run_with(self.ties.authority, work.clone()));
         parts.spawn("state persister", self.ties.keeper.run(work.clone()));
         parts.spawn("cache writer", self.cache.run(rest.clone()));
         parts.spawn("log writer", self.flusher.run(rest.clone()));
@@ -409,13 +417,13 @@ fn pod_range(text: &str) -> Result<Range, Error> {
 }
 
 /// A node whose only member is in the same process never starts without it, and needs no cache.
-async fn open_cache(config: &Config, api: &ApiClient, directory: PathBuf) -> Result<Cache, Error> {
+async fn open_cache(config: &Config, api: &ApiClient, directory: PathBuf, keys: CacheKeys) -> Result<Cache, Error> {
     if config.beside.is_some() {
         return Ok(Cache::default());
     }
     let owner = format!("{} {} {}", config.name, config.pod_cidr, config.authority_pem);
     let (path, servers) = (directory.clone(), api.servers.clone());
-    let opened = tokio::task::spawn_blocking(move || Cache::open(&directory, &owner, servers)).await;
+    let opened = tokio::task::spawn_blocking(move || Cache::open_with(&directory, &owner, servers, &keys)).await;
     opened.map_err(io::Error::other).flatten().map_err(|source| Error::Data { path, source })
 }
 

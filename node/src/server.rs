@@ -21,7 +21,7 @@ use axum::Router;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use isopod_node_client::{CertResolver, Identity, TlsError, roots};
+use isopod_node_client::{CertResolver, Identity, TlsError};
 use isopod_node_net::local::LocalPods;
 use isopod_node_net::range::Range;
 use isopod_node_pod::consoles::Consoles;
@@ -31,7 +31,6 @@ use isopod_node_streams::port_forward::{PodDialer, PortForwarder};
 use isopod_node_volumes::Claims;
 use isopod_proxy::activity::Activity;
 use rustls::ServerConfig;
-use rustls::server::WebPkiClientVerifier;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -219,12 +218,10 @@ impl Acceptor {
 
 fn tls(config: &Config, shown: Arc<CertResolver>) -> Result<ServerConfig, TlsError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let roots = Arc::new(roots(&config.authority_pem)?);
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build();
     let mut tls = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|source| TlsError::Unusable { what: WHAT, source })?
-        .with_client_cert_verifier(verifier.map_err(TlsError::Verifier)?)
+        .with_client_cert_verifier(shown.trust(&config.authority_pem)?)
         .with_cert_resolver(shown);
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(tls)

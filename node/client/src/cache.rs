@@ -3,6 +3,7 @@
 //!
 //! Changes are coalesced by key and written in batches. Memory holds the current batch and an index, not the objects.
 
+mod codec;
 mod log;
 mod pods;
 mod reads;
@@ -21,6 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+pub use self::codec::CacheKeys;
 use self::log::{Batch, Log};
 pub use self::pods::is_exclusive;
 use crate::ServerList;
@@ -54,7 +56,12 @@ struct Inner {
 impl Cache {
     /// Opens the cache in `directory`, discarding one that is damaged or has another `owner`. Blocks on the disk.
     pub fn open(directory: &Path, owner: &str, servers: ServerList) -> io::Result<Cache> {
-        let log = Log::open(directory, owner)?;
+        Cache::open_with(directory, owner, servers, &CacheKeys::default())
+    }
+
+    /// As [`Self::open`], encrypted with the first of `keys`. A plaintext cache, or one with another of them, is rewritten.
+    pub fn open_with(directory: &Path, owner: &str, servers: ServerList, keys: &CacheKeys) -> io::Result<Cache> {
+        let log = Log::open(directory, owner, keys)?;
         let has_state = log.keys("").next().is_some();
         Ok(Cache(Some(Arc::new(Inner {
             log: Mutex::new(log),

@@ -15,6 +15,7 @@ pub mod renewal;
 mod resolver;
 pub mod retry;
 mod servers;
+mod trust;
 pub mod watches;
 
 use std::sync::Arc;
@@ -40,6 +41,7 @@ use tower::{BoxError, Service};
 pub use self::resolver::CertResolver;
 pub use self::servers::ServerList;
 use self::servers::Servers;
+pub use self::trust::Trust;
 
 const CLIENT_CERTIFICATE: &str = "the node's client certificate";
 /// A connection on which nothing moves is asked for a sign of life this often ...
@@ -196,7 +198,8 @@ impl TimeoutConnector {
         let mut tls = ClientConfig::builder_with_provider(resolver::provider())
             .with_safe_default_protocol_versions()
             .map_err(|source| TlsError::Unusable { what: CLIENT_CERTIFICATE, source })?
-            .with_root_certificates(roots(authority_pem)?)
+            .dangerous()
+            .with_custom_certificate_verifier(shown.trust(authority_pem)?)
             .with_client_cert_resolver(shown);
         tls.alpn_protocols = vec![protocol.to_vec()];
         let mut tcp = HttpConnector::new();

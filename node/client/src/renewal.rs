@@ -1,6 +1,7 @@
 //! Renews the node's certificates after two thirds of their lifetime, authenticating with the current ones. A server
 //! certificate that lacks the node's DNS name is renewed at start.
 
+mod authority;
 pub mod metrics;
 
 use std::net::IpAddr;
@@ -17,6 +18,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
+pub use self::authority::Authority;
 use crate::persist::PersistedState;
 use crate::retry::Retry;
 use crate::{CertResolver, Identity, TlsError};
@@ -72,6 +74,16 @@ enum Error {
 impl Renewal {
     /// Works until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
+        self.renew_when_due(&shutdown).await;
+    }
+
+    /// As [`Self::run`], and also follows rotations of the CA.
+    pub async fn run_with(self, authority: Authority, shutdown: CancellationToken) {
+        let following = shutdown.run_until_cancelled(Box::pin(authority.follow(&self)));
+        tokio::join!(Box::pin(self.renew_when_due(&shutdown)), following);
+    }
+
+    async fn renew_when_due(&self, shutdown: &CancellationToken) {
         shutdown.run_until_cancelled(self.obtain_name()).await;
         let mut wait = Duration::ZERO;
         while shutdown.run_until_cancelled(tokio::time::sleep(wait)).await.is_some() {

@@ -1,20 +1,23 @@
-//! A TLS certificate resolver whose certificate can be replaced at run time. New connections present the new one.
+//! A TLS certificate resolver whose certificate and trusted CAs can be replaced at run time, for new connections.
 
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use crate::{Identity, TlsError};
+use crate::trust::{Trust, Verifiers};
+use crate::{Identity, TlsError, roots};
 
 /// What one side of a connection shows.
 #[derive(Debug)]
 pub struct CertResolver {
     key: ArcSwap<CertifiedKey>,
+    /// Replaces the CAs that its connections were configured with.
+    rotated: Arc<ArcSwapOption<Verifiers>>,
     /// What it is, for messages.
     what: &'static str,
 }
@@ -22,12 +25,23 @@ pub struct CertResolver {
 impl CertResolver {
     /// Presents `identity`. `what` names it in errors.
     pub fn new(identity: &Identity, what: &'static str) -> Result<CertResolver, TlsError> {
-        Ok(CertResolver { key: ArcSwap::from_pointee(certified(identity, what)?), what })
+        Ok(CertResolver { key: ArcSwap::from_pointee(certified(identity, what)?), rotated: Arc::default(), what })
     }
 
     /// Shows this one from now on.
     pub fn set(&self, identity: &Identity) -> Result<(), TlsError> {
         self.key.store(Arc::new(certified(identity, self.what)?));
+        Ok(())
+    }
+
+    /// A verifier of peers that trusts `authority_pem`, or the CAs of a later rotation.
+    pub fn trust(&self, authority_pem: &str) -> Result<Arc<Trust>, TlsError> {
+        let configured = (!roots(authority_pem)?.is_empty()).then(|| Verifiers::new(authority_pem)).transpose()?;
+        Ok(Arc::new(Trust { configured, rotated: Arc::clone(&self.rotated) }))
+    }
+
+    pub(crate) fn set_authority(&self, authority_pem: &str) -> Result<(), TlsError> {
+        self.rotated.store(Some(Verifiers::new(authority_pem)?));
         Ok(())
     }
 }

@@ -1,8 +1,5 @@
 //! The cache's file: an append-only log, rewritten when half of it is obsolete. Everything here blocks on the disk.
 //!
-//! Format 1 is text. The first line is `isopod-node-cache 1 OWNER`; each other is `CHECKSUM KEY JSON`, where empty JSON
-//! removes the key. OWNER and CHECKSUM are 16 hex digits: the start of the SHA-256 of the owner, and of `KEY JSON`.
-//!
 //! An incomplete last line is dropped. Any other damage discards the file, because a lost line could revive a pod.
 
 use std::collections::BTreeMap;
@@ -12,11 +9,12 @@ use std::ops::Bound;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest as _, Sha256};
+use super::codec::{CacheKeys, Codec};
 
 pub(super) const FILE: &str = "objects.log";
 const TEMPORARY: &str = "objects.tmp";
-const FORMAT: &str = "isopod-node-cache 1";
+/// Records per write while the file is re-encrypted.
+const CONVERT_RECORDS: usize = 256;
 /// The file may be twice as large as its live records, plus this.
 pub(super) const SLACK_BYTES: u64 = 1 << 20;
 
@@ -32,7 +30,7 @@ struct Record {
 
 pub(super) struct Log {
     directory: PathBuf,
-    header: String,
+    codec: Codec,
     file: File,
     end: u64,
     index: BTreeMap<Box<str>, Record>,
@@ -42,42 +40,64 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub(super) fn open(directory: &Path, owner: &str) -> io::Result<Log> {
-        let path = directory.join(FILE);
-        let mut log = Log {
-            directory: directory.to_owned(),
-            header: format!("{FORMAT} {:016x}\n", checksum(owner)),
-            file: open_private(&path)?,
-            end: 0,
-            index: BTreeMap::new(),
-            live_bytes: 0,
-            unlinked: false,
-        };
-        if let Err(error) = log.load() {
+    pub(super) fn open(directory: &Path, owner: &str, keys: &CacheKeys) -> io::Result<Log> {
+        let (path, codecs) = (directory.join(FILE), Codec::all(owner, keys));
+        let mut log = Log::empty(directory, &path, &codecs[0])?;
+        // An interrupted compaction may have left plaintext.
+        drop(fs::remove_file(directory.join(TEMPORARY)));
+        if let Err(error) = log.load(&codecs).and_then(|()| log.convert(&codecs[0])) {
             tracing::warn!(path = %path.display(), %error, "discarding the node's cache; it is rebuilt from the API");
-            (log.index, log.end, log.live_bytes) = Default::default();
+            log = Log::empty(directory, &path, &codecs[0])?;
         }
         log.file.set_len(log.end)?;
         File::open(directory)?.sync_all()?;
         Ok(log)
     }
 
-    fn load(&mut self) -> io::Result<()> {
+    fn empty(directory: &Path, path: &Path, codec: &Codec) -> io::Result<Log> {
+        Ok(Log {
+            directory: directory.to_owned(),
+            codec: codec.clone(),
+            file: open_private(path)?,
+            end: 0,
+            index: BTreeMap::new(),
+            live_bytes: 0,
+            unlinked: false,
+        })
+    }
+
+    fn load(&mut self, codecs: &[Codec]) -> io::Result<()> {
         let mut reader = BufReader::new(self.file.try_clone()?);
         let mut line = Vec::new();
         while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
             if self.end > 0 {
-                let (checksum, key, value) = parse(&line)?;
+                let (checksum, key, value) = self.codec.parse(&line)?;
                 let record = Record { offset: self.end, length: line.len(), checksum };
                 self.update_index(key, (!value.is_empty()).then_some(record));
-            } else if line != self.header.as_bytes() {
-                return Err(io::Error::other(
-                    "it has an unknown format, or belongs to another node or cluster",
-                ));
+            } else {
+                let unknown = "it has an unknown format or key, or belongs to another node or cluster";
+                let codec = codecs.iter().find(|codec| line == codec.header.as_bytes());
+                self.codec = codec.ok_or_else(|| io::Error::other(unknown))?.clone();
             }
             self.end += line.len() as u64;
             line.clear();
         }
+        Ok(())
+    }
+
+    /// Replaces the file with one that has `codec`, unless it has that already.
+    fn convert(&mut self, codec: &Codec) -> io::Result<()> {
+        if self.codec.header == codec.header {
+            return Ok(());
+        }
+        let temporary = self.directory.join(TEMPORARY);
+        let mut converted = Log::empty(&self.directory, &temporary, codec)?;
+        for keys in Vec::from_iter(self.keys("")).chunks(CONVERT_RECORDS) {
+            let batch = keys.iter().map(|key| Ok(((*key).to_owned(), self.get(key)?)));
+            converted.append(&batch.collect::<io::Result<Batch>>()?)?;
+        }
+        fs::rename(&temporary, self.directory.join(FILE))?;
+        *self = converted;
         Ok(())
     }
 
@@ -100,7 +120,7 @@ impl Log {
     }
 
     pub(super) fn get(&self, key: &str) -> io::Result<Option<String>> {
-        self.index.get(key).map(|record| Ok(parse(&self.line(record)?)?.2.to_owned())).transpose()
+        self.index.get(key).map(|record| Ok(self.codec.parse(&self.line(record)?)?.2)).transpose()
     }
 
     fn line(&self, record: &Record) -> io::Result<Vec<u8>> {
@@ -129,15 +149,15 @@ impl Log {
     }
 
     fn append(&mut self, batch: &Batch) -> io::Result<()> {
-        let mut text = if self.end == 0 { self.header.clone() } else { String::new() };
+        let mut text = if self.end == 0 { self.codec.header.clone() } else { String::new() };
         let mut records = Vec::new();
         for (key, value) in batch {
-            let content = format!("{key} {}", value.as_deref().unwrap_or_default());
-            let checksum = checksum(&content);
+            let json = value.as_deref().unwrap_or_default();
+            let checksum = self.codec.checksum(key, json);
             if self.index.get(key.as_str()).map(|old| old.checksum) == value.is_some().then_some(checksum) {
                 continue;
             }
-            let line = format!("{checksum:016x} {content}\n");
+            let line = self.codec.line(checksum, key, json);
             let record = Record { offset: self.end + text.len() as u64, length: line.len(), checksum };
             records.push((key, value.is_some().then_some(record)));
             text += &line;
@@ -159,7 +179,7 @@ impl Log {
         let file = open_private(&temporary)?;
         self.copy_to(&file).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
         fs::rename(&temporary, self.directory.join(FILE))?;
-        (self.file, self.end, self.unlinked) = (file, self.header.len() as u64, false);
+        (self.file, self.end, self.unlinked) = (file, self.codec.header.len() as u64, false);
         for record in self.index.values_mut() {
             record.offset = self.end;
             self.end += record.length as u64;
@@ -170,7 +190,7 @@ impl Log {
     fn copy_to(&self, file: &File) -> io::Result<()> {
         file.set_len(0)?;
         let mut writer = BufWriter::new(file);
-        writer.write_all(self.header.as_bytes())?;
+        writer.write_all(self.codec.header.as_bytes())?;
         self.index.values().try_for_each(|record| writer.write_all(&self.line(record)?))?;
         writer.flush()?;
         file.sync_data()
@@ -184,18 +204,4 @@ impl Log {
 
 fn open_private(path: &Path) -> io::Result<File> {
     File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
-}
-
-fn checksum(text: &str) -> u64 {
-    Sha256::digest(text).iter().take(8).fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
-}
-
-/// The checksum, key and value of a line.
-fn parse(line: &[u8]) -> io::Result<(u64, &str, &str)> {
-    let fields = || {
-        let (sum, content) = std::str::from_utf8(line).ok()?.strip_suffix('\n')?.split_once(' ')?;
-        let sum = u64::from_str_radix(sum, 16).ok().filter(|sum| *sum == checksum(content))?;
-        content.split_once(' ').map(|(key, value)| (sum, key, value))
-    };
-    fields().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a record is corrupt"))
 }

@@ -64,7 +64,7 @@ async fn only_a_complete_list_removes_what_it_lacks() {
 #[test]
 fn a_sweep_erases_what_no_pod_needs() {
     let directory = directory_with(FORMAT_1);
-    pods::sweep(&mut Log::open(directory.path(), "owner").unwrap()).unwrap();
+    pods::sweep(&mut Log::open(directory.path(), "owner", &CacheKeys::default()).unwrap()).unwrap();
     let text = fs::read_to_string(directory.path().join(FILE)).unwrap();
     for kept in ["secrets/used", "claims/data", "volumes/pv", "released/uid-ended"] {
         assert!(text.contains(kept), "{kept}");
@@ -75,11 +75,30 @@ fn a_sweep_erases_what_no_pod_needs() {
 #[test]
 fn a_sweep_keeps_the_secret_of_a_bound_store() {
     let directory = directory_with(FORMAT_1);
-    let mut log = Log::open(directory.path(), "owner").unwrap();
+    let mut log = Log::open(directory.path(), "owner", &CacheKeys::default()).unwrap();
     let pod = r#"{"metadata": {"namespace": "ns", "annotations": {"isopod.dev/key-value-stores": "a=secret:unused"}}, "spec": {"containers": []}}"#;
     log.write(&Batch::from([("pods/ns/bound".to_owned(), Some(pod.to_owned()))])).unwrap();
     pods::sweep(&mut log).unwrap();
     assert!(log.get("/api/v1/namespaces/ns/secrets/unused").unwrap().is_some());
+}
+
+#[test]
+fn every_format_is_read_and_rewritten_with_the_first_key() {
+    const SECRET: &str = "/api/v1/namespaces/ns/secrets/used";
+    let read = |directory: &TempDir, keys: &[u8]| {
+        let keys = CacheKeys(keys.iter().map(|byte| [*byte; 32]).collect());
+        Log::open(directory.path(), "owner", &keys).unwrap().get(SECRET).unwrap()
+    };
+    let expected = read(&directory_with(FORMAT_1), &[]);
+    assert!(expected.is_some());
+    for content in [FORMAT_1, include_str!("format-2.txt")] {
+        let directory = directory_with(content);
+        for keys in [&[7][..], &[8, 7], &[8]] {
+            assert_eq!(read(&directory, keys), expected);
+            assert!(!fs::read_to_string(directory.path().join(FILE)).unwrap().contains('{'));
+        }
+        assert_eq!(read(&directory, &[7]), None);
+    }
 }
 
 fn batch(pods: usize, version: usize) -> Batch {
@@ -89,7 +108,7 @@ fn batch(pods: usize, version: usize) -> Batch {
 #[test]
 fn a_change_among_ten_thousand_pods_costs_one_record_and_the_file_stays_bounded() {
     let directory = TempDir::new().unwrap();
-    let mut log = Log::open(directory.path(), "owner").unwrap();
+    let mut log = Log::open(directory.path(), "owner", &CacheKeys::default()).unwrap();
     let mut size_after = |batch| {
         log.write(&batch).unwrap();
         fs::metadata(directory.path().join(FILE)).unwrap().len()
@@ -100,7 +119,7 @@ fn a_change_among_ten_thousand_pods_costs_one_record_and_the_file_stays_bounded(
     for version in 2..7 {
         assert!(size_after(batch(10_000, version)) <= 2 * full + SLACK_BYTES);
     }
-    for log in [log, Log::open(directory.path(), "owner").unwrap()] {
+    for log in [log, Log::open(directory.path(), "owner", &CacheKeys::default()).unwrap()] {
         assert!(log.get("pods/ns/09999").unwrap().unwrap().ends_with('6'));
     }
 }
@@ -108,12 +127,12 @@ fn a_change_among_ten_thousand_pods_costs_one_record_and_the_file_stays_bounded(
 #[test]
 fn a_cache_that_cannot_be_written_is_removed_until_it_can() {
     let directory = TempDir::new().unwrap();
-    let mut log = Log::open(directory.path(), "owner").unwrap();
+    let mut log = Log::open(directory.path(), "owner", &CacheKeys::default()).unwrap();
     let obstacle = directory.path().join("objects.tmp");
     fs::create_dir(&obstacle).unwrap();
     assert!((0..4).any(|version| log.write(&batch(10_000, version)).is_err()));
     assert!(!directory.path().join(FILE).exists());
     fs::remove_dir(obstacle).unwrap();
     log.write(&batch(1, 9)).unwrap();
-    assert_eq!(Log::open(directory.path(), "owner").unwrap().keys("").count(), 10_000);
+    assert_eq!(Log::open(directory.path(), "owner", &CacheKeys::default()).unwrap().keys("").count(), 10_000);
 }

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use isopod_node_client::{TlsError, roots};
+use isopod_node_client::TlsError;
 use rustls::client::Resumption;
-use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ServerConfig, ServerConnection};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -15,21 +14,21 @@ use crate::Network;
 /// How much rustls encrypts for one write to the socket.
 pub(super) const BUFFER_LIMIT: Option<usize> = Some(SEND_BUFFER);
 
-/// Both ends' settings. They follow renewals of the certificates.
+/// Both ends' settings. They follow renewals of the certificates and rotations of the CA.
 pub(crate) fn configure(network: &Network) -> Result<(TlsConnector, TlsAcceptor), TlsError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let roots = Arc::new(roots(&network.authority_pem)?);
+    let trust = network.client.trust(&network.authority_pem)?;
     let unusable = |source| TlsError::Unusable { what: "the certificates of the link", source };
     let mut client = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(unusable)?
-        .with_root_certificates(roots.clone())
+        .dangerous()
+        .with_custom_certificate_verifier(trust.clone())
         .with_client_cert_resolver(network.client.clone());
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build();
     let mut server = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(unusable)?
-        .with_client_cert_verifier(verifier.map_err(TlsError::Verifier)?)
+        .with_client_cert_verifier(trust)
         .with_cert_resolver(network.server.clone());
     client.alpn_protocols = vec![ALPN.to_vec()];
     server.alpn_protocols = vec![ALPN.to_vec()];
