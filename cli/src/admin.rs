@@ -2,11 +2,14 @@
 
 mod advice;
 mod banner;
+mod ca;
 mod compile;
 mod demo;
 mod dev;
 mod drill;
 mod egress;
+mod encryption;
+mod kubeconfig;
 mod kubelet;
 mod local_cluster;
 mod logging;
@@ -43,6 +46,12 @@ pub(crate) enum Command {
     Member(member::Args),
     /// Manage join tokens
     Token(token::Args),
+    /// Print or merge a kubeconfig with a new certificate, on a member's machine
+    Kubeconfig(kubeconfig::Args),
+    /// Show and rotate the cluster's certificate authority
+    Ca(ca::Args),
+    /// Show and rotate the key that encrypts a member's store
+    Encryption(encryption::Args),
     /// Save and restore the cluster state
     Snapshot(snapshot::Args),
     /// Inject faults into a local cluster under load and report their effect
@@ -65,6 +74,9 @@ pub(crate) fn run(command: Command, matches: &ArgMatches) -> ExitCode {
         Command::Node(args) => block_on(node::run(args)),
         Command::Member(args) => block_on(member::run(args)),
         Command::Token(args) => block_on(token::run(args)),
+        Command::Kubeconfig(args) => kubeconfig::run(args),
+        Command::Ca(args) => block_on(ca::run(args)),
+        Command::Encryption(args) => encryption::run(args),
         Command::Snapshot(args) => block_on(snapshot::run(args)),
         Command::Drill(args) => block_on(drill::run(args)),
         Command::Compile(args) => return compile::run(&args),

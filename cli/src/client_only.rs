@@ -18,6 +18,9 @@ pub(crate) enum Command {
     Node(Unavailable),
     Member(Unavailable),
     Token(Unavailable),
+    Kubeconfig(Unavailable),
+    Ca(Unavailable),
+    Encryption(Unavailable),
     Snapshot(Unavailable),
     Drill(Unavailable),
 }

@@ -81,7 +81,7 @@ impl Singletons {
     }
 
     /// Runs until `shutdown`: works while this member leads, waits while it does not.
-    pub async fn run(self, shutdown: CancellationToken) {
+    pub async fn run(mut self, shutdown: CancellationToken) {
         let mut leadership = self.objects.store().leadership();
         loop {
             let term = tokio::select! {
@@ -92,10 +92,15 @@ impl Singletons {
                 },
             };
             tracing::info!(term, "became leader; starting controllers and scheduler");
+            let authority = self.config.authority.version();
+            if authority > 0 {
+                self.config.authority.certificate_pem().clone_into(&mut self.config.bootstrap.root_ca_pem);
+            }
             // Whichever branch ends drops the work, and with it every task of it.
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = lost(&mut leadership, term) => tracing::info!(term, "lost leadership; stopping controllers and scheduler"),
+                () = self.config.authority.changed_since(authority) => tracing::info!("the CA has changed; restarting controllers to publish it"),
                 what = self.lead(term, &shutdown) => {
                     // The parts hear of the shutdown too, and may end a moment before this loop does.
                     if shutdown.is_cancelled() {

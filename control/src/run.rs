@@ -3,6 +3,7 @@
 mod admission;
 mod begin;
 mod listen;
+mod security;
 mod start;
 
 use std::io;
@@ -34,6 +35,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub use self::begin::{StartMode, StartOutcome};
+pub use self::security::{Security, SecurityError};
 use crate::bootstrap;
 use crate::leader::Singletons;
 pub use crate::serve::InProcessClient;
@@ -79,6 +81,8 @@ pub struct Options {
     pub eviction: EvictionRates,
     /// Replaces the Pod Security modes of namespaces without labels.
     pub pod_security: Option<isopod_pod_security::Modes>,
+    /// Encryption, auditing, OpenID Connect and certificates. A reference, so that the options stay `Copy`.
+    pub security: Option<&'static Security>,
     /// The commit that `/version` reports.
     pub commit: &'static str,
     /// Keeps the cluster version from rising above this one. `None` allows the newest.
@@ -160,6 +164,9 @@ pub enum StartError {
     /// Certificates cannot be read or made.
     #[error("cannot prepare the cluster's certificates")]
     Certificates(#[from] ca::Error),
+    /// A security setting cannot be used.
+    #[error(transparent)]
+    Security(#[from] SecurityError),
     /// TLS cannot be set up with them.
     #[error("cannot set up TLS")]
     Tls(#[from] tls::Error),
@@ -260,6 +267,8 @@ pub struct Member {
     peer_address: Option<SocketAddr>,
     authority: Arc<CertificateAuthority>,
     kubeconfig: PathBuf,
+    certificates: isopod_certificates::Keeper,
+    encryption: security::Encryption,
     listener: TcpListener,
     peer_listener: Option<TcpListener>,
     peers: Peers,
@@ -300,6 +309,8 @@ impl Member {
         let mut parts = JoinSet::new();
         parts.spawn(part("authorization", self.handlers.access.clone().run(serving.clone())));
         parts.spawn(part("the cluster version", self.handlers.upgrades.clone().run(serving.clone())));
+        parts.spawn(part("certificate renewal", self.certificates.run(serving.clone())));
+        parts.spawn(part("encryption", self.encryption.run(store.clone(), serving.clone())));
         let (registry, members) = (self.handlers.registry.clone(), store.members());
         parts.spawn(part("registry replication", registry.keep_complete(members, serving.clone())));
         parts.spawn(part(

@@ -4,6 +4,7 @@
 //! headers, streams per connection, unread responses and idle time.
 
 mod activity;
+mod audit;
 mod coalesce;
 mod connection;
 mod key_value;
@@ -49,6 +50,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Handlers {
     pub(crate) api: Arc<Api>,
     pub(crate) access: Access,
+    pub(crate) audit: Option<isopod_audit::AuditLog>,
     pub(crate) registry: Registry,
     pub(crate) key_value: isopod_kv::KeyValue,
     pub(crate) membership: Arc<Membership>,
@@ -59,6 +61,23 @@ pub(crate) struct Handlers {
 
 /// Serves until `shutdown`, then lets requests in flight finish for a short while.
 pub(crate) async fn run(
+    listener: TcpListener,
+    tls: Arc<ServerConfig>,
+    handlers: Arc<Handlers>,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
+    let (log, stop) = (handlers.audit.clone(), shutdown.child_token());
+    let accepting = async {
+        let _guard = stop.drop_guard_ref();
+        accept(listener, tls, handlers, shutdown).await
+    };
+    let Some(log) = log else { return accepting.await };
+    let (accepted, ()) = tokio::join!(accepting, log.clone().run(stop.clone()));
+    log.close().await;
+    accepted
+}
+
+async fn accept(
     listener: TcpListener,
     tls: Arc<ServerConfig>,
     handlers: Arc<Handlers>,
@@ -99,6 +118,7 @@ pub(crate) async fn run(
     if drained.await.is_err() {
         tracing::info!(open = connections.len(), "drain timeout expired; closing the remaining connections");
     }
+    connections.shutdown().await;
     Ok(())
 }
 

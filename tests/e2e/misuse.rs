@@ -141,7 +141,7 @@ fn what_a_later_release_wrote_is_left_alone() {
         &["format 7", "up to 2", "cannot be downgraded"],
     );
     let segment = files_of_store(&dir, ".seg").pop().expect("a store has a log");
-    refuses_changed(&dir, &segment, |bytes| with_format(bytes, 7), &["format 7", "up to 1"]);
+    refuses_changed(&dir, &segment, |bytes| with_format(bytes, 7), &["format 7", "up to 3"]);
     plane.servers[0].restart(&[]);
     plane.servers[0].kubectl(&["get", "configmap", "kept"]).ok();
 }
@@ -185,13 +185,13 @@ fn files_of_store(dir: &Path, suffix: &str) -> Vec<PathBuf> {
     files
 }
 
-/// A segment of the log as a release with this format would begin it: eight bytes of magic, the format, three numbers, and
-/// the checksum of all that.
+/// An encrypted file as a release with this format would begin it: eight bytes of magic, the format, a length, and the
+/// checksum of the first two and of the 40 bytes that follow.
 fn with_format(bytes: &[u8], format: u32) -> Vec<u8> {
     let mut changed = bytes.to_vec();
     changed[8..12].copy_from_slice(&format.to_le_bytes());
-    let checksum = crc32c(&changed[..36]);
-    changed[36..40].copy_from_slice(&checksum.to_le_bytes());
+    let checksum = crc32c(&[&changed[..12], &changed[20..60]].concat());
+    changed[16..20].copy_from_slice(&checksum.to_le_bytes());
     changed
 }
 

@@ -3,6 +3,7 @@
 //! The node starts after the member and stops before it, so that it can report that its pods have terminated.
 
 mod options;
+mod security;
 mod with_node;
 
 use std::io::Write as _;
@@ -75,6 +76,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     cluster: options::ClusterFlags,
     #[command(flatten)]
+    security: security::SecurityFlags,
+    #[command(flatten)]
     node: with_node::WithNode,
 }
 
@@ -114,7 +117,8 @@ const RECOVERY_INTERVAL: Duration = Duration::from_secs(600);
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let started = Instant::now();
     let beginning = args.beginning()?;
-    let options = args.cluster.options()?;
+    let mut options = args.cluster.options()?;
+    options.security = Some(args.security.settings());
     logging::to_stderr();
     let mut config = Config {
         beginning: beginning.clone(),

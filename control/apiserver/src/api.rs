@@ -220,6 +220,11 @@ async fn answer(api: &Arc<Api>, mut call: Call) -> Response<ResponseBody> {
         api.metrics.failed(|| subject(api, &route, &call), &status);
         Reply::status(&status)
     });
+    if let reply::Content::Whole(body) = &reply.content
+        && reply.content_type == reply::JSON
+    {
+        isopod_audit::current::response_body(body);
+    }
     let reply = match negotiate::prefers_yaml(call.header(&header::ACCEPT)) {
         true => yaml::written(reply).await.unwrap_or_else(|status| Reply::status(&status)),
         false => reply,

@@ -218,9 +218,9 @@ impl Peers {
         self.shared.peers.load().values().map(|peer| peer.status()).collect()
     }
 
-    /// A member has said where it is reached. One that is not known joined while this one was away: it may be the leader, and the
+    /// A member, or the administrator, has said where it is reached. One that is not known joined while this one was away: it may be the leader, and the
     /// only one to tell of that.
-    fn heard_from(&self, member: MemberId, address: &str) {
+    pub fn heard_from(&self, member: MemberId, address: &str) {
         if let Some(peer) = self.shared.peers.load().get(&member) {
             peer.move_to(address);
             return peer.heard.notify_one();

@@ -131,7 +131,7 @@ fn take_in(
     let unsound = || StartError::Join(join::Error::Answer { server: server.to_owned() });
     let cluster = u64::from_str_radix(&answer.cluster, 16).map_err(|_| unsound())?;
     let authority = CertificateAuthority::received(answer.authority_pem, answer.authority_key_pem)?;
-    if AuthorityHash::of(&authority.certificate_der()) != pinned || answer.member == 0 {
+    if authority.trusted().iter().all(|trusted| AuthorityHash::of(trusted) != pinned) || answer.member == 0 {
         return Err(unsound());
     }
     let others = answer.members.into_iter().filter(|(member, _)| *member != answer.member);

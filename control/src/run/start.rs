@@ -1,7 +1,5 @@
 //! Constructs a member's components and wires them together.
 
-use std::io::ErrorKind::{QuotaExceeded, StorageFull};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -9,7 +7,8 @@ use isopod_apiserver::api::{self, Api};
 use isopod_auth::ca::{self, CertificateAuthority, Subject};
 use isopod_auth::tls::{self, RenewingCertificate};
 use isopod_auth::tokens::Tokens;
-use isopod_auth::{Access, SigningKey, kubeconfig};
+use isopod_auth::{Access, SigningKey};
+use isopod_certificates::Keeper;
 use isopod_cluster::membership::data_dir::DataDir;
 use isopod_cluster::membership::follow::Follower;
 use isopod_cluster::membership::presence::{self, Presence};
@@ -19,6 +18,7 @@ use isopod_cluster::membership::{LeaderClient, Membership, version};
 use isopod_cluster::peers::{PeerMetrics, Peers};
 use isopod_kubelet_client::client::NodeClient;
 use isopod_kubelet_client::tunnels::Tunnels;
+use isopod_raft_store::disk::Disk;
 use isopod_raft_store::{Driver, Founding, OpenError, Store, Timing};
 use isopod_reconcile::runner::metrics::WorkQueues;
 use isopod_registry::{Registry, TlsPeers};
@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::begin::{self, Identity, StartMode};
 use super::listen::{self, Listening};
+use super::security::{Encryption, Secured};
 use super::{Config, KUBECONFIG_FILE, Member, Options, StartError};
 use crate::bootstrap;
 use crate::leader::{self, Singletons};
@@ -50,7 +51,7 @@ impl Member {
 
     async fn open(config: Config, options: Options) -> Result<Member, StartError> {
         let asked = config.service_cidr.as_deref().map(str::parse::<ServiceRange>).transpose()?;
-        let host = config.advertise.as_deref();
+        let (host, secured) = (config.advertise.as_deref(), Secured::open(options.security)?);
         let api = Listening::api(config.listen, host).await?;
         let listening = match config.listen_peers {
             Some(address) => Some(Listening::peers(address, host).await?),
@@ -64,14 +65,61 @@ impl Member {
         let peer_tls =
             tls::peers(&authority, RenewingCertificate::new(ca::LIFE, move || issuer.issue_peer(member))?)?;
         let peers = Peers::new(directory.member, peer_tls, advertised.clone().unwrap_or_default());
-        let (store, driver) = open_store(&config, options.timing, &mut directory, peers.clone()).await?;
+        let encryption = secured.encryption(&config, options)?;
+        let opening = open_store(&config, options.timing, &mut directory, peers.clone(), encryption.disk.clone());
+        let (store, driver) = Box::pin(opening).await?;
+        secured.redirect(&peers, &store, &directory)?;
         if listening.is_none() && store.members().borrow().voters != [directory.member] {
             return Err(StartError::NotAlone { dir: config.data_dir });
         }
         let service_range = service_range(&store, asked, &service_cidr)?;
         (directory.service_cidr, directory.had_store) = (Some(service_range.to_string()), true);
         directory.write(&config.data_dir)?;
-        let follower = Follower {
+        let follower = follower(&config, &directory, (advertised, &api), &store, &peers);
+        let objects = Objects::new(store.clone(), Policy { service_range });
+        let draining = CancellationToken::new();
+        let (presence, disconnect_reporter) = presence::new(objects.clone(), draining.clone());
+        let certificates = Keeper::new(store.clone(), &authority, &config.data_dir, KUBECONFIG_FILE, &api.advertised)?;
+        let (queues, tunnels) = (WorkQueues::default(), presence.tunnels());
+        let parts =
+            Parts { config: &config, secured, certificates, encryption, options, store, authority, peers, service_range, queues, tunnels };
+        let (handlers, key_value) = parts.handlers(objects.clone(), &api, presence, draining.clone())?;
+        Ok(Member {
+            own: directory.member,
+            name: directory.name,
+            began,
+            api_address: api.bound,
+            peer_address: listening.as_ref().map(|listening| listening.bound),
+            kubeconfig: config.data_dir.join(KUBECONFIG_FILE),
+            tls: parts.tls(&api)?,
+            driver,
+            follower,
+            singletons: parts.singletons(objects.clone(), &api)?,
+            handlers,
+            key_value,
+            objects,
+            listener: api.listener,
+            peer_listener: listening.map(|listening| listening.listener),
+            draining,
+            disconnect_reporter,
+            certificates: parts.certificates,
+            encryption: parts.encryption,
+            store: parts.store,
+            authority: parts.authority,
+            peers: parts.peers,
+            data_dir: config.data_dir,
+        })
+    }
+}
+
+fn follower(
+    config: &Config,
+    directory: &DataDir,
+    (advertised, api): (Option<String>, &Listening),
+    store: &Store,
+    peers: &Peers,
+) -> Follower {
+    Follower {
             own: directory.member,
             wanted: Record {
                 name: directory.name.clone(),
@@ -84,43 +132,15 @@ impl Member {
             directory: directory.clone(),
             store: store.clone(),
             peers: peers.clone(),
-        };
-        let objects = Objects::new(store.clone(), Policy { service_range });
-        let draining = CancellationToken::new();
-        let (presence, disconnect_reporter) = presence::new(objects.clone(), draining.clone());
-        let (queues, tunnels) = (WorkQueues::default(), presence.tunnels());
-        let parts =
-            Parts { config: &config, options, store, authority, peers, service_range, queues, tunnels };
-        let (handlers, key_value) = parts.handlers(objects.clone(), &api, presence, draining.clone())?;
-        Ok(Member {
-            own: directory.member,
-            name: directory.name,
-            began,
-            api_address: api.bound,
-            peer_address: listening.as_ref().map(|listening| listening.bound),
-            kubeconfig: write_kubeconfig(&config.data_dir, &api.advertised, &parts.authority)?,
-            tls: parts.tls(&api)?,
-            driver,
-            follower,
-            singletons: parts.singletons(objects.clone(), &api)?,
-            handlers,
-            key_value,
-            objects,
-            listener: api.listener,
-            peer_listener: listening.map(|listening| listening.listener),
-            draining,
-            disconnect_reporter,
-            store: parts.store,
-            authority: parts.authority,
-            peers: parts.peers,
-            data_dir: config.data_dir,
-        })
-    }
+        }
 }
 
 /// What most of a member is made of.
 struct Parts<'a> {
     config: &'a Config,
+    secured: Secured,
+    certificates: Keeper,
+    encryption: Encryption,
     options: Options,
     store: Store,
     authority: Arc<CertificateAuthority>,
@@ -134,8 +154,15 @@ impl Parts<'_> {
     fn tls(&self, api: &Listening) -> Result<Arc<rustls::ServerConfig>, StartError> {
         let (host, service) = (self.config.advertise.clone(), self.service_range.first());
         let (issuer, address) = (Arc::clone(&self.authority), api.bound.ip());
+        let sans = self.secured.settings.tls_sans.clone();
         let issue = move || {
-            let (ips, names) = listen::certified(address, service, host.as_deref());
+            let (mut ips, mut names) = listen::certified(address, service, host.as_deref());
+            for san in &sans {
+                match san.parse() {
+                    Ok(ip) => ips.push(ip),
+                    Err(_) => names.push(san.as_str()),
+                }
+            }
             issuer.issue_server("isopod-api", &ips, &names)
         };
         Ok(tls::server(&self.authority, RenewingCertificate::new(ca::LIFE, issue)?)?)
@@ -166,7 +193,7 @@ impl Parts<'_> {
         let issuer = Arc::clone(&self.authority);
         let own = RenewingCertificate::new(ca::LIFE, move || issuer.issue_client(&Subject::towards_nodes()))?;
         Ok(Arc::new(NodeClient::new(
-            tls::client(self.authority.certificate_pem(), own)?,
+            tls::member_client(&self.authority, own)?,
             self.tunnels.clone(),
         )))
     }
@@ -189,6 +216,22 @@ impl Parts<'_> {
         Ok(Upgrades::new(Arc::clone(membership), self.options.cluster_version_limit(), self.options.commit))
     }
 
+    fn access(&self) -> Result<Access, StartError> {
+        let access = Access::new(self.store.clone(), SigningKey::load_or_create(&self.config.data_dir)?);
+        self.secured.oidc.iter().for_each(|oidc| access.accept_oidc(Arc::clone(oidc)));
+        Ok(access)
+    }
+
+    fn metrics(&self) -> Metrics {
+        let mut metrics = Metrics::default();
+        metrics.register_collector(Box::new(PeerMetrics(self.peers.clone())));
+        self.queues.register(&mut metrics);
+        self.certificates.register(&mut metrics);
+        self.encryption.register(&mut metrics);
+        self.secured.audit.iter().for_each(|audit| audit.register(&mut metrics));
+        metrics
+    }
+
     fn handlers(
         &self,
         objects: Objects,
@@ -198,7 +241,7 @@ impl Parts<'_> {
     ) -> Result<(Arc<Handlers>, isopod_kv::Supervisor), StartError> {
         let issuer = Arc::clone(&self.authority);
         let own = RenewingCertificate::new(ca::LIFE, move || issuer.issue_client(&Subject::member()))?;
-        let tls = tls::client(self.authority.certificate_pem(), own)?;
+        let tls = tls::member_client(&self.authority, own)?;
         let registry = self.registry(tls.clone())?;
         let membership = Membership {
             own: self.store.id(),
@@ -216,11 +259,9 @@ impl Parts<'_> {
         };
         let membership = Arc::new(membership);
         let upgrades = self.upgrades(&membership)?;
-        let access = Access::new(self.store.clone(), SigningKey::load_or_create(&self.config.data_dir)?);
+        let access = self.access()?;
         super::admission::install(&objects, &self.options, &access);
-        let mut metrics = Metrics::default();
-        metrics.register_collector(Box::new(PeerMetrics(self.peers.clone())));
-        self.queues.register(&mut metrics);
+        let mut metrics = self.metrics();
         let key_value = isopod_kv::Config {
             data_dir: self.config.data_dir.clone(),
             control: self.store.clone(),
@@ -230,6 +271,7 @@ impl Parts<'_> {
         };
         let (key_value, supervisor) = isopod_kv::new(key_value, &mut metrics);
         let handlers = Handlers {
+            audit: self.secured.audit.clone(),
             key_value,
             registry,
             api: Arc::new(Api::new(api::Config {
@@ -248,7 +290,7 @@ impl Parts<'_> {
             })),
             access,
             routes: isopod_cluster::membership::serve::router(Arc::clone(&membership))
-                .merge(upgrades.router()),
+                .merge(isopod_certificates::router(self.store.clone(), (*self.authority).clone())).merge(upgrades.router()),
             upgrades,
             membership,
         };
@@ -287,6 +329,7 @@ async fn open_store(
     timing: Timing,
     directory: &mut DataDir,
     peers: Peers,
+    disk: Arc<dyn Disk>,
 ) -> Result<(Store, Driver), StartError> {
     let options = isopod_raft_store::Config {
         member: directory.member,
@@ -295,7 +338,8 @@ async fn open_store(
         terms: isopod_storage::stored::terms,
         ..isopod_raft_store::Config::new(config.data_dir.join("store"))
     };
-    let opened = match Store::open_timed(options.clone(), timing, Arc::new(peers.clone())).await {
+    let open = |options| Store::open_timed_on(options, timing, Arc::clone(&disk), Arc::new(peers.clone()));
+    let opened = match open(options.clone()).await {
         Err(error @ OpenError::Damaged { .. })
             if !directory.introduced.is_empty() && config.beginning != StartMode::ForceNewCluster =>
         {
@@ -304,7 +348,7 @@ async fn open_store(
                 "refetching all data from the other members; damaged files stay in the data directory as *.aside"
             );
             let options = isopod_raft_store::Config { founding: Founding::Reseed, ..options.clone() };
-            Store::open_timed(options, timing, Arc::new(peers.clone())).await?
+            open(options).await?
         }
         opened => opened?,
     };
@@ -313,33 +357,13 @@ async fn open_store(
         return Ok(opened);
     }
     drop(opened);
-    let recovering = options.clone();
-    let recovered = tokio::task::spawn_blocking(move || isopod_raft_store::recover(&recovering)).await;
+    let (recovering, on) = (options.clone(), Arc::clone(&disk));
+    let recovered = tokio::task::spawn_blocking(move || isopod_raft_store::recover_disk(&recovering, on)).await;
     let recovered = recovered.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
     tracing::warn!(revision = %recovered.revision, keys = recovered.keys, "recovered as a new single-member cluster");
     directory.cluster = Some(recovered.cluster);
     directory.founding = Founding::Alone;
     directory.introduced.clear();
     directory.write(&config.data_dir)?;
-    Ok(Store::open_timed(options, timing, Arc::new(peers)).await?)
-}
-
-fn write_kubeconfig(
-    data_dir: &Path,
-    api_address: &str,
-    authority: &CertificateAuthority,
-) -> Result<PathBuf, ca::Error> {
-    let client = authority.issue_client(&Subject::admin())?;
-    let content = kubeconfig::render(&format!("https://{api_address}"), authority.certificate_pem(), &client);
-    let path = data_dir.join(KUBECONFIG_FILE);
-    match ca::write_private(&path, content.as_bytes()) {
-        // A member on a full disk serves reads, and goes on when there is space.
-        Err(ca::Error::Io { source, .. })
-            if matches!(source.kind(), StorageFull | QuotaExceeded) && path.exists() =>
-        {
-            tracing::warn!(path = %path.display(), "the disk is full; keeping the previous kubeconfig");
-        }
-        written => written?,
-    }
-    Ok(path)
+    Ok(open(options).await?)
 }

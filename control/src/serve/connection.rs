@@ -15,6 +15,7 @@ use isopod_auth::Identity;
 use isopod_auth::identity::ANONYMOUS;
 use isopod_cluster::unauthenticated::UnauthenticatedSlot;
 use isopod_kubelet_client::body::ResponseBody;
+use jiff::Timestamp;
 use rustix::net::sockopt;
 use rustls_pki_types::CertificateDer;
 use tokio::net::TcpStream;
@@ -27,7 +28,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use super::activity::{Activity, Idle, TrackedBody};
 use super::coalesce::{Coalesce, Turns};
 use super::write_timeout::WriteTimeout;
-use super::{Handlers, answer};
+use super::{Handlers, answer, audit};
 
 /// HTTP/2 as TLS negotiates it.
 const HTTP2: &[u8] = b"h2";
@@ -78,12 +79,18 @@ pub(super) async fn run(
     };
     let client = Arc::new(Client::new(peer_certificate(&tls), slot));
     let host = Arc::clone(&client);
+    let warning = peer_certificate(&tls).and_then(|certificate| expiry_warning(certificate, &handlers));
     let service = service_fn(move |request| {
         let (client, mut open) = (Arc::clone(&host), host.activity.begin());
-        let answered = answer(&handlers, Arc::clone(&client.identity), request);
+        let handle = |request| answer(&handlers, Arc::clone(&client.identity), request);
+        let answered = audit::record(handlers.audit.as_ref(), (peer.ip(), &*client.identity), request, handle);
+        let warning = warning.clone();
         async move {
             let mut response = answered.await;
             client.look_at(&mut response);
+            if let Some(warning) = warning {
+                response.headers_mut().append(http::header::WARNING, warning);
+            }
             if !open.is_answered(response.body()) {
                 client.evicted.cancel();
             }
@@ -205,6 +212,16 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
 
 fn peer_certificate(tls: &TlsStream<TcpStream>) -> Option<&CertificateDer<'_>> {
     tls.get_ref().1.peer_certificates()?.first()
+}
+
+/// The `Warning` header for a client whose certificate, or whose CA, expires soon.
+fn expiry_warning(certificate: &CertificateDer<'_>, handlers: &Handlers) -> Option<http::HeaderValue> {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    let start = Timestamp::from_second(parsed.validity().not_before.timestamp()).ok()?;
+    let end = Timestamp::from_second(parsed.validity().not_after.timestamp()).ok()?;
+    let ca_end = handlers.membership.authority.expires_at();
+    let text = isopod_certificates::client_warning(start..end, ca_end, Timestamp::now())?;
+    format!("299 - \"{text}\"").try_into().ok()
 }
 
 /// When the certificate ends; `None` if the clock does not count so far.

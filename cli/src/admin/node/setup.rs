@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use ipnet::Ipv4Net;
+use isopod_control::encryption::{DEFAULT_KEY_FILE, Keyring};
 use isopod_control::membership::join;
 use isopod_control::membership::local::LocalNodes;
 use isopod_control::membership::protocol::{self, NodeRequest};
@@ -15,7 +16,7 @@ use isopod_node::docker::Choice;
 use isopod_node::known::Known;
 use isopod_node::pressure::Thresholds;
 use isopod_node::proxy::Sharing;
-use isopod_node::run::{Config, Node, Options};
+use isopod_node::run::{CacheKeys, Config, Node, Options};
 use jiff::Timestamp;
 
 use super::address;
@@ -39,6 +40,9 @@ pub(crate) struct Flags {
     /// Docker socket for container images, or "none" [default: /var/run/docker.sock if it exists]
     #[arg(long, env = "DOCKER_HOST", value_name = "SOCKET")]
     docker: Option<String>,
+    /// Key that encrypts the node's cache (docs/encryption.md) [default: encryption.key in the node's directory]
+    #[arg(long, env = "ISOPOD_CACHE_KEY_FILE", value_name = "FILE")]
+    cache_key_file: Option<PathBuf>,
     #[command(flatten)]
     network: egress::Args,
     #[command(flatten)]
@@ -69,6 +73,7 @@ impl Setup {
         pod_cidr: Option<Ipv4Net>,
     ) -> anyhow::Result<Setup> {
         flags.network.warn();
+        flags.cache_key_file.as_deref().map(Keyring::read).transpose()?;
         let Some(mut joined) = identity::read(&data_dir)? else {
             flags.address.map(address::check_local).transpose()?;
             return Ok(Setup {
@@ -204,6 +209,11 @@ impl Setup {
         }
         let mut options = Options::default();
         options.link_port = flags.link_port;
+        let keys = match &flags.cache_key_file {
+            Some(path) => Keyring::read(path)?,
+            None => Keyring::read_or_create(&data_dir.join(DEFAULT_KEY_FILE))?,
+        };
+        options.cache_keys = CacheKeys(keys.secrets());
         options.telemetry = flags.telemetry.open()?;
         options.service_cidr = Some(joined.grant.service_cidr.parse()?);
         let node = Node::start_with(config(&flags, data_dir, joined, preferred)?, options).await;

@@ -287,7 +287,10 @@ impl Call {
     pub(crate) async fn read_body(&mut self) -> Result<Bytes, Status> {
         self.fetch_body().await?;
         match std::mem::replace(&mut self.body, Body::Taken) {
-            Body::Here(bytes) => Ok(bytes),
+            Body::Here(bytes) => {
+                isopod_audit::current::request_body(&bytes);
+                Ok(bytes)
+            }
             Body::Unread(_) | Body::Taken => Ok(Bytes::new()),
         }
     }
