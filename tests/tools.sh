@@ -44,17 +44,17 @@ PY
   rm -rf "$work"
 }
 
-# The official Python client and gRPC's own health server, in an environment of their own.
+# The official Python client, PyJWT and gRPC's own health server, in an environment of their own.
 install_python_client() {
   local python="$ISOPOD_TEST_TOOLS/python"
-  "$python/bin/python" -c 'import kubernetes, grpc_health' 2>/dev/null && return
+  "$python/bin/python" -c 'import cryptography, jwt, kubernetes, grpc_health' 2>/dev/null && return
   say "installing the Python client"
   rm -rf "$python"
   if ! python3 -m venv "$python"; then
     echo "the tests need Python's venv: on Debian, 'apt-get install python3-venv'" >&2
     exit 1
   fi
-  "$python/bin/python" -m pip install --quiet --disable-pip-version-check 'kubernetes==36.*' grpcio-health-checking
+  "$python/bin/python" -m pip install --quiet --disable-pip-version-check 'kubernetes==36.*' 'pyjwt[crypto]==2.*' grpcio-health-checking
 }
 
 # apt_install PACKAGE...: installs the missing ones without starting any daemon. Fails without root or apt.

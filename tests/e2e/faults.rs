@@ -1,7 +1,7 @@
 //! Faults of processes and disks against a control plane of real servers: what was acknowledged stays.
 
 use std::fs::{self, File};
-use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use isopod_tests::control_plane::{Begin, ControlPlane, Server};
@@ -93,8 +93,8 @@ fn a_flipped_byte_on_the_disk_is_found_and_the_member_is_sent_everything_again()
     let dir = plane.servers[damaged].data_dir().to_owned();
     let history = History::begin(&plane.servers);
     plane.servers[damaged].kill();
-    let file = largest_log(&dir.join("store"));
-    flip_byte_of(&file, b"kept-7");
+    let file = newest_segment(&dir.join("store"));
+    flip_bit(&file);
     plane.servers[asked].kubectl(&["create", "configmap", "meanwhile"]).ok();
 
     plane.servers[damaged].restart(&[]);
@@ -217,25 +217,15 @@ fn fill<T>(server: &Server, mut seen: impl FnMut(Outcome) -> Option<T>) -> T {
     found.expect("the disk is full at last")
 }
 
-fn largest_log(store: &Path) -> PathBuf {
-    let entries = fs::read_dir(store).expect("the store has a folder");
-    let files = entries.map(|entry| entry.expect("it can be read").path());
-    let holds = |path: &PathBuf| fs::read(path).is_ok_and(|bytes| position(&bytes, b"kept-7").is_some());
-    files.into_iter().find(holds).expect("one of the files has what was written")
+/// Flips one bit in the middle of what the log holds, long before its end.
+fn flip_bit(path: &Path) {
+    let mut bytes = fs::read(path).expect("it can be read");
+    let end = bytes.iter().rposition(|byte| *byte != 0).expect("the log is not empty");
+    bytes[end / 2] ^= 0x10;
+    fs::write(path, bytes).expect("it can be written");
 }
 
-fn position(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
-    bytes.windows(wanted.len()).position(|window| window == wanted)
-}
-
-/// Flips one bit in the middle of a record, long before the end of the log.
-fn flip_byte_of(path: &Path, wanted: &[u8]) {
-    let bytes = fs::read(path).expect("it can be read");
-    let at = position(&bytes, wanted).expect("it is in the file") as u64;
-    let mut file = File::options().read(true).write(true).open(path).expect("it can be opened");
-    file.seek(SeekFrom::Start(at)).expect("it is as long");
-    let mut byte = [0];
-    file.read_exact(&mut byte).expect("it is as long");
-    file.seek(SeekFrom::Start(at)).expect("it is as long");
-    file.write_all(&[byte[0] ^ 0x10]).expect("it can be written");
+fn newest_segment(store: &Path) -> PathBuf {
+    let files = fs::read_dir(store).expect("the store has a directory").map(|entry| entry.unwrap().path());
+    files.filter(|path| path.extension().is_some_and(|own| own == "seg")).max().expect("it has a log")
 }

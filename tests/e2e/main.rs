@@ -4,9 +4,11 @@
 
 mod addresses;
 mod apply;
+mod audit;
 mod bad_input;
 mod bombs;
 mod capabilities;
+mod certificates;
 mod charts;
 mod claims;
 mod cli;
@@ -27,6 +29,7 @@ mod docker_life;
 mod docker_network;
 mod docker_volumes;
 mod drill;
+mod encryption;
 mod eviction;
 mod exec;
 mod failover;
@@ -55,6 +58,7 @@ mod node_access;
 mod node_life;
 mod nodes;
 mod numbers;
+mod oidc;
 mod operators;
 mod outages;
 mod outside;
