@@ -31,8 +31,8 @@ use isopod_node_client::direct::DirectClient;
 use isopod_node_client::events::{EventWriter, Events};
 use isopod_node_client::members::Members;
 use isopod_node_client::persist::{PersistFn, PersistedState, Persister};
-use isopod_node_client::renewal::{Authority, Renewal};
 use isopod_node_client::renewal::metrics::ExpiryCollector;
+use isopod_node_client::renewal::{Authority, Renewal};
 use isopod_node_client::{ApiClient, Identity, InProcessApi, api_client};
 use isopod_node_net::listener::Sharing;
 use isopod_node_net::local::LocalPods;
@@ -417,13 +417,19 @@ fn pod_range(text: &str) -> Result<Range, Error> {
 }
 
 /// A node whose only member is in the same process never starts without it, and needs no cache.
-async fn open_cache(config: &Config, api: &ApiClient, directory: PathBuf, keys: CacheKeys) -> Result<Cache, Error> {
+async fn open_cache(
+    config: &Config,
+    api: &ApiClient,
+    directory: PathBuf,
+    keys: CacheKeys,
+) -> Result<Cache, Error> {
     if config.beside.is_some() {
         return Ok(Cache::default());
     }
     let owner = format!("{} {} {}", config.name, config.pod_cidr, config.authority_pem);
     let (path, servers) = (directory.clone(), api.servers.clone());
-    let opened = tokio::task::spawn_blocking(move || Cache::open_with(&directory, &owner, servers, &keys)).await;
+    let opened =
+        tokio::task::spawn_blocking(move || Cache::open_with(&directory, &owner, servers, &keys)).await;
     opened.map_err(io::Error::other).flatten().map_err(|source| Error::Data { path, source })
 }
 

@@ -26,7 +26,8 @@ pub(crate) fn await_event(log: &Path, fields: &[(&str, &str)]) -> Value {
         let text = fs::read_to_string(log).unwrap_or_default();
         let lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
         let mut events = lines.map(|line| serde_json::from_str::<Value>(line).expect("each line is JSON"));
-        let has = |event: &Value, (at, value): &(&str, &str)| event.pointer(at).is_some_and(|own| own == value);
+        let has =
+            |event: &Value, (at, value): &(&str, &str)| event.pointer(at).is_some_and(|own| own == value);
         events.find(|event| fields.iter().all(|field| has(event, field))).ok_or_else(|| text.clone())
     })
 }
@@ -53,9 +54,13 @@ fn requests_are_audited_as_the_policy_says_and_the_log_rotates() {
     kubectl("get services").ok();
     kubectl("create configmap settings --from-literal=a=b").ok();
     let created = await_event(&log, &[("/objectRef/name", "settings"), ("/stage", "ResponseComplete")]);
-    let reference = json!({"resource": "configmaps", "namespace": "default", "name": "settings", "apiVersion": "v1"});
+    let reference =
+        json!({"resource": "configmaps", "namespace": "default", "name": "settings", "apiVersion": "v1"});
     assert_eq!((&created["apiVersion"], &created["objectRef"]), (&json!("audit.k8s.io/v1"), &reference));
-    assert_eq!((&created["sourceIPs"], &created["responseStatus"]["code"]), (&json!(["127.0.0.1"]), &json!(201)));
+    assert_eq!(
+        (&created["sourceIPs"], &created["responseStatus"]["code"]),
+        (&json!(["127.0.0.1"]), &json!(201))
+    );
     assert_eq!(created["user"]["username"], "isopod-admin");
     assert_eq!(created["requestObject"]["data"], created["responseObject"]["data"]);
     assert_eq!(created["requestObject"]["data"]["a"], "b");
@@ -66,7 +71,8 @@ fn requests_are_audited_as_the_policy_says_and_the_log_rotates() {
     let secret = await_event(&log, &[("/objectRef/name", "password"), ("/level", "Metadata")]);
     assert!(secret["requestObject"].is_null() && secret["responseObject"].is_null());
     kubectl("get deployments --as jane").err();
-    let denied = await_event(&log, &[("/impersonatedUser/username", "jane"), ("/objectRef/apiGroup", "apps")]);
+    let denied =
+        await_event(&log, &[("/impersonatedUser/username", "jane"), ("/objectRef/apiGroup", "apps")]);
     assert_eq!((&denied["verb"], &denied["responseStatus"]["reason"]), (&json!("list"), &json!("Forbidden")));
     assert_eq!(denied["annotations"]["authorization.k8s.io/decision"], "forbid");
     kubectl("get --raw /api/v1/pods?watch=true&timeoutSeconds=1").ok();
@@ -86,7 +92,8 @@ fn requests_are_audited_as_the_policy_says_and_the_log_rotates() {
         server.kubectl_with(&["create", "-f", "-"], &map.to_string()).ok();
     }
     await_event(&log, &[("/objectRef/name", "d"), ("/stage", "ResponseComplete")]);
-    let sizes = fs::read_dir(log.parent().unwrap()).unwrap().map(|file| file.unwrap().metadata().unwrap().len());
+    let sizes =
+        fs::read_dir(log.parent().unwrap()).unwrap().map(|file| file.unwrap().metadata().unwrap().len());
     assert_eq!(sizes.map(|size| size <= 1 << 20).collect::<Vec<_>>(), [true, true]);
 }
 
@@ -95,7 +102,8 @@ fn requests_are_audited_as_the_policy_says_and_the_log_rotates() {
 fn a_full_audit_disk_loses_no_event_and_spares_administrators() {
     let disk = SmallDisk::mount("256k");
     let (log, ballast) = (disk.folder().join("audit.log"), disk.folder().join("ballast"));
-    let flags = vec![format!("--audit-log-path={}", log.display()), "--audit-log-on-failure=reject".to_owned()];
+    let flags =
+        vec![format!("--audit-log-path={}", log.display()), "--audit-log-on-failure=reject".to_owned()];
     let plane = ControlPlane::found(flags);
     let server = &plane.servers[0];
     let data_dir = server.data_dir().to_str().unwrap();
@@ -105,7 +113,9 @@ fn a_full_audit_disk_loses_no_event_and_spares_administrators() {
     as_jane().ok();
 
     fs::write(&ballast, vec![0; 1 << 20]).unwrap_err();
-    let error = eventually("requests are rejected", || Some(as_jane()).filter(|own| !own.success).ok_or_else(String::new));
+    let error = eventually("requests are rejected", || {
+        Some(as_jane()).filter(|own| !own.success).ok_or_else(String::new)
+    });
     assert!(error.stderr.contains("audit.log: No space left"), "{}", error.stderr);
     server.kubectl(&["create", "configmap", "meanwhile"]).ok();
     fs::remove_file(&ballast).unwrap();

@@ -26,24 +26,35 @@ fn the_admin_kubeconfig_renews_itself_and_others_can_be_issued() {
     let (directory, clock) = (tempfile::tempdir().unwrap(), Clock::new());
     let data_dir = directory.path().join("data");
     let found = |san: &str| Begin::Found(vec![format!("--tls-san={san}")]);
-    assert!(Server::start(&data_dir, &found("api.example:6443")).err().unwrap().contains("without scheme or port"));
+    assert!(
+        Server::start(&data_dir, &found("api.example:6443"))
+            .err()
+            .unwrap()
+            .contains("without scheme or port")
+    );
     let (name, library) = clock.variable();
     let sans = found("api.example,*.lb.example,192.0.2.100");
     let mut server = Server::start_with(&data_dir, &sans, (name, &library)).unwrap();
-    for (name, is_valid) in [("api.example", true), ("a.lb.example", true), ("192.0.2.100", true), ("b", false)] {
+    for (name, is_valid) in
+        [("api.example", true), ("a.lb.example", true), ("192.0.2.100", true), ("b", false)]
+    {
         let outcome = server.kubectl(&["get", "--raw", "/api", "--tls-server-name", name]);
         assert_eq!(outcome.success, is_valid, "{name}: {}", outcome.stderr);
     }
 
     let merged = directory.path().join("kube/config");
     let merged = merged.to_str().unwrap();
-    let issue = |args: &[&str]| server.isopod(&[&["kubeconfig", "--data-dir", data_dir.to_str().unwrap()], args].concat());
+    let issue = |args: &[&str]| {
+        server.isopod(&[&["kubeconfig", "--data-dir", data_dir.to_str().unwrap()], args].concat())
+    };
     issue(&["--merge", merged]).ok();
     issue(&["--merge", merged, "--name", "jane", "--user", "jane", "--group", "dev", "--ttl", "2h"]).ok();
     assert!(issue(&["--server", "api.example:443"]).ok().contains("server: https://api.example:443\n"));
     assert!(issue(&["--user", "system:node:a"]).err().contains("system:"));
     let whoami = |server: &Server, args: &[&str]| {
-        server.kubectl(&[&["--kubeconfig", merged, "auth", "whoami", "-o", "jsonpath={..username}"], args].concat())
+        server.kubectl(
+            &[&["--kubeconfig", merged, "auth", "whoami", "-o", "jsonpath={..username}"], args].concat(),
+        )
     };
     assert_eq!(whoami(&server, &[]).ok(), "isopod-admin");
     let jane = whoami(&server, &["--context", "jane"]);
@@ -56,10 +67,14 @@ fn the_admin_kubeconfig_renews_itself_and_others_can_be_issued() {
     let (first, before) = (expiry(&server, "admin"), fs::read(server.kubeconfig()).unwrap());
     assert!(expiry(&server, "ca") > first + 3000 * DAY);
     clock.set(130 * DAY);
-    eventually("it is renewed", || (fs::read(server.kubeconfig()).unwrap() != before).then_some(()).ok_or_else(String::new));
+    eventually("it is renewed", || {
+        (fs::read(server.kubeconfig()).unwrap() != before).then_some(()).ok_or_else(String::new)
+    });
     assert!(expiry(&server, "admin") >= first + 130 * DAY);
     clock.set(3400 * DAY);
-    eventually("the log warns", || server.log().contains("the cluster's CA expires at").then_some(()).ok_or_else(|| server.log()));
+    eventually("the log warns", || {
+        server.log().contains("the cluster's CA expires at").then_some(()).ok_or_else(|| server.log())
+    });
     server.kill();
     server.restart(&[]);
     let token = "jsonpath={.users[?(@.name=='added')].user.token}";
@@ -86,7 +101,11 @@ fn members_that_all_moved_find_each_other_with_peer_flags() {
     for server in &plane.servers {
         eventually("the new address is recorded", || {
             let members = server.members();
-            members.iter().any(|own| own["peerAddress"] == server.peers()).then_some(()).ok_or(format!("{members:?}"))
+            members
+                .iter()
+                .any(|own| own["peerAddress"] == server.peers())
+                .then_some(())
+                .ok_or(format!("{members:?}"))
         });
         server.kubectl(&["get", "configmap", "kept"]).ok();
         eventually("a key is set", || succeeded(server.isopod(&["kv", "set", "store", "key", "new"])));
@@ -124,7 +143,8 @@ fn without_downtime(lan: &Lan, steps: impl FnOnce()) {
 #[track_caller]
 fn await_pending(lan: &Lan, members: &[&str]) {
     eventually("only these members are pending", || {
-        let status: Value = serde_json::from_str(&succeeded(lan.isopod(&["ca", "status", "-o", "json"]))?).unwrap();
+        let status: Value =
+            serde_json::from_str(&succeeded(lan.isopod(&["ca", "status", "-o", "json"]))?).unwrap();
         let is_so = status["pendingMembers"] == Value::from(members) && status["pendingNodes"][0].is_null();
         is_so.then_some(()).ok_or_else(|| status.to_string())
     });
@@ -134,7 +154,8 @@ fn await_pending(lan: &Lan, members: &[&str]) {
 fn await_trusted(lan: &Lan, count: usize) {
     let read = |path: &str| fs::read_to_string(lan.path(path)).unwrap_or_default();
     eventually("everyone trusts that many CAs", || {
-        let published = succeeded(lan.kubectl(&["get", "configmap", "kube-root-ca.crt", "-o", "jsonpath={.data.*}"]))?;
+        let published =
+            succeeded(lan.kubectl(&["get", "configmap", "kube-root-ca.crt", "-o", "jsonpath={.data.*}"]))?;
         let all = [published, read("m2/pki/ca.crt"), read("n4/rotated-ca.crt"), read("n5/rotated-ca.crt")];
         let counts = all.map(|pem| pem.matches("BEGIN CERTIFICATE").count());
         (counts == [count; 4]).then_some(()).ok_or(format!("{counts:?}"))
@@ -164,7 +185,8 @@ spec: {{nodeName: n4, containers: [{{name: c, image: 'registry.local/hello:v1', 
     let (old_config, old_ca) = (lan.path("old.kubeconfig"), lan.path("old.crt"));
     fs::copy(lan.path("m1/admin.kubeconfig"), &old_config).unwrap();
     fs::copy(lan.path("m1/pki/ca.crt"), &old_ca).unwrap();
-    let old = |lan: &Lan| lan.kubectl(&["--kubeconfig", old_config.to_str().unwrap(), "get", "--raw", "/api"]);
+    let old =
+        |lan: &Lan| lan.kubectl(&["--kubeconfig", old_config.to_str().unwrap(), "get", "--raw", "/api"]);
     let old_token = lan.token("node");
     assert!(lan.isopod(&["ca", "finish"]).err().contains("no CA rotation is running"));
 
@@ -198,7 +220,9 @@ spec: {{nodeName: n4, containers: [{{name: c, image: 'registry.local/hello:v1', 
     lan.await_member(2);
     eventually("the pod serves through a new link", || lan.curl(CLIENT, &["192.0.2.5:30080"]));
     eventually("logs are read", || succeeded(lan.kubectl(&["logs", "hello"])));
-    eventually("the restarted node responds", || succeeded(lan.kubectl(&["get", "--raw", "/api/v1/nodes/n5/proxy/pods"])));
+    eventually("the restarted node responds", || {
+        succeeded(lan.kubectl(&["get", "--raw", "/api/v1/nodes/n5/proxy/pods"]))
+    });
     let cache = lan.path("n4/cache");
     assert_eq!((files_with(&cache, "secrets/password").len(), files_with(&cache, STORED).len()), (1, 0));
 }

@@ -27,7 +27,9 @@ fn a_cluster_stored_by_release_0db391a_resumes() {
         assert_eq!(lan.k("get configmap late -o jsonpath={.data.value}"), "in-the-log");
     }
     // Its plaintext is gone from the snapshots and logs once both members run this release.
-    for (member, plaintext) in [("m1", "aW4tdGhlLXNuYXBzaG90"), ("m2", "aW4tdGhlLXNuYXBzaG90"), ("m2", "in-the-log")] {
+    for (member, plaintext) in
+        [("m1", "aW4tdGhlLXNuYXBzaG90"), ("m2", "aW4tdGhlLXNuYXBzaG90"), ("m2", "in-the-log")]
+    {
         super::encryption::await_no_plaintext(&lan.path(member), plaintext);
     }
     // That release had no key-value store. One member founds it, and the other joins.

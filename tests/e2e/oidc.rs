@@ -33,13 +33,19 @@ fn id_tokens_name_users_and_groups_through_key_changes_and_outages() {
     );
     let split = |flags: &str| flags.split(' ').map(str::to_owned).collect();
     let insecure = Begin::Found(split(&flags.replace("https://", "http://")));
-    assert!(Server::start(&directory.path().join("refused"), &insecure).err().unwrap().contains("not an https URL"));
+    assert!(
+        Server::start(&directory.path().join("refused"), &insecure)
+            .err()
+            .unwrap()
+            .contains("not an https URL")
+    );
     let plane = ControlPlane::found(split(&flags));
     let server = &plane.servers[0];
     server.kubectl(&["create", "rolebinding", "dev", "--clusterrole=view", "--group=id:dev"]).ok();
     let (url, ca) = (format!("https://{}", server.api()), server.data_dir().join("pki/ca.crt"));
     let kubectl = |token: &str, args: &[&str]| {
-        let connection = ["--kubeconfig=/dev/null", "-s", &url, "--certificate-authority", ca.to_str().unwrap()];
+        let connection =
+            ["--kubeconfig=/dev/null", "-s", &url, "--certificate-authority", ca.to_str().unwrap()];
         server.kubectl(&[&connection[..], &["--token", token], args].concat())
     };
     let list = |token: &str| kubectl(token, &["get", "--raw", "/api/v1/namespaces/default/pods"]);

@@ -62,7 +62,10 @@ fn show(status: &CaStatus, format: Format) -> anyhow::Result<()> {
     if format == Format::Json {
         return output::line(serde_json::to_string(status)?);
     }
-    output::line(format_args!("fingerprint      {}\nexpires          {}", status.fingerprint, status.expires_at))?;
+    output::line(format_args!(
+        "fingerprint      {}\nexpires          {}",
+        status.fingerprint, status.expires_at
+    ))?;
     if !status.rotating {
         return output::line("rotation         none");
     }

@@ -36,19 +36,29 @@ enum Command {
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let data_dir = args.data_dir.unwrap_or_else(paths::data_dir);
     let store = data_dir.join("store");
-    anyhow::ensure!(store.is_dir(), "{} is not the data directory of a member: set --data-dir", data_dir.display());
+    anyhow::ensure!(
+        store.is_dir(),
+        "{} is not the data directory of a member: set --data-dir",
+        data_dir.display()
+    );
     match args.command {
         Command::Status => {
             let mut rows = vec![vec!["FILE".to_owned(), "KEY".to_owned()]];
             for file in encryption::status(&store)? {
-                rows.push(vec![file.name, file.key.map_or_else(|| "plaintext".to_owned(), |key| key.to_string())]);
+                rows.push(vec![
+                    file.name,
+                    file.key.map_or_else(|| "plaintext".to_owned(), |key| key.to_string()),
+                ]);
             }
             output::align(&rows, &mut Vec::new()).iter().try_for_each(output::line)
         }
         Command::Rotate { encryption_key_file, timeout } => {
             let key_files = KeyFiles::new(&data_dir, encryption_key_file);
             let key = encryption::rotate(&store, &key_files, timeout)?;
-            output::line(format_args!("the store is encrypted with the new key {key} in {}", key_files.current().display()))
+            output::line(format_args!(
+                "the store is encrypted with the new key {key} in {}",
+                key_files.current().display()
+            ))
         }
     }
 }

@@ -41,19 +41,25 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     ensure!(args.ttl <= 10 * ca::LIFE, "--ttl must be at most 3650d");
     let data_dir = args.data_dir.unwrap_or_else(paths::data_dir);
-    let authority = CertificateAuthority::load(&data_dir)?
-        .with_context(|| format!("{} is not the data directory of a member: set --data-dir", data_dir.display()))?;
+    let authority = CertificateAuthority::load(&data_dir)?.with_context(|| {
+        format!("{} is not the data directory of a member: set --data-dir", data_dir.display())
+    })?;
     let own = data_dir.join(paths::KUBECONFIG_FILE);
     let server = args.server.or_else(|| kubeconfig::server(&std::fs::read_to_string(&own).ok()?));
     let server = server.with_context(|| format!("{} does not name the API: set --server", own.display()))?;
-    let subject = args.user.map_or_else(Subject::admin, |user| Subject { user, groups: Vec::from_iter(args.group) });
+    let subject =
+        args.user.map_or_else(Subject::admin, |user| Subject { user, groups: Vec::from_iter(args.group) });
     let client = authority.issue_client_for(&subject, args.ttl)?;
-    let entry = Entry { name: &args.name, server: &server, ca_pem: authority.certificate_pem(), client: &client };
+    let entry =
+        Entry { name: &args.name, server: &server, ca_pem: authority.certificate_pem(), client: &client };
     let Some(file) = args.merge else { return output::line(entry.merge_into("")?.trim_end()) };
     let file = file.or_else(default_file).context("cannot find the home directory: give --merge a file")?;
     merge(&entry, &file).with_context(|| format!("cannot merge into {}", file.display()))?;
     let name = &args.name;
-    output::line(format_args!("merged into {}\nNext steps:\n  kubectl config use-context {name}", file.display()))
+    output::line(format_args!(
+        "merged into {}\nNext steps:\n  kubectl config use-context {name}",
+        file.display()
+    ))
 }
 
 fn merge(entry: &Entry<'_>, file: &Path) -> anyhow::Result<()> {
@@ -73,7 +79,11 @@ fn default_file() -> Option<PathBuf> {
 fn server(text: &str) -> Result<String, String> {
     let url = if text.contains("://") { text.to_owned() } else { format!("https://{text}") };
     let is_valid = url.parse::<http::Uri>().is_ok_and(|uri| uri.scheme_str() == Some("https"));
-    if is_valid { Ok(url) } else { Err("expected an https URL, such as https://api.example.com:6443".to_owned()) }
+    if is_valid {
+        Ok(url)
+    } else {
+        Err("expected an https URL, such as https://api.example.com:6443".to_owned())
+    }
 }
 
 fn unreserved(text: &str) -> Result<String, String> {

@@ -30,7 +30,9 @@ pub fn authorized(target: impl FnOnce() -> Target, denial: Option<&str>) {
 
 /// The request's body was read.
 pub fn request_body(body: &Bytes) {
-    with_current(|record| record.request = Some(body.clone()).filter(|_| record.selection.level > Level::None));
+    with_current(|record| {
+        record.request = Some(body.clone()).filter(|_| record.selection.level > Level::None)
+    });
 }
 
 /// The response has this JSON body.

@@ -47,7 +47,8 @@ impl Target {
     }
 
     pub(crate) fn is_long_running(&self) -> bool {
-        self.verb == "watch" || ["attach", "exec", "log", "portforward", "proxy"].contains(&&*self.subresource)
+        self.verb == "watch"
+            || ["attach", "exec", "log", "portforward", "proxy"].contains(&&*self.subresource)
     }
 
     pub(crate) fn object_ref(&self, path: &str) -> Value {
@@ -73,7 +74,9 @@ impl Target {
 pub(crate) fn decode(body: &[u8], omit_managed_fields: bool) -> Option<Value> {
     let mut value: Value = match serde_json::from_slice(body) {
         Ok(value) => value,
-        Err(_) if body.starts_with(b"k8s\0") => serde_json::from_slice(&protobuf_to_json(body).ok()?.json).ok()?,
+        Err(_) if body.starts_with(b"k8s\0") => {
+            serde_json::from_slice(&protobuf_to_json(body).ok()?.json).ok()?
+        }
         Err(_) => serde_json::from_slice(&yaml_to_json(body).ok()?).ok()?,
     };
     if omit_managed_fields {
@@ -93,7 +96,8 @@ fn remove_managed_fields(object: &mut Value) {
 /// The status code, and for a failure the reason from its `Status` body.
 pub(crate) fn response_status(code: u16, body: Option<&[u8]>) -> Value {
     let mut status = json!({"metadata": {}, "code": code});
-    let failure = body.filter(|_| code >= 400).and_then(|body| serde_json::from_slice::<Map<_, _>>(body).ok());
+    let failure =
+        body.filter(|_| code >= 400).and_then(|body| serde_json::from_slice::<Map<_, _>>(body).ok());
     for (key, value) in failure.into_iter().flatten() {
         if ["status", "reason", "message"].contains(&&*key) {
             status[key] = value;

@@ -64,7 +64,9 @@ impl LogFile {
 
     fn rotate(&self) -> io::Result<()> {
         let (prefix, suffix) = self.backup_affixes();
-        let name = |time: Timestamp| self.path.with_file_name(format!("{prefix}{}{suffix}", time.strftime(TIME_FORMAT)));
+        let name = |time: Timestamp| {
+            self.path.with_file_name(format!("{prefix}{}{suffix}", time.strftime(TIME_FORMAT)))
+        };
         let mut time = Timestamp::now();
         while name(time).exists() {
             time += Duration::from_millis(1);
@@ -87,7 +89,8 @@ impl LogFile {
             time.is_some_and(|time| time.replace(|letter: char| letter.is_ascii_digit(), "0") == TIME_SHAPE)
         };
         let directory = std::path::absolute(&self.path)?.with_file_name("");
-        let mut backups: Vec<_> = fs::read_dir(directory)?.flatten().map(|entry| entry.path()).filter(is_backup).collect();
+        let mut backups: Vec<_> =
+            fs::read_dir(directory)?.flatten().map(|entry| entry.path()).filter(is_backup).collect();
         backups.sort_unstable();
         for (newer, path) in backups.iter().rev().enumerate() {
             let age = fs::metadata(path)?.modified()?.elapsed().unwrap_or_default();
@@ -110,12 +113,14 @@ mod tests {
         fs::write(directory.path().join("audit-notes.log"), "notes").unwrap();
         let rotation = Rotation { max_bytes: Some(8), max_backups: Some(2), max_age: None };
         let mut file = LogFile { path: directory.path().join("audit.log"), rotation };
-        let mut lines = ["one\n", "two\n", "longer than a file\n", "333\n", "444\n", "5\n"].map(String::from).to_vec();
+        let mut lines =
+            ["one\n", "two\n", "longer than a file\n", "333\n", "444\n", "5\n"].map(String::from).to_vec();
         while !lines.is_empty() {
             lines.drain(..file.append(&lines).unwrap());
         }
         let contents = || {
-            let mut paths: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
+            let mut paths: Vec<_> =
+                fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
             paths.sort_unstable();
             paths.iter().map(|path| fs::read_to_string(path).unwrap()).collect::<Vec<_>>()
         };

@@ -200,7 +200,9 @@ impl AuditLog {
         }
         let (mut queue, path) = (self.queue(), self.0.file.path.display());
         match (&queue.failure, &failure) {
-            (None, Some(error)) => tracing::error!(%path, error, "failed to write the audit log; queueing events"),
+            (None, Some(error)) => {
+                tracing::error!(%path, error, "failed to write the audit log; queueing events")
+            }
             (Some(_), None) => tracing::info!(%path, "the audit log is written again"),
             _ => {}
         }
@@ -234,7 +236,8 @@ mod tests {
         let path = directory.path().join("audit.log");
         std::os::unix::fs::symlink("/dev/full", &path).unwrap();
         let rotation = Rotation::default();
-        let config = Config { path: path.clone(), policy_file: None, rotation, on_failure: OnFailure::Reject };
+        let config =
+            Config { path: path.clone(), policy_file: None, rotation, on_failure: OnFailure::Reject };
         let log = AuditLog::open(&config).unwrap();
         log.push("first\n".into());
         assert!(!log.write_queued());

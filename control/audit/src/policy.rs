@@ -118,14 +118,16 @@ impl Rule {
     }
 
     fn validate(&self) -> Result<(), &'static str> {
-        let is_url = |url: &String| url == "*" || url.starts_with('/') && !url.trim_end_matches('*').contains('*');
+        let is_url =
+            |url: &String| url == "*" || url.starts_with('/') && !url.trim_end_matches('*').contains('*');
         if self.level.is_none() {
             Err("level is required")
         } else if self.selects_resources() && !self.non_resource_urls.is_empty() {
             Err("rules cannot apply to both regular resources and non-resource URLs")
         } else if !self.non_resource_urls.iter().all(is_url) {
             Err("a non-resource URL must begin with '/', and '*' must be its last character")
-        } else if self.resources.iter().any(|own| own.resources.is_empty() && !own.resource_names.is_empty()) {
+        } else if self.resources.iter().any(|own| own.resources.is_empty() && !own.resource_names.is_empty())
+        {
             Err("using resourceNames requires at least one resource")
         } else {
             Ok(())
@@ -133,7 +135,8 @@ impl Rule {
     }
 
     fn matches(&self, user: &User, target: &Target, path: &str) -> bool {
-        let in_group = self.user_groups.is_empty() || user.groups.iter().any(|own| self.user_groups.contains(own));
+        let in_group =
+            self.user_groups.is_empty() || user.groups.iter().any(|own| self.user_groups.contains(own));
         if !(in_group && admits(&self.users, &user.username) && admits(&self.verbs, &target.verb)) {
             return false;
         }
@@ -142,8 +145,10 @@ impl Rule {
                 && admits(&self.namespaces, &target.namespace)
                 && (self.resources.is_empty() || self.resources.iter().any(|own| own.matches(target)));
         }
-        let covers = |url: &String| url == path || url.ends_with('*') && path.starts_with(url.trim_end_matches('*'));
-        self.non_resource_urls.is_empty() || !target.is_resource() && self.non_resource_urls.iter().any(covers)
+        let covers =
+            |url: &String| url == path || url.ends_with('*') && path.starts_with(url.trim_end_matches('*'));
+        self.non_resource_urls.is_empty()
+            || !target.is_resource() && self.non_resource_urls.iter().any(covers)
     }
 }
 

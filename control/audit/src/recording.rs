@@ -121,17 +121,20 @@ impl Record {
         self.emit(Stage::RequestReceived);
         let decision = if denial.is_some() { "forbid" } else { "allow" };
         self.annotations.insert("authorization.k8s.io/decision".to_owned(), decision.to_owned());
-        self.annotations.extend(denial.map(|reason| ("authorization.k8s.io/reason".to_owned(), reason.to_owned())));
+        self.annotations
+            .extend(denial.map(|reason| ("authorization.k8s.io/reason".to_owned(), reason.to_owned())));
     }
 
     fn select(&mut self, target: Target) {
-        self.selection = self.log.policy().select(self.user.get_or_insert_default(), &target, self.uri.path());
+        self.selection =
+            self.log.policy().select(self.user.get_or_insert_default(), &target, self.uri.path());
         self.target = Some(target);
     }
 
     fn emit(&self, stage: Stage) {
         let Selection { level, omit_stages, omit_managed_fields } = &self.selection;
-        let Some(target) = self.target.as_ref().filter(|_| *level > Level::None && !omit_stages.contains(&stage))
+        let Some(target) =
+            self.target.as_ref().filter(|_| *level > Level::None && !omit_stages.contains(&stage))
         else {
             return;
         };
@@ -156,7 +159,10 @@ impl Record {
         let optional = [
             ("impersonatedUser", self.impersonated.as_ref().map(|user| json!(user))),
             ("objectRef", target.is_resource().then(|| self.named(target).object_ref(self.uri.path()))),
-            ("responseStatus", self.code.map(|code| event::response_status(code.as_u16(), self.response.as_deref()))),
+            (
+                "responseStatus",
+                self.code.map(|code| event::response_status(code.as_u16(), self.response.as_deref())),
+            ),
             ("requestObject", body(self.request.as_deref(), Level::Request)),
             ("responseObject", body(self.response.as_deref(), Level::RequestResponse)),
             ("annotations", (!self.annotations.is_empty()).then(|| json!(self.annotations))),

@@ -75,7 +75,12 @@ impl Authenticator {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
         let claims = json(claims).filter(|claims| claims["iss"] == self.config.issuer_url)?;
-        Some(Token { header: json(header)?, claims, signed, signature: URL_SAFE_NO_PAD.decode(signature).ok()? })
+        Some(Token {
+            header: json(header)?,
+            claims,
+            signed,
+            signature: URL_SAFE_NO_PAD.decode(signature).ok()?,
+        })
     }
 
     pub(crate) async fn verify(&self, token: &Token<'_>) -> Result<Identity, Refused> {
@@ -86,14 +91,17 @@ impl Authenticator {
             return Err(Refused::Signature);
         }
         let id = token.header["kid"].as_str();
-        let has_signed = |key: &keys::Key| key.verifies(id, algorithm, token.signed.as_bytes(), &token.signature);
+        let has_signed =
+            |key: &keys::Key| key.verifies(id, algorithm, token.signed.as_bytes(), &token.signature);
         if !self.provider.has_key(has_signed).await {
             return Err(Refused::Signature);
         }
-        self.config.identity(&token.claims, Timestamp::now().as_second() as f64).map_err(|(refused, reason)| {
-            tracing::info!(subject = %token.claims["sub"], reason, "rejected an OpenID Connect token");
-            refused
-        })
+        self.config.identity(&token.claims, Timestamp::now().as_second() as f64).map_err(
+            |(refused, reason)| {
+                tracing::info!(subject = %token.claims["sub"], reason, "rejected an OpenID Connect token");
+                refused
+            },
+        )
     }
 }
 
@@ -104,7 +112,8 @@ impl Config {
             let reason = refused.to_string();
             (refused, reason)
         };
-        let invalid = |claim: &str, problem: &str| (Refused::Malformed, format!("the claim {claim} {problem}"));
+        let invalid =
+            |claim: &str, problem: &str| (Refused::Malformed, format!("the claim {claim} {problem}"));
         let audiences = strings(&claims["aud"]).unwrap_or_default();
         if !audiences.contains(&self.client_id) {
             return Err(plain(Refused::Audience(audiences)));
@@ -121,7 +130,9 @@ impl Config {
         let claim = &self.username_claim;
         let name = claims[claim].as_str().filter(|name| !name.is_empty());
         let name = name.ok_or_else(|| invalid(claim, "is missing or not a string"))?;
-        if claim == "email" && claims.get("email_verified").is_some_and(|verified| verified.as_bool() != Some(true)) {
+        if claim == "email"
+            && claims.get("email_verified").is_some_and(|verified| verified.as_bool() != Some(true))
+        {
             return Err(invalid("email_verified", "is not true"));
         }
         let user = match self.username_prefix.as_deref() {
@@ -134,7 +145,9 @@ impl Config {
             return Err(invalid(claim, "begins with the reserved prefix \"system:\""));
         }
         let groups = match &self.groups_claim {
-            Some(claim) => strings(&claims[claim]).ok_or_else(|| invalid(claim, "is not a list of strings"))?,
+            Some(claim) => {
+                strings(&claims[claim]).ok_or_else(|| invalid(claim, "is not a list of strings"))?
+            }
             None => Vec::new(),
         };
         let groups = groups.iter().map(|group| format!("{}{group}", self.groups_prefix));
@@ -162,7 +175,12 @@ mod tests {
     fn claims_name_a_user_or_are_rejected_with_a_reason() {
         for (claim, prefix, changes, expected) in [
             ("sub", None, json!({}), "https://id#42 dev system:authenticated"),
-            ("sub", Some("-"), json!({"groups": "ops", "aud": ["x", "isopod"]}), "42 ops system:authenticated"),
+            (
+                "sub",
+                Some("-"),
+                json!({"groups": "ops", "aud": ["x", "isopod"]}),
+                "42 ops system:authenticated",
+            ),
             ("sub", Some("id:"), json!({"groups": ["system:masters"]}), "id:42 system:authenticated"),
             ("email", None, json!({"groups": null}), "a@b system:authenticated"),
             ("email", None, json!({"email_verified": false}), "the claim email_verified is not true"),
@@ -186,8 +204,7 @@ mod tests {
                 required_claims: vec![("team".into(), "a".into())],
                 signing_algorithms: Vec::new(),
             };
-            let mut claims =
-                json!({"sub": "42", "email": "a@b", "aud": "isopod", "exp": 2000, "team": "a", "groups": ["dev"]});
+            let mut claims = json!({"sub": "42", "email": "a@b", "aud": "isopod", "exp": 2000, "team": "a", "groups": ["dev"]});
             claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
             let shown = match config.identity(&claims, 1000.0) {
                 Ok(identity) => format!("{} {}", identity.user, identity.groups.join(" ")),

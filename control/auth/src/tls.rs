@@ -69,7 +69,10 @@ pub fn client(authority_pem: &str, own: RenewingCertificate) -> Result<ClientCon
 }
 
 /// As [`client`], for a member: its trust and its certificate follow rotations of `authority`.
-pub fn member_client(authority: &CertificateAuthority, own: RenewingCertificate) -> Result<ClientConfig, Error> {
+pub fn member_client(
+    authority: &CertificateAuthority,
+    own: RenewingCertificate,
+) -> Result<ClientConfig, Error> {
     client_of(authority, Arc::new(own.following(authority)))
 }
 

@@ -15,7 +15,11 @@ pub(crate) fn ca_warning(expires_at: Timestamp, now: Timestamp, days: i32) -> Op
 
 /// What to tell a client whose certificate has this `validity`. It is warned in the last fifth of that, for at most 30
 /// days, and 90 days before the CA expires.
-pub fn client_warning(validity: Range<Timestamp>, ca_expires_at: Timestamp, now: Timestamp) -> Option<String> {
+pub fn client_warning(
+    validity: Range<Timestamp>,
+    ca_expires_at: Timestamp,
+    now: Timestamp,
+) -> Option<String> {
     let notice = (validity.start.duration_until(validity.end) / 5).min(DAY * 30);
     (now.duration_until(validity.end) < notice)
         .then(|| format!("your client certificate expires at {}: get a new one", validity.end))
@@ -39,7 +43,10 @@ mod tests {
             (365, 100, 101, "the cluster's CA expired"),
         ] {
             let warning = client_warning(day(0)..day(life), day(ca_end), day(now)).unwrap_or_default();
-            assert!(warning.starts_with(expected) && warning.is_empty() == expected.is_empty(), "{now}: {warning}");
+            assert!(
+                warning.starts_with(expected) && warning.is_empty() == expected.is_empty(),
+                "{now}: {warning}"
+            );
         }
     }
 }

@@ -88,7 +88,10 @@ impl Keeper {
                 let Ok((updated, written)) = updating.await else { return };
                 self.written = written;
                 if let Err(error) = updated {
-                    tracing::error!(error = &error as &dyn std::error::Error, "failed to update the certificates");
+                    tracing::error!(
+                        error = &error as &dyn std::error::Error,
+                        "failed to update the certificates"
+                    );
                 }
             }
             if let Some(warning) = ca_warning(self.authority.expires_at(), Timestamp::now(), WARNING_DAYS)
@@ -97,7 +100,9 @@ impl Keeper {
                 tracing::warn!("{warning}");
                 warned_at = Some(Instant::now());
             }
-            shutdown.run_until_cancelled(tokio::time::timeout(CHECK_INTERVAL, self.await_change(&state))).await;
+            shutdown
+                .run_until_cancelled(tokio::time::timeout(CHECK_INTERVAL, self.await_change(&state)))
+                .await;
         }
     }
 

@@ -41,7 +41,9 @@ impl Entry<'_> {
             let old = position.and_then(|at| entries[at][field].as_object().cloned());
             match (field, old) {
                 ("context", Some(_)) => continue,
-                ("context", None) => (settings["cluster"], settings["user"]) = (self.name.into(), self.name.into()),
+                ("context", None) => {
+                    (settings["cluster"], settings["user"]) = (self.name.into(), self.name.into())
+                }
                 ("cluster", Some(mut old)) => {
                     // kubectl refuses these together with inline certificates.
                     old.retain(|key, _| key != "certificate-authority" && key != "insecure-skip-tls-verify");
@@ -101,7 +103,10 @@ contexts: [{name: isopod, context: {cluster: isopod, user: isopod, namespace: te
         let cluster = json!({"server": entry.server, "proxy-url": "http://proxy", "certificate-authority-data": "Y2E="});
         assert_eq!(merged["clusters"][0]["cluster"], cluster);
         assert_eq!(merged["users"][0]["user"]["token"], "0123");
-        assert_eq!(merged["users"][1]["user"], json!({"client-certificate-data": "bmV3", "client-key-data": "a2V5"}));
+        assert_eq!(
+            merged["users"][1]["user"],
+            json!({"client-certificate-data": "bmV3", "client-key-data": "a2V5"})
+        );
         assert_eq!(merged["contexts"][0]["context"]["namespace"], "team");
         assert_eq!(merged["current-context"], "jane");
         for invalid in ["{", "text", "users: 1", "kind: Pod"] {

@@ -55,7 +55,13 @@ impl Rotation {
     pub(crate) fn new(authority: &CertificateAuthority) -> Result<Rotation, ca::Error> {
         let Material { certificate_pem, key_pem, cross_pem } = authority.successor()?;
         let next = fingerprint(&CertificateAuthority::received(certificate_pem.clone(), key_pem.clone())?);
-        Ok(Rotation { previous: fingerprint(authority), next, certificate_pem, cross_pem, key_pem: Some(key_pem) })
+        Ok(Rotation {
+            previous: fingerprint(authority),
+            next,
+            certificate_pem,
+            cross_pem,
+            key_pem: Some(key_pem),
+        })
     }
 
     /// Stores the record and removes all acknowledgements, unless the record has changed since `state`.
@@ -64,7 +70,8 @@ impl Rotation {
             Some(entry) => Compare::Modified(RECORD.into(), entry.modified),
             None => Compare::Absent(RECORD.into()),
         };
-        let mut ops = vec![Op::Put(RECORD.into(), serde_json::to_vec(self).expect("it has only strings").into())];
+        let mut ops =
+            vec![Op::Put(RECORD.into(), serde_json::to_vec(self).expect("it has only strings").into())];
         ops.extend(state.range(&KeyRange::prefix(ACKNOWLEDGED)).map(|(key, _)| Op::Delete(key.clone())));
         Txn { compares: vec![unchanged], ops }
     }
@@ -104,7 +111,9 @@ impl Rotation {
     /// The names of the members that have not acknowledged.
     pub(crate) fn pending_members(&self, state: &Snapshot, members: MemberStore) -> BTreeSet<String> {
         let all = members.all(state).into_iter();
-        all.filter(|(id, _)| !self.is_acknowledged(state, &format!("member/{id}"))).map(|(_, own)| own.name).collect()
+        all.filter(|(id, _)| !self.is_acknowledged(state, &format!("member/{id}")))
+            .map(|(_, own)| own.name)
+            .collect()
     }
 
     /// The names of the nodes that have not acknowledged.

@@ -66,13 +66,20 @@ async fn finish(State(api): State<Api>, RawQuery(query): RawQuery) -> Response {
 }
 
 /// Tells a node what to trust. Its query `issuer=FINGERPRINT` names the CA of its certificates.
-async fn node_authority(State(api): State<Api>, Path(node): Path<String>, RawQuery(query): RawQuery) -> Response {
-    let (state, issuer) = (api.store.snapshot(), query.as_deref().and_then(|query| query.strip_prefix("issuer=")));
-    let rotation = Rotation::read(&state, &api.authority).filter(|(rotation, _)| issuer == Some(&*rotation.next));
-    let recorded = match rotation.and_then(|(rotation, at)| rotation.acknowledge(&state, at, &format!("node/{node}"))) {
-        Some(txn) => api.propose(txn).await,
-        None => Ok(()),
-    };
+async fn node_authority(
+    State(api): State<Api>,
+    Path(node): Path<String>,
+    RawQuery(query): RawQuery,
+) -> Response {
+    let (state, issuer) =
+        (api.store.snapshot(), query.as_deref().and_then(|query| query.strip_prefix("issuer=")));
+    let rotation =
+        Rotation::read(&state, &api.authority).filter(|(rotation, _)| issuer == Some(&*rotation.next));
+    let recorded =
+        match rotation.and_then(|(rotation, at)| rotation.acknowledge(&state, at, &format!("node/{node}"))) {
+            Some(txn) => api.propose(txn).await,
+            None => Ok(()),
+        };
     respond(recorded.map(|()| json!({"authorityPem": api.authority.certificate_pem()})))
 }
 
@@ -133,7 +140,9 @@ fn refuse(kind: &str, pending: &BTreeSet<String>, remedy: &str) -> Result<(), St
     let mut names: Vec<_> = pending.iter().take(NAMES_MAX).map(String::as_str).collect();
     names.extend((pending.len() > NAMES_MAX).then_some("..."));
     let names = names.join(", ");
-    Err(Status::bad_request(format!("cannot finish: these {kind} do not use the new CA yet: {names}; {remedy}")))
+    Err(Status::bad_request(format!(
+        "cannot finish: these {kind} do not use the new CA yet: {names}; {remedy}"
+    )))
 }
 
 fn respond(result: Result<impl Serialize, Status>) -> Response {

@@ -104,7 +104,11 @@ impl EncryptedDisk {
         }
         let keys = keys.map_or_else(|| Keyring::read_or_create(key_files.current()), Ok)?;
         let enabled = files.iter().any(|(_, key)| key.is_some());
-        Ok(EncryptedDisk { inner, key_files, state: Mutex::new(State { keys, enabled, open: HashMap::new() }) })
+        Ok(EncryptedDisk {
+            inner,
+            key_files,
+            state: Mutex::new(State { keys, enabled, open: HashMap::new() }),
+        })
     }
 
     /// Encrypts new files from now on. Earlier releases can then no longer open the directory.

@@ -86,7 +86,8 @@ impl Keyring {
         let write = || {
             let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
             let draft = path.with_added_extension("new");
-            let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
+            let mut file =
+                File::options().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
             // Root may rotate the key of a member that runs as another user.
             if let Ok(old) = fs::metadata(&path) {
                 fchown(&file, Some(old.uid()), Some(old.gid()))?;

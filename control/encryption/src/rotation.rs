@@ -35,7 +35,9 @@ pub fn status(dir: &Path) -> Result<Vec<FileStatus>, Error> {
         }
         let mut bytes = Vec::new();
         match File::open(&path).and_then(|file| file.take(HEADER_BYTES as u64).read_to_end(&mut bytes)) {
-            Ok(_) => files.push(FileStatus { name, key: Header::parse(&bytes, &path)?.map(|header| header.key) }),
+            Ok(_) => {
+                files.push(FileStatus { name, key: Header::parse(&bytes, &path)?.map(|header| header.key) })
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(source) => return Err(failed(&path, source)),
         }
@@ -55,7 +57,8 @@ pub fn rotate(dir: &Path, key_files: &KeyFiles, timeout: Duration) -> Result<Key
         Err(Error::Store(OpenError::Locked { .. })) => None,
         opened => Some(opened?),
     };
-    let is_in_use = |keys: &Keyring| files.iter().any(|file| file.key.is_some_and(|key| keys.get(key).is_some()));
+    let is_in_use =
+        |keys: &Keyring| files.iter().any(|file| file.key.is_some_and(|key| keys.get(key).is_some()));
     let known = key_files.read()?.filter(is_in_use).ok_or_else(|| Error::MissingKey {
         file: dir.join(&file.name),
         key: key.to_string(),
@@ -71,7 +74,9 @@ pub fn rotate(dir: &Path, key_files: &KeyFiles, timeout: Duration) -> Result<Key
         return Err(Error::Unfinished { dir: dir.to_owned(), key_file: path.to_owned() });
     }
     // The old files must not reappear after a power failure.
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(|source| Error::Io { path: dir.to_owned(), source })?;
+    File::open(dir)
+        .and_then(|dir| dir.sync_all())
+        .map_err(|source| Error::Io { path: dir.to_owned(), source })?;
     // Keeps a key that another rotation has added meanwhile.
     let mut keys = Keyring::read(path)?.with(&new);
     keys.0.retain(|key| !known.0.contains(key));

@@ -119,7 +119,8 @@ impl SealedFile {
         sector[NONCE_AT..NONCE_AT + 4].copy_from_slice(&self.nonce_prefix);
         sector[NONCE_AT + 4..].copy_from_slice(&counter.to_le_bytes());
         sector[PAYLOAD..TAG_AT].copy_from_slice(&(length as u32).to_le_bytes());
-        let (nonce, aad) = (Nonce::assume_unique_for_key(field(sector, NONCE_AT)), Aad::from(index.to_le_bytes()));
+        let (nonce, aad) =
+            (Nonce::assume_unique_for_key(field(sector, NONCE_AT)), Aad::from(index.to_le_bytes()));
         let tag = self.cipher.seal_in_place_separate_tag(nonce, aad, &mut sector[..TAG_AT]);
         sector[TAG_AT..NONCE_AT].copy_from_slice(tag.expect("a sector is short enough to seal").as_ref());
     }
@@ -130,7 +131,8 @@ impl SealedFile {
         if *sector == ZEROS {
             return PAYLOAD;
         }
-        let (nonce, aad) = (Nonce::assume_unique_for_key(field(sector, NONCE_AT)), Aad::from(index.to_le_bytes()));
+        let (nonce, aad) =
+            (Nonce::assume_unique_for_key(field(sector, NONCE_AT)), Aad::from(index.to_le_bytes()));
         if self.cipher.open_in_place(nonce, aad, &mut sector[..NONCE_AT]).is_err() {
             sector.fill(0xff);
         }

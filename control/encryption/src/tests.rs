@@ -102,7 +102,10 @@ fn a_changed_or_moved_sector_is_not_returned() {
     bytes.copy_within(SECTOR..2 * SECTOR, 2 * SECTOR);
     bytes[3 * SECTOR + 5] ^= 1;
     fs::write(directory.path("store/file"), bytes).unwrap();
-    assert_eq!(read(&directory.open().unwrap(), "file"), [[1; PAYLOAD], [0xff; PAYLOAD], [0xff; PAYLOAD]].concat());
+    assert_eq!(
+        read(&directory.open().unwrap(), "file"),
+        [[1; PAYLOAD], [0xff; PAYLOAD], [0xff; PAYLOAD]].concat()
+    );
 }
 
 #[test]

@@ -76,7 +76,8 @@ impl Secured {
     pub(super) fn open(settings: Option<&Security>) -> Result<Secured, StartError> {
         let settings = settings.cloned().unwrap_or_default();
         settings.encryption_key_file.as_deref().map(Keyring::read).transpose().map_err(encryption_failed)?;
-        let oidc = settings.oidc.clone().map(oidc::Authenticator::new).transpose().map_err(SecurityError::Oidc)?;
+        let oidc =
+            settings.oidc.clone().map(oidc::Authenticator::new).transpose().map_err(SecurityError::Oidc)?;
         let audit = settings.audit.as_ref().map(AuditLog::open).transpose().map_err(SecurityError::Audit)?;
         Ok(Secured { settings, audit, oidc: oidc.map(Arc::new) })
     }
@@ -85,7 +86,8 @@ impl Secured {
     pub(super) fn encryption(&self, config: &Config, options: Options) -> Result<Encryption, StartError> {
         let (data_dir, reseed) = (&config.data_dir, config.beginning == StartMode::Reseed);
         let key_files = KeyFiles::new(data_dir, self.settings.encryption_key_file.clone());
-        let disk = EncryptedDisk::open(&data_dir.join("store"), key_files, reseed).map_err(encryption_failed)?;
+        let disk =
+            EncryptedDisk::open(&data_dir.join("store"), key_files, reseed).map_err(encryption_failed)?;
         let is_new = disk.is_empty().map_err(encryption_failed)?;
         if is_new && options.cluster_version_limit() >= ClusterVersion::ENCRYPTION {
             disk.enable();
@@ -94,7 +96,12 @@ impl Secured {
     }
 
     /// Points `peers` at the given addresses. They hold until a member's record changes or it announces another one.
-    pub(super) fn redirect(&self, peers: &Peers, store: &Store, directory: &DataDir) -> Result<(), StartError> {
+    pub(super) fn redirect(
+        &self,
+        peers: &Peers,
+        store: &Store,
+        directory: &DataDir,
+    ) -> Result<(), StartError> {
         if self.settings.peer_addresses.is_empty() {
             return Ok(());
         }
@@ -104,7 +111,9 @@ impl Secured {
         peers.set_addresses(&recorded);
         let mut matched = false;
         for (name, address) in &self.settings.peer_addresses {
-            let is_named = |id: &&MemberId| id.to_string() == *name || records.get(*id).is_some_and(|own| own.name == *name);
+            let is_named = |id: &&MemberId| {
+                id.to_string() == *name || records.get(*id).is_some_and(|own| own.name == *name)
+            };
             let Some(id) = recorded.keys().find(is_named) else {
                 tracing::warn!(name, "ignoring a --peer that is not a member");
                 continue;
@@ -146,7 +155,10 @@ impl Encryption {
             let Ok(outcome) = step else { return };
             is_done = outcome.is_ok();
             if let Err(error) = outcome {
-                tracing::error!(error = &error as &dyn std::error::Error, "failed to update the store's encryption");
+                tracing::error!(
+                    error = &error as &dyn std::error::Error,
+                    "failed to update the store's encryption"
+                );
             }
             let pause = tokio::time::sleep(if is_done { KEY_INTERVAL } else { RETRY_INTERVAL });
             if shutdown.run_until_cancelled(pause).await.is_none() {

@@ -66,7 +66,8 @@ impl Member {
             tls::peers(&authority, RenewingCertificate::new(ca::LIFE, move || issuer.issue_peer(member))?)?;
         let peers = Peers::new(directory.member, peer_tls, advertised.clone().unwrap_or_default());
         let encryption = secured.encryption(&config, options)?;
-        let opening = open_store(&config, options.timing, &mut directory, peers.clone(), encryption.disk.clone());
+        let opening =
+            open_store(&config, options.timing, &mut directory, peers.clone(), encryption.disk.clone());
         let (store, driver) = Box::pin(opening).await?;
         secured.redirect(&peers, &store, &directory)?;
         if listening.is_none() && store.members().borrow().voters != [directory.member] {
@@ -79,10 +80,22 @@ impl Member {
         let objects = Objects::new(store.clone(), Policy { service_range });
         let draining = CancellationToken::new();
         let (presence, disconnect_reporter) = presence::new(objects.clone(), draining.clone());
-        let certificates = Keeper::new(store.clone(), &authority, &config.data_dir, KUBECONFIG_FILE, &api.advertised)?;
+        let certificates =
+            Keeper::new(store.clone(), &authority, &config.data_dir, KUBECONFIG_FILE, &api.advertised)?;
         let (queues, tunnels) = (WorkQueues::default(), presence.tunnels());
-        let parts =
-            Parts { config: &config, secured, certificates, encryption, options, store, authority, peers, service_range, queues, tunnels };
+        let parts = Parts {
+            config: &config,
+            secured,
+            certificates,
+            encryption,
+            options,
+            store,
+            authority,
+            peers,
+            service_range,
+            queues,
+            tunnels,
+        };
         let (handlers, key_value) = parts.handlers(objects.clone(), &api, presence, draining.clone())?;
         Ok(Member {
             own: directory.member,
@@ -120,19 +133,19 @@ fn follower(
     peers: &Peers,
 ) -> Follower {
     Follower {
-            own: directory.member,
-            wanted: Record {
-                name: directory.name.clone(),
-                peer_address: advertised.unwrap_or_default(),
-                api_address: api.advertised.clone(),
-                standing: DesiredState::Stays,
-                asked_by: None,
-            },
-            data_dir: config.data_dir.clone(),
-            directory: directory.clone(),
-            store: store.clone(),
-            peers: peers.clone(),
-        }
+        own: directory.member,
+        wanted: Record {
+            name: directory.name.clone(),
+            peer_address: advertised.unwrap_or_default(),
+            api_address: api.advertised.clone(),
+            standing: DesiredState::Stays,
+            asked_by: None,
+        },
+        data_dir: config.data_dir.clone(),
+        directory: directory.clone(),
+        store: store.clone(),
+        peers: peers.clone(),
+    }
 }
 
 /// What most of a member is made of.
@@ -192,10 +205,7 @@ impl Parts<'_> {
     fn node_client(&self) -> Result<Arc<NodeClient>, StartError> {
         let issuer = Arc::clone(&self.authority);
         let own = RenewingCertificate::new(ca::LIFE, move || issuer.issue_client(&Subject::towards_nodes()))?;
-        Ok(Arc::new(NodeClient::new(
-            tls::member_client(&self.authority, own)?,
-            self.tunnels.clone(),
-        )))
+        Ok(Arc::new(NodeClient::new(tls::member_client(&self.authority, own)?, self.tunnels.clone())))
     }
 
     fn registry(&self, tls: rustls::ClientConfig) -> Result<Registry, StartError> {
@@ -290,7 +300,8 @@ impl Parts<'_> {
             })),
             access,
             routes: isopod_cluster::membership::serve::router(Arc::clone(&membership))
-                .merge(isopod_certificates::router(self.store.clone(), (*self.authority).clone())).merge(upgrades.router()),
+                .merge(isopod_certificates::router(self.store.clone(), (*self.authority).clone()))
+                .merge(upgrades.router()),
             upgrades,
             membership,
         };
@@ -358,7 +369,8 @@ async fn open_store(
     }
     drop(opened);
     let (recovering, on) = (options.clone(), Arc::clone(&disk));
-    let recovered = tokio::task::spawn_blocking(move || isopod_raft_store::recover_disk(&recovering, on)).await;
+    let recovered =
+        tokio::task::spawn_blocking(move || isopod_raft_store::recover_disk(&recovering, on)).await;
     let recovered = recovered.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
     tracing::warn!(revision = %recovered.revision, keys = recovered.keys, "recovered as a new single-member cluster");
     directory.cluster = Some(recovered.cluster);

@@ -83,7 +83,8 @@ pub(super) async fn run(
     let service = service_fn(move |request| {
         let (client, mut open) = (Arc::clone(&host), host.activity.begin());
         let handle = |request| answer(&handlers, Arc::clone(&client.identity), request);
-        let answered = audit::record(handlers.audit.as_ref(), (peer.ip(), &*client.identity), request, handle);
+        let answered =
+            audit::record(handlers.audit.as_ref(), (peer.ip(), &*client.identity), request, handle);
         let warning = warning.clone();
         async move {
             let mut response = answered.await;

@@ -60,7 +60,12 @@ impl Cache {
     }
 
     /// As [`Self::open`], encrypted with the first of `keys`. A plaintext cache, or one with another of them, is rewritten.
-    pub fn open_with(directory: &Path, owner: &str, servers: ServerList, keys: &CacheKeys) -> io::Result<Cache> {
+    pub fn open_with(
+        directory: &Path,
+        owner: &str,
+        servers: ServerList,
+        keys: &CacheKeys,
+    ) -> io::Result<Cache> {
         let log = Log::open(directory, owner, keys)?;
         let has_state = log.keys("").next().is_some();
         Ok(Cache(Some(Arc::new(Inner {

@@ -25,7 +25,11 @@ pub struct CertResolver {
 impl CertResolver {
     /// Presents `identity`. `what` names it in errors.
     pub fn new(identity: &Identity, what: &'static str) -> Result<CertResolver, TlsError> {
-        Ok(CertResolver { key: ArcSwap::from_pointee(certified(identity, what)?), rotated: Arc::default(), what })
+        Ok(CertResolver {
+            key: ArcSwap::from_pointee(certified(identity, what)?),
+            rotated: Arc::default(),
+            what,
+        })
     }
 
     /// Shows this one from now on.
@@ -36,7 +40,8 @@ impl CertResolver {
 
     /// A verifier of peers that trusts `authority_pem`, or the CAs of a later rotation.
     pub fn trust(&self, authority_pem: &str) -> Result<Arc<Trust>, TlsError> {
-        let configured = (!roots(authority_pem)?.is_empty()).then(|| Verifiers::new(authority_pem)).transpose()?;
+        let configured =
+            (!roots(authority_pem)?.is_empty()).then(|| Verifiers::new(authority_pem)).transpose()?;
         Ok(Arc::new(Trust { configured, rotated: Arc::clone(&self.rotated) }))
     }
 

@@ -21,7 +21,8 @@ pub(crate) struct Verifiers {
 
 impl Verifiers {
     pub(crate) fn new(authority_pem: &str) -> Result<Arc<Verifiers>, TlsError> {
-        let (roots, provider) = (Arc::new(roots(authority_pem)?), Arc::new(rustls::crypto::ring::default_provider()));
+        let (roots, provider) =
+            (Arc::new(roots(authority_pem)?), Arc::new(rustls::crypto::ring::default_provider()));
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
         Ok(Arc::new(Verifiers {

@@ -36,13 +36,31 @@ struct AuditFlags {
     #[arg(long, env = "ISOPOD_AUDIT_POLICY_FILE", value_name = "FILE", requires = "audit_log_path")]
     audit_policy_file: Option<PathBuf>,
     /// Size in MiB at which the file is rotated; 0 never rotates it
-    #[arg(long, env = "ISOPOD_AUDIT_LOG_MAXSIZE", value_name = "MIB", default_value_t = 100, requires = "audit_log_path")]
+    #[arg(
+        long,
+        env = "ISOPOD_AUDIT_LOG_MAXSIZE",
+        value_name = "MIB",
+        default_value_t = 100,
+        requires = "audit_log_path"
+    )]
     audit_log_maxsize: u32,
     /// Rotated files to keep; 0 keeps all
-    #[arg(long, env = "ISOPOD_AUDIT_LOG_MAXBACKUP", value_name = "N", default_value_t = 10, requires = "audit_log_path")]
+    #[arg(
+        long,
+        env = "ISOPOD_AUDIT_LOG_MAXBACKUP",
+        value_name = "N",
+        default_value_t = 10,
+        requires = "audit_log_path"
+    )]
     audit_log_maxbackup: usize,
     /// Days to keep rotated files; 0 keeps them regardless of age
-    #[arg(long, env = "ISOPOD_AUDIT_LOG_MAXAGE", value_name = "DAYS", default_value_t = 0, requires = "audit_log_path")]
+    #[arg(
+        long,
+        env = "ISOPOD_AUDIT_LOG_MAXAGE",
+        value_name = "DAYS",
+        default_value_t = 0,
+        requires = "audit_log_path"
+    )]
     audit_log_maxage: u32,
     /// Whether to serve requests while the log cannot be written
     #[arg(long, env = "ISOPOD_AUDIT_LOG_ON_FAILURE", value_name = "ACTION", default_value = "continue", value_parser = ["continue", "reject"], requires = "audit_log_path")]
@@ -62,7 +80,13 @@ struct OidcFlags {
     #[arg(long, env = "ISOPOD_OIDC_CA_FILE", value_name = "FILE", requires = "oidc_issuer_url")]
     oidc_ca_file: Option<PathBuf>,
     /// Claim that names the user
-    #[arg(long, env = "ISOPOD_OIDC_USERNAME_CLAIM", value_name = "CLAIM", default_value = "sub", requires = "oidc_issuer_url")]
+    #[arg(
+        long,
+        env = "ISOPOD_OIDC_USERNAME_CLAIM",
+        value_name = "CLAIM",
+        default_value = "sub",
+        requires = "oidc_issuer_url"
+    )]
     oidc_username_claim: String,
     /// Prefix of user names, or - for none [default: none for the claim email, else the issuer URL and #]
     #[arg(long, env = "ISOPOD_OIDC_USERNAME_PREFIX", value_name = "PREFIX", requires = "oidc_issuer_url")]
@@ -105,7 +129,11 @@ impl AuditFlags {
                 max_backups: Some(self.audit_log_maxbackup).filter(|number| *number > 0),
                 max_age: limit(self.audit_log_maxage).map(|days| Duration::from_secs(days * 86_400)),
             },
-            on_failure: if self.audit_log_on_failure == "reject" { OnFailure::Reject } else { OnFailure::Continue },
+            on_failure: if self.audit_log_on_failure == "reject" {
+                OnFailure::Reject
+            } else {
+                OnFailure::Continue
+            },
         })
     }
 }
@@ -144,5 +172,7 @@ fn peer(text: &str) -> Result<(String, String), String> {
         address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
     };
     let peer = pair(text).ok().filter(|(_, address)| has_port(address));
-    peer.ok_or_else(|| "expected a member's name and peer address, such as member-2=192.0.2.2:6444".to_owned())
+    peer.ok_or_else(|| {
+        "expected a member's name and peer address, such as member-2=192.0.2.2:6444".to_owned()
+    })
 }

@@ -57,7 +57,11 @@ impl Access {
             // As in Kubernetes, an ID token is valid for the API's own audience only.
             let (identity, own) = (Box::pin(oidc.verify(&token)).await?, vec![ISSUER.to_owned()]);
             let is_wanted = audiences.contains(&ISSUER);
-            return if is_wanted { Ok(Accepted { identity, audiences: own }) } else { Err(Refused::Audience(own)) };
+            return if is_wanted {
+                Ok(Accepted { identity, audiences: own })
+            } else {
+                Err(Refused::Audience(own))
+            };
         }
         let check = |state: Snapshot| self.shared.tokens.check(token, audiences, &state, Timestamp::now());
         match check(self.shared.store.snapshot()) {

@@ -26,7 +26,8 @@ impl Key {
     /// Whether this key has signed `message`. A token need not name its key's `id`.
     pub(super) fn verifies(&self, id: Option<&str>, algorithm: &str, message: &[u8], signed: &[u8]) -> bool {
         let allows = |field: &str, value: &str| field.is_empty() || field == value;
-        if !(id.is_none_or(|id| id == self.kid) && allows(&self.alg, algorithm) && allows(&self.usage, "sig")) {
+        if !(id.is_none_or(|id| id == self.kid) && allows(&self.alg, algorithm) && allows(&self.usage, "sig"))
+        {
             return false;
         }
         let rsa = |parameters: &signature::RsaParameters| {

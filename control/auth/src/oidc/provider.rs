@@ -41,7 +41,8 @@ struct KeySet {
 
 impl Provider {
     pub(super) fn new(issuer: &str, ca_file: Option<&Path>) -> Result<Provider, String> {
-        let is_valid = |url: Url| url.scheme() == "https" && url.query().is_none() && url.fragment().is_none();
+        let is_valid =
+            |url: Url| url.scheme() == "https" && url.query().is_none() && url.fragment().is_none();
         if !Url::parse(issuer).is_ok_and(is_valid) {
             return Err(format!("the issuer {issuer:?} is not an https URL without query and fragment"));
         }
@@ -49,9 +50,11 @@ impl Provider {
         rustls::crypto::ring::default_provider().install_default().ok();
         let mut client = Client::builder().https_only(true).timeout(REQUEST_TIMEOUT);
         if let Some(path) = ca_file {
-            let pem = std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+            let pem =
+                std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
             let roots = Certificate::from_pem_bundle(&pem).ok().filter(|roots| !roots.is_empty());
-            client = client.tls_certs_only(roots.ok_or_else(|| format!("{} has no PEM certificate", path.display()))?);
+            client = client
+                .tls_certs_only(roots.ok_or_else(|| format!("{} has no PEM certificate", path.display()))?);
         }
         Ok(Provider {
             issuer: issuer.to_owned(),
@@ -84,7 +87,11 @@ impl Provider {
             Ok(keys) => self.keys.store(keys.into()),
             Err(error) => {
                 let error = &*error as &dyn std::error::Error;
-                tracing::warn!(issuer = self.issuer, error, "failed to fetch the OpenID Connect provider's keys");
+                tracing::warn!(
+                    issuer = self.issuer,
+                    error,
+                    "failed to fetch the OpenID Connect provider's keys"
+                );
             }
         }
         *fetched_at = Some(Instant::now());

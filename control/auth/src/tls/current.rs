@@ -55,7 +55,13 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.authority.current().servers.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
+        self.authority.current().servers.verify_server_cert(
+            end_entity,
+            intermediates,
+            name,
+            ocsp_response,
+            now,
+        )
     }
 
     delegate_signatures!(servers);

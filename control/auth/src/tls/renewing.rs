@@ -52,7 +52,13 @@ impl RenewingCertificate {
     ) -> Result<RenewingCertificate, Error> {
         let renew_after = life / 3 * 2;
         let held = ArcSwap::from_pointee(Held::new(&issue()?, &[], 0)?);
-        Ok(RenewingCertificate { held, issue: Box::new(issue), authority: None, sends_roots: false, renew_after })
+        Ok(RenewingCertificate {
+            held,
+            issue: Box::new(issue),
+            authority: None,
+            sends_roots: false,
+            renew_after,
+        })
     }
 
     /// The same, but also reissued after each rotation of `authority`.
@@ -63,7 +69,10 @@ impl RenewingCertificate {
     }
 
     /// As [`Self::following`], and the authority's own certificates end the chain.
-    pub(super) fn followed_by(mut self, authority: &CertificateAuthority) -> Result<RenewingCertificate, Error> {
+    pub(super) fn followed_by(
+        mut self,
+        authority: &CertificateAuthority,
+    ) -> Result<RenewingCertificate, Error> {
         (self.authority, self.sends_roots) = (Some(authority.clone()), true);
         self.renew()?;
         Ok(self)
@@ -84,7 +93,10 @@ impl RenewingCertificate {
     fn current(&self) -> Arc<CertifiedKey> {
         // Two handshakes at once may each make one; both are good.
         let (now, made_at) = (SystemTime::now(), self.held.load().made_at);
-        if now >= made_at + self.renew_after || now + SET_BACK < made_at || self.held.load().version != self.version() {
+        if now >= made_at + self.renew_after
+            || now + SET_BACK < made_at
+            || self.held.load().version != self.version()
+        {
             match self.renew() {
                 Ok(()) => tracing::info!("renewed this process's certificate"),
                 Err(error) => tracing::error!(%error, "failed to renew this process's certificate"),
@@ -95,8 +107,13 @@ impl RenewingCertificate {
 }
 
 impl Held {
-    fn new(issued: &IssuedCertificate, roots: &[CertificateDer<'static>], version: usize) -> Result<Held, Error> {
-        let mut shown: Vec<_> = CertificateDer::pem_slice_iter(issued.certificate_pem.as_bytes()).flatten().collect();
+    fn new(
+        issued: &IssuedCertificate,
+        roots: &[CertificateDer<'static>],
+        version: usize,
+    ) -> Result<Held, Error> {
+        let mut shown: Vec<_> =
+            CertificateDer::pem_slice_iter(issued.certificate_pem.as_bytes()).flatten().collect();
         shown.extend_from_slice(roots);
         let key = CertifiedKey::from_der(shown, issued.key_der(), &provider()).map_err(Error::Certificate)?;
         Ok(Held { key: Arc::new(key), made_at: SystemTime::now(), version })

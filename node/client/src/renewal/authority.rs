@@ -43,7 +43,8 @@ struct Response {
 impl Authority {
     /// Reads what an earlier run with the same `configured_pem` has learned. Blocks briefly.
     pub fn load(data_dir: &Path, configured_pem: &str) -> Authority {
-        let (path, header) = (data_dir.join(FILE), format!("# replaces {}\n", sha256(configured_pem.as_bytes())));
+        let (path, header) =
+            (data_dir.join(FILE), format!("# replaces {}\n", sha256(configured_pem.as_bytes())));
         let stored = fs::read_to_string(&path).unwrap_or_default();
         let pem = stored.strip_prefix(&header).unwrap_or(configured_pem).to_owned();
         Authority { path, header, pem }
@@ -62,7 +63,9 @@ impl Authority {
             let is_rotating = certificates(&self.pem).count() > 1;
             tokio::time::sleep(if is_rotating { POLL_INTERVAL_ROTATING } else { POLL_INTERVAL }).await;
             // Members of earlier releases refuse the request, and other tasks report an unreachable API.
-            let Ok(Some(pem)) = tokio::time::timeout(REQUEST_TIMEOUT, self.fetch(renewal)).await else { continue };
+            let Ok(Some(pem)) = tokio::time::timeout(REQUEST_TIMEOUT, self.fetch(renewal)).await else {
+                continue;
+            };
             if let Err(error) = self.update(pem, renewal).await {
                 tracing::warn!(error = chain(&*error), "failed to follow the rotation of the cluster's CA");
             }
