@@ -17,6 +17,7 @@ use isopod_reconcile::events::Recorder;
 use isopod_reconcile::runner::Context;
 use isopod_reconcile::runner::metrics::WorkQueues;
 use isopod_scheduler::Scheduler;
+use isopod_service_client::Network;
 use isopod_storage::objects::Objects;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -143,6 +144,7 @@ async fn lead(
 ) -> &'static str {
     let stop = shutdown.child_token();
     let mut tasks: JoinSet<&'static str> = JoinSet::new();
+    spawn_status_controllers(&mut tasks, &objects, nodes.clone(), config, &stop);
     let mut feed = Feed::new(objects.clone());
     let (recorder, writer) = Recorder::new(objects.clone());
     let usage = Arc::new(Usage::new(nodes.clone()));
@@ -194,6 +196,28 @@ async fn lead(
         }
         None => "everything",
     }
+}
+
+/// Starts the controllers that report on quotas and APIServices. They read the store, and need no cache.
+fn spawn_status_controllers(
+    tasks: &mut JoinSet<&'static str>,
+    objects: &Objects,
+    nodes: Arc<dyn NodeApi>,
+    config: &Config,
+    stop: &CancellationToken,
+) {
+    let quotas = isopod_quota::status::run(objects.clone(), stop.clone());
+    tasks.spawn(async {
+        quotas.await;
+        "resource quotas"
+    });
+    let (network, authority) =
+        (Network { store: objects.store().clone(), nodes }, Arc::clone(&config.authority));
+    let services = isopod_aggregation::availability::run(objects.clone(), network, authority, stop.clone());
+    tasks.spawn(async {
+        services.await;
+        "APIService availability"
+    });
 }
 
 #[cfg(test)]

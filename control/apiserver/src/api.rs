@@ -57,6 +57,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use http::{Method, Request, Response, header};
 use http_body_util::BodyExt as _;
+use isopod_aggregation::Aggregator;
 use isopod_auth::identity::ANONYMOUS;
 use isopod_auth::{Access, Identity};
 pub use isopod_kubelet_client::body::{BoxError, RequestBody, ResponseBody};
@@ -130,6 +131,7 @@ pub struct Api {
     access: Access,
     nodes: Arc<dyn NodeApi>,
     usage: Usage,
+    aggregator: Option<Aggregator>,
     address: String,
     build: Build,
     metrics: Metrics,
@@ -167,6 +169,7 @@ impl Api {
         Api {
             objects,
             access,
+            aggregator: None,
             usage: Usage::new(Arc::clone(&nodes)),
             nodes,
             address,
@@ -181,6 +184,12 @@ impl Api {
             times,
             shutdown,
         }
+    }
+
+    /// The same API, which also forwards the groups of APIServices.
+    #[must_use]
+    pub fn with_aggregator(self, aggregator: Aggregator) -> Api {
+        Api { aggregator: Some(aggregator), ..self }
     }
 
     /// Who makes a request, to ask what it may write.

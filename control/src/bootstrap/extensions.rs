@@ -11,20 +11,24 @@ use super::keep;
 
 /// Servers that extend the API, and many that only let its users in, read it at their start.
 const AUTHENTICATION: &str = "extension-apiserver-authentication";
-/// The key under which they look for the certificate, in PEM.
-const CLIENT_AUTHORITY: &str = "client-ca-file";
-
-/// Creates what is missing, and corrects the certificate.
+/// Creates what is missing, and corrects what extension servers read.
 pub(super) async fn create(objects: &Objects, root_ca_pem: &str) -> Result<(), Status> {
-    let data = Some([(CLIENT_AUTHORITY.to_owned(), root_ca_pem.to_owned())].into());
+    let allowed_names = format!("[{:?}]", isopod_aggregation::FRONT_PROXY_USER);
+    let data = [
+        ("client-ca-file", root_ca_pem),
+        ("requestheader-allowed-names", allowed_names.as_str()),
+        ("requestheader-client-ca-file", root_ca_pem),
+        ("requestheader-extra-headers-prefix", r#"["X-Remote-Extra-"]"#),
+        ("requestheader-group-headers", r#"["X-Remote-Group"]"#),
+        ("requestheader-uid-headers", r#"["X-Remote-Uid"]"#),
+        ("requestheader-username-headers", r#"["X-Remote-User"]"#),
+    ];
+    let data = Some(data.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
     let map = ConfigMap { metadata: in_system(AUTHENTICATION), data, ..ConfigMap::default() };
     keep(objects, map, |stored: &ConfigMap, wanted: &ConfigMap| {
-        let authority =
-            |map: &ConfigMap| map.data.as_ref().and_then(|data| data.get(CLIENT_AUTHORITY)).cloned();
-        let current = authority(wanted).filter(|current| authority(stored).as_ref() != Some(current))?;
         let mut corrected = stored.clone();
-        corrected.data.get_or_insert_default().insert(CLIENT_AUTHORITY.to_owned(), current);
-        Some(corrected)
+        corrected.data.get_or_insert_default().extend(wanted.data.clone().unwrap_or_default());
+        (corrected != *stored).then_some(corrected)
     })
     .await?;
     let reads = PolicyRule {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use isopod_aggregation::Aggregator;
 use isopod_apiserver::api::{self, Api};
 use isopod_auth::ca::{self, CertificateAuthority, Subject};
 use isopod_auth::tls::{self, RenewingCertificate};
@@ -22,6 +23,7 @@ use isopod_raft_store::disk::Disk;
 use isopod_raft_store::{Driver, Founding, OpenError, Store, Timing};
 use isopod_reconcile::runner::metrics::WorkQueues;
 use isopod_registry::{Registry, TlsPeers};
+use isopod_service_client::Network;
 use isopod_storage::admission::{Policy, ServiceRange};
 use isopod_storage::objects::Objects;
 use k8s_openapi::api::core::v1::Service;
@@ -242,6 +244,13 @@ impl Parts<'_> {
         metrics
     }
 
+    /// Installs the admission chain, and returns the aggregator, which reaches Services in the same way.
+    fn admission(&self, objects: &Objects, access: &Access) -> Result<Aggregator, StartError> {
+        let network = Network { store: self.store.clone(), nodes: self.node_client()? };
+        super::admission::install(objects, &self.options, access, &network);
+        Ok(Aggregator::new(network, &self.authority)?)
+    }
+
     fn handlers(
         &self,
         objects: Objects,
@@ -270,7 +279,7 @@ impl Parts<'_> {
         let membership = Arc::new(membership);
         let upgrades = self.upgrades(&membership)?;
         let access = self.access()?;
-        super::admission::install(&objects, &self.options, &access);
+        let aggregator = self.admission(&objects, &access)?;
         let mut metrics = self.metrics();
         let key_value = isopod_kv::Config {
             data_dir: self.config.data_dir.clone(),
@@ -284,20 +293,23 @@ impl Parts<'_> {
             audit: self.secured.audit.clone(),
             key_value,
             registry,
-            api: Arc::new(Api::new(api::Config {
-                objects,
-                access: access.clone(),
-                nodes: self.node_client()?,
-                address: api.advertised.clone(),
-                build: api::Build {
-                    version: env!("CARGO_PKG_VERSION").into(),
-                    commit: self.options.commit.into(),
-                },
-                metrics,
-                limits: self.config.limits,
-                times: api::Timeouts::default(),
-                shutdown: draining,
-            })),
+            api: Arc::new(
+                Api::new(api::Config {
+                    objects,
+                    access: access.clone(),
+                    nodes: self.node_client()?,
+                    address: api.advertised.clone(),
+                    build: api::Build {
+                        version: env!("CARGO_PKG_VERSION").into(),
+                        commit: self.options.commit.into(),
+                    },
+                    metrics,
+                    limits: self.config.limits,
+                    times: api::Timeouts::default(),
+                    shutdown: draining,
+                })
+                .with_aggregator(aggregator),
+            ),
             access,
             routes: isopod_cluster::membership::serve::router(Arc::clone(&membership))
                 .merge(isopod_certificates::router(self.store.clone(), (*self.authority).clone()))

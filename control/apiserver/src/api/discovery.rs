@@ -1,8 +1,11 @@
 //! Discovery: `/version`, `/api`, `/apis` and the resource lists, generated from the registry of kinds.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::StatusCode;
 use http::header::{self, HeaderValue};
+use isopod_aggregation::Discovered;
 use isopod_spec::registry::Kinds;
 use isopod_spec::resource::{Kind, Scope, Subresource};
 use isopod_spec::status::Status;
@@ -99,8 +102,8 @@ pub(crate) fn groups(kinds: &Kinds, core: Groups<'_>, call: &Call) -> Result<Rep
                 json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": address});
             Reply::json(StatusCode::OK, body.to_string())
         }
-        (DiscoveryForm::Plain, Groups::Named) => {
-            let named = kinds.groups().into_iter().filter(|(group, _)| !group.is_empty());
+        (DiscoveryForm::Plain, Groups::Named(remote)) => {
+            let named = all_groups(kinds, remote).into_iter().filter(|(group, _)| !group.is_empty());
             let groups: Vec<Value> = named.map(|(group, versions)| group_entry(group, &versions)).collect();
             let body = json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups});
             Reply::json(StatusCode::OK, body.to_string())
@@ -117,13 +120,27 @@ pub(crate) enum Groups<'a> {
         /// Where the API listens.
         address: &'a str,
     },
-    /// All others, under `/apis`.
-    Named,
+    /// All others, under `/apis`, including these of extension servers.
+    Named(&'a [Arc<Discovered>]),
+}
+
+/// Each group with its versions: the local ones, then those of extension servers.
+fn all_groups<'a>(kinds: &'a Kinds, remote: &'a [Arc<Discovered>]) -> Vec<(&'a str, Vec<&'a str>)> {
+    let mut groups = kinds.groups();
+    for api in remote {
+        let (group, version) = (api.group.as_str(), api.version.as_str());
+        match groups.iter_mut().find(|(known, _)| *known == group) {
+            Some((_, versions)) if versions.contains(&version) => {}
+            Some((_, versions)) => versions.push(version),
+            None => groups.push((group, vec![version])),
+        }
+    }
+    groups
 }
 
 /// Answers `/apis/<group>`.
-pub(crate) fn group(kinds: &Kinds, name: &str) -> Result<Reply, Status> {
-    let groups = kinds.groups();
+pub(crate) fn group(kinds: &Kinds, remote: &[Arc<Discovered>], name: &str) -> Result<Reply, Status> {
+    let groups = all_groups(kinds, remote);
     let (group, versions) = groups
         .iter()
         .find(|(group, _)| *group == name && !name.is_empty())
@@ -187,13 +204,16 @@ fn name_sets(kind: &Kind, entry: &mut Value) {
 fn aggregated(kinds: &Kinds, which: &Groups<'_>, call: &Call) -> Reply {
     const TYPE: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
     let is_core = matches!(which, Groups::Core { .. });
-    let groups: Vec<Value> = kinds
-        .groups()
+    let remote = match *which {
+        Groups::Core { .. } => &[][..],
+        Groups::Named(remote) => remote,
+    };
+    let groups: Vec<Value> = all_groups(kinds, remote)
         .into_iter()
         .filter(|(group, _)| group.is_empty() == is_core)
         .map(|(group, versions)| {
             let versions: Vec<Value> =
-                versions.iter().map(|version| aggregated_version(kinds, group, version)).collect();
+                versions.iter().map(|version| aggregated_version(kinds, remote, group, version)).collect();
             json!({"metadata": {"name": group, "creationTimestamp": null}, "versions": versions})
         })
         .collect();
@@ -226,7 +246,13 @@ pub(crate) fn hash(content: &[u8]) -> String {
     Sha256::digest(content).iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
-fn aggregated_version(kinds: &Kinds, group: &str, version: &str) -> Value {
+fn aggregated_version(kinds: &Kinds, remote: &[Arc<Discovered>], group: &str, version: &str) -> Value {
+    if let Some(api) = remote.iter().find(|api| api.group == group && api.version == version) {
+        return match &api.resources {
+            Some(resources) => json!({"version": version, "freshness": "Current", "resources": resources}),
+            None => json!({"version": version, "freshness": "Stale"}),
+        };
+    }
     let resources: Vec<Value> =
         kinds.of_version(group, version).iter().map(|kind| aggregated_resource(kind)).collect();
     json!({"version": version, "freshness": "Current", "resources": resources})

@@ -13,6 +13,7 @@ use isopod_spec::status::{GroupResource, Status};
 use super::call::Call;
 use super::discovery::{self, Groups};
 use super::negotiate::Form;
+use super::proxy::aggregated;
 use super::reply::{Content, Reply};
 use super::route::{ResourcePath, Route};
 use super::verb::Verb;
@@ -29,12 +30,18 @@ pub(crate) async fn dispatch(api: &Arc<Api>, route: &Route, call: &mut Call) -> 
     if let Route::Resource(path) = route {
         let verb = Verb::of(path, call).ok_or_else(|| not_allowed(path, &call.method))?;
         allow_resource(api, call, path, verb).await?;
+        if let Some(backend) = aggregated::backend(api, route) {
+            return Box::pin(aggregated::forward(api, &backend, call)).await;
+        }
         let reply = in_turn(api, path, verb, call).await?;
         return api.sockets.carry(call, reply);
     }
     allow_path(api, call).await?;
     if !matches!(call.method, Method::GET | Method::HEAD) {
         return Err(Status::method_not_allowed(GroupResource { group: "", resource: "" }, "this method"));
+    }
+    if let Some(backend) = aggregated::backend(api, route) {
+        return Box::pin(aggregated::forward(api, &backend, call)).await;
     }
     if *route == Route::Other && fixed::is_exempt(&call.path) {
         return fixed::respond(api, call).await;
@@ -89,14 +96,18 @@ fn begin_long_running(quota: &Arc<Quota>) -> Result<LongRunning, Status> {
 /// What is served: never less than whoever asks has seen elsewhere.
 async fn described(api: &Api, route: &Route, call: &Call) -> Result<Reply, Status> {
     let kinds = api.objects.kinds_now().await;
+    let remote = match route {
+        Route::Groups | Route::Group(_) | Route::OpenApiIndex => aggregated::discover(api).await,
+        _ => Vec::new(),
+    };
     match route {
         Route::Root => Ok(discovery::root(&kinds)),
         Route::CoreVersions => discovery::groups(&kinds, Groups::Core { address: &api.address }, call),
-        Route::Groups => discovery::groups(&kinds, Groups::Named, call),
-        Route::Group(group) => discovery::group(&kinds, group),
+        Route::Groups => discovery::groups(&kinds, Groups::Named(&remote), call),
+        Route::Group(group) => discovery::group(&kinds, &remote, group),
         Route::GroupVersion(group, version) => discovery::resources(&kinds, group, version),
         Route::OpenApiV2 => openapi::version_2(&api.openapi.of(&kinds), call).await,
-        Route::OpenApiIndex => openapi::index(&api.openapi.of(&kinds), call).await,
+        Route::OpenApiIndex => openapi::index(&api.openapi.of(&kinds), &remote, call).await,
         Route::OpenApiDocument(path) => openapi::document(&api.openapi.of(&kinds), path, call).await,
         _ => Err(Status::no_such_resource()),
     }

@@ -7,6 +7,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{StatusCode, Uri};
+use isopod_aggregation::Discovered;
 use isopod_spec::openapi::Documents;
 use isopod_spec::registry::Kinds;
 use isopod_spec::status::Status;
@@ -37,9 +38,21 @@ impl Served {
 }
 
 /// Answers `/openapi/v3`.
-pub(crate) async fn index(documents: &Arc<Documents>, call: &Call) -> Result<Reply, Status> {
+pub(crate) async fn index(
+    documents: &Arc<Documents>,
+    remote: &[Arc<Discovered>],
+    call: &Call,
+) -> Result<Reply, Status> {
     takes_json(call)?;
-    let body = making(documents, |documents| Some(documents.index())).await?;
+    let mut body = making(documents, |documents| Some(documents.index())).await?;
+    if remote.iter().any(|api| api.has_openapi) {
+        let mut index: serde_json::Value = serde_json::from_slice(&body).map_err(Status::internal)?;
+        for api in remote.iter().filter(|api| api.has_openapi) {
+            let path = format!("apis/{}/{}", api.group, api.version);
+            index["paths"][&path] = serde_json::json!({"serverRelativeURL": format!("/openapi/v3/{path}")});
+        }
+        body = index.to_string().into_bytes();
+    }
     let tag = hash(&body);
     Ok(tagged(body.into(), &tag, call))
 }

@@ -3,6 +3,7 @@
 //! Pods are reached through their nodes, as for port forwarding. Bodies stream in both directions and are not buffered,
 //! so they have no size limit. Upgrades are relayed. The caller's identity is not forwarded.
 
+pub(crate) mod aggregated;
 mod headers;
 mod links;
 mod target;
