@@ -1,7 +1,6 @@
 //! Faults of processes and disks against a control plane of real servers: what was acknowledged stays.
 
 use std::fs::{self, File};
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use isopod_tests::control_plane::{Begin, ControlPlane, Server};
