@@ -115,6 +115,13 @@ install_servers() {
   conda_install servers redis-server postgresql seaweedfs openssl
 }
 
+# Debian's Chromium, and Playwright and axe from the dashboard's lock file.
+install_browser() {
+  command -v npm >/dev/null || apt_install npm || return
+  [ -x /usr/bin/chromium ] || apt_install chromium fonts-dejavu-core || return
+  control/dashboard/web/task install
+}
+
 # Installs everything, and adds to `filters` what cannot run here. Sets `guests` to those that can be built.
 install_tools() {
   install_kubectl
@@ -126,6 +133,7 @@ install_tools() {
   fi
   install_servers ||
     skip "tests against Redis, PostgreSQL and S3 need micromamba" ::redis_server_ ::postgres_server_ ::s3_server_
+  install_browser || skip "the browser test of the dashboard needs npm and Debian's chromium" ::chromium_
   guests=(all)
   if ! install_go; then
     skip "tests of Go programs need Go 1.24 or micromamba" ::a_go_command_ _in_go_ _in_four_languages_

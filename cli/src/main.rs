@@ -15,6 +15,7 @@ mod apply;
 mod artifact;
 mod client;
 mod completion;
+mod dashboard;
 mod delete;
 mod duration;
 mod error;
@@ -73,6 +74,8 @@ enum Command {
     Delete(delete::Args),
     /// Explain the state of an object
     Why(why::Args),
+    /// Open the dashboard in a browser
+    Dashboard(dashboard::Args),
     /// Read and change the built-in key-value stores
     Kv(kv::Args),
     /// Create confined namespaces for teams or customers
@@ -97,6 +100,7 @@ fn main() -> ExitCode {
         Command::Get(args) => block_on(get::run(args)),
         Command::Logs(args) => block_on(logs::run(args)),
         Command::Delete(args) => block_on(delete::run(args)),
+        Command::Dashboard(args) => block_on(dashboard::run(args)),
         Command::Why(args) => block_on(why::run(args)),
         Command::Kv(args) => block_on(kv::run(args)),
         Command::Tenant(args) => block_on(tenant::run(*args)),

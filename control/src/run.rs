@@ -317,6 +317,7 @@ impl Member {
             "registry garbage collection",
             self.handlers.registry.clone().keep_clean(serving.clone()),
         ));
+        parts.spawn(part("the dashboard", self.handlers.dashboard.clone().run(serving.clone())));
         let listener = serve::run(self.listener, self.tls, self.handlers, serving.clone());
         parts.spawn(async {
             listener

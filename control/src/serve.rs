@@ -27,6 +27,7 @@ use isopod_auth::identity::ANONYMOUS;
 use isopod_auth::{Access, Attributes, Decision, Identity};
 use isopod_cluster::membership::{self, Membership};
 use isopod_cluster::unauthenticated::{UnauthenticatedLimit, is_transient};
+use isopod_dashboard::Dashboard;
 use isopod_kubelet_client::body::{BoxError, ResponseBody};
 use isopod_kubelet_client::tunnels::Tunnels;
 use isopod_registry::Registry;
@@ -51,6 +52,7 @@ pub(crate) struct Handlers {
     pub(crate) api: Arc<Api>,
     pub(crate) access: Access,
     pub(crate) audit: Option<isopod_audit::AuditLog>,
+    pub(crate) dashboard: Dashboard,
     pub(crate) registry: Registry,
     pub(crate) key_value: isopod_kv::KeyValue,
     pub(crate) membership: Arc<Membership>,
@@ -171,6 +173,9 @@ where
         && !Tunnels::is_requested(request.headers())
     {
         return std::future::ready(membership::serve::isolated()).boxed();
+    }
+    if Dashboard::serves(path) {
+        return handlers.dashboard.handle(identity, request);
     }
     if let Some(route) = isopod_kv::Route::parse(request.method(), path) {
         let (access, api) = (handlers.access.clone(), handlers.key_value.clone());

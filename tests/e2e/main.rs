@@ -19,6 +19,7 @@ mod commands;
 mod compiling;
 mod controllers;
 mod custom;
+mod dashboard;
 mod demo;
 mod dns;
 mod docker;

@@ -10,6 +10,7 @@ pub(crate) struct Banner {
     pub(crate) ready_after: Duration,
     pub(crate) api: SocketAddr,
     pub(crate) ingress: SocketAddr,
+    pub(crate) dashboard: String,
     pub(crate) kubeconfig: PathBuf,
     pub(crate) log: PathBuf,
     pub(crate) nodes: Vec<String>,
@@ -22,6 +23,7 @@ impl Banner {
         writeln!(out, "isopod is ready in {} ms", self.ready_after.as_millis())?;
         writeln!(out, "  API      https://{}", self.api)?;
         writeln!(out, "  services http://<service>.<namespace>.localhost:{}", self.ingress.port())?;
+        writeln!(out, "  UI       {}", self.dashboard)?;
         writeln!(out, "  logs     {}", self.log.display())?;
         writeln!(out, "Next steps:")?;
         writeln!(out, "  export KUBECONFIG={kubeconfig}")?;
@@ -34,6 +36,7 @@ impl Banner {
             "readyMs": self.ready_after.as_millis(),
             "api": format!("https://{}", self.api),
             "ingress": format!("http://{}", self.ingress),
+            "dashboard": self.dashboard,
             "kubeconfig": self.kubeconfig,
             "log": self.log,
             "nodes": self.nodes,

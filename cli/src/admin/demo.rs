@@ -54,6 +54,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         let stopped = cluster.stop().await;
         return outcome.and(stopped);
     }
+    output::line(format_args!("\nDashboard: {}", cluster.banner().dashboard))?;
     output::line("\nThe cluster is running. Press Ctrl-C to stop it.")?;
     cluster.run_until(signals::interrupted()).await
 }

@@ -21,6 +21,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::banner::Banner;
 use super::{compile, dev, logging, ranges};
+use crate::client::Connection;
+use crate::dashboard::{Gateway, LINK_TTL};
 use crate::{output, paths};
 
 /// How long containers have to stop, as with `docker stop`.
@@ -37,6 +39,8 @@ pub(crate) struct LocalCluster {
     started: Instant,
     api: SocketAddr,
     ingress: SocketAddr,
+    /// The link that signs in to the dashboard.
+    dashboard: String,
     kubeconfig: PathBuf,
     log: PathBuf,
     nodes: Vec<String>,
@@ -77,6 +81,7 @@ impl LocalCluster {
             started,
             api: member.api_address(),
             ingress: args.ingress,
+            dashboard: String::new(),
             kubeconfig: member.kubeconfig().to_owned(),
             log: data_dir.join(logging::FILE),
             nodes: Vec::new(),
@@ -92,8 +97,21 @@ impl LocalCluster {
         if !is_recorded {
             record_node_count(&data_dir, &cluster.nodes)?;
         }
+        cluster.start_dashboard().await?;
         cluster.ready_after = started.elapsed();
         Ok(cluster)
+    }
+
+    async fn start_dashboard(&mut self) -> anyhow::Result<()> {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let gateway = Gateway::bind(address, Connection::at(&self.kubeconfig), LINK_TTL).await?;
+        gateway.link().clone_into(&mut self.dashboard);
+        let shutdown = self.shutdown.clone();
+        self.tasks.spawn(async move {
+            shutdown.run_until_cancelled(gateway.run()).await;
+            Ok(())
+        });
+        Ok(())
     }
 
     async fn start_nodes(
@@ -128,6 +146,7 @@ impl LocalCluster {
             ready_after: self.ready_after,
             api: self.api,
             ingress: self.ingress,
+            dashboard: self.dashboard.clone(),
             kubeconfig: self.kubeconfig.clone(),
             log: self.log.clone(),
             nodes: self.nodes.clone(),

@@ -17,6 +17,7 @@ use isopod_cluster::membership::record::{DesiredState, MemberStore, Record};
 use isopod_cluster::membership::upgrade::Upgrades;
 use isopod_cluster::membership::{LeaderClient, Membership, version};
 use isopod_cluster::peers::{PeerMetrics, Peers};
+use isopod_dashboard::Dashboard;
 use isopod_kubelet_client::client::NodeClient;
 use isopod_kubelet_client::tunnels::Tunnels;
 use isopod_raft_store::disk::Disk;
@@ -251,6 +252,11 @@ impl Parts<'_> {
         Ok(Aggregator::new(network, &self.authority)?)
     }
 
+    fn dashboard(&self, api: &Arc<Api>, access: &Access, objects: Objects) -> Result<Dashboard, StartError> {
+        let (api, access) = (Arc::clone(api), access.clone());
+        Ok(Dashboard::new(isopod_dashboard::Config { api, access, objects, nodes: self.node_client()? }))
+    }
+
     fn handlers(
         &self,
         objects: Objects,
@@ -289,27 +295,24 @@ impl Parts<'_> {
             reseed: self.config.beginning == StartMode::Reseed,
         };
         let (key_value, supervisor) = isopod_kv::new(key_value, &mut metrics);
+        let config = api::Config {
+            objects: objects.clone(),
+            access: access.clone(),
+            nodes: self.node_client()?,
+            address: api.advertised.clone(),
+            build: api::Build { version: env!("CARGO_PKG_VERSION").into(), commit: self.options.commit.into() },
+            metrics,
+            limits: self.config.limits,
+            times: api::Timeouts::default(),
+            shutdown: draining,
+        };
+        let served = Arc::new(Api::new(config).with_aggregator(aggregator));
         let handlers = Handlers {
             audit: self.secured.audit.clone(),
             key_value,
             registry,
-            api: Arc::new(
-                Api::new(api::Config {
-                    objects,
-                    access: access.clone(),
-                    nodes: self.node_client()?,
-                    address: api.advertised.clone(),
-                    build: api::Build {
-                        version: env!("CARGO_PKG_VERSION").into(),
-                        commit: self.options.commit.into(),
-                    },
-                    metrics,
-                    limits: self.config.limits,
-                    times: api::Timeouts::default(),
-                    shutdown: draining,
-                })
-                .with_aggregator(aggregator),
-            ),
+            dashboard: self.dashboard(&served, &access, objects)?,
+            api: served,
             access,
             routes: isopod_cluster::membership::serve::router(Arc::clone(&membership))
                 .merge(isopod_certificates::router(self.store.clone(), (*self.authority).clone()))

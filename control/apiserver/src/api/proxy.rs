@@ -14,6 +14,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
+use isopod_auth::identity::ANONYMOUS;
 use isopod_kubelet_client::body::{ResponseBody, read_response};
 use isopod_spec::status::Status;
 
@@ -30,6 +31,8 @@ const SLASHES_IN_NAMESPACES: usize = 8;
 
 /// A node marks so what it says itself, where the pod could not be asked.
 const NOT_REACHED: HeaderName = HeaderName::from_static("isopod-not-reached");
+/// Gives a page an origin of its own.
+const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-modals allow-downloads";
 /// Most bytes of a node's reason that are passed on.
 const REASON_BYTES_MAX: usize = 4 << 10;
 
@@ -82,9 +85,19 @@ pub(crate) async fn pod(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Resul
         }
         _ => {
             let hosts = [host.as_ref().and_then(|host| host.to_str().ok()), Some(place.authority.as_str())];
+            if shares_the_dashboard_origin(call) {
+                answer.headers_mut().append(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
+            }
             Ok(passed_on(below(answer, prefix, &hosts)))
         }
     }
+}
+
+/// Whether a browser may show the response at this member's own origin, where the dashboard keeps its token. A page
+/// behind `kubectl proxy`, which authenticates and adds `X-Forwarded-For`, has that proxy's origin instead.
+fn shares_the_dashboard_origin(call: &Call) -> bool {
+    call.identity.user == ANONYMOUS
+        || (call.headers.contains_key("sec-fetch-site") && !call.headers.contains_key("x-forwarded-for"))
 }
 
 /// What the node is to ask the pod.
