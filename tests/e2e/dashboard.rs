@@ -69,8 +69,11 @@ fn the_gateway_serves_only_its_own_page_and_links_expire() {
     let script = format!("#!/bin/sh\necho \"$1\" >{}\n", opened.display());
     run(Command::new("sh").args(["-c", "cat >\"$0\" && chmod +x \"$0\""]).arg(&browser), &script).ok();
     let mut command = Command::new(isopod());
-    command.args(["dashboard", "--link-ttl", "1s", "--kubeconfig", &cluster.fact("kubeconfig")]).env("BROWSER", browser);
-    let mut gateway = Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("isopod starts"));
+    command
+        .args(["dashboard", "--link-ttl", "1s", "--kubeconfig", &cluster.fact("kubeconfig")])
+        .env("BROWSER", browser);
+    let mut gateway =
+        Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("isopod starts"));
     let mut link = String::new();
     BufReader::new(gateway.0.stdout.take().expect("piped")).read_line(&mut link).expect("a link");
     let printed = std::time::Instant::now();
@@ -130,7 +133,11 @@ fn drill_greeter(args: &[&str]) -> Outcome {
 #[test]
 fn a_drill_of_an_application_fails_when_too_many_requests_do() {
     assert!(drill_greeter(&[]).err().contains("they have back.greeter, front.greeter"));
-    assert!(drill_greeter(&["--url", "http://front/", "--report", "/nonexistent/r"]).err().contains("cannot write"));
+    assert!(
+        drill_greeter(&["--url", "http://front/", "--report", "/nonexistent/r"])
+            .err()
+            .contains("cannot write")
+    );
     assert!(drill_greeter(&["--max-failed", "101"]).err().contains("not a percentage"));
 
     // With one pod, requests fail from the loss of its node until it is replaced.
@@ -138,7 +145,13 @@ fn a_drill_of_an_application_fails_when_too_many_requests_do() {
     let (report, ranges) = (directory.path().join("report.html"), Ranges::claim());
     let manifest = std::fs::read_to_string(repository("samples/hello/hello.yaml")).expect("the sample");
     let mut command = Command::new(isopod());
-    command.current_dir(repository("samples/hello")).args(["drill", "-f", "-", "--artifact", "hello.wasm=hello:v1"]);
+    command.current_dir(repository("samples/hello")).args([
+        "drill",
+        "-f",
+        "-",
+        "--artifact",
+        "hello.wasm=hello:v1",
+    ]);
     command.args(["--members", "1", "--faults", "kill-nodes", "--max-failed", "0", "--report"]).arg(&report);
     let error = run(command.args(ranges.args()), &manifest.replace("replicas: 3", "replicas: 1")).err();
     assert!(error.contains("of the requests failed, and --max-failed allows 0%"), "{error}");
@@ -156,7 +169,8 @@ fn chromium_drives_the_dashboard_and_opens_a_drill_report() {
     assert!(drilled["requests"]["sent"].as_u64() > Some(100), "{drilled}");
 
     let mut task = Command::new(repository("control/dashboard/web/task"));
-    let output = task.args(["test", &report]).env("ISOPOD_BIN", isopod()).output().expect("the script starts");
+    let output =
+        task.args(["test", &report]).env("ISOPOD_BIN", isopod()).output().expect("the script starts");
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success() && stdout.contains("ok aDrillReport"), "{stdout}\n{stderr}");
 }

@@ -1,11 +1,13 @@
 //! `isopod drill`: starts several members and nodes on this machine, injects faults under steady load, and reports
 //! their effect on API writes and Service requests.
 
+mod application;
 mod directory;
 mod fault;
 mod fleet;
 mod load;
 mod network;
+mod page;
 mod pods;
 mod report;
 mod reporter;
@@ -16,37 +18,30 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use kube::api::ListParams;
 use tokio_util::sync::CancellationToken;
 
+use self::application::{Application, PORT, Target};
 use self::directory::WorkDir;
 use self::fault::FaultKind;
 use self::fleet::Fleet;
 use self::load::Results;
 use self::network::Router;
-use self::report::Total;
+use self::page::Page;
+use self::report::{Effect, Total};
 use self::reporter::Reporter;
-use super::demo;
 use super::local_cluster::{pod_range, split};
 use crate::output::{self, Format};
 use crate::{apply, duration, signals};
 
-/// A Service on an unprivileged port, and a namespace for the writes.
-const MANIFESTS: &str = "
-apiVersion: v1
-kind: Service
-metadata: {name: drill, namespace: hello}
-spec: {type: TYPE, selector: {app: hello}, ports: [{port: 8080, targetPort: 80}]}
----
-apiVersion: v1
-kind: Namespace
-metadata: {name: drill}
-";
-const SERVICE: &str = "drill";
-const WRITES: &str = "drill";
-const PORT: u16 = 8080;
+/// The namespace of the writes.
+const WRITES: &str = "isopod-drill";
+/// The default of `--max-failed` for the user's own application.
+const FAILED_PERCENT_MAX: f64 = 1.0;
+/// How long the application may take to serve its first request after its pods are ready.
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Fault-free time before and after each fault.
 const STEADY: Duration = Duration::from_secs(2);
@@ -57,6 +52,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Arguments of `drill`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
+    #[command(flatten)]
+    application: application::Args,
+    /// Fail if more than this percentage of the requests fails [default: 1 with -f, otherwise no limit]
+    #[arg(long, value_name = "PERCENT", value_parser = percent)]
+    max_failed: Option<f64>,
+    /// Write the timeline and the results to a self-contained HTML page
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
     /// Initial number of control-plane members
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
     members: u8,
@@ -94,7 +97,14 @@ pub(crate) struct Args {
     output: Format,
 }
 
-/// Fails if an acknowledged write is lost, the API returns a non-retryable error, or the cluster does not recover.
+fn percent(text: &str) -> Result<f64, String> {
+    let number =
+        text.trim_end_matches('%').parse::<f64>().ok().filter(|number| (0.0..=100.0).contains(number));
+    number.ok_or_else(|| format!("{text:?} is not a percentage from 0 to 100"))
+}
+
+/// Fails if an acknowledged write is lost, the API returns a non-retryable error, the cluster does not recover, or too
+/// many requests fail.
 pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     fault::check(&args.faults, args.members)?;
     if !args.in_namespace && args.faults.iter().any(|fault| fault.is_partition()) {
@@ -107,48 +117,85 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
         output::note(format_args!("note: skipping the partitions; {why}"));
         args.faults.retain(|fault| !fault.is_partition());
     }
+    let application = Box::pin(Application::load(&args.application, args.nodes)).await?;
+    if let Some(file) = &args.report {
+        // Fails before the drill instead of after it, and leaves no earlier report that could be taken for this one.
+        std::fs::write(file, "The drill did not finish.\n")
+            .with_context(|| format!("cannot write {}", file.display()))?;
+    }
     let directory = WorkDir::open(args.data_dir.as_deref())?;
     // Cancel-safe: dropping the drill kills its processes.
     let outcome = tokio::select! {
-        outcome = Box::pin(drill(&args, &directory.path)) => outcome,
+        outcome = Box::pin(drill(&args, &application, &directory.path)) => outcome,
         () = signals::interrupted() => Err(anyhow::anyhow!("interrupted")),
     };
     outcome.with_context(|| directory.failure_context())
 }
 
-async fn drill(args: &Args, dir: &Path) -> anyhow::Result<()> {
+async fn drill(args: &Args, application: &Application, dir: &Path) -> anyhow::Result<()> {
     let started = Instant::now();
     let reporter = Reporter { started, quiet: args.output == Format::Json };
     let mut fleet = start(args, dir, reporter).await?;
-    let addresses = deploy(&fleet, reporter).await?;
-    let urls: Vec<String> = addresses.iter().map(|address| format!("http://{address}/")).collect();
+    let addresses = Box::pin(deploy(&fleet, application, reporter)).await?;
+    let target = application.target.clone();
+    let urls: Vec<String> =
+        addresses.iter().map(|address| format!("http://{address}{}", target.path)).collect();
     let (results, stop) = (Results::default(), CancellationToken::new());
-    let load = tokio::spawn(load::run(addresses, fleet.clients(), WRITES, results.clone(), stop.clone()));
+    let load =
+        tokio::spawn(load::run(addresses, target, fleet.clients(), WRITES, results.clone(), stop.clone()));
     reporter.line(&format!("steady load on {} and on the API", urls.join(", ")))?;
     let loaded = Instant::now();
+    let (mut page, mut effects) = (Page::new(loaded), Vec::<Effect>::new());
     tokio::time::sleep(STEADY).await;
-    let mut effects = Vec::new();
-    for round in 0.. {
-        let over = args.duration.map_or(round >= u64::from(args.rounds), |time| loaded.elapsed() >= time);
-        if over {
-            break;
+    let rounds = async {
+        for round in 0.. {
+            if args.duration.map_or(round >= u64::from(args.rounds), |time| loaded.elapsed() >= time) {
+                break;
+            }
+            for fault in fault::order(&args.faults, fleet.nodes.len(), args.seed.map(|seed| seed + round)) {
+                let effect =
+                    Box::pin(fault::inject(fault, args.outage, &mut fleet, application, &results, reporter))
+                        .await;
+                if args.report.is_some() {
+                    page.collect(&fleet).await;
+                }
+                effects.push(effect?);
+            }
         }
-        for fault in fault::order(&args.faults, fleet.nodes.len(), args.seed.map(|seed| seed + round)) {
-            effects.push(Box::pin(fault::inject(fault, args.outage, &mut fleet, &results, reporter)).await?);
-        }
-    }
+        anyhow::Ok(())
+    };
+    let recovered = Box::pin(rounds).await;
     stop.cancel();
     load.await.context("the load generator panicked")?;
-    let lost = lost(&fleet, &results).await?;
+    let lost = if recovered.is_ok() { lost(&fleet, &results).await? } else { Vec::new() };
     let total = Total::of(&results, loaded, &lost);
-    match args.output {
-        Format::Json => output::line(total.to_json(&effects, args.seed).to_string())?,
-        Format::Text => {
-            output::line(format!("\n{}\n{}", report::table(&effects), total.line(effects.len())))?
+    let mut result = total.to_json(&effects, args.seed);
+    let limit = args.max_failed.or((!application.is_sample).then_some(FAILED_PERCENT_MAX));
+    let verdict = recovered.and_then(|()| {
+        match args.output {
+            Format::Json => output::line(&result)?,
+            Format::Text => {
+                output::line(format!("\n{}\n{}", report::table(&effects), total.line(effects.len())))?
+            }
         }
+        judge(&total, &lost, limit)
+    });
+    if let Some(file) = &args.report {
+        result["url"] = format!("http://{}{}", application.target.host, application.target.path).into();
+        result["error"] = verdict.as_ref().err().map(|error| format!("{error:#}")).into();
+        page.write(file, started, &results.requests_since(loaded), result)?;
+        output::note(format_args!("wrote the report to {}", file.display()));
     }
+    verdict
+}
+
+fn judge(total: &Total, lost: &[String], failed_percent_max: Option<f64>) -> anyhow::Result<()> {
     ensure!(lost.is_empty(), "acknowledged writes were lost: {}", lost.join(", "));
     ensure!(total.refused.is_empty(), "the API returned non-retryable errors: {}", total.refused.join("; "));
+    if let Some(limit) = failed_percent_max {
+        let failed = total.failed_percent();
+        ensure!(failed <= limit, "{failed:.2}% of the requests failed, and --max-failed allows {limit}%");
+    }
     Ok(())
 }
 
@@ -165,42 +212,50 @@ async fn start(args: &Args, dir: &Path, reporter: Reporter) -> anyhow::Result<Fl
     Ok(fleet)
 }
 
-/// Deploys the sample, with two pods for each node; returns its addresses: the cluster IP, or the node
-/// ports if the nodes have their own namespaces.
-async fn deploy(fleet: &Fleet, reporter: Reporter) -> anyhow::Result<Vec<SocketAddr>> {
-    let client = fleet.members[0].client.clone();
-
-    reporter.step("push the hello sample", demo::push(&client)).await?;
-    let replicas = 2 * fleet.nodes.len();
-    let sample = demo::MANIFESTS.replace("replicas: 3", &format!("replicas: {replicas}"));
+/// Deploys the application and returns its addresses: the cluster IP, or the node ports if the nodes have their own
+/// namespaces.
+async fn deploy(
+    fleet: &Fleet,
+    application: &Application,
+    reporter: Reporter,
+) -> anyhow::Result<Vec<SocketAddr>> {
+    let client = &fleet.members[0].client;
     let hosts: Vec<_> = fleet.nodes.iter().filter_map(|node| node.host.as_ref()).collect();
-    let manifests = MANIFESTS.replace("TYPE", if hosts.is_empty() { "ClusterIP" } else { "NodePort" });
+    let push =
+        if application.is_sample { "push the hello sample" } else { "push the application's artifacts" };
+    reporter.step(push, Box::pin(application.push(client))).await?;
     let apply = async {
-        apply::manifests(&client, &sample).await?;
-        apply::manifests(&client, &manifests).await
+        apply::manifests(
+            client,
+            &format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {WRITES}}}}}"),
+        )
+        .await?;
+        application.apply(client, if hosts.is_empty() { "ClusterIP" } else { "NodePort" }).await
     };
-    reporter.step("apply its manifests", apply).await?;
-    let ready = Box::pin(demo::ready(&client));
-    reporter.step(&format!("wait for its {replicas} pods to be ready"), ready).await?;
-    let services: Api<Service> = Api::namespaced(client, demo::NAMESPACE);
-    let spec = services.get(SERVICE).await?.spec.unwrap_or_default();
-    let addresses = if let Some(port) = spec.ports.iter().flatten().find_map(|port| port.node_port) {
+    let spec = reporter.step("apply its manifests", Box::pin(apply)).await?;
+    reporter.step("wait for its pods to be ready", Box::pin(pods::rolled_out(client, application))).await?;
+    let addresses = if let Some(port) = spec["ports"][0]["nodePort"].as_u64() {
         let port = u16::try_from(port)?;
         hosts.iter().map(|host| SocketAddr::from((host.address, port))).collect()
     } else {
-        let address = spec.cluster_ip.and_then(|address| address.parse().ok());
+        let address = spec["clusterIP"].as_str().and_then(|address| address.parse().ok());
         vec![SocketAddr::new(address.context("the Service has no address")?, PORT)]
     };
     for &address in &addresses {
-        reporter.step(&format!("connect to {address}"), wait_for_listener(address)).await?;
+        let first = Box::pin(first_response(address, &application.target));
+        reporter.step(&format!("get a response from {address}"), first).await?;
     }
     Ok(addresses)
 }
 
-async fn wait_for_listener(address: SocketAddr) -> anyhow::Result<()> {
-    let deadline = Instant::now() + RECOVERY_TIMEOUT;
-    while tokio::net::TcpStream::connect(address).await.is_err() {
-        ensure!(Instant::now() < deadline, "nothing is listening on {address}");
+async fn first_response(address: SocketAddr, target: &Target) -> anyhow::Result<()> {
+    let deadline = Instant::now() + FIRST_RESPONSE_TIMEOUT;
+    while let Err(cause) = load::probe(address, target).await {
+        ensure!(
+            Instant::now() < deadline,
+            "GET {} fails before any fault ({cause}): check --url",
+            target.path
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())

@@ -50,7 +50,11 @@ struct Shared {
 
 impl Gateway {
     /// Listens on a loopback address. The cluster is not contacted before the first request.
-    pub(crate) async fn bind(address: SocketAddr, connection: Connection, link_ttl: Duration) -> anyhow::Result<Gateway> {
+    pub(crate) async fn bind(
+        address: SocketAddr,
+        connection: Connection,
+        link_ttl: Duration,
+    ) -> anyhow::Result<Gateway> {
         let listener = TcpListener::bind(address).await;
         let listener = listener.with_context(|| format!("cannot listen on {address} for the dashboard"))?;
         let (session, code) = Session::new(SystemTime::now(), link_ttl);
@@ -88,7 +92,8 @@ async fn serve(stream: TcpStream, shared: Arc<Shared>) {
         let shared = Arc::clone(&shared);
         Box::pin(async move { Ok::<_, Infallible>(shared.respond(request).await) })
     });
-    let connection = http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service);
+    let connection =
+        http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service);
     // The page reports a broken connection.
     connection.await.ok();
 }
@@ -112,7 +117,10 @@ impl Shared {
         // It would make the browser ask for a password.
         headers.remove(header::WWW_AUTHENTICATE);
         if !is_asset {
-            headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
+            headers.insert(
+                header::CONTENT_SECURITY_POLICY,
+                HeaderValue::from_static("sandbox; default-src 'none'"),
+            );
             headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         }
         response
@@ -122,7 +130,10 @@ impl Shared {
     fn respond_locally(&self, request: &Request<Incoming>) -> Option<Response<Body>> {
         let (method, path, headers) = (request.method(), request.uri().path(), request.headers());
         if !is_for_loopback(headers) {
-            return Some(failure(StatusCode::FORBIDDEN, "the dashboard is served only at 127.0.0.1 and localhost"));
+            return Some(failure(
+                StatusCode::FORBIDDEN,
+                "the dashboard is served only at 127.0.0.1 and localhost",
+            ));
         }
         if path == "/" {
             let mut response = json_response(StatusCode::TEMPORARY_REDIRECT, &json!({}));
@@ -135,7 +146,9 @@ impl Shared {
         if !is_same_origin(headers) {
             return Some(failure(StatusCode::FORBIDDEN, "requests from other origins are not allowed"));
         }
-        let token = text(headers, "authorization").and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
+        let token = text(headers, "authorization")
+            .and_then(|value| value.strip_prefix("Bearer "))
+            .unwrap_or_default();
         let (mut session, now) = (self.session(), SystemTime::now());
         if path == SESSION_PATH && method == Method::POST {
             return Some(match session.sign_in(token, now) {
@@ -144,7 +157,10 @@ impl Shared {
             });
         }
         if !session.accepts(token, now) {
-            return Some(failure(StatusCode::UNAUTHORIZED, "not signed in: run `isopod dashboard` for a new link"));
+            return Some(failure(
+                StatusCode::UNAUTHORIZED,
+                "not signed in: run `isopod dashboard` for a new link",
+            ));
         }
         (path == SESSION_PATH && method == Method::DELETE).then(|| {
             session.sign_out();
@@ -160,7 +176,8 @@ impl Shared {
             return Ok(failure(StatusCode::PAYLOAD_TOO_LARGE, "the request body is incomplete or too large"));
         };
         let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
-        let mut request = Request::builder().method(head.method.clone()).uri(target).body(Body::from(body))?;
+        let mut request =
+            Request::builder().method(head.method.clone()).uri(target).body(Body::from(body))?;
         for name in FORWARDED {
             if let Some(value) = head.headers.get(&name) {
                 request.headers_mut().insert(name, value.clone());
@@ -201,8 +218,7 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
 }
 
 fn failure(code: StatusCode, message: &str) -> Response<Body> {
-    let status =
-        json!({ "kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code.as_u16(), "message": message });
+    let status = json!({ "kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code.as_u16(), "message": message });
     json_response(code, &status)
 }
 

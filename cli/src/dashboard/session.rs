@@ -24,7 +24,8 @@ impl Secret {
     }
 
     fn accepts(&self, text: &str, now: SystemTime) -> bool {
-        Sha256::digest(text).to_vec() == self.hash && now.duration_since(self.issued).unwrap_or_default() < self.ttl
+        Sha256::digest(text).to_vec() == self.hash
+            && now.duration_since(self.issued).unwrap_or_default() < self.ttl
     }
 }
 

@@ -87,7 +87,8 @@ impl Upstream {
         let list = client::get(client, "/isopod/v1/members?from=here");
         if let Ok(Ok(list)) = tokio::time::timeout(HEARTBEAT_TIMEOUT, list).await {
             let members = list["members"].as_array().into_iter().flatten();
-            let urls = members.filter_map(|member| format!("https://{}", member["apiAddress"].as_str()?).parse().ok());
+            let urls = members
+                .filter_map(|member| format!("https://{}", member["apiAddress"].as_str()?).parse().ok());
             let urls: Vec<Uri> = urls.collect();
             self.state.lock().await.members = urls;
         }

@@ -62,12 +62,17 @@ impl Asset {
         self.derived.get_or_init(|| {
             let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
             let gzip = encoder.write_all(self.text.as_bytes()).and_then(|()| encoder.finish());
-            Derived { etag: format!("W/\"{}\"", hash(self.text)), gzip: gzip.expect("a Vec accepts every write") }
+            Derived {
+                etag: format!("W/\"{}\"", hash(self.text)),
+                gzip: gzip.expect("a Vec accepts every write"),
+            }
         })
     }
 
     fn respond(&'static self, request: &HeaderMap) -> Response {
-        let text = |name: header::HeaderName| request.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let text = |name: header::HeaderName| {
+            request.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+        };
         let Derived { etag, gzip } = self.derived();
         let mut response = if text(header::IF_NONE_MATCH) == etag.as_str() {
             StatusCode::NOT_MODIFIED.into_response()

@@ -197,7 +197,11 @@ impl History {
     }
 
     /// The rates of edges over the newest samples that cover `window` milliseconds. `group` omits or renames edges.
-    pub(crate) fn edges(&self, window: u64, group: impl Fn(&EdgeKey) -> Option<EdgeKey>) -> Vec<(EdgeKey, Rates)> {
+    pub(crate) fn edges(
+        &self,
+        window: u64,
+        group: impl Fn(&EdgeKey) -> Option<EdgeKey>,
+    ) -> Vec<(EdgeKey, Rates)> {
         let (mut sums, mut covered) = (BTreeMap::<EdgeKey, Tally>::new(), 0);
         for sample in self.samples.iter().rev() {
             for (key, tally) in sample.rows.iter().filter_map(|(key, tally)| Some((group(key)?, tally))) {

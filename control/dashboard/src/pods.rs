@@ -159,7 +159,8 @@ impl Stored {
             state.waiting.as_ref().is_some_and(|waiting| !STARTING.contains(&waiting.reason.as_str()))
                 || state.terminated.as_ref().is_some_and(|terminated| terminated.exit_code != 0)
         };
-        let mut containers = self.status.init_container_statuses.iter().chain(&self.status.container_statuses);
+        let mut containers =
+            self.status.init_container_statuses.iter().chain(&self.status.container_statuses);
         match self.status.phase.as_str() {
             _ if self.metadata.deletion_timestamp.is_some() => PodState::Terminating,
             "Succeeded" => PodState::Completed,

@@ -28,7 +28,11 @@ const DISPLACED_MAX: usize = 1_000;
 
 /// Never returns.
 pub(crate) async fn run(state: &State) {
-    tokio::join!(Box::pin(sample_traffic(state)), Box::pin(follow_leader(state)), Box::pin(follow_nodes(state)));
+    tokio::join!(
+        Box::pin(sample_traffic(state)),
+        Box::pin(follow_leader(state)),
+        Box::pin(follow_nodes(state))
+    );
 }
 
 async fn sample_traffic(state: &State) {
@@ -111,7 +115,8 @@ async fn follow_nodes(state: &State) {
     let mut displaced = Vec::new();
     loop {
         // A member that joins or restarts replays old changes, which must not appear as if they happened now.
-        let watch = store.linearizable().await.ok().and_then(|now| store.watch(range.clone(), now.revision()).ok());
+        let watch =
+            store.linearizable().await.ok().and_then(|now| store.watch(range.clone(), now.revision()).ok());
         if let Some(mut watch) = watch {
             let mut next_check = Instant::now();
             loop {
@@ -149,7 +154,8 @@ async fn node_changed(state: &State, event: &Event, displaced: &mut Vec<Displace
             record(state, EntryKind::NodeLost, id(&node), "", format!("Node {node} {what}"));
             let store = state.config.objects.store();
             let snapshot = store.snapshot_at(revision).unwrap_or_else(|_| store.snapshot());
-            let found = state.with_pods(snapshot, None, move |pods| displaced_from(pods, &node, revision)).await;
+            let found =
+                state.with_pods(snapshot, None, move |pods| displaced_from(pods, &node, revision)).await;
             displaced.extend(found);
             displaced.truncate(DISPLACED_MAX);
         }
@@ -189,7 +195,8 @@ async fn check_replacements(state: &State, displaced: &mut Vec<Displaced>) {
     };
     let newer = state.with_pods(state.config.objects.store().snapshot(), None, by_controller).await;
     displaced.retain(|lost| {
-        let created = || newer.get(&lost.controller).into_iter().flatten().filter(|pod| pod.created > lost.revision);
+        let created =
+            || newer.get(&lost.controller).into_iter().flatten().filter(|pod| pod.created > lost.revision);
         if created().filter(|pod| pod.state == PodState::Ready).count() < lost.pods {
             let is_unneeded = lost.node_is_back && created().next().is_none();
             return !is_unneeded && lost.since.elapsed() < REPLACEMENT_TIMEOUT;

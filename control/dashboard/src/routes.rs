@@ -36,7 +36,10 @@ pub(crate) fn router(state: Arc<State>) -> Router {
         .route("/isopod/v1/dashboard/viewer", get(|state: Shared, call: Call| respond(viewer(state, call))))
         .route("/isopod/v1/dashboard/pods", get(|state: Shared, call: Call| respond(pods(state, call))))
         .route("/isopod/v1/dashboard/traffic", get(|state: Shared, call: Call| respond(traffic(state, call))))
-        .route("/isopod/v1/dashboard/timeline", get(|state: Shared, call: Call| respond(timeline(state, call))))
+        .route(
+            "/isopod/v1/dashboard/timeline",
+            get(|state: Shared, call: Call| respond(timeline(state, call))),
+        )
         .route("/isopod/v1/dashboard/why", get(|state: Shared, call: Call| respond(why(state, call))))
         .fallback(|| async { error(&Status::no_such_resource()) })
         .with_state(state)
@@ -83,21 +86,37 @@ impl<S: Send + Sync> FromRequestParts<S> for Call {
 }
 
 fn listing<'a>(resource: &'a str, namespace: &'a str) -> Attributes<'a> {
-    Attributes::Resource(ResourceAttributes { verb: "list", resource, namespace, ..ResourceAttributes::default() })
+    Attributes::Resource(ResourceAttributes {
+        verb: "list",
+        resource,
+        namespace,
+        ..ResourceAttributes::default()
+    })
 }
 
 impl Call {
     /// Fails unless the viewer may list `resource` in the requested namespace, or in all if there is none.
     async fn require(&self, state: &State, resource: &str) -> Result<(), Status> {
-        match state.config.access.authorize(&self.viewer, &listing(resource, &self.parameters.namespace)).await {
+        match state
+            .config
+            .access
+            .authorize(&self.viewer, &listing(resource, &self.parameters.namespace))
+            .await
+        {
             Decision::Allow => Ok(()),
-            Decision::Deny(reason) => Err(Status::forbidden(GroupResource { group: "", resource }, "", &reason)),
+            Decision::Deny(reason) => {
+                Err(Status::forbidden(GroupResource { group: "", resource }, "", &reason))
+            }
         }
     }
 
     fn may_get_members(&self, state: &State) -> bool {
-        let members =
-            ResourceAttributes { verb: "get", group: GROUP, resource: "members", ..ResourceAttributes::default() };
+        let members = ResourceAttributes {
+            verb: "get",
+            group: GROUP,
+            resource: "members",
+            ..ResourceAttributes::default()
+        };
         state.config.access.allows(&self.viewer, &Attributes::Resource(members))
     }
 
@@ -109,7 +128,9 @@ impl Call {
 /// Who the viewer is and what they may see. Fails without a quorum, so the page uses it as its heartbeat.
 async fn viewer(state: Shared, call: Call) -> Result<Vec<u8>, Status> {
     let snapshot = state.config.objects.linearizable().await?;
-    let may_list = |resource: &str, namespace: &str| state.config.access.allows(&call.viewer, &listing(resource, namespace));
+    let may_list = |resource: &str, namespace: &str| {
+        state.config.access.allows(&call.viewer, &listing(resource, namespace))
+    };
     let range = KeyRange::prefix(kind_of::<Namespace>().prefix(None));
     let names = snapshot.range(&range).map(|(_, entry)| MetadataView::of(&entry.value).name);
     let namespaces: Vec<String> = names.filter(|name| may_list("pods", name)).collect();
@@ -181,10 +202,12 @@ async fn traffic(state: Shared, call: Call) -> Result<Vec<u8>, Status> {
     };
     let (uptime, now) = (state.uptime_ms(), now_ms());
     let since = uptime.saturating_sub(seconds.map_or(RETENTION_MS, |seconds| u64::from(seconds) * 1000));
-    let point = |(end, rates): (u64, Rates)| Point { at: now - uptime.saturating_sub(end).cast_signed(), rates };
+    let point =
+        |(end, rates): (u64, Rates)| Point { at: now - uptime.saturating_sub(end).cast_signed(), rates };
     let history = state.history();
     let points: Vec<Point> = history.points(since, is_selected).into_iter().map(point).collect();
-    let edges = history.edges(EDGE_WINDOW_MS, visible).into_iter().map(|(key, rates)| EdgeRates { key, rates });
+    let edges =
+        history.edges(EDGE_WINDOW_MS, visible).into_iter().map(|(key, rates)| EdgeRates { key, rates });
     let edges: Vec<EdgeRates> = edges.collect();
     encode(&json!({
         "now": now,
@@ -227,9 +250,13 @@ async fn respond(body: impl Future<Output = Result<Vec<u8>, Status>>) -> Respons
 }
 
 pub(crate) fn error(status: &Status) -> Response {
-    json_response(StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), status.to_json())
+    json_response(
+        StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+        status.to_json(),
+    )
 }
 
 fn json_response(code: StatusCode, body: Vec<u8>) -> Response {
-    (code, [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")], body).into_response()
+    (code, [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")], body)
+        .into_response()
 }

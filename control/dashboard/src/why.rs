@@ -37,7 +37,13 @@ impl ViewerSource<'_> {
         Ok(isopod_explain::sentences(&facts, jiff::Timestamp::now()))
     }
 
-    async fn object(&self, api_version: &str, kind: &str, namespace: &str, name: &str) -> Result<Value, Status> {
+    async fn object(
+        &self,
+        api_version: &str,
+        kind: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Value, Status> {
         let Some(kind) = self.config.objects.kinds().by_kind(api_version, kind).cloned() else {
             return Err(Status::bad_request(format!("the cluster has no kind {kind:?} in {api_version:?}")));
         };
@@ -46,14 +52,16 @@ impl ViewerSource<'_> {
         }
         let escape = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
         let root = if kind.group.is_empty() { "api" } else { "apis" };
-        let scope = if kind.namespaced() { format!("namespaces/{}/", escape(namespace)) } else { String::new() };
+        let scope =
+            if kind.namespaced() { format!("namespaces/{}/", escape(namespace)) } else { String::new() };
         let path = format!("/{root}/{api_version}/{scope}{}/{}", kind.plural, escape(name));
         self.get(&path).await
     }
 
     async fn get(&self, path: &str) -> Result<Value, Status> {
         let request = Request::get(path).body(Empty::<Bytes>::new()).map_err(Status::internal)?;
-        let response = api::handle(Arc::clone(&self.config.api), Arc::clone(&self.viewer), request).boxed().await;
+        let response =
+            api::handle(Arc::clone(&self.config.api), Arc::clone(&self.viewer), request).boxed().await;
         let (head, body) = response.into_parts();
         let body = read_response(body, RESPONSE_BYTES_MAX).await.map_err(|error| {
             Status::bad_request(format!("failed to read {path}: {error}; use `isopod why` instead"))

@@ -300,7 +300,10 @@ impl Parts<'_> {
             access: access.clone(),
             nodes: self.node_client()?,
             address: api.advertised.clone(),
-            build: api::Build { version: env!("CARGO_PKG_VERSION").into(), commit: self.options.commit.into() },
+            build: api::Build {
+                version: env!("CARGO_PKG_VERSION").into(),
+                commit: self.options.commit.into(),
+            },
             metrics,
             limits: self.config.limits,
             times: api::Timeouts::default(),

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use isopod_control::membership::protocol::{Done, HandOver, LEADER, MEMBERS};
 
+use super::application::Application;
 use super::fleet::{Fleet, Process};
 use super::load::Results;
 use super::report::Effect;
 use super::reporter::Reporter;
 use super::{POLL_INTERVAL, RECOVERY_TIMEOUT, STEADY, pods};
-use crate::admin::{demo, member};
+use crate::admin::member;
 
 /// How long `pause-leader` lasts.
 const PAUSE: Duration = Duration::from_secs(3);
@@ -150,6 +151,7 @@ pub(super) async fn inject(
     fault: Fault,
     outage: Duration,
     fleet: &mut Fleet,
+    application: &Application,
     results: &Results,
     reporter: Reporter,
 ) -> anyhow::Result<Effect> {
@@ -162,13 +164,13 @@ pub(super) async fn inject(
     let mut replaced = None;
     if let Fault::KillNode(node) = fault {
         let name = fleet.nodes[node].name.clone();
-        pods::ready_elsewhere(&fleet.client(), &name, pods::wanted(fleet.nodes.len())).await?;
+        Box::pin(pods::ready_elsewhere(&fleet.client(), application, &name)).await?;
         replaced = Some(at.elapsed());
     }
     recovered(&what, at, results, reporter).await?;
     tokio::time::sleep(STEADY).await;
     let restarted = Instant::now();
-    repair(fault, fleet, leader, follower).await?;
+    Box::pin(repair(fault, fleet, application, leader, follower)).await?;
     let healthy_after = restarted.elapsed();
     tokio::time::sleep(STEADY).await;
     let mut effect = recovered(&what, at, results, reporter).await?;
@@ -269,7 +271,13 @@ async fn shrink(fleet: &mut Fleet) -> anyhow::Result<()> {
 }
 
 /// Restarts killed processes and waits until the cluster is healthy.
-async fn repair(fault: Fault, fleet: &mut Fleet, leader: usize, follower: usize) -> anyhow::Result<()> {
+async fn repair(
+    fault: Fault,
+    fleet: &mut Fleet,
+    application: &Application,
+    leader: usize,
+    follower: usize,
+) -> anyhow::Result<()> {
     let dir = fleet.dir().to_owned();
     let again = match fault {
         Fault::KillLeader => Some(&mut fleet.members[leader].process),
@@ -290,9 +298,9 @@ async fn repair(fault: Fault, fleet: &mut Fleet, leader: usize, follower: usize)
         let client = fleet.client();
         pods::nodes_ready(&client, fleet.nodes.len()).await?;
         // A rollout spreads the pods again, and shows that every node still follows the API.
-        pods::restart(&client).await?;
-        demo::ready(&client).await?;
-        pods::spread(&client, fleet.nodes.len()).await?;
+        pods::restart(&client, application).await?;
+        pods::rolled_out(&client, application).await?;
+        pods::spread(&client, application, fleet.nodes.len()).await?;
     }
     Ok(())
 }

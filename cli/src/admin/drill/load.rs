@@ -16,6 +16,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::application::Target;
+
 /// Clients that send requests, each one after the other, and their pace.
 const CLIENTS: usize = 8;
 const REQUEST_EVERY: Duration = Duration::from_millis(20);
@@ -98,6 +100,7 @@ impl Results {
 /// Sends requests to `addresses` and writes through `members`, in `namespace`, until it is stopped.
 pub(super) async fn run(
     addresses: Vec<SocketAddr>,
+    target: Target,
     members: watch::Receiver<Vec<Client>>,
     namespace: &'static str,
     results: Results,
@@ -105,7 +108,7 @@ pub(super) async fn run(
 ) {
     let mut tasks = JoinSet::new();
     for client in 0..CLIENTS {
-        let work = send_requests(addresses.clone(), client, results.clone(), stop.clone());
+        let work = send_requests(addresses.clone(), target.clone(), client, results.clone(), stop.clone());
         tasks.spawn(work);
     }
     tasks.spawn(read_all(members.clone(), namespace, results.clone(), stop.clone()));
@@ -116,6 +119,7 @@ pub(super) async fn run(
 /// A request is never retried, but after a failure the client moves to the next address.
 async fn send_requests(
     addresses: Vec<SocketAddr>,
+    target: Target,
     mut current: usize,
     results: Results,
     stop: CancellationToken,
@@ -126,7 +130,7 @@ async fn send_requests(
     turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while stop.run_until_cancelled(turn.tick()).await.is_some() {
         let (sent, address) = (Instant::now(), addresses[current % addresses.len()]);
-        let answered = tokio::time::timeout(REQUEST_TIMEOUT, send(&client, address)).await;
+        let answered = tokio::time::timeout(REQUEST_TIMEOUT, send(&client, address, &target)).await;
         let failure = match answered {
             Ok(answered) => answered.err(),
             Err(_) => Some(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())),
@@ -136,11 +140,21 @@ async fn send_requests(
     }
 }
 
+/// Sends one request on a new connection, and returns why it failed.
+pub(super) async fn probe(address: SocketAddr, target: &Target) -> Result<(), String> {
+    let client = HttpClient::builder(TokioExecutor::new()).build_http::<Empty<bytes::Bytes>>();
+    let sent = tokio::time::timeout(REQUEST_TIMEOUT, send(&client, address, target)).await;
+    sent.unwrap_or_else(|_| Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())))
+}
+
 async fn send(
     client: &HttpClient<HttpConnector, Empty<bytes::Bytes>>,
     address: SocketAddr,
+    target: &Target,
 ) -> Result<(), String> {
-    let request = http::Request::get(format!("http://{address}/")).body(Empty::new());
+    let request = http::Request::get(format!("http://{address}{}", target.path))
+        .header("host", target.host.as_str())
+        .body(Empty::new());
     let request = request.map_err(|error| error.to_string())?;
     let response = client.request(request).await.map_err(|error| chain(&error))?;
     let status = response.status();

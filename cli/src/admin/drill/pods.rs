@@ -1,39 +1,76 @@
-//! Waits for the sample's pods and the nodes to recover.
+//! Waits for the application's pods and the nodes to recover.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail};
+use http::Request;
+use http::header::CONTENT_TYPE;
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::ListParams;
 use kube::{Api, Client};
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::application::{Application, DEFAULT_NAMESPACE};
 use super::{POLL_INTERVAL, RECOVERY_TIMEOUT};
-use crate::admin::demo;
+use crate::manifest::Manifest;
+use crate::{client, target, why};
 
-/// The sample's replica count for a number of nodes.
-pub(super) const fn wanted(nodes: usize) -> usize {
-    2 * nodes
+fn path(workload: &Manifest) -> String {
+    let (namespace, kind) = (workload.namespace(DEFAULT_NAMESPACE), workload.kind.to_lowercase());
+    format!("/apis/apps/v1/namespaces/{namespace}/{kind}s/{}", workload.name)
 }
 
-/// Waits until `wanted` pods are ready on nodes other than this one.
-pub(super) async fn ready_elsewhere(client: &Client, node: &str, wanted: usize) -> anyhow::Result<()> {
-    let what = format!("the pods of {node} were not replaced");
-    until(&what, async || Ok(ready(client).await?.iter().filter(|index| *index != node).count() == wanted))
-        .await
+/// Waits until every workload has all its pods up to date and ready.
+pub(super) async fn rolled_out(client: &Client, application: &Application) -> anyhow::Result<()> {
+    for workload in application.workloads() {
+        let name = format!("{}/{}", workload.kind.to_lowercase(), workload.name);
+        let waited = until(&format!("{name} was not ready"), async || {
+            let object = client::get(client, &path(workload)).await?;
+            let count = |field: &str| object["status"][field].as_u64().unwrap_or(0);
+            let is_current = object["metadata"]["generation"] == count("observedGeneration");
+            let counts = ["replicas", "updatedReplicas", "readyReplicas"].map(count);
+            Ok(is_current && counts.iter().all(|count| object["spec"]["replicas"] == *count))
+        })
+        .await;
+        if let Err(error) = waited {
+            // The cluster stops on this error, so the user cannot run `isopod why` afterwards.
+            let why = Box::pin(why::sentences(client, workload.namespace(DEFAULT_NAMESPACE), &name)).await;
+            bail!("{error}. {}", why.unwrap_or_default().join(" "));
+        }
+    }
+    Ok(())
 }
 
-/// Waits until every node has pods that are ready.
-pub(super) async fn spread(client: &Client, nodes: usize) -> anyhow::Result<()> {
-    let what = "the pods were not spread over all nodes";
-    until(what, async || {
-        let places = ready(client).await?;
-        Ok(places.len() == wanted(nodes) && places.iter().collect::<BTreeSet<_>>().len() == nodes)
-    })
-    .await
+/// Waits until every Deployment has all its pods ready on nodes other than this one. The pods of a StatefulSet wait
+/// for their node.
+pub(super) async fn ready_elsewhere(
+    client: &Client,
+    application: &Application,
+    node: &str,
+) -> anyhow::Result<()> {
+    for workload in application.workloads().filter(|workload| workload.kind == "Deployment") {
+        let what = format!("the pods of {} on {node} were not replaced", workload.name);
+        until(&what, async || {
+            let (wanted, places) = ready(client, workload).await?;
+            Ok(places.iter().filter(|place| *place != node).count() as u64 >= wanted)
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// Waits until every node has ready pods of the sample. Other applications may have fewer pods, or constraints.
+pub(super) async fn spread(client: &Client, application: &Application, nodes: usize) -> anyhow::Result<()> {
+    for workload in application.workloads().filter(|_| application.is_sample) {
+        until("the pods were not spread over all nodes", async || {
+            let (wanted, places) = ready(client, workload).await?;
+            Ok(places.len() as u64 == wanted && places.iter().collect::<BTreeSet<_>>().len() == nodes)
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 /// Waits until `wanted` nodes are ready and untainted.
@@ -51,32 +88,37 @@ pub(super) async fn nodes_ready(client: &Client, wanted: usize) -> anyhow::Resul
     .await
 }
 
-/// As `kubectl rollout restart`.
-pub(super) async fn restart(client: &Client) -> anyhow::Result<()> {
-    let api: Api<Deployment> = Api::namespaced(client.clone(), demo::NAMESPACE);
+/// As `kubectl rollout restart`, for every Deployment.
+pub(super) async fn restart(client: &Client, application: &Application) -> anyhow::Result<()> {
     let annotations = json!({"kubectl.kubernetes.io/restartedAt": Timestamp::now().to_string()});
     let patch = json!({"spec": {"template": {"metadata": {"annotations": annotations}}}});
-    let patched = api.patch(demo::NAME, &PatchParams::default(), &Patch::Merge(patch)).await;
-    patched.map(drop).context("cannot restart the sample")
+    for workload in application.workloads().filter(|workload| workload.kind == "Deployment") {
+        let request = Request::patch(path(workload)).header(CONTENT_TYPE, "application/merge-patch+json");
+        let patched = client::write(client, request, &patch).await;
+        patched.with_context(|| format!("cannot restart {}", workload.name))?;
+    }
+    Ok(())
 }
 
-/// The nodes of the pods that are ready and not terminating.
-async fn ready(client: &Client) -> Result<Vec<String>, kube::Error> {
-    let api: Api<Pod> = Api::namespaced(client.clone(), demo::NAMESPACE);
-    let pods = api.list(&ListParams::default()).await?;
+/// The workload's replica count, and the node of each of its pods that is ready and not terminating.
+async fn ready(client: &Client, workload: &Manifest) -> anyhow::Result<(u64, Vec<String>)> {
+    let object: Value = client::get(client, &path(workload)).await?;
+    let api: Api<Pod> = Api::namespaced(client.clone(), workload.namespace(DEFAULT_NAMESPACE));
+    let pods =
+        api.list(&ListParams::default().labels(&target::pod_selector(&object).unwrap_or_default())).await?;
     let is_ready = |pod: &Pod| {
         let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
         conditions.into_iter().any(|one| one.type_ == "Ready" && one.status == "True")
     };
     let ready =
         pods.items.into_iter().filter(|pod| is_ready(pod) && pod.metadata.deletion_timestamp.is_none());
-    Ok(ready.filter_map(|pod| pod.spec?.node_name).collect())
+    Ok((
+        object["spec"]["replicas"].as_u64().unwrap_or(1),
+        ready.filter_map(|pod| pod.spec?.node_name).collect(),
+    ))
 }
 
-async fn until(
-    what: &str,
-    mut condition: impl AsyncFnMut() -> Result<bool, kube::Error>,
-) -> anyhow::Result<()> {
+async fn until(what: &str, mut condition: impl AsyncFnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     // The client may be talking to the killed member, so errors are retried.
     while !condition().await.unwrap_or(false) {

@@ -147,6 +147,11 @@ impl Total {
         }
     }
 
+    /// The share of requests that failed, in percent.
+    pub(super) fn failed_percent(&self) -> f64 {
+        100.0 * self.failed as f64 / self.sent.max(1) as f64
+    }
+
     pub(super) fn line(&self, faults: usize) -> String {
         format!(
             "{faults} faults: {} writes acknowledged, {} lost, {} refused; {} requests, {} failed",

@@ -86,7 +86,9 @@ pub(crate) async fn pod(api: &Api, on: &ObjectRef<'_>, call: &mut Call) -> Resul
         _ => {
             let hosts = [host.as_ref().and_then(|host| host.to_str().ok()), Some(place.authority.as_str())];
             if shares_the_dashboard_origin(call) {
-                answer.headers_mut().append(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
+                answer
+                    .headers_mut()
+                    .append(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
             }
             Ok(passed_on(below(answer, prefix, &hosts)))
         }
