@@ -2,12 +2,17 @@
 //! far enough to find their end, so that the server is the bottleneck.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use rustls::ClientConfig;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
 
 use crate::latency::Latencies;
 use crate::load::Outcome;
@@ -57,6 +62,70 @@ pub(crate) async fn once(address: SocketAddr) -> anyhow::Result<Duration> {
     Ok(sent.elapsed())
 }
 
+/// A virtual host of a server.
+pub(crate) struct Target {
+    pub(crate) address: SocketAddr,
+    pub(crate) host: String,
+    /// None for plain HTTP.
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+}
+
+impl Target {
+    async fn connect(&self) -> anyhow::Result<Either<TcpStream, Box<TlsStream<TcpStream>>>> {
+        let stream = TcpStream::connect(self.address).await?;
+        stream.set_nodelay(true)?;
+        let Some(tls) = self.tls.clone() else { return Ok(Either::Left(stream)) };
+        let handshake = TlsConnector::from(tls).connect(self.host.clone().try_into()?, stream);
+        Ok(Either::Right(Box::new(handshake.await?)))
+    }
+
+    fn request(&self) -> Vec<u8> {
+        format!("GET / HTTP/1.1\r\nhost: {}\r\nuser-agent: isopod-bench\r\naccept: */*\r\n\r\n", self.host).into_bytes()
+    }
+}
+
+/// Sends GET / over a new connection; it must succeed.
+pub(crate) async fn request(target: &Target) -> anyhow::Result<()> {
+    let mut stream = target.connect().await?;
+    stream.write_all(&target.request()).await?;
+    tokio::time::timeout(RESPONSE_TIMEOUT, read(&mut stream, &mut Vec::with_capacity(4096))).await?
+}
+
+/// Repeats [`request`] until it succeeds.
+pub(crate) async fn await_success(target: &Target) -> anyhow::Result<()> {
+    let began = Instant::now();
+    loop {
+        match request(target).await {
+            Err(_) if began.elapsed() < RESPONSE_TIMEOUT => tokio::time::sleep(Duration::from_millis(10)).await,
+            outcome => return outcome.with_context(|| format!("{} does not answer", target.host)),
+        }
+    }
+}
+
+/// Loads a target for so long. Returns the number of requests, and how far `cpu` advanced for them after the handshakes.
+pub(crate) fn metered(
+    target: &Target,
+    connections: usize,
+    time: Duration,
+    cpu: impl Fn() -> anyhow::Result<Duration>,
+) -> anyhow::Result<(usize, Duration)> {
+    // The load has one thread, and its own reactor.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let load = async {
+        let mut streams = Vec::new();
+        for _ in 0..connections {
+            streams.push(target.connect().await?);
+        }
+        let (before, end, mut workers) = (cpu()?, Instant::now() + time, JoinSet::new());
+        for (stream, request) in streams.into_iter().zip(std::iter::repeat(target.request())) {
+            workers.spawn(async move { work(stream, &request, end).await });
+        }
+        let counts = workers.join_all().await.into_iter().map(|durations| Ok(durations?.len()));
+        Ok((counts.sum::<anyhow::Result<usize>>()?, cpu()?.saturating_sub(before)))
+    };
+    tokio::task::block_in_place(move || runtime.block_on(load))
+}
+
 async fn drive(
     address: SocketAddr,
     request: &[u8],
@@ -84,7 +153,7 @@ async fn drive(
     Ok(Outcome { per_second, latencies: Latencies::new(durations) })
 }
 
-async fn work(mut stream: TcpStream, request: &[u8], end: Instant) -> anyhow::Result<Vec<Duration>> {
+async fn work(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &[u8], end: Instant) -> anyhow::Result<Vec<Duration>> {
     let mut durations = Vec::new();
     let mut response = Vec::with_capacity(4096);
     loop {
@@ -101,7 +170,7 @@ async fn work(mut stream: TcpStream, request: &[u8], end: Instant) -> anyhow::Re
     }
 }
 
-async fn read(stream: &mut TcpStream, response: &mut Vec<u8>) -> anyhow::Result<()> {
+async fn read(stream: &mut (impl AsyncRead + Unpin), response: &mut Vec<u8>) -> anyhow::Result<()> {
     loop {
         if stream.read_buf(response).await? == 0 {
             bail!("the server closed the connection");

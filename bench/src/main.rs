@@ -30,6 +30,7 @@ mod network_policy;
 mod overload;
 mod pods;
 mod process;
+mod proxy;
 mod scale;
 mod scheduler;
 mod serve;
@@ -39,6 +40,7 @@ mod start;
 mod store;
 mod watch;
 mod workload;
+mod zero;
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -116,6 +118,10 @@ enum Benchmark {
     Docker(docker::Args),
     /// HTTP throughput of Wasm pods, compared with plain wasmtime
     Serve,
+    /// HTTP and HTTPS through the public listeners, compared with nginx and HAProxy; needs both
+    Proxy,
+    /// The time to scale up from zero, and the cost of 10,000 applications at zero
+    Zero,
     /// HTTP throughput with 1,000 NetworkPolicies, compared with none
     NetworkPolicy,
     /// The cost of a request without sockets, compared with plain wasmtime
@@ -193,6 +199,8 @@ async fn measure(bench: &Bench, benchmark: Benchmark) -> anyhow::Result<Vec<Figu
         Benchmark::Soak(args) => soak::run(bench, &args).await,
         Benchmark::Docker(args) => docker::run(bench, &args).await,
         Benchmark::Serve => serve::run(bench).await,
+        Benchmark::Proxy => Box::pin(proxy::run(bench)).await,
+        Benchmark::Zero => Box::pin(zero::run(bench)).await,
         Benchmark::NetworkPolicy => network_policy::run(bench).await,
         Benchmark::InProcess => in_process::run(bench).await,
         Benchmark::KeyValue => key_value::run(bench).await,

@@ -46,6 +46,8 @@ pub(crate) enum Cores {
     All,
     /// On the first only, so that what asks it has the others.
     First,
+    /// On all but the first.
+    Others,
 }
 
 /// What `isopod dev` and `isopod server` print when they are ready.
@@ -92,6 +94,11 @@ impl Server {
         Server::start(bench, command(&bench.isopod, cores), &DEV).await
     }
 
+    /// The same with further flags.
+    pub(crate) async fn dev_with(bench: &Bench, cores: Cores, flags: &[&str]) -> anyhow::Result<Server> {
+        Server::start(bench, command(&bench.isopod, cores), &[&DEV, flags].concat()).await
+    }
+
     /// The same with other address ranges, to run next to that one.
     pub(crate) async fn second_dev(bench: &Bench, cores: Cores) -> anyhow::Result<Server> {
         let args = DEV.map(|arg| arg.replace("127.24.", "127.26.").replace("127.25.", "127.27."));
@@ -101,6 +108,11 @@ impl Server {
     /// The same, with so many open files at most.
     pub(crate) async fn dev_with_file_limit(bench: &Bench, files: u32) -> anyhow::Result<Server> {
         Server::start(bench, with_file_limit(bench, files), &DEV).await
+    }
+
+    /// The same with further flags.
+    pub(crate) async fn dev_limited_with(bench: &Bench, files: u32, flags: &[&str]) -> anyhow::Result<Server> {
+        Server::start(bench, with_file_limit(bench, files), &[&DEV, flags].concat()).await
     }
 
     /// Kills such a cluster, and starts it again with the directory that it has.
@@ -213,6 +225,14 @@ pub(crate) fn cpu_time(process: u32) -> anyhow::Result<Duration> {
     Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }
 
+/// The same to the nanosecond, for a process whose threads do not end meanwhile.
+pub(crate) fn run_time(process: u32) -> anyhow::Result<Duration> {
+    let threads = std::fs::read_dir(format!("/proc/{process}/task"))?.flatten();
+    let stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("schedstat")).ok());
+    let nanos: u64 = stats.filter_map(|stat| stat.split(' ').next()?.parse::<u64>().ok()).sum();
+    if nanos == 0 { cpu_time(process) } else { Ok(Duration::from_nanos(nanos)) }
+}
+
 /// A directory that is removed when it is dropped.
 pub(crate) fn directory(dir: &Path) -> anyhow::Result<TempDir> {
     let made = tempfile::Builder::new().prefix("isopod-bench-").tempdir_in(dir);
@@ -222,9 +242,11 @@ pub(crate) fn directory(dir: &Path) -> anyhow::Result<TempDir> {
 /// A command whose process is killed when its [`Child`] is dropped.
 pub(crate) fn command(program: &Path, cores: Cores) -> Command {
     let mut command = match cores {
-        Cores::First if can_pin() => {
+        Cores::First | Cores::Others if can_pin() => {
+            let last = std::thread::available_parallelism().map_or(1, usize::from) - 1;
+            let list = if cores == Cores::First { "0".to_owned() } else { format!("1-{last}") };
             let mut command = Command::new(TASKSET);
-            command.args(["--cpu-list", "0"]).arg(program);
+            command.args(["--cpu-list", &list]).arg(program);
             command
         }
         _ => Command::new(program),

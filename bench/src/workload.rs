@@ -61,6 +61,19 @@ pub(crate) fn deployments() -> String {
     format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments")
 }
 
+/// The same of Ingresses.
+pub(crate) fn ingresses() -> String {
+    format!("/apis/networking.k8s.io/v1/namespaces/{NAMESPACE}/ingresses")
+}
+
+/// An Ingress from a host to a Service, named by the host's first label.
+pub(crate) fn ingress(host: &str, service: &str) -> Value {
+    let backend = json!({ "service": { "name": service, "port": { "number": PORT } } });
+    let rule = json!({ "host": host, "http": { "paths": [{ "path": "/", "pathType": "Prefix", "backend": backend }] } });
+    let metadata = json!({ "name": host.split('.').next() });
+    json!({ "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": metadata, "spec": { "rules": [rule] } })
+}
+
 /// Makes the namespace, with the account that pods of it need.
 pub(crate) async fn namespace(connection: &mut Connection) -> anyhow::Result<()> {
     let object = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": NAMESPACE } });
