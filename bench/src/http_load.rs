@@ -80,7 +80,8 @@ impl Target {
     }
 
     fn request(&self) -> Vec<u8> {
-        format!("GET / HTTP/1.1\r\nhost: {}\r\nuser-agent: isopod-bench\r\naccept: */*\r\n\r\n", self.host).into_bytes()
+        format!("GET / HTTP/1.1\r\nhost: {}\r\nuser-agent: isopod-bench\r\naccept: */*\r\n\r\n", self.host)
+            .into_bytes()
     }
 }
 
@@ -96,7 +97,9 @@ pub(crate) async fn await_success(target: &Target) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         match request(target).await {
-            Err(_) if began.elapsed() < RESPONSE_TIMEOUT => tokio::time::sleep(Duration::from_millis(10)).await,
+            Err(_) if began.elapsed() < RESPONSE_TIMEOUT => {
+                tokio::time::sleep(Duration::from_millis(10)).await
+            }
             outcome => return outcome.with_context(|| format!("{} does not answer", target.host)),
         }
     }
@@ -153,7 +156,11 @@ async fn drive(
     Ok(Outcome { per_second, latencies: Latencies::new(durations) })
 }
 
-async fn work(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &[u8], end: Instant) -> anyhow::Result<Vec<Duration>> {
+async fn work(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    request: &[u8],
+    end: Instant,
+) -> anyhow::Result<Vec<Duration>> {
     let mut durations = Vec::new();
     let mut response = Vec::with_capacity(4096);
     loop {

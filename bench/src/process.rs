@@ -111,7 +111,11 @@ impl Server {
     }
 
     /// The same with further flags.
-    pub(crate) async fn dev_limited_with(bench: &Bench, files: u32, flags: &[&str]) -> anyhow::Result<Server> {
+    pub(crate) async fn dev_limited_with(
+        bench: &Bench,
+        files: u32,
+        flags: &[&str],
+    ) -> anyhow::Result<Server> {
         Server::start(bench, with_file_limit(bench, files), &[&DEV, flags].concat()).await
     }
 

@@ -65,7 +65,8 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     ] {
         let processes = [server.id()?, nginx.id()?, haproxy.id()?];
         let [ours, nginx, haproxy] =
-            alternate([0, 1, 2].map(|index| contender(addresses[index], host, vec![processes[index]]))).await?;
+            alternate([0, 1, 2].map(|index| contender(addresses[index], host, vec![processes[index]])))
+                .await?;
         let figure = Figure::new(format!("{what} to a backend, per core"), ours, Unit::PerSecond);
         figures.push(figure.clone().baseline("nginx", nginx).aim_ratio(1.0));
         figures.push(figure.baseline("HAProxy", haproxy).aim_ratio(1.0));
@@ -75,8 +76,10 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
         let front = Peer::nginx(bench, address, &pem).await?;
         let both = vec![front.id()?, wasmtime.id().context("the baseline host has exited")?];
         let [ours, theirs] =
-            alternate([contender(ports[1], host, vec![server.id()?]), contender(front.https, host, both)]).await?;
-        let figure = Figure::new(format!("HTTPS to a Wasm pod, {what} instances, per core"), ours, Unit::PerSecond);
+            alternate([contender(ports[1], host, vec![server.id()?]), contender(front.https, host, both)])
+                .await?;
+        let figure =
+            Figure::new(format!("HTTPS to a Wasm pod, {what} instances, per core"), ours, Unit::PerSecond);
         figures.push(figure.baseline("nginx and wasmtime", theirs).aim_ratio(1.3));
     }
     server.stop().await?;
@@ -135,8 +138,9 @@ async fn alternate<const N: usize>(contenders: [Contender; N]) -> anyhow::Result
     for _ in 0..smoke::count(ROUNDS) {
         for (Contender { target, processes }, rates) in contenders.iter().zip(&mut rates) {
             let cpu = || processes.iter().map(|process| run_time(*process)).sum::<anyhow::Result<Duration>>();
-            let (requests, used) = http_load::metered(target, smoke::count(CONNECTIONS), smoke::time(ROUND), cpu)
-                .with_context(|| format!("load on {} ({})", target.host, target.address))?;
+            let (requests, used) =
+                http_load::metered(target, smoke::count(CONNECTIONS), smoke::time(ROUND), cpu)
+                    .with_context(|| format!("load on {} ({})", target.host, target.address))?;
             rates.push(requests as f64 / used.as_secs_f64());
         }
     }

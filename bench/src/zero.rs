@@ -16,7 +16,9 @@ use crate::latency::Latencies;
 use crate::pods::{self, ReadyEvents};
 use crate::process::{Server, free_ports, run_time};
 use crate::smoke;
-use crate::workload::{HELLO, deploy, deployments, ingress, ingresses, namespace, pod, push, service, services};
+use crate::workload::{
+    HELLO, deploy, deployments, ingress, ingresses, namespace, pod, push, service, services,
+};
 
 const SIZES: [usize; 2] = [1_000, 10_000];
 const OPEN_FILES: u32 = 4_096;
@@ -43,7 +45,8 @@ struct Costs {
 
 pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
     let listener = free_ports(1)?[0];
-    let server = Server::dev_limited_with(bench, OPEN_FILES, &["--http-listen", &listener.to_string()]).await?;
+    let server =
+        Server::dev_limited_with(bench, OPEN_FILES, &["--http-listen", &listener.to_string()]).await?;
     let endpoint = Endpoint::read(&server.banner.kubeconfig)?;
     push(bench, &server.banner.kubeconfig).await?;
     let mut cluster = Cluster { api: Connection::open(&endpoint).await?, server, endpoint, listener };
@@ -59,7 +62,9 @@ pub(crate) async fn run(bench: &Bench) -> anyhow::Result<Vec<Figure>> {
         cluster.create(created..smoke::count(size)).await?;
         created = smoke::count(size);
         cluster.settle().await?;
-        let figure = |what: &str, value, unit| Figure::new(format!("{} at zero: {what}", number(size as f64)), value, unit);
+        let figure = |what: &str, value, unit| {
+            Figure::new(format!("{} at zero: {what}", number(size as f64)), value, unit)
+        };
         let each = (cluster.server.resident_mib()? - empty) * 1024.0 / created as f64;
         let memory = figure("resident memory per application", each, Unit::Kibibytes);
         figures.push(if small.is_some() { memory.aim(40.0) } else { memory });
@@ -149,7 +154,8 @@ impl Cluster {
         let before = self.cpu()?;
         for index in 0..smoke::count(SAMPLES) {
             let name = format!("route-{index}");
-            let (target, mut object) = (self.target(&name), serde_json::from_str::<Value>(&service(HELLO.name))?);
+            let (target, mut object) =
+                (self.target(&name), serde_json::from_str::<Value>(&service(HELLO.name))?);
             object["metadata"]["name"] = json!(name);
             self.api.expect(post(&services(), object.to_string())).await?;
             self.api.expect(post(&ingresses(), ingress(&target.host, &name).to_string())).await?;

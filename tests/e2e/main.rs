@@ -80,6 +80,7 @@ mod resize;
 mod run;
 mod runwasi;
 mod samples;
+mod scale_to_zero;
 mod scheduling;
 mod security;
 mod seldom;

@@ -24,7 +24,8 @@ pub(super) struct Peer {
 
 /// The configuration of nginx around these directives of its `http` block.
 fn nginx_config(http: &str) -> String {
-    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path temp;"));
+    let paths =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path temp;"));
     format!(
         "daemon off; master_process off; pid pid; error_log stderr; events {{ worker_connections 1024; }}
          http {{ access_log off; keepalive_requests 1000000000; {} {http} }}",
@@ -38,7 +39,9 @@ const HAPROXY: (&str, &[&str]) = ("haproxy", &["-db", "-f", "config"]);
 impl Peer {
     /// nginx with a fixed response, off the proxies' core.
     pub(super) async fn backend(bench: &Bench) -> anyhow::Result<Peer> {
-        let config = |http, _| nginx_config(&format!("server {{ listen {http}; return 200 'hello from the backend'; }}"));
+        let config = |http, _| {
+            nginx_config(&format!("server {{ listen {http}; return 200 'hello from the backend'; }}"))
+        };
         Peer::start(bench, NGINX, Cores::Others, config).await
     }
 

@@ -152,5 +152,7 @@ async fn an_idle_connection_is_unusable_once_the_server_closes_or_speaks() {
     assert!(connection.is_usable());
     server.write_all(b"HTTP/1.1 408 Request Timeout\r\n\r\n").await.unwrap();
     assert!(!connection.is_usable());
-    assert!(!pipe(64).0.is_usable());
+    let (mut connection, server) = pipe(64);
+    drop(server);
+    assert!(!connection.is_usable());
 }
