@@ -56,7 +56,12 @@ pub struct Attempt<'a> {
     pub protocol: Protocol,
 }
 
-impl Origin<'_> {
+impl<'a> Origin<'a> {
+    /// The namespace, if it is a pod of another node.
+    pub fn remote_namespace(self) -> Option<&'a str> {
+        if let Origin::RemotePod(_, identity) = self { Some(Identity::decode(identity).namespace) } else { None }
+    }
+
     fn addr(self) -> IpAddr {
         let (Origin::Pod(addr) | Origin::RemotePod(addr, _) | Origin::Client(addr)) = self;
         addr

@@ -75,6 +75,7 @@ pub(crate) async fn serve(
                 }
                 Backend::Handler => {}
                 Backend::NotWoken(line) if protocol == AppProtocol::Unsaid => wake_error = Some(line),
+                Backend::Denied(_) => return stream.reset(),
                 Backend::NotWoken(_) | Backend::None => return,
             }
         }

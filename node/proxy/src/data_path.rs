@@ -5,6 +5,7 @@ pub(crate) mod endpoint;
 mod forward;
 mod http1;
 pub(crate) mod link;
+mod policy;
 pub(crate) mod remote;
 pub(crate) mod response;
 pub(crate) mod routes;
@@ -22,6 +23,7 @@ use http::Request;
 use isopod_node_net::local::{Caller, LocalPods};
 use isopod_node_net::range::Range;
 use isopod_node_net::traffic::Traffic;
+use isopod_node_policy::Enforcer;
 use isopod_telemetry::{Hop, Record, Telemetry};
 use isopod_traffic::Client;
 use tokio::sync::watch;
@@ -66,6 +68,7 @@ pub(crate) struct DataPath {
     pub(crate) local: LocalPods,
     pub(crate) endpoints: Endpoints,
     pub(crate) peers: Peers,
+    pub(crate) policy: Enforcer,
     pub(crate) node_addr: IpAddr,
     pub(crate) metrics: Metrics,
     pub(crate) clock: Clock,
@@ -90,6 +93,7 @@ impl DataPath {
     pub(crate) fn new(
         local: LocalPods,
         metrics: Metrics,
+        policy: Enforcer,
         pod_range: Option<Range>,
         node_addr: IpAddr,
     ) -> DataPath {
@@ -97,6 +101,7 @@ impl DataPath {
         DataPath {
             endpoints: Endpoints::new(local.clone()),
             peers: Peers::default(),
+            policy,
             node_addr,
             pooled: TaskTracker::new(),
             local,

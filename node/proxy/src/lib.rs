@@ -44,6 +44,7 @@ use isopod_node_net::listener::{Sharing, bind};
 use isopod_node_net::local::{LocalPods, Outbound};
 use isopod_node_net::netns::HostRoutes;
 use isopod_node_net::range::Range;
+use isopod_node_policy::Enforcer;
 use isopod_spec::core::pod::egress::Egress;
 use isopod_telemetry::Telemetry;
 use prometheus_client::registry::Registry;
@@ -179,9 +180,9 @@ impl Proxy {
     pub fn new(config: Config, local: LocalPods, registry: &mut Registry) -> Result<Proxy, Error> {
         let ingress = config.ingress.map(open_ingress).transpose()?;
         let ingress_addr = ingress.as_ref().and_then(|listener| listener.local_addr().ok());
-        let path =
-            Arc::new(DataPath::new(local, Metrics::registered(registry), config.pod_range, config.node_addr));
-        let outside = EgressClient::new(config.egress.clone(), Spawn(path.pooled.clone()));
+        let (metrics, policy) = (Metrics::registered(registry), Enforcer::registered(registry));
+        let path = Arc::new(DataPath::new(local, metrics, policy.clone(), config.pod_range, config.node_addr));
+        let outside = EgressClient::new(config.egress.clone(), policy, Spawn(path.pooled.clone()));
         let server = Arc::new(Server::new(&path));
         let edge = Edge { path: Arc::clone(&path), server: Arc::clone(&server) };
         let out = OutboundProxy {
@@ -232,11 +233,11 @@ impl Proxy {
         })?;
         self.handle.link_port = socket.local_addr().ok().map(|address| address.port());
         self.link = Some(link::Listener { socket, tls: acceptor });
-        let (tasks, close) = (self.path.pooled.clone(), CancellationToken::new());
+        let (tasks, close, policy) = (self.path.pooled.clone(), CancellationToken::new(), self.path.policy.clone());
         self.path
             .peers
             .dialer
-            .get_or_init(|| Arc::new(link::Dialer { tls: connector, address: own, tasks, close }));
+            .get_or_init(|| Arc::new(link::Dialer { tls: connector, address: own, policy, tasks, close }));
         Ok(())
     }
 
@@ -295,6 +296,7 @@ impl Proxy {
             let monitor = link::Monitor { path: Arc::clone(&path), problems };
             path.tasks.spawn(stop.clone().run_until_cancelled_owned(monitor.run()));
         }
+        path.tasks.spawn(stop.clone().run_until_cancelled_owned(Arc::clone(&path).follow_relabels()));
         let inside = PodListeners { out, stop: stop.clone() };
         path.tasks.spawn(inside.run());
         let _ = shutdown.run_until_cancelled(observer.run(changes)).await;
@@ -331,6 +333,11 @@ impl Handle {
     /// The way out for requests of this node's pods.
     pub fn outbound(&self) -> Arc<dyn Outbound> {
         Arc::clone(&self.outbound)
+    }
+
+    /// What the proxy asks before it carries traffic. It allows everything until it is given rules and pods.
+    pub fn policy(&self) -> Enforcer {
+        self.edge.path.policy.clone()
     }
 
     /// The way in for public listeners.

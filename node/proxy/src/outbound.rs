@@ -3,6 +3,7 @@
 
 pub(crate) mod egress;
 pub(crate) mod name_server;
+mod policy;
 mod tcp;
 pub(crate) mod udp;
 
@@ -63,7 +64,7 @@ impl Outbound for OutboundProxy {
         let path = Arc::clone(&self.path);
         // Shared by all threads: a call in process does not touch it.
         let is_outside = matches!(destination, Ok(Destination::Outside { .. }));
-        let outside = is_outside.then(|| Arc::clone(&self.outside));
+        let outside = is_outside.then(|| Box::new((self.clone(), from.clone())));
         if !is_outside {
             strip_request(&mut request);
             if let Some(context) = request.extensions_mut().remove::<TraceContext>() {
@@ -82,7 +83,8 @@ impl Outbound for OutboundProxy {
                 Destination::Pod(endpoint) => path.call_pod(&endpoint, caller, request).await,
                 Destination::Outside { host, port } => {
                     let outside = outside.expect("taken for this destination");
-                    let answer = outside.send(&host, port, request).await?;
+                    let (proxy, from) = &*outside;
+                    let answer = Box::pin(proxy.send_outside(from, &host, port, request)).await?;
                     return Ok(answer.map(|body| traffic.count(body, Traffic::received)));
                 }
             };
@@ -165,7 +167,7 @@ impl OutboundProxy {
             Err(_) => self.to_name(host, port, from),
         };
         if let Ok(Destination::Outside { host, port }) = &destination {
-            self.outside.check(from, host, *port)?;
+            self.check_outside(from, host, *port, isopod_node_policy::Protocol::Tcp)?;
             return destination;
         }
         let is_unknown = matches!(destination, Err(OutboundError::UnknownName { .. }));

@@ -11,6 +11,7 @@ use http::{Request, Response, StatusCode};
 use isopod_node_net::body::Body;
 use isopod_node_net::local::{CallError, Caller};
 use isopod_node_net::traffic::{TraceContext, Traffic};
+use isopod_node_policy::{Denied, Protocol};
 use isopod_telemetry::{Hop, Record};
 use isopod_traffic::Client;
 
@@ -112,6 +113,10 @@ impl DataPath {
         request: Request<Body>,
     ) -> Outcome {
         let about = ErrorSubject::Service(route, endpoint);
+        let service = Some(&*route.port.service);
+        if let Err(denied) = self.permit(caller, (endpoint.addr, endpoint.place), service, Protocol::Tcp) {
+            return Outcome::Answered(forbidden(about, denied));
+        }
         if endpoint.is_called_in_process() {
             return self.call_local(endpoint, about, caller, request).await;
         }
@@ -130,6 +135,9 @@ impl DataPath {
         request: Request<Body>,
     ) -> Response<ResponseBody> {
         let about = ErrorSubject::Pod(endpoint);
+        if let Err(denied) = self.permit(caller, (endpoint.addr, endpoint.place), None, Protocol::Tcp) {
+            return forbidden(about, denied);
+        }
         // As in balancing: a pod of this node is called in process or not at all.
         let outcome = if endpoint.is_called_in_process() {
             self.call_local(endpoint, about, caller, request).await
@@ -219,6 +227,7 @@ impl DataPath {
                 endpoint.set_remote_handler(false);
                 Outcome::Unsent(*request, AttemptError::Refused)
             }
+            Err(Failed::Connect(_, ConnectError::Denied(denied))) => Outcome::Answered(forbidden(about, denied)),
             Err(Failed::Connect(request, error)) => {
                 if error.ejects() {
                     self.eject(endpoint);
@@ -303,6 +312,10 @@ fn failed_call(about: ErrorSubject<'_>, error: &CallError) -> Response<ResponseB
         CallError::Timeout => (StatusCode::GATEWAY_TIMEOUT, "took too long to respond"),
     };
     text(status, format!("{about} {what}"))
+}
+
+fn forbidden(about: ErrorSubject<'_>, denied: Denied) -> Response<ResponseBody> {
+    text(StatusCode::FORBIDDEN, format!("{about}: {denied}"))
 }
 
 fn no_upgrade(about: ErrorSubject<'_>) -> Response<ResponseBody> {

@@ -78,6 +78,9 @@ pub(crate) enum ConnectError {
     Unavailable,
     #[error("the pod accepts only HTTP requests")]
     HttpOnly,
+    /// By the endpoint's node.
+    #[error("{0}")]
+    Denied(isopod_node_policy::Denied),
 }
 
 impl ConnectError {

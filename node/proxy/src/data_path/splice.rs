@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use isopod_node_net::traffic::Stream;
+use isopod_node_policy::{Denied, Protocol};
 use tokio_util::sync::CancellationToken;
 
 use super::endpoint::InFlight;
@@ -42,12 +43,13 @@ pub(crate) enum Backend {
     Handler,
     /// The Service is at zero and got no pod, for this reason.
     NotWoken(String),
+    Denied(Denied),
     None,
 }
 
 /// Connects to an endpoint of the route. If its pods have just gone or are yet to start, waits for them.
 pub(crate) async fn connect(path: &DataPath, route: &Route, peer: SocketAddr) -> Backend {
-    let (caller, mut route) = (Source { addr: peer.ip(), is_ingress: false }, route.clone());
+    let (caller, mut route) = (Source { addr: peer.ip().to_canonical(), is_ingress: false }, route.clone());
     let (active, mut wait) = (route.port.stats.enter(), Wait::default());
     loop {
         let (mut tried, mut may_hold) = (Vec::new(), false);
@@ -61,6 +63,10 @@ pub(crate) async fn connect(path: &DataPath, route: &Route, peer: SocketAddr) ->
             if path.is_service_address(endpoint.addr) {
                 continue;
             }
+            let to = (endpoint.addr, endpoint.place);
+            if let Err(denied) = path.permit(caller, to, Some(&route.port.service), Protocol::Tcp) {
+                return Backend::Denied(denied);
+            }
             let in_flight = endpoint.enter();
             match path.open(&endpoint, caller).await {
                 Ok(stream) => {
@@ -69,6 +75,7 @@ pub(crate) async fn connect(path: &DataPath, route: &Route, peer: SocketAddr) ->
                     return Backend::Socket(stream, (in_flight, active));
                 }
                 Err(ConnectError::HttpOnly) => return Backend::Handler,
+                Err(ConnectError::Denied(denied)) => return Backend::Denied(denied),
                 Err(error) => {
                     if error.ejects() {
                         path.eject(&endpoint);

@@ -21,6 +21,7 @@ use isopod_node_net::body::{Body, BoxError};
 use isopod_node_net::hop_headers::strip_connection;
 use isopod_node_net::local::{OutboundError, PodIdentity};
 use isopod_node_net::netns::HostRoutes;
+use isopod_node_policy::Enforcer;
 use isopod_spec::core::pod::egress::{Egress, NODE_HOST, NODE_HOST_ADDRESS, is_node_host};
 use moka::ops::compute::{CompResult, Op};
 use moka::sync::Cache;
@@ -58,10 +59,17 @@ const TOLD_PODS: u64 = 1024;
 const TOLD_HOSTS: usize = 16;
 const TELL_AGAIN: Duration = Duration::from_secs(10 * 60);
 
+/// Lookups, and sets of addresses with a connection pool of their own, that are kept; and for how long.
+const PINNED: u64 = 1024;
+const RESOLVED_TTL: Duration = Duration::from_secs(5);
+const PINNED_IDLE: Duration = Duration::from_secs(90);
+
 /// The client for the world outside, by the rules.
 pub(crate) struct EgressClient {
     /// What all pods of the node may reach.
-    egress: Egress,
+    pub(super) egress: Egress,
+    /// Knows the ceilings of namespaces.
+    policy: Enforcer,
     /// The names that pods asked for, by the addresses they were told: where a rule allows a name, it allows those.
     names: Cache<IpAddr, Arc<[Box<str>]>>,
     /// Who is told of refusals, and the hosts that were told lately, by the uid of the pod.
@@ -72,6 +80,10 @@ pub(crate) struct EgressClient {
     spawn: Spawn,
     /// Made for the first request that is allowed: it reads the host's root certificates.
     clients: OnceLock<Clients>,
+    trust: OnceLock<ClientConfig>,
+    /// For pods whose destinations are checked by address: recent lookups, and clients that connect to given addresses.
+    resolved: Cache<String, Vec<IpAddr>>,
+    pinned: Cache<Vec<IpAddr>, Arc<Clients>>,
 }
 
 struct Clients {
@@ -82,17 +94,21 @@ struct Clients {
 }
 
 impl EgressClient {
-    pub(crate) fn new(egress: Egress, spawn: Spawn) -> EgressClient {
+    pub(crate) fn new(egress: Egress, policy: Enforcer, spawn: Spawn) -> EgressClient {
         let names = Cache::builder().max_capacity(ADDRESSES).time_to_live(REMEMBERED).build();
         let told = Cache::builder().max_capacity(TOLD_PODS).time_to_live(TELL_AGAIN).build();
         EgressClient {
             egress,
+            policy,
             names,
             reporter: OnceLock::new(),
             told,
             resolver: OnceCell::new(),
             spawn,
             clients: OnceLock::new(),
+            trust: OnceLock::new(),
+            resolved: Cache::builder().max_capacity(PINNED).time_to_live(RESOLVED_TTL).build(),
+            pinned: Cache::builder().max_capacity(PINNED).time_to_idle(PINNED_IDLE).build(),
         }
     }
 
@@ -103,7 +119,10 @@ impl EgressClient {
             let source = "no pod or Service has this cluster address and port".into();
             return Err(OutboundError::Connect { host: format!("{host}:{port}"), source });
         }
-        let by_rule = |host: &str| self.egress.allows(host, port) || from.egress.allows(host, port);
+        let by_rule = |host: &str| {
+            (self.egress.allows(host, port) || from.egress.allows(host, port))
+                && self.policy.is_below_ceiling(&from.namespace, host, Some(port))
+        };
         let by_name =
             |addr: IpAddr| self.names.get(&addr).is_some_and(|names| names.iter().any(|name| by_rule(name)));
         if by_rule(host) || host.parse().is_ok_and(by_name) {
@@ -140,7 +159,7 @@ impl EgressClient {
             let message = format!(
                 "egress to {host} is denied: it is not in the cluster, and no rule allows it. Add it \
                  to the pod's annotation isopod.dev/egress, or for all pods to the node's option \
-                 --egress"
+                 --egress. If the namespace has the annotation isopod.dev/egress-ceiling, that must allow it too"
             );
             reporter.report(Report { subject: Subject::pod(from), reason: "EgressDenied", message });
         }
@@ -148,7 +167,7 @@ impl EgressClient {
 
     /// Whether the pod may know where this host is.
     fn knows(&self, from: &PodIdentity, host: &str) -> bool {
-        self.egress.knows(host) || from.egress.knows(host)
+        (self.egress.knows(host) || from.egress.knows(host)) && self.policy.is_below_ceiling(&from.namespace, host, None)
     }
 
     /// The addresses of a host that the pod may reach; `None` if it may not, or there is none.
@@ -174,6 +193,17 @@ impl EgressClient {
             self.remember(*addr, host);
         }
         Some(addrs)
+    }
+
+    /// [`Self::resolve`], in order and without a lookup for each request. The pod was [checked](Self::check).
+    pub(super) async fn resolve_cached(&self, from: &PodIdentity, host: &str) -> Vec<IpAddr> {
+        if let Some(addrs) = self.resolved.get(host) {
+            return addrs;
+        }
+        let Some(mut addrs) = self.resolve(from, host).await else { return Vec::new() };
+        addrs.sort_unstable();
+        self.resolved.insert(host.to_owned(), addrs.clone());
+        addrs
     }
 
     /// What the world outside has of a name. Of its addresses those of IPv4, as pods with a network of their own reach no others.
@@ -227,17 +257,22 @@ impl EgressClient {
     }
 
     /// Sends a request to this host, whatever host its URI names. Whether it may be reached was [checked](Self::check).
+    /// With `only`, a name is not resolved, and leads to those addresses.
     pub(crate) async fn send(
         &self,
         host: &str,
         port: u16,
+        only: Option<Vec<IpAddr>>,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, OutboundError> {
         let shown = format!("{host}:{port}");
         readdress(&mut request, if is_node_host(host) { NODE_HOST } else { host }, port)?;
         strip_connection(request.headers_mut());
         keep_body_of_get(&mut request).await;
-        let clients = self.clients.get_or_init(|| Clients::new(trust_of_host(), &self.spawn));
+        let new = |resolver| Clients::new(self.trust.get_or_init(trust_of_host).clone(), resolver, &self.spawn);
+        let pinned =
+            only.map(|addrs| self.pinned.get_with(addrs.clone(), || Arc::new(new(Resolver(Some(addrs.into()))))));
+        let clients = pinned.as_deref().unwrap_or_else(|| self.clients.get_or_init(|| new(Resolver(None))));
         let client = if request.headers().contains_key(HOST) { &clients.http_1 } else { &clients.any };
         match client.request(request).await {
             Ok(response) => Ok(response.map(|body| body.map_err(Into::into).boxed_unsync())),
@@ -267,8 +302,8 @@ impl EgressClient {
 }
 
 impl Clients {
-    fn new(tls: ClientConfig, spawn: &Spawn) -> Clients {
-        let mut http = HttpConnector::new_with_resolver(Resolver);
+    fn new(tls: ClientConfig, resolver: Resolver, spawn: &Spawn) -> Clients {
+        let mut http = HttpConnector::new_with_resolver(resolver);
         http.enforce_http(false);
         http.set_nodelay(true);
         http.set_keepalive(Some(KEEPALIVE));
@@ -325,9 +360,9 @@ fn readdress(request: &mut Request<Body>, host: &str, port: u16) -> Result<(), O
 }
 
 /// Resolves names by the host's resolver, and leaves out addresses that a name may not lead to: this host, and
-/// its link. The connection is made to an address that was checked.
+/// its link. The connection is made to an address that was checked. If it holds addresses, every name leads to those.
 #[derive(Clone)]
-struct Resolver;
+struct Resolver(Option<Arc<[IpAddr]>>);
 
 impl Service<dns::Name> for Resolver {
     type Response = vec::IntoIter<SocketAddr>;
@@ -339,7 +374,11 @@ impl Service<dns::Name> for Resolver {
     }
 
     fn call(&mut self, name: dns::Name) -> Self::Future {
+        let only = self.0.clone();
         Box::pin(async move {
+            if let Some(only) = only {
+                return Ok(only.iter().map(|addr| SocketAddr::new(*addr, 0)).collect::<Vec<_>>().into_iter());
+            }
             if is_node_host(name.as_str()) {
                 return Ok(vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 0))].into_iter());
             }
@@ -400,13 +439,13 @@ mod tests {
         let mut roots = RootCertStore::empty();
         roots.add(made.cert.der().clone()).unwrap();
         let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-        let outside = EgressClient::new(Egress::default(), Spawn(TaskTracker::new()));
-        outside.clients.get_or_init(|| Clients::new(tls, &outside.spawn));
+        let outside = EgressClient::new(Egress::default(), Enforcer::default(), Spawn(TaskTracker::new()));
+        outside.clients.get_or_init(|| Clients::new(tls, Resolver(None), &outside.spawn));
         let alias = format!("partner:{}", addr.port());
         let by_alias = format!("HTTP/1.1 Some({alias:?})");
         for (host, expected) in [(addr.to_string(), "HTTP/2.0 None".to_owned()), (alias, by_alias)] {
             let request = Request::get(format!("https://{host}/")).header(HOST, host).body(empty_body());
-            let response = outside.send("127.0.0.1", addr.port(), request.unwrap()).await.unwrap();
+            let response = outside.send("127.0.0.1", addr.port(), None, request.unwrap()).await.unwrap();
             assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), expected);
         }
     }

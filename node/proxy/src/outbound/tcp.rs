@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use isopod_node_net::local::{Caller, Connected, OutboundError, PodIdentity};
 use isopod_node_net::tcp_relay;
 use isopod_node_net::traffic::Stream;
+use isopod_node_policy::Protocol;
 use tokio_util::sync::CancellationToken;
 
 use super::egress::EgressClient;
@@ -30,7 +31,7 @@ impl OutboundProxy {
         let to = from.meant(to);
         let destination = self.to_address(to);
         if let Destination::Outside { host, port } = &destination
-            && let Err(error) = self.outside.check(from, host, *port)
+            && let Err(error) = self.check_outside(from, host, *port, Protocol::Tcp)
         {
             return Box::pin(std::future::ready(Err(error)));
         }
@@ -62,6 +63,7 @@ impl OutboundProxy {
             Backend::Socket(far, in_flight) => Ok(passed_on(far, in_flight)),
             Backend::Handler => Ok(self.served(Target::Service(to), peer, CancellationToken::new())),
             Backend::NotWoken(why) => Err(refused(to, why)),
+            Backend::Denied(denied) => Err(refused(to, denied.to_string())),
             Backend::None => {
                 Err(refused(to, format!("no pod of service {} accepted the connection", route.port.service)))
             }
@@ -73,6 +75,9 @@ impl OutboundProxy {
         endpoint: Arc<Endpoint>,
         peer: SocketAddr,
     ) -> Result<Connected, OutboundError> {
+        let caller = Caller { addr: peer.ip() }.into();
+        let permitted = self.path.permit(caller, (endpoint.addr, endpoint.place), None, Protocol::Tcp);
+        permitted.map_err(|denied| refused(endpoint.addr, denied.to_string()))?;
         // It ends with the container that answers now: the address may be another pod's later.
         let ended = endpoint.slot.registered().as_ref().map(|local| local.ended.clone());
         if let Some(ended) = ended {
@@ -82,7 +87,7 @@ impl OutboundProxy {
             return Err(refused(endpoint.addr, "the pod is not listening on that port".to_owned()));
         }
         let in_flight = endpoint.enter();
-        match self.path.open(&endpoint, Caller { addr: peer.ip() }.into()).await {
+        match self.path.open(&endpoint, caller).await {
             Err(ConnectError::HttpOnly) => {
                 Ok(self.served(Target::Pod(endpoint), peer, CancellationToken::new()))
             }

@@ -78,6 +78,14 @@ impl DataPath {
             None => UdpTarget::Outside,
         }
     }
+
+    /// Checks datagrams that `client` sends to `at` and that go to `endpoint`.
+    fn permit_datagrams(&self, client: IpAddr, at: SocketAddr, endpoint: (SocketAddr, Locality)) -> io::Result<()> {
+        let routes = self.routes();
+        let service = routes.takers(at).map(|(_, port)| &*port.service);
+        let caller = Caller { addr: client.to_canonical() }.into();
+        self.permit(caller, endpoint, service, isopod_node_policy::Protocol::Udp).map_err(io::Error::other)
+    }
 }
 
 impl OutboundProxy {
@@ -93,6 +101,7 @@ impl OutboundProxy {
         let failed = |error: io::Error| OutboundError::Connect { host: to.to_string(), source: error.into() };
         match self.path.taker(SocketAddr::new(from.addr, port), to, last) {
             UdpTarget::Pod(addr, place) => {
+                self.path.permit_datagrams(from.addr, to, (addr, place)).map_err(failed)?;
                 let is_direct = match place {
                     Locality::Here => self.path.local.takes_datagrams(addr),
                     _ => addr.ip().is_loopback() && matches!(self.path.peer_for(addr, place), Ok(None)),
@@ -110,7 +119,7 @@ impl OutboundProxy {
                 Err(OutboundError::Connect { host: to.to_string(), source })
             }
             UdpTarget::Outside => {
-                self.outside.check(from, &to.ip().to_string(), to.port())?;
+                self.check_outside(from, &to.ip().to_string(), to.port(), isopod_node_policy::Protocol::Udp)?;
                 let open = move |_| -> OpenUpstream<Upstream> {
                     let to = if to.ip() == NODE_HOST_ADDRESS {
                         (std::net::Ipv4Addr::LOCALHOST, to.port()).into()
@@ -233,6 +242,7 @@ pub(crate) fn to_service(
         Box::pin(async move {
             match path.taker(client, at, None) {
                 UdpTarget::Pod(to, place) => {
+                    path.permit_datagrams(client.ip(), at, (to, place))?;
                     path.open_datagrams(to, place, Caller { addr: client.ip() }.into()).await
                 }
                 UdpTarget::Nobody | UdpTarget::Outside => {

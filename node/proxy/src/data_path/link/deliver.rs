@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use h2::RecvStream;
 use h2::server::SendResponse;
@@ -14,6 +15,7 @@ use http::header::{CONTENT_LENGTH, EXPECT};
 use http::{Method, Request, Response, StatusCode};
 use http_body::Body as _;
 use isopod_node_net::{tcp_relay, udp_relay};
+use isopod_node_policy::{Attempt, Origin};
 use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -49,11 +51,26 @@ impl Receiver {
         let header = request.headers_mut().remove(HEADER);
         let (kind, envelope) = header.as_ref().and_then(Envelope::decode).ok_or(Refusal::Forbidden)?;
         let caller = Source { addr: self.admit(envelope)?, is_ingress: envelope.is_ingress };
+        let from = match (self.path.peers.owner(envelope.source), header.as_ref().and_then(Envelope::identity)) {
+            (Some(_), Some(identity)) if !caller.is_ingress => Some(Origin::RemotePod(caller.addr, identity)),
+            // Its node enforces nothing yet. Denying its pods would break allowed traffic during an upgrade.
+            (Some(_), None) => None,
+            _ => Some(Origin::Client(caller.addr)),
+        };
+        let attempt = from.map(|from| Attempt { from, to: envelope.destination, protocol: kind.protocol() });
+        attempt.map_or(Ok(()), |attempt| self.path.permit_link(attempt)).map_err(Refusal::Denied)?;
         let endpoint = self.path.endpoints.intern(envelope.destination, Locality::Here);
-        match kind {
-            Kind::Http => self.request(&endpoint, caller, request, respond).await,
-            Kind::Tcp => Box::pin(self.connection(&endpoint, caller, request.into_body(), respond)).await,
-            Kind::Udp => Box::pin(self.datagrams(&endpoint, caller, request.into_body(), respond)).await,
+        let tunnel: BoxFuture<'_, _> = match kind {
+            Kind::Http => return self.request(&endpoint, caller, request, respond).await,
+            Kind::Tcp => Box::pin(self.connection(&endpoint, caller, request.into_body(), respond)),
+            Kind::Udp => Box::pin(self.datagrams(&endpoint, caller, request.into_body(), respond)),
+        };
+        let Some(attempt) = attempt else { return tunnel.await };
+        // The sender keeps tunnels in a pool, and would use them for new requests. Dropping one resets it.
+        tokio::select! {
+            biased;
+            ended = tunnel => ended,
+            () = Box::pin(self.path.policy.revoked(attempt)) => Ok(()),
         }
     }
 

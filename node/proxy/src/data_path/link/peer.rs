@@ -46,6 +46,8 @@ pub(crate) struct Dialer {
     pub(crate) tls: TlsConnector,
     /// This node's own address.
     pub(crate) address: IpAddr,
+    /// Knows the identities of this node's pods.
+    pub(crate) policy: isopod_node_policy::Enforcer,
     pub(crate) tasks: TaskTracker,
     /// Closes all connections.
     pub(crate) close: CancellationToken,

@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use http::header::InvalidHeaderValue;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
+use isopod_node_policy::{Denied, Direction, Protocol};
 
 use crate::facts::PodId;
 
@@ -37,6 +39,12 @@ pub(super) enum Kind {
     Udp,
 }
 
+impl Kind {
+    pub(super) fn protocol(self) -> Protocol {
+        if self == Kind::Udp { Protocol::Udp } else { Protocol::Tcp }
+    }
+}
+
 /// Where a stream comes from and goes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Envelope {
@@ -49,7 +57,8 @@ pub(crate) struct Envelope {
 }
 
 impl Envelope {
-    pub(super) fn encode(self, kind: Kind) -> HeaderValue {
+    /// `identity` is that of the calling pod, or empty.
+    pub(super) fn encode(self, kind: Kind, identity: &str) -> Result<HeaderValue, InvalidHeaderValue> {
         let kind = match kind {
             Kind::Http => "http",
             Kind::Tcp => "tcp",
@@ -57,8 +66,13 @@ impl Envelope {
         };
         let pod = self.pod.map_or(0, |pod| pod.0);
         let ingress = if self.is_ingress { " ingress" } else { "" };
-        let text = format!("{kind} {} {} {pod:x}{ingress}", self.source, self.destination);
-        HeaderValue::try_from(text).expect("addresses and numbers are ASCII")
+        let text = format!("{kind} {} {} {pod:x}{ingress} pod={identity}", self.source, self.destination);
+        HeaderValue::try_from(text)
+    }
+
+    /// The calling pod's identity. `None` from a node whose release does not enforce policies.
+    pub(super) fn identity(value: &HeaderValue) -> Option<&str> {
+        Some(value.to_str().ok()?.split_once(" pod=")?.1.split(' ').next().unwrap_or_default())
     }
 
     /// Further words are ignored, so that later releases can add some.
@@ -89,6 +103,8 @@ pub(super) enum Refusal {
     HttpOnly,
     /// The envelope is malformed, or the sender is not entitled to its source or destination.
     Forbidden,
+    /// A policy of the source or of the destination forbids it.
+    Denied(Denied),
 }
 
 impl Refusal {
@@ -98,6 +114,9 @@ impl Refusal {
             Refusal::Closed => "closed",
             Refusal::HttpOnly => "http-only",
             Refusal::Forbidden => "forbidden",
+            Refusal::Denied(Denied::Policy(Direction::Ingress)) => "denied-ingress",
+            Refusal::Denied(Denied::Policy(Direction::Egress)) => "denied-egress",
+            Refusal::Denied(Denied::Node | Denied::Ceiling) => "denied-node",
         }
     }
 
@@ -110,8 +129,9 @@ impl Refusal {
 
     pub(super) fn of<B>(response: &Response<B>) -> Option<Refusal> {
         let word = response.headers().get(HEADER)?;
-        let known = [Refusal::Unavailable, Refusal::Closed, Refusal::HttpOnly];
-        Some(known.into_iter().find(|known| word == known.word()).unwrap_or(Refusal::Forbidden))
+        let denied = [Denied::Policy(Direction::Ingress), Denied::Policy(Direction::Egress), Denied::Node];
+        let known = [Refusal::Unavailable, Refusal::Closed, Refusal::HttpOnly].into_iter();
+        Some(known.chain(denied.map(Refusal::Denied)).find(|known| word == known.word()).unwrap_or(Refusal::Forbidden))
     }
 }
 
@@ -124,7 +144,11 @@ mod tests {
         let text = HeaderValue::from_static("tcp 192.0.2.9 127.64.0.5:80 af63dc4c8601ec8c");
         let (kind, envelope) = Envelope::decode(&text).unwrap();
         assert_eq!((kind, envelope.pod), (Kind::Tcp, Some(PodId::of("a"))));
-        assert_eq!(envelope.encode(kind), text);
+        assert_eq!(Envelope::identity(&text), None);
+        let sent = envelope.encode(kind, "shop:web:app=web").unwrap();
+        assert_eq!(sent, "tcp 192.0.2.9 127.64.0.5:80 af63dc4c8601ec8c pod=shop:web:app=web");
+        assert_eq!(Envelope::decode(&sent), Some((kind, envelope)));
+        assert_eq!(Envelope::identity(&sent), Some("shop:web:app=web"));
     }
 
     #[test]

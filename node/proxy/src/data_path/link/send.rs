@@ -17,6 +17,7 @@ use http_body::{Body as _, Frame};
 use http_body_util::BodyExt as _;
 use isopod_node_net::body::{Body, BoxError, empty_body};
 use isopod_node_net::udp_relay::Upstream;
+use isopod_node_policy::{Attempt, Origin};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::body::{Inbound, Replay, send_body, send_frame};
@@ -70,7 +71,7 @@ impl Peer {
                 Err(error) => return Err(Failed::Lost(error.into())),
             };
             if let Some(refusal) = Refusal::of(&response) {
-                return Err(unsent(body, self.refused(refusal)));
+                return Err(unsent(body, self.refused(refusal, Kind::Http, envelope)));
             }
             (response, (progress == Progress::Responded).then(|| upload(body, stream)))
         };
@@ -123,7 +124,7 @@ impl Peer {
             () = tokio::time::sleep(CONNECT_TIMEOUT) => return Err(ConnectError::Timeout),
         };
         match Refusal::of(&response) {
-            Some(refusal) => Err(self.refused(refusal)),
+            Some(refusal) => Err(self.refused(refusal, kind, envelope)),
             None => Ok(Tunnel::new(send, response.into_body(), Some(lease))),
         }
     }
@@ -135,7 +136,9 @@ impl Peer {
         mut request: Request<()>,
         is_complete: bool,
     ) -> Result<(ResponseFuture, SendStream<Bytes>, Lease), ConnectError> {
-        request.headers_mut().try_insert(HEADER, envelope.encode(kind)).map_err(io::Error::other)?;
+        let identity = self.dialer.policy.identity(envelope.source);
+        let header = envelope.encode(kind, identity.as_deref().unwrap_or_default()).map_err(io::Error::other)?;
+        request.headers_mut().try_insert(HEADER, header).map_err(io::Error::other)?;
         let lease = self.lease(kind).await.map_err(ConnectError::Link)?;
         let mut sender = lease.sender.clone().ready().await.map_err(|error| {
             lease.is_usable.store(false, Ordering::Relaxed);
@@ -150,8 +153,13 @@ impl Peer {
         ConnectError::Link(format!("the link to node {} failed: {error}", self.name).into())
     }
 
-    fn refused(&self, refusal: Refusal) -> ConnectError {
+    fn refused(&self, refusal: Refusal, kind: Kind, envelope: Envelope) -> ConnectError {
         match refusal {
+            Refusal::Denied(denied) => {
+                let (from, to) = (Origin::Pod(envelope.source), envelope.destination);
+                self.dialer.policy.record(Attempt { from, to, protocol: kind.protocol() }, denied);
+                ConnectError::Denied(denied)
+            }
             Refusal::Unavailable => ConnectError::Unavailable,
             Refusal::HttpOnly => ConnectError::HttpOnly,
             Refusal::Closed => ConnectError::Io(io::ErrorKind::ConnectionRefused.into()),
