@@ -11,6 +11,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::Uri;
 use isopod_agent::addresses::Addresses;
@@ -41,6 +42,7 @@ use isopod_node_pod::consoles::Consoles;
 use isopod_node_pod::env::Host;
 use isopod_node_pod::logs::{Flusher, Logs};
 use isopod_node_pod::machine::Machine;
+use isopod_node_policy::Loader;
 use isopod_node_volumes::sources::Sources;
 use isopod_node_volumes::{Claims, Refresher, Volumes};
 use isopod_proxy::Proxy;
@@ -60,8 +62,9 @@ use crate::server::{self, MetricSources, Server, Tunnels};
 const PODS: u32 = 10_000;
 
 /// Parts that end when no traffic is left.
-const WORK: [&str; 9] = [
+const WORK: [&str; 10] = [
     "agent",
+    "policy watch",
     "measurer",
     "pressure monitor",
     "Service watch",
@@ -140,6 +143,7 @@ pub struct Node {
     server: Server,
     agent: Agent,
     service_watch: ServiceWatch,
+    policy_loader: Loader,
     refresher: Refresher,
     event_writer: EventWriter,
     flusher: Flusher,
@@ -267,6 +271,8 @@ impl Node {
         let server = server.with_activity(proxy.handle().activity());
         proxy.join(network(&config, &options, &api, &server))?;
         let (events, event_writer) = Events::new(client.clone(), &config.name);
+        let policy_loader =
+            Loader::new(proxy.handle().policy(), client.clone(), cache.clone(), events.clone());
         let (services, service_watch) = Services::new(client.clone());
         let server_address = server.address().unwrap_or(SocketAddr::new(config.address, 0));
         let facts = facts(&config, machine, server_address, &addresses, &claims, docker.is_some());
@@ -285,6 +291,7 @@ impl Node {
         )
         .with_docker(docker.clone())
         .with_consoles(consoles)
+        .with_policy(proxy.handle().policy())
         .with_built_in_stores(Arc::new(key_value_client(&config, &api)?))
         .with_work(work.clone());
         let monitor =
@@ -310,6 +317,7 @@ impl Node {
             proxy,
             server,
             service_watch,
+            policy_loader,
             refresher,
             event_writer,
             flusher,
@@ -347,7 +355,11 @@ impl Node {
         let changes = Watches::cached(&self.client, &self.cache);
         parts.spawn("proxy", self.proxy.run_on(changes, self.client, traffic.clone()));
         parts.spawn("server", self.server.run(traffic.clone()));
-        parts.spawn("agent", self.agent.run(leave.clone(), work.clone()));
+        // No pod starts before its policies are known, unless the node is about to stop anyway.
+        let policies = shutdown.clone().run_until_cancelled_owned(self.policy_loader.loaded());
+        let agent = self.agent.run(leave.clone(), work.clone());
+        parts.spawn("agent", policies.then(|_| agent));
+        parts.spawn("policy watch", self.policy_loader.run(work.clone()));
         parts.spawn("measurer", self.usage.run(work.clone()));
         parts.spawn("pressure monitor", self.monitor.run(work.clone()));
         parts.spawn("Service watch", self.service_watch.run_cached(self.cache.clone(), work.clone()));

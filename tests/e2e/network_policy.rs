@@ -29,9 +29,11 @@ fn deploy(lan: &Lan) {
     for host in [1, 2] {
         let [handler, wasm, docker] = ["http", "wasm", "docker"].map(|kind| format!("{kind}-{host}"));
         let ports = json!([{"name": "web", "containerPort": 80, "hostPort": 7002}]);
-        let mut server: Value = serde_json::from_str(&wasm_pod(&handler, "server", host, &http(ports))).unwrap();
+        let mut server: Value =
+            serde_json::from_str(&wasm_pod(&handler, "server", host, &http(ports))).unwrap();
         server["spec"]["restartPolicy"] = json!("Always");
-        server["spec"]["containers"][0]["readinessProbe"] = json!({"httpGet": {"port": 80, "path": "/count"}});
+        server["spec"]["containers"][0]["readinessProbe"] =
+            json!({"httpGet": {"port": 80, "path": "/count"}});
         lan.apply(&server.to_string());
         lan.k(&format!("expose pod {handler} --port 80"));
         let sockets = [("echo", "TCP"), ("answer", "UDP")].map(|(verb, protocol)| {
@@ -48,7 +50,8 @@ fn deploy(lan: &Lan) {
         service(lan, &docker, 30020 + u16::from(host));
     }
     for role in ["friend", "stranger"] {
-        let mut handler: Value = serde_json::from_str(&wasm_pod(&format!("{role}-http"), role, 1, &http(json!([])))).unwrap();
+        let mut handler: Value =
+            serde_json::from_str(&wasm_pod(&format!("{role}-http"), role, 1, &http(json!([])))).unwrap();
         handler["metadata"]["annotations"] = json!({"isopod.dev/egress": "*"});
         lan.apply(&handler.to_string());
         let mut pod = docker_pod(role, 1, "sleep 3600");
@@ -89,7 +92,9 @@ fn targets(lan: &Lan, kinds: &[&str]) -> Vec<String> {
 /// How many of TCP and UDP to each target a Docker pod gets a reply to, and which.
 fn from_docker(lan: &Lan, role: &str, targets: &[String]) -> (usize, String) {
     let calls = targets.iter().flat_map(|target| {
-        PROTOCOLS.map(|protocol| format!("({PEER} {protocol} {target} 7946 >/tmp/out 2>&1 && echo {protocol} {target}) &"))
+        PROTOCOLS.map(|protocol| {
+            format!("({PEER} {protocol} {target} 7946 >/tmp/out 2>&1 && echo {protocol} {target}) &")
+        })
     });
     let replies = exec(lan, role, &format!("{} wait", calls.collect::<Vec<_>>().join(" "))).unwrap();
     (replies.lines().count(), replies)
@@ -98,14 +103,16 @@ fn from_docker(lan: &Lan, role: &str, targets: &[String]) -> (usize, String) {
 /// What the sockets of a new Wasm pod get, from its first moment. A datagram that another node denies gets no reply at all,
 /// so the stranger sends none there.
 fn from_sockets(lan: &Lan, name: &str, role: &str) -> Vec<String> {
-    let calls = ["wasm-1", "wasm-2", "docker-1", "docker-2"].into_iter().flat_map(|to| [("ask", to), ("tell", to)]);
+    let calls =
+        ["wasm-1", "wasm-2", "docker-1", "docker-2"].into_iter().flat_map(|to| [("ask", to), ("tell", to)]);
     let calls = calls.filter(|(verb, to)| role == "friend" || *verb == "ask" || to.ends_with('1'));
     let containers: Vec<Value> = calls
         .map(|(verb, to)| json!({"name": format!("{verb}-{to}"), "image": "registry.local/tool:v1", "args": [verb, format!("{to}:7946"), "hi"]}))
         .collect();
     lan.apply(&wasm_pod(name, role, 1, &json!(containers)));
     lan.k(&format!("wait pod/{name} --for=jsonpath={{.status.phase}}=Succeeded --timeout=60s"));
-    let lines: Vec<String> = lan.k(&format!("logs {name} --all-containers")).lines().map(str::to_owned).collect();
+    let lines: Vec<String> =
+        lan.k(&format!("logs {name} --all-containers")).lines().map(str::to_owned).collect();
     assert_eq!(lines.len(), containers.len(), "{lines:?}");
     lines
 }
@@ -127,15 +134,22 @@ fn check_pods(lan: &Lan, phase: &str) {
     let allowed = from_sockets(lan, &format!("{phase}-friend"), "friend");
     assert!(allowed.iter().all(|line| line == "hi, hi" || line.starts_with("docker-")), "{allowed:?}");
     let denied = from_sockets(lan, &format!("{phase}-stranger"), "stranger");
-    assert!(denied.iter().all(|line| line.starts_with("not connected") || line.starts_with("not sent")), "{denied:?}");
+    assert!(
+        denied.iter().all(|line| line.starts_with("not connected") || line.starts_with("not sent")),
+        "{denied:?}"
+    );
 }
 
 /// Node ports to both nodes' pods, host ports, and the ingress address.
 fn check_clients(lan: &Lan) {
     let ports = [7000, 7001, 30011, 30012, 30021, 30022];
-    let lines: Vec<String> =
-        ports.iter().flat_map(|port| PROTOCOLS.map(|protocol| format!("{protocol} 192.0.2.1 {port}"))).collect();
-    let spawn = |line: &String| peer(lan, OUTSIDER, line).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let lines: Vec<String> = ports
+        .iter()
+        .flat_map(|port| PROTOCOLS.map(|protocol| format!("{protocol} 192.0.2.1 {port}")))
+        .collect();
+    let spawn = |line: &String| {
+        peer(lan, OUTSIDER, line).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+    };
     let outsiders: Vec<_> = lines.iter().map(spawn).collect();
     for (line, mut outsider) in lines.iter().zip(outsiders) {
         eventually(line, || succeeded(run(&mut peer(lan, CLIENT, line), "")));
@@ -151,10 +165,14 @@ fn check_clients(lan: &Lan) {
 
 fn check_reports(lan: &Lan, object: &str, node: &str, phase: &str) {
     let metrics = lan.k(&format!("get --raw /api/v1/nodes/{node}/proxy/metrics"));
-    assert_has(&metrics, &[&format!(r#"isopod_proxy_denials_total{{namespace="default",reason="{phase}"}}"#)]);
+    assert_has(
+        &metrics,
+        &[&format!(r#"isopod_proxy_denials_total{{namespace="default",reason="{phase}"}}"#)],
+    );
     eventually("`why` names the policy", || {
         let why = lan.isopod(&["why", object]).ok();
-        let parts = [format!("limited by networkpolicy/{phase}"), format!("no rule of NetworkPolicy \"{phase}\"")];
+        let parts =
+            [format!("limited by networkpolicy/{phase}"), format!("no rule of NetworkPolicy \"{phase}\"")];
         if parts.iter().all(|part| why.contains(part)) { Ok(()) } else { Err(why) }
     });
 }
@@ -162,7 +180,11 @@ fn check_reports(lan: &Lan, object: &str, node: &str, phase: &str) {
 fn check_egress(lan: &Lan) {
     policy(lan, "egress", &json!({"podSelector": role("stranger"), "policyTypes": ["Egress"]}));
     let peers = json!([{"podSelector": role("server")}, {"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.3/32"]}}]);
-    policy(lan, "friends", &json!({"podSelector": role("friend"), "policyTypes": ["Egress"], "egress": [{"to": peers}]}));
+    policy(
+        lan,
+        "friends",
+        &json!({"podSelector": role("friend"), "policyTypes": ["Egress"], "egress": [{"to": peers}]}),
+    );
     check_pods(lan, "egress");
     check_reports(lan, "pod/stranger-http", "n1", "egress");
     std::fs::write(lan.path("count"), "outside\n").unwrap();
@@ -194,7 +216,11 @@ fn policies_hold_on_every_path_and_after_a_restart_without_the_api() {
 
     let peers = json!([{"podSelector": role("friend")}, {"ipBlock": {"cidr": "192.0.2.100/32"}}]);
     let ports = json!([{"port": "web"}, {"port": 7946}, {"port": 7900, "endPort": 7999, "protocol": "UDP"}]);
-    policy(&lan, "ingress", &json!({"podSelector": role("server"), "ingress": [{"from": peers, "ports": ports}]}));
+    policy(
+        &lan,
+        "ingress",
+        &json!({"podSelector": role("server"), "ingress": [{"from": peers, "ports": ports}]}),
+    );
     for target in ["http-1", "http-2"] {
         eventually("the node has the new policy", || {
             let response = fetch(&lan, "stranger", target);

@@ -64,18 +64,29 @@ fn check_default_level(cluster: &Cluster) {
 fn check_labels(cluster: &Cluster) {
     k(cluster, "create namespace team").ok();
     let label = |text: &str| k(cluster, &format!("label --overwrite namespace team {text}"));
-    assert_has(&label(&format!("{ENFORCE}=nonsense")).err(), &["must be one of privileged, baseline, restricted"]);
+    assert_has(
+        &label(&format!("{ENFORCE}=nonsense")).err(),
+        &["must be one of privileged, baseline, restricted"],
+    );
     label(&format!("{ENFORCE}=privileged pod-security.kubernetes.io/warn=restricted")).ok();
     for name in ["a", "b"] {
         let stored = create(cluster, "team", &pod(name, None, host_path()));
-        assert!(stored.success && stored.stderr.contains(r#"would violate PodSecurity "restricted:latest""#), "{stored:?}");
+        assert!(
+            stored.success && stored.stderr.contains(r#"would violate PodSecurity "restricted:latest""#),
+            "{stored:?}"
+        );
     }
     let raised = label(&format!("{ENFORCE}=baseline")).stderr;
-    assert_has(&raised, &["violate the new PodSecurity enforce level", "a (and 1 other pod): hostPath volumes"]);
+    assert_has(
+        &raised,
+        &["violate the new PodSecurity enforce level", "a (and 1 other pod): hostPath volumes"],
+    );
     k(cluster, "label -n team pod a still=possible").ok();
     assert_has(&k(cluster, "set image -n team pod/a c=other").err(), &["violates PodSecurity"]);
 
-    let ceiling = |text: &str| k(cluster, &format!("annotate --overwrite namespace team isopod.dev/egress-ceiling={text}"));
+    let ceiling = |text: &str| {
+        k(cluster, &format!("annotate --overwrite namespace team isopod.dev/egress-ceiling={text}"))
+    };
     assert_has(&ceiling("https://example.com/").err(), &["is not an egress rule"]);
     ceiling("*.example.com:443").ok();
     create(cluster, "team", &pod("c", Some("api.example.com:443"), json!({}))).ok();
@@ -96,7 +107,10 @@ fn check_restricted_tenant(cluster: &Cluster) {
     cluster.isopod(&["tenant", "create", "shop"]).ok();
     assert_has(&cluster.isopod(&["tenant", "create", "shop"]).err(), &["pass --update"]);
     cluster.isopod(&["tenant", "create", "shop", "--update", "--level", "restricted"]).ok();
-    assert_eq!(cluster.field("namespace/shop", r"{.metadata.labels.pod-security\.kubernetes\.io/enforce}"), "restricted");
+    assert_eq!(
+        cluster.field("namespace/shop", r"{.metadata.labels.pod-security\.kubernetes\.io/enforce}"),
+        "restricted"
+    );
     let kubeconfig = cluster.data_dir().join("shop.kubeconfig");
     std::fs::write(&kubeconfig, cluster.isopod(&["tenant", "kubeconfig", "shop"]).ok()).unwrap();
     let as_tenant = |args: &[&str]| run(Command::new(isopod()).env("KUBECONFIG", &kubeconfig).args(args), "");
@@ -106,16 +120,21 @@ fn check_restricted_tenant(cluster: &Cluster) {
         (200, _) => Ok(()),
         (status, body) => Err(format!("{status} {body}")),
     });
-    assert_has(&as_tenant(&["why", "deployment/hello"]).ok(), &["Its ingress is limited by networkpolicy/tenant."]);
+    assert_has(
+        &as_tenant(&["why", "deployment/hello"]).ok(),
+        &["Its ingress is limited by networkpolicy/tenant."],
+    );
 }
 
 #[test]
 fn namespaces_get_their_labels_or_the_cluster_default() {
-    let cluster = Cluster::with(Options { args: vec!["--pod-security=baseline".into()], ..Options::default() });
+    let cluster =
+        Cluster::with(Options { args: vec!["--pod-security=baseline".into()], ..Options::default() });
     check_default_level(&cluster);
     check_labels(&cluster);
     check_restricted_tenant(&cluster);
-    let stored = cluster.field("namespace/kube-system", r"{.metadata.annotations.isopod\.dev/pod-security-defaults}");
+    let stored =
+        cluster.field("namespace/kube-system", r"{.metadata.annotations.isopod\.dev/pod-security-defaults}");
     assert!(stored.starts_with("enforce=baseline:latest"), "{stored}");
     assert_has(&cluster.isopod(&["dev", "--pod-security", "strict"]).err(), &["must be one of privileged"]);
 }

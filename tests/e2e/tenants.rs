@@ -51,7 +51,8 @@ impl<'a> Tenant<'a> {
 
     fn run(&self, line: &str, stdin: &str) -> Outcome {
         let (program, args) = line.split_once(' ').unwrap();
-        let mut command = self.lan.hosts.command(CLIENT, if program == "isopod" { isopod() } else { tool(program) });
+        let mut command =
+            self.lan.hosts.command(CLIENT, if program == "isopod" { isopod() } else { tool(program) });
         command.env("KUBECONFIG", self.lan.path(&format!("{}.kubeconfig", self.name)));
         run(command.env("KUBECACHEDIR", self.lan.path("kubectl-cache")).args(args.split(' ')), stdin)
     }
@@ -79,7 +80,9 @@ impl Table {
     fn denied(&mut self, what: &str, outcome: Result<String, String>, reason: &str) {
         match outcome {
             Ok(output) => self.0.push(format!("ALLOWED: {what}: {output}")),
-            Err(error) if !error.contains(reason) => self.0.push(format!("not for {reason:?}: {what}: {error}")),
+            Err(error) if !error.contains(reason) => {
+                self.0.push(format!("not for {reason:?}: {what}: {error}"))
+            }
             Err(_) => {}
         }
     }
@@ -87,7 +90,8 @@ impl Table {
 
 /// A `wasi:http` request of a pod; `Ok` for status 200.
 fn fetch(lan: &Lan, (namespace, pod): (&str, &str), target: &str) -> Result<String, String> {
-    let response = lan.k(&format!("get --raw /api/v1/namespaces/{namespace}/pods/{pod}/proxy/fetch?{target}/count"));
+    let response =
+        lan.k(&format!("get --raw /api/v1/namespaces/{namespace}/pods/{pod}/proxy/fetch?{target}/count"));
     if response.starts_with("200") { Ok(response) } else { Err(response) }
 }
 
@@ -109,9 +113,11 @@ fn check_data(red: &Tenant<'_>, table: &mut Table) {
         "isopod inspect registry.local/NS/probe:v1",
         "isopod push HELLO registry.local/NS/extra:v1",
     ] {
-        let [own, other] = ["red", "blue"].map(|namespace| line.replace("NS", namespace).replace("HELLO", HELLO));
+        let [own, other] =
+            ["red", "blue"].map(|namespace| line.replace("NS", namespace).replace("HELLO", HELLO));
         red.run(&own, "").ok();
-        let outcome = succeeded(red.run(&other, "")).map_err(|error| error.to_lowercase().replace("denied", "forbidden"));
+        let outcome = succeeded(red.run(&other, ""))
+            .map_err(|error| error.to_lowercase().replace("denied", "forbidden"));
         table.denied(&other, outcome, "forbidden");
     }
     for line in [
@@ -140,11 +146,17 @@ fn check_pods(red: &Tenant<'_>, table: &mut Table) {
         (json!({"hostNetwork": true}), "host namespaces"),
         (json!({"hostPID": true}), "host namespaces"),
         (json!({"priorityClassName": "system-node-critical"}), "exceeded quota"),
-        (json!({"volumes": [{"name": "v", "image": {"reference": foreign}}]}), "is not available to namespace"),
+        (
+            json!({"volumes": [{"name": "v", "image": {"reference": foreign}}]}),
+            "is not available to namespace",
+        ),
         (container(json!({"image": foreign})), "is not available to namespace"),
         (container(json!({"securityContext": {"privileged": true}})), "privileged"),
         (container(json!({"ports": [{"containerPort": 80, "hostPort": 80}]})), "hostPort"),
-        (container(json!({"livenessProbe": {"httpGet": {"host": "127.0.0.1", "port": 9000}}})), "probe or lifecycle host"),
+        (
+            container(json!({"livenessProbe": {"httpGet": {"host": "127.0.0.1", "port": 9000}}})),
+            "probe or lifecycle host",
+        ),
         (container(json!({"resources": {"limits": {"memory": "1Ti"}}})), "exceeded quota"),
     ] {
         table.denied(&spec.to_string(), succeeded(red.apply(&red.pod("more", spec.clone()))), reason);
@@ -154,9 +166,15 @@ fn check_pods(red: &Tenant<'_>, table: &mut Table) {
         pod["metadata"]["annotations"] = json!({"isopod.dev/egress": rule});
         table.denied(rule, succeeded(red.apply(&pod)), "egress to the node or link-local addresses");
     }
-    let read = format!("kubectl get --raw /api/v1/namespaces/red/pods/p1/proxy/read?{}", red.lan.path("count").display());
+    let read = format!(
+        "kubectl get --raw /api/v1/namespaces/red/pods/p1/proxy/read?{}",
+        red.lan.path("count").display()
+    );
     let read = red.run(&read, "");
-    assert!(!read.stdout.contains("mock") && (read.stdout.clone() + &read.stderr).contains("NotFound"), "{read:?}");
+    assert!(
+        !read.stdout.contains("mock") && (read.stdout.clone() + &read.stderr).contains("NotFound"),
+        "{read:?}"
+    );
 
     // Only the node's program listens on that port.
     red.apply(&red.pod("probed", container(json!({"readinessProbe": {"tcpSocket": {"port": 9000}}})))).ok();
@@ -168,13 +186,20 @@ fn check_pods(red: &Tenant<'_>, table: &mut Table) {
 
 /// Services and pod addresses of other namespaces, from both hosts to both.
 fn check_cluster(lan: &Lan, table: &mut Table) {
-    let others = [("blue", "p1"), ("blue", "p2"), ("default", "open")].map(|(namespace, pod)| pod_ip(lan, namespace, pod));
+    let others = [("blue", "p1"), ("blue", "p2"), ("default", "open")]
+        .map(|(namespace, pod)| pod_ip(lan, namespace, pod));
     for from in [("red", "p1"), ("red", "p2")] {
-        for own in ["probe", "hello.red", &pod_ip(lan, "red", "p1"), &pod_ip(lan, "red", "p2"), "outside.test:9000"] {
+        for own in
+            ["probe", "hello.red", &pod_ip(lan, "red", "p1"), &pod_ip(lan, "red", "p2"), "outside.test:9000"]
+        {
             eventually(own, || fetch(lan, from, own));
         }
         for other in ["probe.blue", "hello.blue"].into_iter().chain(others.iter().map(String::as_str)) {
-            table.denied(&format!("{from:?} to {other}"), fetch(lan, from, other), "egress is denied by a NetworkPolicy");
+            table.denied(
+                &format!("{from:?} to {other}"),
+                fetch(lan, from, other),
+                "egress is denied by a NetworkPolicy",
+            );
         }
     }
     for other in ["probe.blue", &others[0], &others[1]] {
@@ -187,9 +212,12 @@ fn check_nodes(lan: &Lan, table: &mut Table) {
     let addresses = ["192.0.2.1", "192.0.2.2", "198.51.100.1", "one.test", "two.test", "second.test"];
     let local = ["127.0.0.2", LINK_LOCAL, "host.isopod.internal"];
     for host in addresses.into_iter().chain(local) {
-        eventually(&format!("an unconfined pod reaches {host}"), || fetch(lan, ("default", "open"), &format!("{host}:9000")));
+        eventually(&format!("an unconfined pod reaches {host}"), || {
+            fetch(lan, ("default", "open"), &format!("{host}:9000"))
+        });
     }
-    let indirect = ["loopback.test", "link.test", "0.0.0.0", "[::ffff:192.0.2.1]", "[::ffff:127.0.0.2]", "2130706434"];
+    let indirect =
+        ["loopback.test", "link.test", "0.0.0.0", "[::ffff:192.0.2.1]", "[::ffff:127.0.0.2]", "2130706434"];
     for host in addresses.into_iter().chain(local).chain(indirect) {
         table.denied(host, fetch(lan, ("red", "p1"), &format!("{host}:9000")), "no response");
     }
@@ -199,7 +227,8 @@ fn check_nodes(lan: &Lan, table: &mut Table) {
     // As if an administrator had let the tenant write slices, and it claimed that the node is a pod.
     let endpoint = json!({"addresses": ["192.0.2.1"], "targetRef": {"kind": "Pod", "name": "p1"}});
     lan.k("create service clusterip forged -n red --tcp 80");
-    let metadata = json!({"name": "forged", "namespace": "red", "labels": {"kubernetes.io/service-name": "forged"}});
+    let metadata =
+        json!({"name": "forged", "namespace": "red", "labels": {"kubernetes.io/service-name": "forged"}});
     let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": metadata,
         "addressType": "IPv4", "ports": [{"name": "80", "port": 9000}], "endpoints": [endpoint]});
     lan.apply(&slice.to_string());
@@ -210,13 +239,16 @@ fn check_nodes(lan: &Lan, table: &mut Table) {
         });
     }
     lan.k("annotate namespace red isopod.dev/egress-ceiling=example.com");
-    eventually("the ceiling limits the node's rules too", || fetch(lan, ("red", "p1"), "outside.test:9000").map_or_else(Ok, Err));
+    eventually("the ceiling limits the node's rules too", || {
+        fetch(lan, ("red", "p1"), "outside.test:9000").map_or_else(Ok, Err)
+    });
     table.denied("beyond the ceiling", fetch(lan, ("red", "p1"), "192.0.2.100:9000"), "no response");
     fetch(lan, ("blue", "p1"), "192.0.2.100:9000").unwrap();
 }
 
 fn check_host_names(red: &Tenant<'_>, blue: &Tenant<'_>, table: &mut Table) {
-    let request = |host: &str| red.lan.curl(CLIENT, &["-H", &format!("Host: {host}"), "192.0.2.1:8081/count"]);
+    let request =
+        |host: &str| red.lan.curl(CLIENT, &["-H", &format!("Host: {host}"), "192.0.2.1:8081/count"]);
     // Admission may accept it; it must not be served.
     red.run("kubectl create ingress theirs --rule blue.test/*=probe:80", "");
     red.run("kubectl create ingress own --rule red.test/*=probe:80", "").ok();
@@ -235,7 +267,8 @@ fn a_tenant_reaches_nothing_of_another_or_of_the_nodes() {
     std::fs::write(lan.path("hosts"), HOSTS).unwrap();
     std::fs::write(lan.path("count"), "mock\n").unwrap();
     let with_names = format!(r#"mount --bind {} /etc/hosts && exec "$0" "$@""#, lan.path("hosts").display());
-    lan.program = ["unshare", "--mount", "sh", "-c", &with_names].map(|word| Path::new(word).to_owned()).into();
+    lan.program =
+        ["unshare", "--mount", "sh", "-c", &with_names].map(|word| Path::new(word).to_owned()).into();
     lan.program.push(isopod());
     lan.hosts.sh(1, &format!("ip address add {LINK_LOCAL}/32 dev lo; ip address add 198.51.100.1/32 dev lo"));
     lan.node(1, &["--egress", "*", "--http-listen", "192.0.2.1:8081"]);
@@ -243,7 +276,9 @@ fn a_tenant_reaches_nothing_of_another_or_of_the_nodes() {
     let _mocks = [1, 2, CLIENT].map(|host| web_server(&lan, host));
     lan.push("unruly");
     let grants = format!("--annotations isopod.dev/egress=127.0.0.2,{LINK_LOCAL},host.isopod.internal");
-    lan.k(&format!(r#"run open --image registry.local/unruly:v1 {grants} --overrides {{"spec":{{"nodeName":"n1"}}}}"#));
+    lan.k(&format!(
+        r#"run open --image registry.local/unruly:v1 {grants} --overrides {{"spec":{{"nodeName":"n1"}}}}"#
+    ));
     let [red, blue] = ["red", "blue"].map(|name| Tenant::create(&lan, name));
     lan.k("wait pod/open --for=condition=Ready --timeout=60s");
 

@@ -59,7 +59,11 @@ pub struct Attempt<'a> {
 impl<'a> Origin<'a> {
     /// The namespace, if it is a pod of another node.
     pub fn remote_namespace(self) -> Option<&'a str> {
-        if let Origin::RemotePod(_, identity) = self { Some(Identity::decode(identity).namespace) } else { None }
+        if let Origin::RemotePod(_, identity) = self {
+            Some(Identity::decode(identity).namespace)
+        } else {
+            None
+        }
     }
 
     fn addr(self) -> IpAddr {

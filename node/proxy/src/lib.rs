@@ -181,7 +181,8 @@ impl Proxy {
         let ingress = config.ingress.map(open_ingress).transpose()?;
         let ingress_addr = ingress.as_ref().and_then(|listener| listener.local_addr().ok());
         let (metrics, policy) = (Metrics::registered(registry), Enforcer::registered(registry));
-        let path = Arc::new(DataPath::new(local, metrics, policy.clone(), config.pod_range, config.node_addr));
+        let path =
+            Arc::new(DataPath::new(local, metrics, policy.clone(), config.pod_range, config.node_addr));
         let outside = EgressClient::new(config.egress.clone(), policy, Spawn(path.pooled.clone()));
         let server = Arc::new(Server::new(&path));
         let edge = Edge { path: Arc::clone(&path), server: Arc::clone(&server) };
@@ -233,7 +234,8 @@ impl Proxy {
         })?;
         self.handle.link_port = socket.local_addr().ok().map(|address| address.port());
         self.link = Some(link::Listener { socket, tls: acceptor });
-        let (tasks, close, policy) = (self.path.pooled.clone(), CancellationToken::new(), self.path.policy.clone());
+        let (tasks, close, policy) =
+            (self.path.pooled.clone(), CancellationToken::new(), self.path.policy.clone());
         self.path
             .peers
             .dialer

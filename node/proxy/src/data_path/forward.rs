@@ -227,7 +227,9 @@ impl DataPath {
                 endpoint.set_remote_handler(false);
                 Outcome::Unsent(*request, AttemptError::Refused)
             }
-            Err(Failed::Connect(_, ConnectError::Denied(denied))) => Outcome::Answered(forbidden(about, denied)),
+            Err(Failed::Connect(_, ConnectError::Denied(denied))) => {
+                Outcome::Answered(forbidden(about, denied))
+            }
             Err(Failed::Connect(request, error)) => {
                 if error.ejects() {
                     self.eject(endpoint);

@@ -90,7 +90,11 @@ impl DataPath {
         let to = attempt.to;
         if attempt.from.remote_namespace().is_some_and(|namespace| self.policy.is_confined(namespace))
             && self.local.is_on_host(to.ip())
-            && self.local.uid_at(to.ip()).and_then(|uid| self.policy.behind_host_port(&uid, to.port())).is_none()
+            && self
+                .local
+                .uid_at(to.ip())
+                .and_then(|uid| self.policy.behind_host_port(&uid, to.port()))
+                .is_none()
         {
             return Err(Denied::Node);
         }

@@ -167,7 +167,8 @@ impl EgressClient {
 
     /// Whether the pod may know where this host is.
     fn knows(&self, from: &PodIdentity, host: &str) -> bool {
-        (self.egress.knows(host) || from.egress.knows(host)) && self.policy.is_below_ceiling(&from.namespace, host, None)
+        (self.egress.knows(host) || from.egress.knows(host))
+            && self.policy.is_below_ceiling(&from.namespace, host, None)
     }
 
     /// The addresses of a host that the pod may reach; `None` if it may not, or there is none.
@@ -269,9 +270,10 @@ impl EgressClient {
         readdress(&mut request, if is_node_host(host) { NODE_HOST } else { host }, port)?;
         strip_connection(request.headers_mut());
         keep_body_of_get(&mut request).await;
-        let new = |resolver| Clients::new(self.trust.get_or_init(trust_of_host).clone(), resolver, &self.spawn);
-        let pinned =
-            only.map(|addrs| self.pinned.get_with(addrs.clone(), || Arc::new(new(Resolver(Some(addrs.into()))))));
+        let new =
+            |resolver| Clients::new(self.trust.get_or_init(trust_of_host).clone(), resolver, &self.spawn);
+        let pinned = only
+            .map(|addrs| self.pinned.get_with(addrs.clone(), || Arc::new(new(Resolver(Some(addrs.into()))))));
         let clients = pinned.as_deref().unwrap_or_else(|| self.clients.get_or_init(|| new(Resolver(None))));
         let client = if request.headers().contains_key(HOST) { &clients.http_1 } else { &clients.any };
         match client.request(request).await {

@@ -59,7 +59,10 @@ impl OutboundProxy {
 
     fn decide(&self, from: &PodIdentity, attempt: Attempt<'_>) -> Result<(), Denied> {
         let (path, to) = (&self.path, attempt.to);
-        if path.policy.is_confined(&from.namespace) && path.is_node_or_link(to.ip()) && !self.is_named_by_node(to) {
+        if path.policy.is_confined(&from.namespace)
+            && path.is_node_or_link(to.ip())
+            && !self.is_named_by_node(to)
+        {
             return Err(Denied::Node);
         }
         path.policy.decide(attempt)

@@ -80,7 +80,12 @@ impl DataPath {
     }
 
     /// Checks datagrams that `client` sends to `at` and that go to `endpoint`.
-    fn permit_datagrams(&self, client: IpAddr, at: SocketAddr, endpoint: (SocketAddr, Locality)) -> io::Result<()> {
+    fn permit_datagrams(
+        &self,
+        client: IpAddr,
+        at: SocketAddr,
+        endpoint: (SocketAddr, Locality),
+    ) -> io::Result<()> {
         let routes = self.routes();
         let service = routes.takers(at).map(|(_, port)| &*port.service);
         let caller = Caller { addr: client.to_canonical() }.into();

@@ -51,12 +51,15 @@ impl Receiver {
         let header = request.headers_mut().remove(HEADER);
         let (kind, envelope) = header.as_ref().and_then(Envelope::decode).ok_or(Refusal::Forbidden)?;
         let caller = Source { addr: self.admit(envelope)?, is_ingress: envelope.is_ingress };
-        let from = match (self.path.peers.owner(envelope.source), header.as_ref().and_then(Envelope::identity)) {
-            (Some(_), Some(identity)) if !caller.is_ingress => Some(Origin::RemotePod(caller.addr, identity)),
-            // Its node enforces nothing yet. Denying its pods would break allowed traffic during an upgrade.
-            (Some(_), None) => None,
-            _ => Some(Origin::Client(caller.addr)),
-        };
+        let from =
+            match (self.path.peers.owner(envelope.source), header.as_ref().and_then(Envelope::identity)) {
+                (Some(_), Some(identity)) if !caller.is_ingress => {
+                    Some(Origin::RemotePod(caller.addr, identity))
+                }
+                // Its node enforces nothing yet. Denying its pods would break allowed traffic during an upgrade.
+                (Some(_), None) => None,
+                _ => Some(Origin::Client(caller.addr)),
+            };
         let attempt = from.map(|from| Attempt { from, to: envelope.destination, protocol: kind.protocol() });
         attempt.map_or(Ok(()), |attempt| self.path.permit_link(attempt)).map_err(Refusal::Denied)?;
         let endpoint = self.path.endpoints.intern(envelope.destination, Locality::Here);

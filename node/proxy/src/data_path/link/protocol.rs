@@ -131,7 +131,12 @@ impl Refusal {
         let word = response.headers().get(HEADER)?;
         let denied = [Denied::Policy(Direction::Ingress), Denied::Policy(Direction::Egress), Denied::Node];
         let known = [Refusal::Unavailable, Refusal::Closed, Refusal::HttpOnly].into_iter();
-        Some(known.chain(denied.map(Refusal::Denied)).find(|known| word == known.word()).unwrap_or(Refusal::Forbidden))
+        Some(
+            known
+                .chain(denied.map(Refusal::Denied))
+                .find(|known| word == known.word())
+                .unwrap_or(Refusal::Forbidden),
+        )
     }
 }
 

@@ -137,7 +137,8 @@ impl Peer {
         is_complete: bool,
     ) -> Result<(ResponseFuture, SendStream<Bytes>, Lease), ConnectError> {
         let identity = self.dialer.policy.identity(envelope.source);
-        let header = envelope.encode(kind, identity.as_deref().unwrap_or_default()).map_err(io::Error::other)?;
+        let header =
+            envelope.encode(kind, identity.as_deref().unwrap_or_default()).map_err(io::Error::other)?;
         request.headers_mut().try_insert(HEADER, header).map_err(io::Error::other)?;
         let lease = self.lease(kind).await.map_err(ConnectError::Link)?;
         let mut sender = lease.sender.clone().ready().await.map_err(|error| {
