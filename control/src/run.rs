@@ -2,6 +2,7 @@
 
 mod admission;
 mod begin;
+mod image_rights;
 mod listen;
 mod security;
 mod start;
@@ -85,6 +86,8 @@ pub struct Options {
     pub security: Option<&'static Security>,
     /// The commit that `/version` reports.
     pub commit: &'static str,
+    /// When the registry frees disk space, and how much it leaves.
+    pub registry: isopod_registry::Settings,
     /// Keeps the cluster version from rising above this one. `None` allows the newest.
     pub max_cluster_version: Option<ClusterVersion>,
 }

@@ -8,6 +8,7 @@ mod audit;
 mod coalesce;
 mod connection;
 mod key_value;
+pub(crate) mod registry;
 mod stall;
 mod write_timeout;
 
@@ -181,7 +182,10 @@ where
         let (access, api) = (handlers.access.clone(), handlers.key_value.clone());
         return key_value::handle(access, api, identity, route, request).boxed();
     }
-    if !is_registry && !is_membership {
+    if is_registry {
+        return registry::handle(handlers.access.clone(), handlers.registry.clone(), identity, request).boxed();
+    }
+    if !is_membership {
         if identity.node().is_some()
             && request.uri().query().is_some_and(|query| query.contains("watch=true"))
         {
@@ -193,25 +197,19 @@ where
     }
     let (access, method) = (handlers.access.clone(), request.method().clone());
     let is_open = membership::serve::is_open(&method, path);
-    let (registry, routes) = (handlers.registry.clone(), handlers.routes.clone());
+    let routes = handlers.routes.clone();
     async move {
-        let verb = method.as_str().to_ascii_lowercase();
         let mut is_known = false;
         let decision = match access.identify(&identity, request.headers()).await {
             Ok(caller) => {
                 let path = request.uri().path();
                 is_known = caller.user != ANONYMOUS;
-                let attributes = match is_registry {
-                    true => Attributes::Path { verb: &verb, path },
-                    false => Attributes::Resource(of_isopod_path(&method, path)),
-                };
+                let attributes = Attributes::Resource(of_isopod_path(&method, path));
                 access.authorize(&caller, &attributes).await
             }
             Err(status) => Decision::Deny(status.message),
         };
         let mut response = match decision {
-            Decision::Allow if is_registry => registry.handle(request).await,
-            Decision::Deny(reason) if is_registry => isopod_registry::denied(&reason),
             Decision::Deny(reason) if !is_open => membership::serve::denied(&reason),
             _ => membership::serve::handle(routes, identity, request).await,
         };

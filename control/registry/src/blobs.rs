@@ -6,9 +6,10 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, SeekFrom};
+use std::ops::Range;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -22,10 +23,18 @@ use tokio_util::io::ReaderStream;
 
 use crate::error::Error;
 use crate::reference::Digest;
+use crate::space::Reserve;
 use crate::{Body, Limits};
 
 /// An upload to which nothing was added for so long was given up by its client, which need not say so.
 const ABANDONED: Duration = Duration::from_secs(600);
+/// The free disk space is checked before each so many bytes of an upload.
+const SPACE_CHECK_BYTES: u64 = 256 << 10;
+/// Callers with rights to only some repositories share this fraction of the open uploads per first path component.
+const SCOPE_SHARE: usize = 4;
+
+/// Orders [`touch`] and [`Blobs::remove_untouched`], so that a blob that was touched in time is not removed.
+static REMOVAL: Mutex<()> = Mutex::new(());
 
 /// The registry's directory could not be prepared.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +51,9 @@ pub struct OpenError {
 pub(super) struct Blobs {
     directory: PathBuf,
     limits: Limits,
+    reserve: Reserve,
+    /// Each further reference is a backup in progress.
+    pub(super) holds: Arc<()>,
     uploads: Mutex<HashMap<String, Upload>>,
 }
 
@@ -50,10 +62,12 @@ pub(super) struct Blobs {
 struct Upload {
     hasher: Sha256,
     length: u64,
+    /// Whose share of the open uploads it counts against.
+    scope: Option<String>,
 }
 
 impl Blobs {
-    pub(super) fn open(directory: &Path, limits: Limits) -> Result<Blobs, OpenError> {
+    pub(super) fn open(directory: &Path, limits: Limits, reserve: Reserve) -> Result<Blobs, OpenError> {
         let failed = |path: &Path, source| OpenError { path: path.to_owned(), source };
         let uploads = directory.join("uploads");
         if uploads.exists() {
@@ -65,7 +79,7 @@ impl Blobs {
         // What the API gives only to those who may have it is not for every user of the machine.
         std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o700))
             .map_err(|source| failed(directory, source))?;
-        Ok(Blobs { directory: directory.to_owned(), limits, uploads: Mutex::default() })
+        Ok(Blobs { directory: directory.to_owned(), limits, reserve, holds: Arc::new(()), uploads: Mutex::default() })
     }
 
     /// Where the blobs are.
@@ -74,7 +88,26 @@ impl Blobs {
     }
 
     pub(super) fn path(&self, digest: &Digest) -> PathBuf {
-        self.directory().join(&digest.hex()[..2]).join(digest.hex())
+        path_in(&self.directory, digest)
+    }
+
+    /// Whether a backup is in progress.
+    pub(super) fn is_held(&self) -> bool {
+        Arc::strong_count(&self.holds) > 1
+    }
+
+    /// Removes a blob unless it was touched after `since` or a backup is in progress. Returns the bytes freed. Blocks.
+    pub(super) fn remove_untouched(&self, digest: &Digest, since: SystemTime) -> io::Result<u64> {
+        let path = self.path(digest);
+        // The space is freed when the file is closed, which may be slow and comes after the lock's release.
+        let Ok(file) = File::open(&path) else { return Ok(0) };
+        let _ordered = REMOVAL.lock().unwrap_or_else(PoisonError::into_inner);
+        let Ok(metadata) = std::fs::metadata(&path) else { return Ok(0) };
+        if self.is_held() || metadata.modified()? > since {
+            return Ok(0);
+        }
+        std::fs::remove_file(&path)?;
+        Ok(file.metadata()?.len())
     }
 
     /// Length in bytes of a blob that is here.
@@ -104,19 +137,21 @@ impl Blobs {
     }
 
     fn uploads(&self) -> std::sync::MutexGuard<'_, HashMap<String, Upload>> {
-        self.uploads.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.uploads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Opens an upload and returns its id.
-    pub(super) async fn start(&self) -> Result<String, Error> {
+    pub(super) async fn start(&self, scope: Option<&str>) -> Result<String, Error> {
+        self.reserve.check(&self.directory, 0)?;
         self.forget_abandoned().await.map_err(|e| Error::internal("list the open uploads", &e))?;
         let id = uuid::Uuid::new_v4().to_string();
         {
             let mut uploads = self.uploads();
-            if uploads.len() >= self.limits.uploads_max {
+            let in_scope = uploads.values().filter(|upload| scope.is_some() && upload.scope.as_deref() == scope).count();
+            if uploads.len() >= self.limits.uploads_max || in_scope >= self.limits.uploads_max.div_ceil(SCOPE_SHARE) {
                 return Err(Error::too_many_uploads());
             }
-            uploads.insert(id.clone(), Upload { hasher: Sha256::new(), length: 0 });
+            uploads.insert(id.clone(), Upload { hasher: Sha256::new(), length: 0, scope: scope.map(str::to_owned) });
         }
         if let Err(error) = fs::write(self.upload_path(&id), b"").await {
             self.uploads().remove(&id);
@@ -126,7 +161,7 @@ impl Blobs {
     }
 
     /// By their files, which those have too whose writer was dropped with them in hand.
-    async fn forget_abandoned(&self) -> io::Result<()> {
+    pub(super) async fn forget_abandoned(&self) -> io::Result<()> {
         let mut drafts = fs::read_dir(self.directory.join("uploads")).await?;
         while let Some(draft) = drafts.next_entry().await? {
             let written = draft.metadata().await.and_then(|draft| draft.modified());
@@ -158,6 +193,10 @@ impl Blobs {
             }
             _ => self.receive(id, &mut upload, body).await,
         };
+        if outcome.as_ref().is_err_and(|error| error.status == http::StatusCode::INSUFFICIENT_STORAGE) {
+            self.discard(&self.upload_path(id)).await;
+            return outcome.map(|()| 0);
+        }
         let length = upload.length;
         self.uploads().insert(id.to_owned(), upload);
         outcome.map(|()| length)
@@ -171,6 +210,7 @@ impl Blobs {
         let failed = |e: io::Error| Error::internal("write a blob", &e);
         let mut file = fs::OpenOptions::new().write(true).open(self.upload_path(id)).await.map_err(failed)?;
         file.seek(SeekFrom::Start(upload.length)).await.map_err(failed)?;
+        let mut checked = upload.length;
         while let Some(frame) = body.frame().await {
             let frame = frame
                 .map_err(|e| Error::interrupted(format!("failed to read the request body: {}", e.into())))?;
@@ -181,6 +221,10 @@ impl Blobs {
                     "a blob may have at most {} bytes",
                     self.limits.blob_bytes_max
                 )));
+            }
+            if length > checked {
+                checked = length + SPACE_CHECK_BYTES;
+                self.reserve.check(&self.directory, checked - upload.length)?;
             }
             file.write_all(&data).await.map_err(failed)?;
             upload.hasher.update(&data);
@@ -206,6 +250,7 @@ impl Blobs {
         let directory = target.parent().expect("a blob's path has a folder");
         fs::create_dir_all(directory).await?;
         fs::File::open(draft).await?.sync_all().await?;
+        touch(draft);
         fs::rename(draft, &target).await?;
         fs::File::open(directory).await?.sync_all().await
     }
@@ -224,14 +269,22 @@ impl Blobs {
     }
 
     async fn discard(&self, draft: &Path) {
-        if let Err(error) = fs::remove_file(draft).await {
+        if let Err(error) = fs::remove_file(draft).await
+            && error.kind() != io::ErrorKind::NotFound
+        {
             tracing::warn!(path = %draft.display(), %error, "registry: failed to remove a finished upload");
         }
     }
 }
 
+/// Where a blob is below the registry's directory.
+pub(crate) fn path_in(directory: &Path, digest: &Digest) -> PathBuf {
+    directory.join("blobs/sha256").join(&digest.hex()[..2]).join(digest.hex())
+}
+
 /// Notes that somebody may be about to name this blob. False if it is not here.
 pub(crate) fn touch(path: &Path) -> bool {
+    let _ordered = REMOVAL.lock().unwrap_or_else(PoisonError::into_inner);
     let Ok(blob) = File::options().write(true).open(path) else { return false };
     if let Err(error) = blob.set_modified(SystemTime::now()) {
         tracing::debug!(path = %path.display(), %error, "registry: failed to update a blob's modification time");
@@ -239,11 +292,12 @@ pub(crate) fn touch(path: &Path) -> bool {
     true
 }
 
-/// The content of a blob that is here.
-pub(crate) async fn file_body(blobs: &Blobs, digest: &Digest) -> Result<Body, Error> {
+/// A range of a blob that is here.
+pub(crate) async fn file_body(blobs: &Blobs, digest: &Digest, range: Range<u64>) -> Result<Body, Error> {
     let file = fs::File::open(blobs.path(digest)).await;
-    let file = file.map_err(|e| Error::internal("open a blob", &e))?;
-    let frames = ReaderStream::with_capacity(file, 64 << 10);
+    let mut file = file.map_err(|e| Error::internal("open a blob", &e))?;
+    file.seek(SeekFrom::Start(range.start)).await.map_err(|e| Error::internal("read a blob", &e))?;
+    let frames = ReaderStream::with_capacity(file.take(range.end - range.start), 64 << 10);
     let frames = frames.map(|chunk| chunk.map(Frame::data).map_err(Into::into));
     Ok(StreamBody::new(frames).boxed_unsync())
 }

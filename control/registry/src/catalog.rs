@@ -1,189 +1,169 @@
-//! Manifests and tags in the replicated store.
-//!
-//! `/artifacts/manifests/<name>@<digest>` holds the media type, a line feed and the manifest.
-//! `/artifacts/tags/<name>:<tag>` holds a digest. `/artifacts/platforms/<name>@<digest>` holds a container image's
-//! platform. `/artifacts/wants/<name>@<digest>` holds a component's imports, one per line, for admission and the
-//! scheduler. Names cannot contain `@` or `:`, so one repository's keys are never a prefix of another's.
+//! Reads manifests and tags from the replicated store, and deletes them.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use bytes::Bytes;
-use isopod_raft_store::{Compare, KeyRange, Op, ReadError, Snapshot, Store, Txn};
+use isopod_raft_store::{Compare, Entry, KeyRange, Op, Revision, Snapshot, Store, Txn};
+use serde_json::Value;
 
 use crate::error::Error;
+use crate::keys::{self, MANIFESTS, PLATFORMS, PUSHES, Push, Release, UPLOADS, WANTS};
+use crate::manifest::Parts;
 use crate::reference::{Digest, Reference, RepositoryName};
 
-/// How often the deletion of a manifest gives way to pushes.
-const DELETE_TRIES: usize = 8;
+/// How often a conditional write is tried while others change what it depends on.
+pub(crate) const TRIES: usize = 8;
 
 /// A stored manifest.
-pub(super) struct Manifest {
-    pub(super) digest: Digest,
-    pub(super) media_type: String,
-    pub(super) content: Bytes,
+pub(crate) struct Manifest {
+    pub(crate) digest: Digest,
+    pub(crate) media_type: String,
+    pub(crate) content: Bytes,
+    /// When it was last pushed.
+    pub(crate) revision: Revision,
 }
 
-/// A manifest to be stored, with what its config tells.
-pub(super) struct Pushed {
-    pub(super) manifest: Manifest,
-    /// What a container image is for.
-    pub(super) platform: Option<String>,
-    /// What a component imports.
-    pub(super) wants: Vec<String>,
+impl Manifest {
+    fn decode(digest: Digest, entry: &Entry) -> Manifest {
+        let split = entry.value.iter().position(|byte| *byte == b'\n').unwrap_or(0);
+        let media_type = String::from_utf8_lossy(&entry.value[..split]).into_owned();
+        Manifest { digest, media_type, content: entry.value.slice(split + 1..), revision: entry.modified }
+    }
+
+    pub(crate) fn json(&self) -> Value {
+        serde_json::from_slice(&self.content).unwrap_or_default()
+    }
+
+    pub(crate) fn parts(&self) -> Parts {
+        Parts::of(&self.json())
+    }
 }
 
 #[derive(Clone)]
-pub(super) struct Catalog {
-    store: Store,
+pub(crate) struct Catalog {
+    pub(crate) store: Store,
 }
 
 impl Catalog {
-    pub(super) fn new(store: Store) -> Catalog {
-        Catalog { store }
-    }
-
-    /// The manifest that a tag or digest names.
-    pub(super) async fn manifest(
-        &self,
-        name: &RepositoryName,
-        reference: &Reference,
-    ) -> Result<Option<Manifest>, Error> {
-        let snapshot = self.newest().await?;
-        let digest = resolve(&snapshot, name, reference)?;
-        Ok(digest.and_then(|digest| stored(&snapshot, name, &digest)))
-    }
-
-    /// Stores a manifest and, by one transaction, lets the tag name it. `platform` is what its config says that the
-    /// image is for, `linux/amd64`.
-    pub(super) async fn put(
-        &self,
-        name: &RepositoryName,
-        tag: Option<&str>,
-        Pushed { manifest, platform, wants }: Pushed,
-    ) -> Result<(), Error> {
-        let mut value = Vec::with_capacity(manifest.media_type.len() + 1 + manifest.content.len());
-        value.extend_from_slice(manifest.media_type.as_bytes());
-        value.push(b'\n');
-        value.extend_from_slice(&manifest.content);
-        let mut ops = vec![Op::Put(manifest_key(name, &manifest.digest), value.into())];
-        if let Some(platform) = platform {
-            ops.push(Op::Put(platform_key(name, &manifest.digest), platform.into()));
-        }
-        if !wants.is_empty() {
-            ops.push(Op::Put(requirements_key(name, &manifest.digest), wants.join("\n").into()));
-        }
-        if let Some(tag) = tag {
-            ops.push(Op::Put(
-                tag_key(name, tag),
-                Bytes::copy_from_slice(manifest.digest.as_str().as_bytes()),
-            ));
-        }
-        self.commit(Txn { compares: vec![], ops }).await.map(drop)
-    }
-
-    /// Removes a tag, or a manifest with all its tags. `false` when there is none.
-    pub(super) async fn delete(&self, name: &RepositoryName, reference: &Reference) -> Result<bool, Error> {
-        let digest = match reference {
-            Reference::Digest(digest) => digest,
-            Reference::Tag(tag) => {
-                let key = tag_key(name, tag);
-                let txn = Txn { compares: vec![Compare::Present(key.clone())], ops: vec![Op::Delete(key)] };
-                return self.commit(txn).await;
-            }
-        };
-        for _ in 0..DELETE_TRIES {
-            let Some(txn) = deletion(&self.newest().await?, name, digest) else { return Ok(false) };
-            if self.commit(txn).await? {
-                return Ok(true);
-            }
-        }
-        Err(Error::unavailable(format!("the tags of {digest} keep changing: try again")))
-    }
-
-    async fn newest(&self) -> Result<Snapshot, Error> {
+    pub(crate) async fn newest(&self) -> Result<Snapshot, Error> {
         self.store.linearizable().await.map_err(|e| Error::internal("read the registry's catalog", &e))
     }
 
-    async fn commit(&self, txn: Txn) -> Result<bool, Error> {
+    /// Whether the conditions held.
+    pub(crate) async fn commit(&self, txn: Txn) -> Result<bool, Error> {
         let outcome =
             self.store.propose(txn).await.map_err(|e| Error::internal("write the registry's catalog", &e))?;
         Ok(outcome.failed.is_none())
     }
 
-    /// The digests, without their prefix, that all manifests name.
-    pub(super) async fn named_digests(&self) -> Result<HashSet<String>, ReadError> {
-        let snapshot = self.store.linearizable().await?;
-        let manifests = snapshot.range(&KeyRange::prefix(MANIFESTS));
-        Ok(manifests.flat_map(|(_, entry)| digests(&entry.value)).collect())
-    }
-
-    /// The layers and configs of all manifests, each once.
-    pub(super) async fn named_blobs(&self) -> Result<Vec<Digest>, ReadError> {
-        let snapshot = self.store.linearizable().await?;
-        let manifests = snapshot.range(&KeyRange::prefix(MANIFESTS)).filter_map(|(_, entry)| {
-            serde_json::from_slice(entry.value.splitn(2, |byte| *byte == b'\n').nth(1)?).ok()
-        });
-        let mut blobs: Vec<Digest> =
-            manifests.flat_map(|manifest| blobs_of(&manifest).unwrap_or_default()).collect();
-        blobs.sort_by(|a, b| a.as_str().cmp(b.as_str()));
-        blobs.dedup();
-        Ok(blobs)
-    }
-
-    /// Tags of a repository in order; `None` when the repository is not known.
-    pub(super) async fn tags(&self, name: &RepositoryName) -> Result<Option<Vec<String>>, Error> {
-        let snapshot = self.newest().await?;
-        let prefix = tag_prefix(name);
-        let tags: Vec<String> = snapshot
-            .range(&KeyRange::prefix(prefix.clone()))
-            .map(|(key, _)| String::from_utf8_lossy(&key[prefix.len()..]).into_owned())
-            .collect();
-        let manifests = KeyRange::prefix(format!("{MANIFESTS}{}@", name.as_str()));
-        let known = !tags.is_empty() || snapshot.range(&manifests).next().is_some();
-        Ok(known.then_some(tags))
-    }
-
-    /// All repositories in order.
-    pub(super) async fn repositories(&self) -> Result<Vec<String>, Error> {
-        let snapshot = self.newest().await?;
-        let mut names: Vec<String> = snapshot
-            .range(&KeyRange::prefix(MANIFESTS))
-            .filter_map(|(key, _)| {
-                let text = String::from_utf8_lossy(&key[MANIFESTS.len()..]);
-                text.split_once('@').map(|(name, _)| name.to_owned())
-            })
-            .collect();
-        names.sort();
-        names.dedup();
-        Ok(names)
-    }
-}
-
-/// What removes a manifest with the tags that name it, as long as they do; `None` when there is no such manifest.
-fn deletion(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> Option<Txn> {
-    let manifest = manifest_key(name, digest);
-    // A push that gives it another tag writes it anew.
-    let mut compares = vec![Compare::Modified(manifest.clone(), snapshot.get(&manifest)?.modified)];
-    let mut ops =
-        [manifest, platform_key(name, digest), requirements_key(name, digest)].map(Op::Delete).to_vec();
-    for (tag, entry) in snapshot.range(&KeyRange::prefix(tag_prefix(name))) {
-        if entry.value == digest.as_str().as_bytes() {
-            compares.push(Compare::Modified(tag.clone(), entry.modified));
-            ops.push(Op::Delete(tag.clone()));
+    /// Removes a tag, or a manifest with all its tags. `false` when there is none.
+    pub(crate) async fn delete(&self, name: &RepositoryName, reference: &Reference) -> Result<bool, Error> {
+        let digest = match reference {
+            Reference::Digest(digest) => digest,
+            Reference::Tag(tag) => {
+                let key = keys::tag(name, tag);
+                let txn = Txn { compares: vec![Compare::Present(key.clone())], ops: vec![Op::Delete(key)] };
+                return self.commit(txn).await;
+            }
+        };
+        for _ in 0..TRIES {
+            let snapshot = self.newest().await?;
+            let Some(manifest) = stored(&snapshot, name, digest) else { return Ok(false) };
+            let mut txn = deletion(&snapshot, name, &[&manifest]);
+            txn.ops.extend(releases(&[&manifest]));
+            if self.commit(txn).await? {
+                return Ok(true);
+            }
         }
+        Err(Error::unavailable(format!("the repository of {digest} keeps changing: try again")))
     }
-    Some(Txn { compares, ops })
 }
 
-/// The layers and the config that a manifest names.
-pub(super) fn blobs_of(manifest: &serde_json::Value) -> Result<Vec<Digest>, Error> {
-    let layers = manifest["layers"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let named = layers.iter().chain(manifest.get("config")).filter_map(|part| part["digest"].as_str());
-    named.map(Digest::parse).collect()
+/// Removes manifests with their tags, on condition that the repository is still as in the snapshot.
+pub(crate) fn deletion(snapshot: &Snapshot, name: &RepositoryName, manifests: &[&Manifest]) -> Txn {
+    let unchanged = |range| Compare::RangeUnchanged(range, snapshot.revision());
+    let (mut ops, mut tags) = (Vec::new(), tags_by_digest(snapshot, name));
+    for Manifest { digest, .. } in manifests {
+        ops.extend([MANIFESTS, PLATFORMS, WANTS, PUSHES].map(|table| Op::Delete(keys::of(table, name, digest))));
+        let own = tags.remove(digest.as_str()).unwrap_or_default();
+        ops.extend(own.iter().map(|tag| Op::Delete(keys::tag(name, tag))));
+    }
+    Txn { compares: vec![unchanged(keys::range(MANIFESTS, name)), unchanged(keys::tags(name))], ops }
+}
+
+/// Tells all members to remove those blobs of the manifests that no other manifest names.
+pub(crate) fn releases(manifests: &[&Manifest]) -> Vec<Op> {
+    let blobs: HashSet<Digest> =
+        manifests.iter().flat_map(|manifest| manifest.parts().blobs).map(|blob| blob.digest).collect();
+    let release = Release { at: keys::now(), pending: true };
+    blobs.iter().map(|digest| keys::put(keys::released(digest), &release)).collect()
+}
+
+/// The manifests whose keys are in `range`.
+pub(crate) fn manifests_in(snapshot: &Snapshot, range: &KeyRange) -> Vec<(RepositoryName, Manifest)> {
+    let found = snapshot.range(range).filter_map(|(key, entry)| {
+        let (name, digest) = keys::parse(MANIFESTS, key)?;
+        Some((name, Manifest::decode(digest, entry)))
+    });
+    found.collect()
+}
+
+pub(crate) fn manifests(snapshot: &Snapshot, name: &RepositoryName) -> Vec<Manifest> {
+    manifests_in(snapshot, &keys::range(MANIFESTS, name)).into_iter().map(|(_, manifest)| manifest).collect()
+}
+
+/// Those that have the digest anywhere in their text, which is cheaper to tell than what they refer to.
+pub(crate) fn mentioning(snapshot: &Snapshot, range: &KeyRange, digest: &Digest) -> Vec<Manifest> {
+    let finder = memchr::memmem::Finder::new(digest.hex());
+    let found = snapshot.range(range).filter(|(_, entry)| finder.find(&entry.value).is_some());
+    found.filter_map(|(key, entry)| Some(Manifest::decode(keys::parse(MANIFESTS, key)?.1, entry))).collect()
+}
+
+/// Whether a manifest in the range has the blob as a layer or as its config.
+pub(crate) fn names_blob(snapshot: &Snapshot, range: &KeyRange, digest: &Digest) -> bool {
+    let candidates = mentioning(snapshot, range, digest);
+    candidates.iter().any(|manifest| manifest.parts().blobs.iter().any(|blob| blob.digest == *digest))
+}
+
+/// Whether the blob was uploaded to this repository, or a manifest of it names the blob.
+pub(crate) fn has_blob(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> bool {
+    snapshot.get(&keys::of(UPLOADS, name, digest)).is_some()
+        || names_blob(snapshot, &keys::range(MANIFESTS, name), digest)
+}
+
+pub(crate) fn is_released(snapshot: &Snapshot, digest: &Digest) -> bool {
+    snapshot.get(&keys::released(digest)).and_then(keys::decode::<Release>).is_some_and(|release| release.pending)
+}
+
+pub(crate) fn exists(snapshot: &Snapshot, name: &RepositoryName) -> bool {
+    snapshot.range(&keys::range(MANIFESTS, name)).next().is_some()
+}
+
+/// All repositories in order.
+pub(crate) fn repositories(snapshot: &Snapshot) -> Vec<RepositoryName> {
+    let range = KeyRange::prefix(MANIFESTS);
+    let mut names: Vec<_> = snapshot.range(&range).filter_map(|(key, _)| Some(keys::parse(MANIFESTS, key)?.0)).collect();
+    names.dedup();
+    names.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+    names
+}
+
+/// The tags of a repository in order, each with its digest.
+pub(crate) fn tags(snapshot: &Snapshot, name: &RepositoryName) -> Vec<(String, String)> {
+    let (range, text) = (keys::tags(name), |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned());
+    snapshot.range(&range).map(|(key, entry)| (text(&key[range.start.len()..]), text(&entry.value))).collect()
+}
+
+pub(crate) fn tags_by_digest(snapshot: &Snapshot, name: &RepositoryName) -> BTreeMap<String, Vec<String>> {
+    let mut by_digest: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (tag, digest) in tags(snapshot, name) {
+        by_digest.entry(digest).or_default().push(tag);
+    }
+    by_digest
 }
 
 /// The digest that a tag or digest names, as far as the snapshot knows.
-pub(super) fn resolve(
+pub(crate) fn resolve(
     snapshot: &Snapshot,
     name: &RepositoryName,
     reference: &Reference,
@@ -191,65 +171,62 @@ pub(super) fn resolve(
     match reference {
         Reference::Digest(digest) => Ok(Some(digest.clone())),
         Reference::Tag(tag) => {
-            let entry = snapshot.get(&tag_key(name, tag));
+            let entry = snapshot.get(&keys::tag(name, tag));
             entry.map(|entry| Digest::parse(&String::from_utf8_lossy(&entry.value))).transpose()
         }
     }
 }
 
 /// The manifest with this digest.
-pub(super) fn stored(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> Option<Manifest> {
-    let entry = snapshot.get(&manifest_key(name, digest))?;
-    let split = entry.value.iter().position(|b| *b == b'\n').unwrap_or(0);
-    let media_type = String::from_utf8_lossy(&entry.value[..split]).into_owned();
-    Some(Manifest { digest: digest.clone(), media_type, content: entry.value.slice(split + 1..) })
+pub(crate) fn stored(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> Option<Manifest> {
+    Some(Manifest::decode(digest.clone(), snapshot.get(&keys::of(MANIFESTS, name, digest))?))
+}
+
+/// The last push of a manifest; `None` if a member of an earlier release took it.
+pub(crate) fn last_push(snapshot: &Snapshot, name: &RepositoryName, manifest: &Manifest) -> Option<Push> {
+    let entry = snapshot.get(&keys::of(PUSHES, name, &manifest.digest))?;
+    keys::decode(entry).filter(|_| entry.modified >= manifest.revision)
 }
 
 /// What the container image with this digest is for, `linux/amd64`.
-pub(super) fn platform(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> Option<String> {
-    let entry = snapshot.get(&platform_key(name, digest))?;
+pub(crate) fn platform(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> Option<String> {
+    let entry = snapshot.get(&keys::of(PLATFORMS, name, digest))?;
     Some(String::from_utf8_lossy(&entry.value).into_owned())
 }
 
-const MANIFESTS: &str = "/artifacts/manifests/";
-const TAGS: &str = "/artifacts/tags/";
-const PLATFORMS: &str = "/artifacts/platforms/";
-const WANTS: &str = "/artifacts/wants/";
-
 /// The imports of a component, as its config listed them.
-pub(super) fn wants(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> Vec<String> {
-    let entry = snapshot.get(&requirements_key(name, digest));
+pub(crate) fn wants(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> Vec<String> {
+    let entry = snapshot.get(&keys::of(WANTS, name, digest));
     let names = entry.map(|entry| String::from_utf8_lossy(&entry.value).into_owned()).unwrap_or_default();
     names.lines().map(str::to_owned).collect()
 }
 
-fn requirements_key(name: &RepositoryName, digest: &Digest) -> Bytes {
-    format!("{WANTS}{}@{digest}", name.as_str()).into()
+/// The layers and configs of all manifests in a state of the store, sorted, each once.
+pub fn blobs_in(snapshot: &Snapshot) -> Vec<Digest> {
+    let manifests = manifests_in(snapshot, &KeyRange::prefix(MANIFESTS));
+    let mut blobs: Vec<Digest> =
+        manifests.iter().flat_map(|(_, manifest)| manifest.parts().blobs).map(|blob| blob.digest).collect();
+    blobs.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+    blobs.dedup();
+    blobs
 }
 
-fn manifest_key(name: &RepositoryName, digest: &Digest) -> Bytes {
-    format!("{MANIFESTS}{}@{digest}", name.as_str()).into()
+/// The blobs that must stay. Manifests of earlier releases may have any form, so every digest in their text counts.
+pub(crate) fn needed_blobs(snapshot: &Snapshot) -> HashSet<Digest> {
+    let uploads = KeyRange::prefix(UPLOADS);
+    let mut needed: HashSet<Digest> =
+        snapshot.range(&uploads).filter_map(|(key, _)| Some(keys::parse(UPLOADS, key)?.1)).collect();
+    for (name, manifest) in manifests_in(snapshot, &KeyRange::prefix(MANIFESTS)) {
+        needed.extend(manifest.parts().blobs.into_iter().map(|blob| blob.digest));
+        if last_push(snapshot, &name, &manifest).is_none() {
+            needed.extend(digests(&manifest.content));
+        }
+    }
+    needed
 }
 
-fn platform_key(name: &RepositoryName, digest: &Digest) -> Bytes {
-    format!("{PLATFORMS}{}@{digest}", name.as_str()).into()
-}
-
-fn tag_prefix(name: &RepositoryName) -> Bytes {
-    format!("{TAGS}{}:", name.as_str()).into()
-}
-
-fn tag_key(name: &RepositoryName, tag: &str) -> Bytes {
-    format!("{TAGS}{}:{tag}", name.as_str()).into()
-}
-
-/// All digests in a text, without their prefix.
-pub(crate) fn digests(text: &[u8]) -> impl Iterator<Item = String> {
-    let text = String::from_utf8_lossy(text).into_owned();
-    let found: Vec<String> = text
-        .match_indices("sha256:")
-        .filter_map(|(at, _)| Digest::parse(text.get(at..at + 71)?).ok())
-        .map(|digest| digest.hex().to_owned())
-        .collect();
-    found.into_iter()
+/// All digests in a text.
+pub(crate) fn digests(text: &[u8]) -> impl Iterator<Item = Digest> {
+    memchr::memmem::find_iter(text, "sha256:")
+        .filter_map(|at| Digest::parse(std::str::from_utf8(text.get(at..at + 71)?).ok()?).ok())
 }

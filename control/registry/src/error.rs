@@ -58,7 +58,7 @@ impl Error {
         Error::new(
             StatusCode::BAD_REQUEST,
             "MANIFEST_BLOB_UNKNOWN",
-            format!("the manifest references blob {digest}, which was not pushed"),
+            format!("the manifest references {digest}, which was not pushed to this repository"),
         )
     }
 
@@ -106,6 +106,18 @@ impl Error {
         Error::new(StatusCode::BAD_REQUEST, "BLOB_UPLOAD_INVALID", message)
     }
 
+    pub(crate) fn unauthorized() -> Error {
+        Error::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", "authentication required: log in with a valid token as the password")
+    }
+
+    pub(crate) fn no_space(message: impl Into<String>) -> Error {
+        Error::new(StatusCode::INSUFFICIENT_STORAGE, "DENIED", message)
+    }
+
+    pub(crate) fn range_invalid(length: u64) -> Error {
+        Error::new(StatusCode::RANGE_NOT_SATISFIABLE, "RANGE_INVALID", format!("the blob has {length} bytes"))
+    }
+
     pub(crate) fn denied(reason: &str) -> Error {
         Error::new(StatusCode::FORBIDDEN, "DENIED", reason)
     }
@@ -122,6 +134,10 @@ impl Error {
         *response.status_mut() = self.status;
         let json = http::HeaderValue::from_static("application/json");
         response.headers_mut().insert(header::CONTENT_TYPE, json);
+        if self.status == StatusCode::UNAUTHORIZED {
+            let challenge = http::HeaderValue::from_static("Basic realm=\"isopod\"");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        }
         response
     }
 }

@@ -4,21 +4,40 @@
 //! store, so a tag changes in one committed write. Image references with the host `registry.local` refer to this
 //! registry.
 
+mod backup;
 mod blobs;
 mod catalog;
+mod collect;
 mod error;
+mod keys;
+mod listing;
+mod manifest;
+mod owner;
+mod push;
+mod quota;
 mod reference;
 mod repair;
 mod replication;
+mod response;
+mod rights;
 mod route;
 mod runtimes;
 mod serve;
+mod space;
 mod sweep;
+mod unused;
+mod usage;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
+pub use backup::{BlobHold, restore_blob};
 pub use blobs::OpenError;
+pub use catalog::blobs_in;
+pub use owner::PRIVATE_LABEL;
+pub use rights::{Caller, RESOURCE, Right, check_images};
+use tokio_util::sync::CancellationToken;
 use bytes::Bytes;
 use http::Response;
 use http_body_util::combinators::UnsyncBoxBody;
@@ -55,12 +74,32 @@ impl Default for Limits {
     }
 }
 
+/// When the registry frees disk space, and how much it leaves.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Settings {
+    /// How long a displaced image is kept after the last object has stopped naming it.
+    pub retention: Duration,
+    /// Bytes of the disk that blobs never take, besides twice the store's size. `None` is a tenth, from 64 MiB to 4 GiB.
+    pub disk_reserve: Option<u64>,
+}
+
+impl Default for Settings {
+    /// Images are retained for seven days.
+    fn default() -> Settings {
+        Settings { retention: Duration::from_secs(7 * 86_400), disk_reserve: None }
+    }
+}
+
 /// The registry of this member. Cheap to clone.
 #[derive(Clone)]
 pub struct Registry {
     blobs: Arc<blobs::Blobs>,
     catalog: catalog::Catalog,
     others: Arc<dyn PeerRegistries>,
+    retention: Duration,
+    /// Held while the store is searched for images in use.
+    scanning: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Registry {
@@ -73,23 +112,56 @@ impl Registry {
         others: Arc<dyn PeerRegistries>,
         limits: Limits,
     ) -> Result<Registry, OpenError> {
-        let blobs = Arc::new(blobs::Blobs::open(&data_dir.join("registry"), limits)?);
-        Ok(Registry { blobs, catalog: catalog::Catalog::new(store), others })
+        Registry::open_with(data_dir, store, others, limits, Settings::default())
     }
 
-    /// Answers one request below `/v2`. The caller has been authorized for its method and path.
+    /// As [`Registry::open`], with other than the default settings.
+    pub fn open_with(
+        data_dir: &Path,
+        store: Store,
+        others: Arc<dyn PeerRegistries>,
+        limits: Limits,
+        settings: Settings,
+    ) -> Result<Registry, OpenError> {
+        let reserve = space::Reserve { store: store.clone(), bytes: settings.disk_reserve };
+        let blobs = Arc::new(blobs::Blobs::open(&data_dir.join("registry"), limits, reserve)?);
+        let (catalog, retention) = (catalog::Catalog { store }, settings.retention);
+        Ok(Registry { blobs, catalog, others, retention, scanning: Arc::default() })
+    }
+
+    /// Collects unused images and removes their blobs, until `shutdown`.
+    pub async fn keep_clean(self, shutdown: CancellationToken) {
+        let all = futures::future::join3(self.collect_periodically(), self.sweep_hourly(), self.follow_releases());
+        shutdown.run_until_cancelled(Box::pin(all)).await;
+    }
+
+    /// Answers one request below `/v2`, as far as the caller's rights allow.
+    pub async fn handle_as<B>(&self, caller: &dyn Caller, request: http::Request<B>) -> Response<Body>
+    where
+        B: http_body::Body<Data = Bytes> + Unpin,
+        B::Error: Into<BoxError>,
+    {
+        serve::answer(self, caller, request).await
+    }
+
+    /// Answers one request below `/v2`. The caller has all rights.
     pub async fn handle<B>(&self, request: http::Request<B>) -> Response<Body>
     where
         B: http_body::Body<Data = Bytes> + Unpin,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        serve::answer(self, request).await
+        serve::answer(self, &rights::Administrator, request).await
     }
 }
 
 /// The answer to a caller who may not do what they asked.
 pub fn denied(reason: &str) -> Response<Body> {
     error::Error::denied(reason).into_response()
+}
+
+/// The response to invalid credentials, with the challenge that makes registry clients send a password.
+pub fn unauthorized() -> Response<Body> {
+    error::Error::unauthorized().into_response()
 }
 
 // Former names.

@@ -80,7 +80,8 @@ impl Digest {
         &self.0
     }
 
-    pub(super) fn hex(&self) -> &str {
+    /// The 64 digits, without `sha256:`.
+    pub fn hex(&self) -> &str {
         &self.0["sha256:".len()..]
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::reference::{Digest, RepositoryName};
-use crate::{Registry, replication};
+use crate::{Registry, catalog, replication};
 
 /// From one look for blobs that are missing to the next, unless the members change.
 const PERIOD: Duration = Duration::from_secs(600);
@@ -68,9 +68,14 @@ impl Registry {
         }
     }
 
+    async fn named_blobs(&self) -> Result<Vec<Digest>, String> {
+        let snapshot = self.catalog.store.linearizable().await.map_err(|error| error.to_string())?;
+        Ok(catalog::blobs_in(&snapshot))
+    }
+
     /// The only sound copy of a blob may be on the member that leaves.
     async fn remove_damaged(&self) -> Result<(), String> {
-        for digest in self.catalog.named_blobs().await.map_err(|error| error.to_string())? {
+        for digest in self.named_blobs().await? {
             if let Err(error) = self.blobs.remove_if_damaged(&digest).await {
                 tracing::error!(%digest, %error, "registry: failed to read a blob");
             }
@@ -81,7 +86,7 @@ impl Registry {
     /// Fetches what is missing, and returns all that manifests name and that is here then. It is an error if the member at `needed`
     /// fails to give something.
     async fn gather(&self, needed: Option<&str>) -> Result<Vec<Digest>, String> {
-        let named = self.catalog.named_blobs().await.map_err(|error| error.to_string())?;
+        let named = self.named_blobs().await?;
         let (mut here, name) = (Vec::with_capacity(named.len()), RepositoryName::of_members());
         let mut givers = self.others.addresses();
         for digest in named {

@@ -183,7 +183,7 @@ async fn fetch(
     }
     let length = response.headers().get(http::header::CONTENT_LENGTH);
     let length = length.and_then(|length| length.to_str().ok()?.parse().ok()).unwrap_or(0);
-    let id = blobs.start().await.map_err(|error| error.message)?;
+    let id = blobs.start(None).await.map_err(|error| error.message)?;
     let receive = async {
         blobs.append(&id, None, response.into_body()).await?;
         blobs.finish(&id, digest).await
@@ -254,7 +254,7 @@ pub(super) async fn give(
             continue;
         }
         let length = blobs.length(digest).await.unwrap_or(0);
-        let content = crate::blobs::file_body(blobs, digest).await.map_err(|error| error.message)?;
+        let content = crate::blobs::file_body(blobs, digest, 0..length).await.map_err(|error| error.message)?;
         let path = format!("/v2/{}/blobs/uploads/?digest={digest}", name.as_str());
         let upload = others.ask(address.to_owned(), request(Method::POST, &path, content));
         let answer = tokio::time::timeout(transfer_timeout(length), upload).await??;

@@ -10,7 +10,11 @@ use crate::reference::{Digest, Reference, RepositoryName};
 pub(super) enum Operation {
     Base,
     Catalog,
+    Images,
+    Prefix,
+    Prune,
     Tags(RepositoryName),
+    Referrers { name: RepositoryName, digest: Digest },
     GetManifest { name: RepositoryName, reference: Reference },
     PutManifest { name: RepositoryName, reference: Reference },
     DeleteManifest { name: RepositoryName, reference: Reference },
@@ -19,7 +23,7 @@ pub(super) enum Operation {
     UploadStatus { name: RepositoryName, id: String },
     AppendUpload { name: RepositoryName, id: String },
     FinishUpload { name: RepositoryName, id: String },
-    CancelUpload { id: String },
+    CancelUpload { name: RepositoryName, id: String },
 }
 
 /// Finds the operation. A repository name may hold slashes, so the words after it are searched from the end.
@@ -29,7 +33,11 @@ pub(super) fn route(method: &Method, path: &str) -> Result<Operation, Error> {
     match rest {
         "" if reads => return Ok(Operation::Base),
         "_catalog" if reads => return Ok(Operation::Catalog),
-        "" | "_catalog" => return Err(Error::unsupported()),
+        // Extensions, named as the specification reserves for them.
+        "_isopod/images" if reads => return Ok(Operation::Images),
+        "_isopod/prefix" if reads => return Ok(Operation::Prefix),
+        "_isopod/prune" if method == Method::POST => return Ok(Operation::Prune),
+        "" | "_catalog" | "_isopod/images" | "_isopod/prefix" | "_isopod/prune" => return Err(Error::unsupported()),
         _ => {}
     }
     let parts: Vec<&str> = rest.split('/').collect();
@@ -47,7 +55,9 @@ pub(super) fn route(method: &Method, path: &str) -> Result<Operation, Error> {
             Ok(Operation::GetBlob { name: repository(name)?, digest: Digest::parse(digest)? })
         }
         [_, .., "blobs", _] => Err(Error::unsupported()),
-        // Also `referrers`: by a 404 clients know to keep signatures under tags (OCI Distribution, "Unavailable Referrers API").
+        [name @ .., "referrers", digest] if reads => {
+            Ok(Operation::Referrers { name: repository(name)?, digest: Digest::parse(digest)? })
+        }
         _ => Err(Error::not_found()),
     }
 }
@@ -70,7 +80,7 @@ fn upload(method: &Method, name: RepositoryName, id: String) -> Result<Operation
         Method::GET => Ok(Operation::UploadStatus { name, id }),
         Method::PATCH => Ok(Operation::AppendUpload { name, id }),
         Method::PUT => Ok(Operation::FinishUpload { name, id }),
-        Method::DELETE => Ok(Operation::CancelUpload { id }),
+        Method::DELETE => Ok(Operation::CancelUpload { name, id }),
         _ => Err(Error::unsupported()),
     }
 }

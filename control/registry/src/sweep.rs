@@ -1,59 +1,100 @@
-//! Garbage collection of blobs that no manifest references.
+//! Removes this member's blobs that no manifest references.
 //!
-//! Clients push or check blobs before they push the manifest, so blobs written or requested in the last hour are kept.
+//! Clients push or check blobs before they push the manifest, so the hourly sweep keeps blobs that were written or requested
+//! in the last hour. The blobs of a deleted manifest are *released* and go at once. A push that names a released blob
+//! first withdraws the release, then touches the blob, and commits only if the blob was not released again; a sweep keeps
+//! what was touched after it began. So no committed manifest loses a blob.
 
-use std::collections::HashSet;
-use std::path::Path;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
-use tokio_util::sync::CancellationToken;
+use isopod_raft_store::{KeyRange, Revision, Snapshot};
 
-use crate::Registry;
+use crate::blobs::Blobs;
+use crate::keys::{self, RELEASED, Release};
+use crate::reference::Digest;
+use crate::{Registry, catalog};
 
 /// From one sweep to the next.
 const PERIOD: Duration = Duration::from_secs(3600);
 /// What was touched since is left alone.
 const YOUNG: Duration = Duration::from_secs(3600);
+/// How often a member looks for blobs that were released through another one.
+const RELEASE_PERIOD: Duration = Duration::from_secs(5);
 
 impl Registry {
-    /// Sweeps from time to time, until `shutdown`.
-    pub async fn keep_clean(self, shutdown: CancellationToken) {
-        let sweeps = async {
-            loop {
-                tokio::time::sleep(PERIOD).await;
-                match self.sweep(YOUNG).await {
-                    Ok(0) => {}
-                    Ok(bytes) => tracing::info!(bytes, "registry: removed unreferenced blobs"),
-                    Err(error) => tracing::warn!(%error, "registry: failed to remove unreferenced blobs"),
-                }
-            }
-        };
-        shutdown.run_until_cancelled(sweeps).await;
+    pub(crate) async fn sweep_hourly(&self) {
+        loop {
+            tokio::time::sleep(PERIOD).await;
+            report(self.sweep(YOUNG).await);
+        }
     }
 
-    /// Removes what no manifest names and nobody touched for so long. Returns how many bytes that gave.
-    pub(super) async fn sweep(&self, young: Duration) -> io::Result<u64> {
-        let directory = self.blobs.directory();
-        // The state after the sweep began: a manifest that came before is in it.
-        let named = self.catalog.named_digests().await.map_err(io::Error::other)?;
-        tokio::task::spawn_blocking(move || remove_unnamed(&directory, &named, young)).await?
-    }
-}
-
-fn remove_unnamed(directory: &Path, named: &HashSet<String>, young: Duration) -> io::Result<u64> {
-    let mut freed = 0;
-    for shelf in fs::read_dir(directory)? {
-        for blob in fs::read_dir(shelf?.path())? {
-            let blob = blob?;
-            let meta = blob.metadata()?;
-            let is_young = meta.modified()?.elapsed().map_or(true, |age| age < young);
-            let is_named = blob.file_name().to_str().is_none_or(|hex| named.contains(hex));
-            if !is_young && !is_named {
-                fs::remove_file(blob.path())?;
-                freed += meta.len();
+    pub(crate) async fn follow_releases(&self) {
+        let mut handled = Revision::default();
+        loop {
+            tokio::time::sleep(RELEASE_PERIOD).await;
+            let snapshot = self.catalog.store.snapshot();
+            let has_work = released(&snapshot, handled).iter().any(|digest| self.blobs.path(digest).exists());
+            if !has_work || (!self.blobs.is_held() && report(self.sweep_released().await)) {
+                handled = snapshot.revision();
             }
         }
     }
-    Ok(freed)
+
+    /// Removes what no manifest names and nobody touched for so long. Returns how many bytes that gave.
+    pub(crate) async fn sweep(&self, young: Duration) -> io::Result<u64> {
+        self.blobs.forget_abandoned().await?;
+        self.remove_unneeded(SystemTime::now() - young, |blobs, _| all(blobs)).await
+    }
+
+    /// Removes the released blobs that no manifest names. Returns how many bytes that gave.
+    pub(crate) async fn sweep_released(&self) -> io::Result<u64> {
+        self.remove_unneeded(SystemTime::now(), |_, snapshot| Ok(released(snapshot, Revision::default()))).await
+    }
+
+    async fn remove_unneeded(
+        &self,
+        untouched_since: SystemTime,
+        candidates: fn(&Blobs, &Snapshot) -> io::Result<Vec<Digest>>,
+    ) -> io::Result<u64> {
+        // The state after the sweep began: a manifest that came before is in it.
+        let snapshot = self.catalog.store.linearizable().await.map_err(io::Error::other)?;
+        let blobs = Arc::clone(&self.blobs);
+        let remove = move || -> io::Result<u64> {
+            let (candidates, needed) = (candidates(&blobs, &snapshot)?, catalog::needed_blobs(&snapshot));
+            let unneeded = candidates.iter().filter(|digest| !needed.contains(*digest));
+            unneeded.map(|digest| blobs.remove_untouched(digest, untouched_since)).sum()
+        };
+        tokio::task::spawn_blocking(remove).await?
+    }
+}
+
+/// Logs the outcome of a sweep, and returns whether it succeeded.
+pub(crate) fn report(outcome: io::Result<u64>) -> bool {
+    match &outcome {
+        Ok(0) => {}
+        Ok(bytes) => tracing::info!(bytes, "registry: removed unreferenced blobs"),
+        Err(error) => tracing::warn!(%error, "registry: failed to remove unreferenced blobs"),
+    }
+    outcome.is_ok()
+}
+
+fn released(snapshot: &Snapshot, after: Revision) -> Vec<Digest> {
+    let range = KeyRange::prefix(RELEASED);
+    let pending = snapshot.range(&range).filter(|(_, entry)| {
+        entry.modified > after && keys::decode::<Release>(entry).is_some_and(|release| release.pending)
+    });
+    pending.filter_map(|(key, _)| catalog::digests(key).next()).collect()
+}
+
+fn all(blobs: &Blobs) -> io::Result<Vec<Digest>> {
+    let mut digests = Vec::new();
+    for directory in fs::read_dir(blobs.directory())? {
+        for blob in fs::read_dir(directory?.path())? {
+            digests.extend(Digest::parse(&format!("sha256:{}", blob?.file_name().to_string_lossy())).ok());
+        }
+    }
+    Ok(digests)
 }

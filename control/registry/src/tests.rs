@@ -1,5 +1,8 @@
 //! Tests of the distribution API: monolithic and chunked push, pull, list, delete and errors.
 
+mod collection;
+mod rights;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,11 +10,36 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
-use isopod_raft_store::{Config, Store};
-use serde_json::json;
+use isopod_raft_store::{Config, Op, Store, Txn};
+use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::{Body, Digest, Limits, NoPeers, PeerRegistries, PeerResponse, Registry, Runtimes};
+
+const IMAGE: &str = "application/vnd.oci.image.manifest.v1+json";
+const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+
+fn descriptor(media_type: &str, content: &[u8]) -> Value {
+    json!({ "mediaType": media_type, "digest": Digest::of(content).to_string(), "size": content.len() })
+}
+
+/// An image with the config `{}` and one layer.
+fn image(layer: &[u8]) -> Value {
+    json!({ "schemaVersion": 2, "mediaType": IMAGE, "config": descriptor("application/json", b"{}"),
+            "layers": [descriptor("application/wasm", layer)] })
+}
+
+fn entry(manifest: &Value) -> Value {
+    descriptor(IMAGE, manifest.to_string().as_bytes())
+}
+
+fn index(entries: &[Value]) -> Value {
+    json!({ "schemaVersion": 2, "mediaType": INDEX, "manifests": entries })
+}
+
+fn digest_of(manifest: &Value) -> Digest {
+    Digest::of(manifest.to_string().as_bytes())
+}
 
 struct Fixture {
     registry: Registry,
@@ -76,19 +104,47 @@ impl Fixture {
         digest
     }
 
-    async fn push_app(&self, tag: &str) -> Digest {
-        let (config, layer) = (self.push_blob(b"{}").await, self.push_blob(b"\0asm").await);
-        let manifest = json!({
-            "schemaVersion": 2,
-            "config": { "digest": config.to_string() },
-            "layers": [{ "digest": layer.to_string() }],
-        })
-        .to_string();
-        let kind = [("content-type", "application/vnd.oci.image.manifest.v1+json")];
-        let answer = self.send("PUT", &format!("/v2/app/manifests/{tag}"), &kind, manifest.as_bytes()).await;
-        assert_eq!(answer.status(), StatusCode::CREATED);
-        Digest::of(manifest.as_bytes())
+    /// Sends a manifest to `<repository>/manifests/<reference>`.
+    async fn put(&self, path: &str, manifest: &Value) -> Response<Body> {
+        self.send("PUT", &format!("/v2/{path}"), &[], manifest.to_string().as_bytes()).await
     }
+
+    /// Pushes [`image`] of the layer to the tag, or by digest if that is empty.
+    async fn push(&self, repository: &str, tag: &str, layer: &[u8]) -> Value {
+        for blob in [&b"{}"[..], layer] {
+            let path = format!("/v2/{repository}/blobs/uploads/?digest={}", Digest::of(blob));
+            assert_eq!(self.send("POST", &path, &[], blob).await.status(), StatusCode::CREATED);
+        }
+        let manifest = image(layer);
+        let reference = if tag.is_empty() { digest_of(&manifest).to_string() } else { tag.to_owned() };
+        let response = self.put(&format!("{repository}/manifests/{reference}"), &manifest).await;
+        let status = response.status();
+        assert_eq!(status, StatusCode::CREATED, "{}", text(response).await);
+        manifest
+    }
+
+    async fn push_app(&self, tag: &str) -> Digest {
+        digest_of(&self.push("app", tag, b"\0asm").await)
+    }
+
+    /// Writes a key of the store, or with null deletes it.
+    async fn write(&self, key: impl Into<Bytes>, value: &Value) {
+        let op = if value.is_null() { Op::Delete(key.into()) } else { Op::Put(key.into(), value.to_string().into()) };
+        self.store.propose(Txn::of(vec![op])).await.expect("it is written");
+    }
+
+    async fn namespace(&self, name: &str, metadata: Option<Value>) {
+        let key = isopod_spec::registry::kind_of::<k8s_openapi::api::core::v1::Namespace>().key("", name);
+        self.write(key, &metadata.map(|metadata| json!({ "metadata": metadata })).unwrap_or_default()).await;
+    }
+}
+
+fn private(uid: &str) -> Value {
+    json!({ "uid": uid, "labels": { "isopod.dev/registry": "private" } })
+}
+
+async fn body(response: Response<Body>) -> Value {
+    serde_json::from_str(&text(response).await).expect("JSON")
 }
 
 async fn text(response: Response<Body>) -> String {
@@ -97,7 +153,7 @@ async fn text(response: Response<Body>) -> String {
 }
 
 async fn code(response: Response<Body>) -> String {
-    let answer: serde_json::Value = serde_json::from_str(&text(response).await).expect("JSON");
+    let answer = body(response).await;
     answer["errors"][0]["code"].as_str().expect("a code").to_owned()
 }
 
@@ -150,14 +206,72 @@ async fn content_that_does_not_match_its_digest_is_not_kept() {
 }
 
 #[tokio::test]
-async fn a_manifest_may_only_name_blobs_that_are_here() {
+async fn manifests_are_validated() {
     let fixture = fixture(Limits::default()).await;
-    let manifest = json!({ "layers": [{ "digest": Digest::of(b"absent").to_string() }] }).to_string();
-    let kind = [("content-type", "application/vnd.oci.image.manifest.v1+json")];
-    let answer = fixture.send("PUT", "/v2/app/manifests/v1", &kind, manifest.as_bytes()).await;
-    assert_eq!(code(answer).await, "MANIFEST_BLOB_UNKNOWN");
-    let answer = fixture.send("PUT", "/v2/app/manifests/v1", &kind, b"not json").await;
-    assert_eq!(code(answer).await, "MANIFEST_INVALID");
+    let good = fixture.push("app", "good", b"layer").await;
+    let with = |field: &str, value: Value| {
+        let mut manifest = good.clone();
+        manifest[field] = value;
+        manifest
+    };
+    let mut longer = descriptor("a/b", b"layer");
+    longer["size"] = 6.into();
+    for (manifest, expected) in [
+        (image(b"absent"), "MANIFEST_BLOB_UNKNOWN"),
+        (index(&[entry(&image(b"absent"))]), "MANIFEST_BLOB_UNKNOWN"),
+        (json!(42), "MANIFEST_INVALID"),
+        (with("schemaVersion", 1.into()), "MANIFEST_INVALID"),
+        (with("mediaType", "text/html".into()), "MANIFEST_INVALID"),
+        (with("config", Value::Null), "MANIFEST_INVALID"),
+        (with("layers", json!([{ "digest": Digest::of(b"layer").to_string() }])), "MANIFEST_INVALID"),
+        (with("layers", json!([longer])), "MANIFEST_INVALID"),
+        (with("manifests", json!([])), "MANIFEST_INVALID"),
+        (with("annotations", json!({ "a": 1 })), "MANIFEST_INVALID"),
+        (with("subject", json!({ "mediaType": IMAGE, "digest": "sha256:0", "size": 1 })), "DIGEST_INVALID"),
+    ] {
+        assert_eq!(code(fixture.put("app/manifests/v1", &manifest).await).await, expected, "{manifest}");
+    }
+    for (kind, content) in [(IMAGE, "not json".to_owned()), (INDEX, good.to_string())] {
+        let response = fixture.send("PUT", "/v2/app/manifests/v1", &[("content-type", kind)], content.as_bytes()).await;
+        assert_eq!(code(response).await, "MANIFEST_INVALID");
+    }
+}
+
+#[tokio::test]
+async fn a_range_of_a_blob_is_served() {
+    let fixture = fixture(Limits::default()).await;
+    let path = format!("/v2/app/blobs/{}", fixture.push_blob(b"0123456789").await);
+    let part = fixture.send("GET", &path, &[("range", "bytes=2-4")], b"").await;
+    assert_eq!(part.status(), StatusCode::PARTIAL_CONTENT);
+    assert_eq!(part.headers()["content-range"], "bytes 2-4/10");
+    assert_eq!(text(part).await, "234");
+    let beyond = fixture.send("GET", &path, &[("range", "bytes=10-")], b"").await;
+    assert_eq!(beyond.status(), StatusCode::RANGE_NOT_SATISFIABLE);
+    assert_eq!(beyond.headers()["content-range"], "bytes */10");
+}
+
+#[tokio::test]
+async fn referrers_are_listed_and_filtered() {
+    let fixture = fixture(Limits::default()).await;
+    let subject = fixture.push("app", "v1", b"layer").await;
+    let path = format!("/v2/app/referrers/{}", digest_of(&subject));
+    assert_eq!(body(fixture.send("GET", &path, &[], b"").await).await, index(&[]));
+    let mut signature = image(b"layer");
+    signature["subject"] = entry(&subject);
+    let mut sbom = signature.clone();
+    (sbom["artifactType"], sbom["annotations"]) = ("a/sbom".into(), json!({ "k": "v" }));
+    for referrer in [&signature, &sbom] {
+        let response = fixture.put(&format!("app/manifests/{}", digest_of(referrer)), referrer).await;
+        assert_eq!(response.headers()["oci-subject"], digest_of(&subject).as_str());
+    }
+    let all = fixture.send("GET", &path, &[], b"").await;
+    assert_eq!(all.headers()["content-type"], INDEX);
+    assert_eq!(body(all).await["manifests"].as_array().map(Vec::len), Some(2));
+    let filtered = fixture.send("GET", &format!("{path}?artifactType=a%2Fsbom"), &[], b"").await;
+    assert_eq!(filtered.headers()["oci-filters-applied"], "artifactType");
+    let mut expected = entry(&sbom);
+    (expected["artifactType"], expected["annotations"]) = ("a/sbom".into(), json!({ "k": "v" }));
+    assert_eq!(body(filtered).await, index(&[expected]));
 }
 
 #[tokio::test]
@@ -170,10 +284,8 @@ async fn what_a_manifest_names_is_on_a_majority_of_the_members() {
 
     // Alone among three it stores nothing that it might lose.
     own.registry = own.beside(vec![None, None]);
-    let layer = own.push_blob(b"other").await;
-    let manifest = json!({ "layers": [{ "digest": layer.to_string() }] }).to_string();
-    let kind = [("content-type", "application/vnd.oci.image.manifest.v1+json")];
-    let answer = own.send("PUT", "/v2/app/manifests/v2", &kind, manifest.as_bytes()).await;
+    own.push_blob(b"other").await;
+    let answer = own.put("app/manifests/v2", &image(b"other")).await;
     assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert!(text(answer).await.contains("only 1 of 3 members"));
     assert_eq!(own.send("GET", "/v2/app/manifests/v2", &[], b"").await.status(), StatusCode::NOT_FOUND);
@@ -220,8 +332,6 @@ async fn repositories_and_tags_are_listed_in_pages_and_deleted() {
     let fixture = fixture(Limits::default()).await;
     let digest = fixture.push_app("v2").await;
     fixture.push_app("v1").await;
-    let referrers = fixture.send("GET", &format!("/v2/app/referrers/{digest}"), &[], b"").await;
-    assert_eq!(referrers.status(), StatusCode::NOT_FOUND);
     let first = fixture.send("GET", "/v2/app/tags/list?n=1", &[], b"").await;
     assert_eq!(first.headers()["link"], r#"</v2/app/tags/list?n=1&last=v1>; rel="next""#);
     let tags = text(first).await;
@@ -240,49 +350,34 @@ async fn repositories_and_tags_are_listed_in_pages_and_deleted() {
 }
 
 #[tokio::test]
-async fn blobs_that_no_manifest_names_are_removed_once_they_are_old() {
-    let fixture = fixture(Limits::default()).await;
-    let manifest = fixture.push_app("v1").await;
-    let unnamed = fixture.push_blob(b"unnamed").await;
-    let sweep = async |young| fixture.registry.sweep(young).await.expect("it sweeps");
-    assert_eq!(sweep(Duration::from_secs(60)).await, 0);
-    assert_eq!(sweep(Duration::ZERO).await, 7);
-    let head = async |digest: &Digest| {
-        fixture.send("HEAD", &format!("/v2/app/blobs/{digest}"), &[], b"").await.status()
-    };
-    assert_eq!(head(&unnamed).await, StatusCode::NOT_FOUND);
-    assert_eq!(head(&Digest::of(b"{}")).await, StatusCode::OK);
-    fixture.send("DELETE", &format!("/v2/app/manifests/{manifest}"), &[], b"").await;
-    assert_eq!(sweep(Duration::ZERO).await, 2 + 4, "the config and the layer");
-}
-
-#[tokio::test]
 async fn images_for_docker_are_told_from_webassembly() {
     let fixture = fixture(Limits::default()).await;
-    let push = async |tag: &str, manifest: serde_json::Value| {
-        let kind = [("content-type", "application/vnd.oci.image.manifest.v1+json")];
-        let manifest = manifest.to_string();
-        let answer =
-            fixture.send("PUT", &format!("/v2/app/manifests/{tag}"), &kind, manifest.as_bytes()).await;
-        assert_eq!(answer.status(), StatusCode::CREATED);
-        Digest::of(manifest.as_bytes()).to_string()
+    let push = async |tag: &str, manifest: Value| {
+        assert_eq!(fixture.put(&format!("app/manifests/{tag}"), &manifest).await.status(), StatusCode::CREATED);
+        manifest
     };
-    let image = async |platform: serde_json::Value, layer: &str| {
-        let config = fixture.push_blob(platform.to_string().as_bytes()).await;
-        let content = fixture.push_blob(b"x").await;
-        json!({ "config": { "digest": config.to_string() },
-                "layers": [{ "mediaType": layer, "digest": content.to_string() }] })
+    let image = async |platform: Value, layer: &str| {
+        let config = platform.to_string();
+        fixture.push_blob(config.as_bytes()).await;
+        fixture.push_blob(b"x").await;
+        json!({ "schemaVersion": 2, "mediaType": IMAGE, "config": descriptor("a/b", config.as_bytes()),
+                "layers": [descriptor(layer, b"x")] })
     };
     let archive = "application/vnd.oci.image.layer.v1.tar";
     let linux = json!({ "os": "linux", "architecture": "amd64" });
-    let entry = |platform: &serde_json::Value| json!({ "digest": "sha256:0", "platform": platform });
-    let digest = push("linux", image(linux.clone(), archive).await).await;
+    let first = push("linux", image(linux.clone(), archive).await).await;
+    let digest = digest_of(&first);
+    let on = |platform: &Value| {
+        let mut entry = entry(&first);
+        entry["platform"] = platform.clone();
+        entry
+    };
     push("wasi", image(json!({ "os": "wasip1", "architecture": "wasm" }), archive).await).await;
     push("wasm", image(linux.clone(), "application/wasm").await).await;
     push("unknown", image(json!({}), archive).await).await;
-    push("index", json!({ "manifests": [entry(&linux)] })).await;
-    push("mixed", json!({ "manifests": [entry(&linux), entry(&json!({ "os": "wasip2" }))] })).await;
-    push("bare", json!({ "manifests": [{ "digest": digest }] })).await;
+    push("index", index(&[on(&linux)])).await;
+    push("mixed", index(&[on(&linux), on(&json!({ "os": "wasip2" }))])).await;
+    push("bare", index(&[entry(&first)])).await;
     let runtimes = Runtimes::new(fixture.store.clone());
     for (image, needs) in [
         ("registry.local/app:linux", true),

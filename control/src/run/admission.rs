@@ -9,6 +9,7 @@ use isopod_storage::objects::Objects;
 use isopod_storage::objects::chain::Chain;
 
 use super::Options;
+use super::image_rights::ImageRights;
 use crate::pod_security::PodSecurity;
 
 /// Makes every write through `objects` and its clones pass the chain.
@@ -21,6 +22,6 @@ pub(super) fn install(objects: &Objects, options: &Options, access: &Access, net
 }
 
 /// The validating plugins, in order.
-fn plugins(options: &Options, _access: &Access) -> Vec<Box<dyn Plugin>> {
-    vec![Box::new(PodSecurity { defaults: options.pod_security })]
+fn plugins(options: &Options, access: &Access) -> Vec<Box<dyn Plugin>> {
+    vec![Box::new(PodSecurity { defaults: options.pod_security }), Box::new(ImageRights(access.clone()))]
 }
