@@ -26,6 +26,7 @@ use isopod_agent::usage::Usage;
 use isopod_agent::{health, pressure};
 use isopod_docker::{Choice, Docker};
 use isopod_images::Images;
+pub use isopod_images::Registries;
 use isopod_node_client::cache::Cache;
 pub use isopod_node_client::cache::CacheKeys;
 use isopod_node_client::direct::DirectClient;
@@ -126,6 +127,8 @@ pub struct Options {
     pub link_port: Option<u16>,
     /// The cluster's range of Service addresses. Needed if it is outside 127.0.0.0/8.
     pub service_cidr: Option<Range>,
+    /// How external registries are reached.
+    pub registries: Registries,
     /// The keys that encrypt the cache on disk.
     pub cache_keys: CacheKeys,
     /// The access log and the export of spans.
@@ -251,7 +254,7 @@ impl Node {
         let data = close_to_others(&config.data_dir)?;
         let cache = open_cache(&config, &api, data("cache"), options.cache_keys.clone()).await?;
         let (logs, local) = (Logs::new(data("logs")), LocalPods::default());
-        let images = open_images(&config, client.clone()).await?;
+        let images = open_images(&config, options.registries.clone(), client.clone()).await?;
         let docker = docker(&config, &local).await?;
         let (mut registry, work, known) = counters(&config);
         let mut proxy = proxy(&config, range, local.clone(), &mut registry)?;
@@ -450,11 +453,11 @@ fn key_value_client(config: &Config, api: &ApiClient) -> Result<isopod_kv_client
     Ok(isopod_kv_client::Client::new(Box::new(move |member, request| members.send(member, request))))
 }
 
-async fn open_images(config: &Config, client: kube::Client) -> Result<Images, Error> {
+async fn open_images(config: &Config, registries: Registries, client: kube::Client) -> Result<Images, Error> {
     let folder = config.data_dir.join("images");
     let path = folder.clone();
     let opened =
-        tokio::task::spawn_blocking(move || Images::open(isopod_images::Config::new(folder), client)).await;
+        tokio::task::spawn_blocking(move || Images::open_with(isopod_images::Config::new(folder), client, registries)).await;
     opened.map_err(io::Error::other).flatten().map_err(|source| Error::Data { path, source })
 }
 

@@ -88,6 +88,14 @@ fn dotted(name: &str) -> String {
     name.split('/').map(|part| part.replace('.', "/")).collect::<Vec<_>>().join(".")
 }
 
+/// A daemon with userns-remap shares the host's namespaces and privileges only with containers that keep the host's users.
+fn userns_mode(pod: &Pod) -> Option<String> {
+    let spec = spec(pod);
+    let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let is_privileged = containers.any(|own| own.security_context.as_ref().is_some_and(|own| own.privileged == Some(true)));
+    (is_privileged || [spec.host_network, spec.host_pid, spec.host_ipc].contains(&Some(true))).then(|| "host".to_owned())
+}
+
 /// The container that holds the pod's network.
 pub(crate) fn sandbox(pod: &Pod, home: &Path, network: Network) -> ContainerCreateBody {
     let makes_network = network == Network::BySandbox;
@@ -95,6 +103,7 @@ pub(crate) fn sandbox(pod: &Pod, home: &Path, network: Network) -> ContainerCrea
     let host = HostConfig {
         network_mode: Some(if network == Network::ByDaemon { "none" } else { "host" }.to_owned()),
         ipc_mode: Some(if spec(pod).host_ipc == Some(true) { "host" } else { "shareable" }.to_owned()),
+        userns_mode: userns_mode(pod),
         cap_drop: Some(vec!["ALL".to_owned()]),
         // It gives them up as soon as the network is there.
         cap_add: makes_network.then(|| rights.to_vec()),
@@ -182,6 +191,7 @@ fn host_config(wanted: &ContainerSpec<'_>, home: &Path, sandbox: &str) -> HostCo
         network_mode: Some(joined.clone()),
         ipc_mode: Some(joined),
         pid_mode,
+        userns_mode: userns_mode(wanted.pod),
         binds: Some(binds(wanted, home)),
         memory,
         // No swap beyond it.

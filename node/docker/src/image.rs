@@ -8,7 +8,7 @@ use bollard::errors::Error as ApiError;
 use bollard::query_parameters::{CreateImageOptions, ImportImageOptionsBuilder, ListImagesOptions};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use isopod_images::Login;
+use isopod_images::{CLUSTER_REGISTRY, Login};
 use isopod_images::daemon::{Daemon, Image, PullError, split};
 use k8s_openapi::api::core::v1::ContainerImage;
 use tokio::time::Instant;
@@ -29,6 +29,12 @@ impl Docker {
             Err(error) => return Err(error.into()),
         };
         let id = found.id.unwrap_or_default();
+        // The daemon also finds an image by any prefix of its id, which would bypass the rights to the cluster's images.
+        let mut names = found.repo_tags.iter().chain(&found.repo_digests).flatten();
+        let is_by_id = id.trim_start_matches("sha256:").starts_with(name.trim_start_matches("sha256:"));
+        if is_by_id && names.all(|own| own.starts_with(&format!("{CLUSTER_REGISTRY}/"))) {
+            return Ok(None);
+        }
         let platform = format!("{}/{}", found.os.unwrap_or_default(), found.architecture.unwrap_or_default());
         let pulled = found.repo_digests.unwrap_or_default().into_iter().next();
         let config = found.config.unwrap_or_default();
@@ -81,6 +87,7 @@ impl Docker {
         let credentials = login.map(|login| DockerCredentials {
             username: Some(login.user.clone()),
             password: Some(login.password.clone()),
+            identitytoken: login.identity_token.clone(),
             ..Default::default()
         });
         let (repository, tag) = split(name);

@@ -129,7 +129,7 @@ pub enum DockerError {
     /// This process lacks a right.
     #[error(
         "failed to enter a network namespace ({reason}): the node must run as root to run Docker \
-         containers"
+         containers; pass --docker none to run without them"
     )]
     NotAllowed {
         /// The kernel's reason.
@@ -191,7 +191,15 @@ impl Docker {
         let client = bollard::Docker::connect_with_unix(&path, CALL_SECONDS, bollard::API_DEFAULT_VERSION);
         let client = client.map_err(unreachable)?.negotiate_version().await.map_err(unreachable)?;
         let version = client.version().await.map_err(unreachable)?;
-        let data = client.info().await.map_err(unreachable)?.docker_root_dir;
+        if version.components.iter().flatten().any(|component| component.name.starts_with("Podman")) {
+            return Err(DockerError::Call(format!(
+                "{path} is Podman's socket, and Podman is not supported: name a Docker daemon's socket with --docker, or pass \
+                 --docker none"
+            )));
+        }
+        let info = client.info().await.map_err(unreachable)?;
+        // With userns-remap, the daemon refuses the host network that a sandbox needs to create its own.
+        let remaps_users = info.security_options.iter().flatten().any(|option| option == "name=userns");
         let entered = NetNs::may_enter().await;
         entered.map_err(|error| DockerError::NotAllowed { reason: error.to_string() })?;
         let file = |source| DockerError::File { path: folder.clone(), source };
@@ -200,13 +208,13 @@ impl Docker {
         bind_mount::forget_all(&folder).map_err(file)?;
         let inner = Inner {
             folder,
-            data: data.unwrap_or_default().into(),
+            data: info.docker_root_dir.unwrap_or_default().into(),
             client,
             socket: socket.to_owned(),
             version: version.version.unwrap_or_default(),
             architecture: version.arch.unwrap_or_default(),
             local,
-            sandboxes_make_networks: OnceLock::new(),
+            sandboxes_make_networks: if remaps_users { OnceLock::from(false) } else { OnceLock::new() },
             pods: Mutex::default(),
             renewals: Mutex::default(),
         };
@@ -346,4 +354,28 @@ impl std::fmt::Debug for Docker {
 /// The lock is never held while anything can panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn podman_is_refused_by_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("sock");
+        let listener = tokio::net::UnixListener::bind(&socket).unwrap();
+        let version = r#"{"ApiVersion":"1.41","Components":[{"Name":"Podman Engine","Version":"4.3.1"}]}"#;
+        let _server = tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+                let response = format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{version}", version.len());
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        let error = Docker::connect(&socket, directory.path().join("files"), LocalPods::default()).await.unwrap_err();
+        assert!(error.to_string().contains("Podman is not supported"), "{error}");
+    }
 }

@@ -283,10 +283,22 @@ async fn settled(pid: u32) -> Result<(), DockerError> {
         let status = std::fs::read_to_string(&path);
         let status = status.map_err(|source| DockerError::File { path: path.clone(), source })?;
         let user = status.lines().find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().next());
-        if user.and_then(|user| user.parse().ok()) == Some(pause::NOBODY) {
+        let user = user.and_then(|user| user.parse::<u64>().ok());
+        let remapped = || host_user(&std::fs::read_to_string(path.with_file_name("uid_map")).unwrap_or_default(), pause::NOBODY.into());
+        if user == Some(pause::NOBODY.into()) || user == Some(remapped()) {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     Err(DockerError::Call("the pod's sandbox did not create its network namespace".to_owned()))
+}
+
+/// The host's id of a user inside a container, by the container's `uid_map` (user_namespaces(7)).
+fn host_user(map: &str, user: u64) -> u64 {
+    let mapped = map.lines().find_map(|line| {
+        let mut numbers = line.split_whitespace().filter_map(|number| number.parse::<u64>().ok());
+        let (inside, outside, count) = (numbers.next()?, numbers.next()?, numbers.next()?);
+        (inside..inside + count).contains(&user).then(|| outside + (user - inside))
+    });
+    mapped.unwrap_or(user)
 }

@@ -31,12 +31,14 @@ pub struct Login {
     host: String,
     /// What the repository begins with.
     path: String,
-    /// Where it is from, `namespace/name`.
+    /// Where it is from, `namespace/name`; empty for the node's own.
     pub(crate) secret: String,
     /// The user name.
     pub user: String,
     /// The password or token.
     pub password: String,
+    /// A refresh token that replaces the password at a token service.
+    pub identity_token: Option<String>,
 }
 
 /// A pull secret that cannot be read. Says nothing of its content.
@@ -66,6 +68,7 @@ struct Entry {
     password: String,
     #[serde(default)]
     auth: String,
+    identitytoken: Option<String>,
 }
 
 impl Credentials {
@@ -98,12 +101,13 @@ impl Credentials {
         for (server, entry) in entries {
             let (host, path) = place_of(&server);
             let (host, path) = (host.to_owned(), path.to_owned());
+            let identity_token = entry.identitytoken.clone().filter(|token| !token.is_empty());
             let Some((user, password)) = entry.login() else {
                 outcome = Err(CredentialsError::Auth { host });
                 continue;
             };
             let secret = format!("{}/{name}", self.namespace);
-            self.logins.push(Login { host, path, secret, user, password });
+            self.logins.push(Login { host, path, secret, user, password, identity_token });
         }
         // Backwards, a name comes before a pattern and a path before its beginning. Equals keep the pod's order.
         self.logins.sort_by(|a, b| (&b.host, &b.path).cmp(&(&a.host, &a.path)));
@@ -132,6 +136,12 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Login {
+    /// Credential helpers mark an identity token by the user name `<token>`.
+    pub(crate) fn of_node(user: String, password: String) -> Self {
+        let identity_token = (user == "<token>").then(|| password.clone());
+        Self { host: String::new(), path: String::new(), secret: String::new(), user, password, identity_token }
+    }
+
     fn is_for(&self, image: &Reference) -> bool {
         let (patterns, wanted_port) = labels_and_port(&self.host);
         let (labels, port) = labels_and_port(image.registry());
@@ -166,7 +176,7 @@ fn place_of(server: &str) -> (&str, &str) {
 }
 
 /// Docker Hub has three.
-fn usual_name(host: &str) -> &str {
+pub(crate) fn usual_name(host: &str) -> &str {
     match host {
         "index.docker.io" | "registry-1.docker.io" => "docker.io",
         host => host,

@@ -1,4 +1,5 @@
-//! Loads images from the cluster's registry into the Docker daemon, which cannot reach that registry itself.
+//! Loads images into the Docker daemon from registries that it cannot reach itself: the cluster's, and those for which the
+//! node has mirrors, a CA or plain HTTP.
 
 use std::fs::File;
 use std::io::{self, Seek};
@@ -7,11 +8,13 @@ use std::sync::Arc;
 use oci_client::manifest::{OciImageManifest, OciManifest};
 use thiserror::Error;
 
-use crate::pull::{Pull, Registry};
-use crate::{ImageError, Images, archive, reference};
+use crate::pull::Pull;
+use crate::{CLUSTER_REGISTRY, Credentials, ImageError, Images, Login, archive, lock, reference};
 
 /// An image may be as large as this many of the largest layers: 4 GiB by default, as for one that is a volume.
 const FULL_LAYERS: u64 = 16;
+/// Loaded images whose ids are remembered. All are forgotten when there are more.
+const IDS_MAX: usize = 4096;
 
 /// An image that is in the daemon.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -59,26 +62,63 @@ pub trait Daemon: Send + Sync + 'static {
 }
 
 impl Images {
-    /// Gives the daemon an image, unless it has that very one. Those who ask together share the work.
-    pub async fn load(&self, name: &str, daemon: impl Daemon) -> Loaded {
-        let (images, own) = (self.clone(), name.to_owned());
-        let load =
-            async move { images.in_time(&own, Box::pin(images.give(&own, &daemon))).await.map_err(Arc::new) };
-        self.inner.loads.get(name.to_owned(), load).await
+    /// Whether the node fetches this image for the daemon.
+    pub fn loads(&self, name: &str) -> bool {
+        reference::parse(name).is_ok_and(|image| {
+            image.registry() == CLUSTER_REGISTRY || self.inner.registries.of(image.registry()).changes_route()
+        })
     }
 
-    async fn give(&self, name: &str, daemon: &impl Daemon) -> Result<Result<Image, PullError>, ImageError> {
+    /// The logins with which the daemon pulls an image: the pod's, then the node's.
+    pub async fn logins(&self, name: &str, credentials: &Credentials) -> Vec<Login> {
+        let Ok(image) = reference::parse(name) else { return Vec::new() };
+        Box::pin(self.logins_for(&image, credentials)).await
+    }
+
+    /// Gives the daemon an image, unless it has that very one. Those who ask together share the work.
+    pub async fn load(&self, name: &str, daemon: impl Daemon) -> Loaded {
+        self.load_with(name, Credentials::default(), daemon).await
+    }
+
+    /// As [`Images::load`], with a pod's pull secrets.
+    pub async fn load_with(&self, name: &str, credentials: Credentials, daemon: impl Daemon) -> Loaded {
+        let (images, own, key) = (self.clone(), name.to_owned(), (name.to_owned(), credentials.clone()));
+        let load = async move {
+            images.in_time(&own, Box::pin(images.give(&own, &credentials, &daemon))).await.map_err(Arc::new)
+        };
+        self.inner.loads.get(key, load).await
+    }
+
+    async fn give(
+        &self,
+        name: &str,
+        credentials: &Credentials,
+        daemon: &impl Daemon,
+    ) -> Result<Result<Image, PullError>, ImageError> {
         let (parsed, loaded) = (reference::parse(name)?, loaded_name(name));
-        let pull =
-            Pull { images: self, name, parsed: &parsed, registry: Registry::Cluster(&self.inner.cluster) };
+        let pull = self.begin(name, &parsed, credentials).await?;
         let (manifest, _) = pull.manifest_for(daemon.runs_on()).await?;
-        // An image's id is the digest of its config, which names all that its layers hold.
-        if let Some(known) = daemon.has(&loaded).await.filter(|known| known.id == manifest.config.digest) {
+        // An image's id is the digest of its config, which names all that its layers hold. The containerd store derives
+        // another id, which is known only after a load.
+        let config = &manifest.config.digest;
+        let derived = lock(&self.inner.loaded_ids).get(config).cloned();
+        let known = daemon.has(&loaded).await;
+        if let Some(known) = known.filter(|known| known.id == *config || Some(&known.id) == derived.as_ref()) {
             return Ok(Ok(known));
         }
-        let _turn = self.inner.archives.acquire().await.expect("the semaphore is never closed");
+        // A slow external registry must not hold up the cluster's own images.
+        let turns = &self.inner.archives[usize::from(parsed.registry() != CLUSTER_REGISTRY)];
+        let _turn = turns.acquire().await.expect("the semaphore is never closed");
         let tar = pull.archive(&manifest, &loaded).await?;
-        Ok(daemon.take(&loaded, tar).await)
+        let taken = daemon.take(&loaded, tar).await;
+        if let Ok(image) = &taken {
+            let mut ids = lock(&self.inner.loaded_ids);
+            if ids.len() >= IDS_MAX {
+                ids.clear();
+            }
+            ids.insert(config.clone(), image.id.clone());
+        }
+        Ok(taken)
     }
 }
 

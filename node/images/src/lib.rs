@@ -10,17 +10,22 @@
 pub mod archive;
 mod blobs;
 mod bundle;
+mod challenge;
 mod cluster;
 mod credentials;
 pub mod daemon;
 mod distribution;
 mod layer;
 mod layout;
+mod mirrors;
 mod permits;
 mod pull;
+mod rate_limits;
 mod redirects;
 mod reference;
+mod registries;
 mod remote;
+mod tls;
 mod tree;
 mod unused;
 
@@ -47,6 +52,8 @@ use self::cluster::ClusterRegistry;
 pub use self::credentials::Login;
 use self::daemon::Loaded;
 use self::permits::PullLimiter;
+use self::rate_limits::RateLimits;
+pub use self::registries::{Registries, RegistriesError};
 pub use self::remote::Timeouts;
 use self::tree::Trees;
 pub use self::unused::ImagesInUse;
@@ -76,6 +83,8 @@ pub struct Images {
 struct Inner {
     blobs: Blobs,
     cluster: ClusterRegistry,
+    registries: Registries,
+    rate_limits: Arc<RateLimits>,
     max_bytes: u64,
     patience: Timeouts,
     /// By reference, as written in `image:`.
@@ -86,8 +95,11 @@ struct Inner {
     slots: PullLimiter,
     in_memory: Arc<Semaphore>,
     /// Images on their way to the Docker daemon.
-    loads: Coalesce<String, Loaded>,
-    archives: Semaphore,
+    loads: Coalesce<(String, Credentials), Loaded>,
+    /// For the cluster's registry, and for all others.
+    archives: [Semaphore; 2],
+    /// The daemon's id of each loaded image, by the digest of its config.
+    loaded_ids: Mutex<HashMap<String, String>>,
     /// Images that are volumes.
     trees: Trees,
     /// By [`Image::id`].
@@ -283,6 +295,11 @@ impl Images {
     /// Opens the folder and what was kept there. `client` reaches the API server, and through it the cluster's
     /// registry. Blocks on the disk.
     pub fn open(config: Config, client: kube::Client) -> io::Result<Self> {
+        Self::open_with(config, client, Registries::default())
+    }
+
+    /// As [`Images::open`], with settings for external registries.
+    pub fn open_with(config: Config, client: kube::Client, registries: Registries) -> io::Result<Self> {
         // The HTTP client asks for the process's provider; if one is set already, that one is fine.
         rustls::crypto::ring::default_provider().install_default().ok();
         let (trees, blobs) = (Trees::open(&config.folder)?, Blobs::open(config.folder)?);
@@ -291,6 +308,8 @@ impl Images {
         let inner = Inner {
             blobs,
             cluster: ClusterRegistry::new(client),
+            registries,
+            rate_limits: Arc::default(),
             max_bytes: config.max_bytes,
             patience: config.patience,
             known: Mutex::new(known),
@@ -299,7 +318,8 @@ impl Images {
             slots: PullLimiter::default(),
             in_memory: Arc::new(Semaphore::new(IN_MEMORY)),
             loads: Coalesce::default(),
-            archives: Semaphore::new(ARCHIVES),
+            archives: [ARCHIVES; 2].map(Semaphore::new),
+            loaded_ids: Mutex::default(),
             bundles: Mutex::new(Bundle::load_all(trees.all()?)),
             trees,
             unpacking: Coalesce::default(),

@@ -16,13 +16,13 @@ use crate::cluster::ClusterRegistry;
 use crate::distribution::{MANIFEST_BYTES, RegistryError};
 use crate::layer::LAYERS_MAX;
 use crate::layout::{self, ImageConfig, LayoutError, Process};
+use crate::mirrors::Mirrored;
 use crate::permits::PullPermit;
-use crate::remote::RemoteRegistry;
 use crate::{CLUSTER_REGISTRY, Credentials, Image, ImageError, Images, lock};
 
 pub(crate) enum Registry<'a> {
     Cluster(&'a ClusterRegistry),
-    Remote(Box<RemoteRegistry>),
+    Remote(Mirrored),
 }
 
 impl Registry<'_> {
@@ -40,7 +40,7 @@ impl Registry<'_> {
     ) -> Result<BoxStream<'static, io::Result<Bytes>>, RegistryError> {
         match self {
             Self::Cluster(registry) => registry.blob(image, digest).await,
-            Self::Remote(registry) => registry.blob(image, digest).await,
+            Self::Remote(registry) => registry.blob(digest).await,
         }
     }
 }
@@ -61,7 +61,7 @@ impl Images {
         credentials: &Credentials,
     ) -> Result<Arc<Image>, ImageError> {
         let _turn = self.turn(parsed).await;
-        let pull = self.begin(name, parsed, credentials)?;
+        let pull = self.begin(name, parsed, credentials).await?;
         self.in_time(name, self.pull_from(&pull)).await
     }
 
@@ -75,7 +75,7 @@ impl Images {
         self.inner.in_memory.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    pub(crate) fn begin<'a>(
+    pub(crate) async fn begin<'a>(
         &'a self,
         name: &'a str,
         parsed: &'a Reference,
@@ -84,8 +84,8 @@ impl Images {
         let registry = if parsed.registry() == CLUSTER_REGISTRY {
             Registry::Cluster(&self.inner.cluster)
         } else {
-            let registry = RemoteRegistry::new(parsed, credentials, self.inner.patience);
-            Registry::Remote(Box::new(registry.map_err(|error| refused(name, error))?))
+            let registry = Box::pin(Mirrored::new(self, parsed, credentials)).await;
+            Registry::Remote(registry.map_err(|error| refused(name, error))?)
         };
         Ok(Pull { images: self, name, parsed, registry })
     }
@@ -137,7 +137,7 @@ impl Pull<'_> {
     pub(crate) fn secret(&self) -> Option<String> {
         match &self.registry {
             Registry::Cluster(_) => None,
-            Registry::Remote(registry) => registry.login().map(|login| login.secret.clone()),
+            Registry::Remote(registry) => registry.login().map(|login| login.secret.clone()).filter(|secret| !secret.is_empty()),
         }
     }
 

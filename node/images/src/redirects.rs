@@ -7,6 +7,7 @@ use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use isopod_http_proxy::Proxies;
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::redirect::{Attempt, Policy};
@@ -50,6 +51,10 @@ fn place(address: IpAddr) -> AddressScope {
 pub(crate) struct RedirectPolicy {
     host: Arc<str>,
     place: Arc<Mutex<AddressScope>>,
+    /// It may refer to addresses of this scope, wherever it is itself.
+    granted: AddressScope,
+    /// The names of the node's proxies, which the operator chose and not the registry.
+    proxies: Arc<[String]>,
 }
 
 impl RedirectPolicy {
@@ -57,7 +62,17 @@ impl RedirectPolicy {
     pub(crate) fn new(host: &str) -> RedirectPolicy {
         // A name has its place once it is looked up.
         let known = host.trim_matches(['[', ']']).parse().map_or(AddressScope::World, place);
-        RedirectPolicy { host: host.into(), place: Arc::new(Mutex::new(known)) }
+        RedirectPolicy { host: host.into(), place: Arc::new(Mutex::new(known)), granted: AddressScope::World, proxies: Arc::new([]) }
+    }
+
+    pub(crate) fn with(self, proxies: &Proxies, private_redirects: bool) -> RedirectPolicy {
+        let names = proxies.urls().filter_map(|url| Some(url.parse::<Url>().ok()?.domain()?.to_owned()));
+        let granted = if private_redirects { AddressScope::Network } else { AddressScope::World };
+        RedirectPolicy { granted, proxies: names.collect(), ..self }
+    }
+
+    fn is_proxy(&self, name: &str) -> bool {
+        self.proxies.iter().any(|proxy| proxy == name)
     }
 
     /// Refuses an address that the registry must not send this node to. Names are judged when they are looked up.
@@ -65,6 +80,7 @@ impl RedirectPolicy {
         let host = url.host_str().unwrap_or_default();
         match host.trim_matches(['[', ']']).parse() {
             Ok(address) if host != &*self.host => self.admit(address),
+            Err(_) if host != &*self.host && self.is_proxy(host) => Err(format!("the registry refers to the node's proxy {host}")),
             _ => Ok(()),
         }
     }
@@ -72,10 +88,10 @@ impl RedirectPolicy {
     fn admit(&self, address: IpAddr) -> Result<(), String> {
         let own = *self.place.lock().unwrap_or_else(PoisonError::into_inner);
         let there = place(address);
-        if there == AddressScope::Nowhere || there > own {
+        if there == AddressScope::Nowhere || there > own.max(self.granted) {
             return Err(format!(
                 "the registry refers to {address}, which is on a more private network than the \
-                 registry itself"
+                 registry itself; private-redirects in the node's --registries file allows private networks"
             ));
         }
         Ok(())
@@ -107,6 +123,9 @@ impl RedirectPolicy {
                 closest.unwrap_or(AddressScope::World);
             return Ok(());
         }
+        if self.is_proxy(name) {
+            return Ok(());
+        }
         addresses.iter().try_for_each(|address| self.admit(address.ip()))
     }
 }
@@ -133,14 +152,20 @@ struct ForbiddenAddress(String);
 #[error("it requires TLS, but the node uses plain HTTP for registries on its own machine")]
 pub(crate) struct TlsRequired;
 
+/// A registry that responded with 429 or 5xx.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Overloaded(pub(crate) String);
+
 impl ImageError {
-    /// Whether a request to a registry elsewhere got no answer at all: no connection, no TLS, or silence. Not so if this
+    /// Whether a registry elsewhere said nothing about the image: no connection, no TLS, silence, 429 or 5xx. Not so if this
     /// node refused to go where it was sent.
     pub fn is_unreached(&self) -> bool {
         let Self::Unavailable { source, .. } = self else { return false };
-        let mut causes = std::iter::successors(source.source(), |&cause| Error::source(cause));
-        source.is::<TlsRequired>()
-            || (source.is::<reqwest::Error>() && !causes.any(|cause| cause.is::<ForbiddenAddress>()))
+        let first: &(dyn Error + 'static) = source.as_ref();
+        let causes = || std::iter::successors(Some(first), |&cause| Error::source(cause));
+        causes().any(|cause| cause.is::<TlsRequired>() || cause.is::<Overloaded>() || cause.is::<reqwest::Error>())
+            && !causes().any(|cause| cause.is::<ForbiddenAddress>())
     }
 }
 
@@ -187,8 +212,20 @@ mod tests {
         assert!(reach.resolved("blobs.example", &at("169.254.169.254")).is_err());
     }
 
+    #[test]
+    fn the_proxy_and_granted_networks_may_be_private() {
+        let proxies = Proxies::new(|name| (name == "HTTPS_PROXY").then(|| "proxy.test:3128".to_owned()));
+        let reach = |private| RedirectPolicy::new("registry.example").with(&proxies, private);
+        let at = |address: &str| [SocketAddr::new(address.parse().unwrap(), 0)];
+        reach(false).resolved("proxy.test", &at("10.0.0.1")).unwrap();
+        assert!(reach(false).check(&"https://proxy.test/".parse().unwrap()).is_err());
+        assert!(reach(false).resolved("blobs.example", &at("10.0.0.1")).is_err());
+        reach(true).resolved("blobs.example", &at("10.0.0.1")).unwrap();
+        assert!(reach(true).resolved("blobs.example", &at("127.0.0.1")).is_err());
+    }
+
     #[tokio::test]
-    async fn what_is_refused_or_answered_is_not_unreached() {
+    async fn a_forbidden_address_is_not_unreached() {
         rustls::crypto::ring::default_provider().install_default().ok();
         for (registry, is_unreached) in [("localhost", true), ("registry.example", false)] {
             let client = reqwest::Client::builder().no_proxy().dns_resolver(RedirectPolicy::new(registry));
@@ -197,7 +234,7 @@ mod tests {
             let error = ImageError::Unavailable { image: String::new(), source: Box::new(failed) };
             assert_eq!(error.is_unreached(), is_unreached, "{error}");
         }
-        let source = "the registry responded with 503".into();
-        assert!(!ImageError::Unavailable { image: String::new(), source }.is_unreached());
+        let source = Box::new(Overloaded(String::new()));
+        assert!(ImageError::Unavailable { image: String::new(), source }.is_unreached());
     }
 }

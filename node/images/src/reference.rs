@@ -54,7 +54,13 @@ fn read(image: &str) -> Result<Reference, ParseError> {
     })
 }
 
-fn is_host(host: &str) -> bool {
+/// Whether the text is a host, alone or with the first components of a repository.
+pub(crate) fn is_host_and_prefix(text: &str) -> bool {
+    let mut parts = text.split('/');
+    parts.next().is_some_and(is_host) && parts.all(is_path_part)
+}
+
+pub(crate) fn is_host(host: &str) -> bool {
     let (name, port) = host.split_once(':').unwrap_or((host, "0"));
     let is_label = |label| is_joined(label, |between| between.bytes().all(|byte| byte == b'-'));
     name.split('.').all(is_label) && !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit())

@@ -4,27 +4,34 @@
 //! must pass the [`RedirectPolicy`]. The caller verifies content against its digest.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use http::{HeaderValue, StatusCode, header};
-use oci_client::Reference;
-use reqwest::{Client, Response, Url};
+use http::{HeaderValue, Method, StatusCode, header};
+use reqwest::{Client, Proxy, RequestBuilder, Response, Url};
 use serde::Deserialize;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::credentials::{Credentials, Login};
+use crate::blobs::digest_of;
+use crate::challenge::Challenge;
+use crate::credentials::Login;
 use crate::distribution::{MANIFEST_BYTES, MANIFEST_TYPES, RegistryError};
-use crate::redirects::{RedirectPolicy, TlsRequired};
+use crate::rate_limits::{self, RateLimits};
+use crate::redirects::{Overloaded, RedirectPolicy, TlsRequired};
+use crate::registries::Registries;
 
 /// What a token service may answer, and a registry that explains an error.
 const TEXT_BYTES: usize = 64 * 1024;
+/// A `Retry-After` up to this is waited for within the pull, so many times. A longer one fails the pull.
+const SHORT_PAUSE: Duration = Duration::from_secs(10);
+const RETRIES: usize = 2;
 
 /// How long this node waits for a registry.
 #[derive(Clone, Copy, Debug)]
@@ -46,65 +53,102 @@ impl Default for Timeouts {
     }
 }
 
-/// One registry, for one pull. It is not shared: the credentials of one namespace must not serve another.
+/// A repository in a registry or in a mirror.
+pub(crate) struct Source<'a> {
+    pub(crate) host: &'a str,
+    pub(crate) repository: String,
+    /// In the order in which they are tried.
+    pub(crate) logins: Vec<Login>,
+    pub(crate) mirror_of: Option<&'a str>,
+}
+
+/// One repository, for one pull. It is not shared: the credentials of one namespace must not serve another.
 pub(crate) struct RemoteRegistry {
     http: Client,
-    /// With the version of the protocol, `https://ghcr.io/v2/`.
+    /// `https://ghcr.io/v2/team/app/`. A mirror's has the query `ns=<registry>`, as containerd sends it.
     base: Url,
+    repository: String,
     reach: RedirectPolicy,
     /// Those that match the image, and how many of them the registry has turned down.
     logins: Vec<Login>,
     turned_down: AtomicUsize,
     /// What the registry wants to see, once it has said so.
     authorization: Mutex<Option<HeaderValue>>,
+    rate_limits: Arc<RateLimits>,
     patience: Timeouts,
 }
 
 impl RemoteRegistry {
     pub(crate) fn new(
-        image: &Reference,
-        credentials: &Credentials,
+        Source { host, repository, logins, mirror_of }: Source<'_>,
+        registries: &Registries,
+        rate_limits: Arc<RateLimits>,
         patience: Timeouts,
     ) -> Result<Self, RegistryError> {
-        let host = image.resolve_registry();
-        let scheme = if is_this_machine(host) { "http" } else { "https" };
-        let base: Url = format!("{scheme}://{host}/v2/")
-            .parse()
-            .map_err(|error| RegistryError::Other(Box::new(error)))?;
-        let reach = RedirectPolicy::new(base.host_str().unwrap_or_default());
-        let http = Client::builder()
+        let (settings, proxies) = (registries.of(host), registries.proxies.clone());
+        let is_plain = settings.plain_http.unwrap_or(is_this_machine(host) && settings.tls.is_none());
+        let scheme = if is_plain { "http" } else { "https" };
+        let mut base: Url =
+            format!("{scheme}://{host}/v2/{repository}/").parse().map_err(|error| RegistryError::Other(Box::new(error)))?;
+        base.set_query(mirror_of.map(|registry| format!("ns={registry}")).as_deref());
+        let reach = RedirectPolicy::new(base.host_str().unwrap_or_default()).with(&proxies, settings.private_redirects);
+        let proxy = move |url: &Url| proxies.select(url.scheme(), url.host_str()?, url.port()).map(str::to_owned);
+        let mut http = Client::builder()
             .connect_timeout(patience.silence)
             .read_timeout(patience.silence)
             .user_agent(concat!("isopod/", env!("CARGO_PKG_VERSION")))
             .redirect(reach.policy())
-            .dns_resolver(reach.clone())
-            .build();
+            .proxy(Proxy::custom(proxy))
+            .dns_resolver(reach.clone());
+        if let Some(tls) = settings.tls {
+            http = http.tls_backend_preconfigured(Arc::unwrap_or_clone(tls));
+        }
         Ok(Self {
-            http: http.map_err(failed)?,
+            http: http.build().map_err(failed)?,
             base,
+            repository,
             reach,
-            logins: credentials.matching(image),
+            logins,
             turned_down: AtomicUsize::new(0),
             authorization: Mutex::default(),
+            rate_limits,
             patience,
         })
     }
 
-    pub(crate) async fn manifest(&self, image: &Reference) -> Result<Bytes, RegistryError> {
-        let name = image.digest().or(image.tag()).unwrap_or("latest");
-        let answer = self.get(image, &format!("manifests/{name}"), &MANIFEST_TYPES.join(", ")).await?;
-        let body = self.paced(answer);
-        let what = format!("the manifest is larger than {MANIFEST_BYTES} bytes");
-        collected(body, MANIFEST_BYTES).await?.ok_or_else(|| RegistryError::Other(what.into()))
+    pub(crate) fn host(&self) -> &str {
+        self.base.authority()
     }
 
-    pub(crate) async fn blob(
-        &self,
-        image: &Reference,
-        digest: &str,
-    ) -> Result<BoxStream<'static, io::Result<Bytes>>, RegistryError> {
+    /// The manifest of a tag or digest. One that is known is confirmed with HEAD, which Docker Hub does not count as a pull.
+    pub(crate) async fn manifest(&self, name: &str) -> Result<Bytes, RegistryError> {
+        let (url, accept) = (self.url(&format!("manifests/{name}"))?, MANIFEST_TYPES.join(", "));
+        if let Some(known) = self.rate_limits.manifest(url.as_str()) {
+            match self.request(&Method::HEAD, &url, &accept).await {
+                Ok(head) if head.headers().get("docker-content-digest").is_some_and(|digest| *digest == digest_of(&known)) => {
+                    return Ok(known);
+                }
+                Err(error @ RegistryError::Unavailable(_)) => return Err(error),
+                // The tag has moved, or the registry does not support HEAD.
+                _ => {
+                    self.turned_down.store(0, Ordering::Relaxed);
+                    if self.logins.len() > 1 {
+                        *self.authorization.lock().await = None;
+                    }
+                }
+            }
+        }
+        let body = self.paced(self.request(&Method::GET, &url, &accept).await?);
+        let what = format!("the manifest is larger than {MANIFEST_BYTES} bytes");
+        let manifest = collected(body, MANIFEST_BYTES).await?.ok_or_else(|| RegistryError::Other(what.into()))?;
+        self.rate_limits.remember(url.as_str(), &manifest);
+        Ok(manifest)
+    }
+
+    pub(crate) async fn blob(&self, digest: &str) -> Result<BoxStream<'static, io::Result<Bytes>>, RegistryError> {
         // Only the digest is handed on: a descriptor's own URLs could point anywhere.
-        Ok(self.paced(self.get(image, &format!("blobs/{digest}"), "*/*").await?))
+        let url = self.url(&format!("blobs/{digest}"))?;
+        Ok(self.paced(self.request(&Method::GET, &url, "*/*").await?))
     }
 
     /// The login whose turn it is; `None` only if there is none at all.
@@ -112,11 +156,17 @@ impl RemoteRegistry {
         self.logins.get(self.turned_down.load(Ordering::Relaxed))
     }
 
+    fn url(&self, path: &str) -> Result<Url, RegistryError> {
+        let mut url = self.base.join(path).map_err(|error| RegistryError::Other(Box::new(error)))?;
+        url.set_query(self.base.query());
+        Ok(url)
+    }
+
     /// Tries one login after the other. Some registries say "not found" of what a login may not see.
-    async fn get(&self, image: &Reference, path: &str, accept: &str) -> Result<Response, RegistryError> {
+    async fn request(&self, method: &Method, url: &Url, accept: &str) -> Result<Response, RegistryError> {
         let mut refusal = RegistryError::Denied;
         loop {
-            match self.ask(image, path, accept).await {
+            match self.ask(method, url, accept).await {
                 Err(RegistryError::Denied) => {}
                 Err(RegistryError::NotFound) => refusal = RegistryError::NotFound,
                 other => return other,
@@ -130,76 +180,106 @@ impl RemoteRegistry {
         }
     }
 
-    async fn ask(&self, image: &Reference, path: &str, accept: &str) -> Result<Response, RegistryError> {
-        let url = self.base.join(&format!("{}/{path}", image.repository()));
-        let url = url.map_err(|error| RegistryError::Other(Box::new(error)))?;
-        let mut answer = self.send(&url, accept).await?;
+    async fn ask(&self, method: &Method, url: &Url, accept: &str) -> Result<Response, RegistryError> {
+        let request = |authorization: Option<HeaderValue>| {
+            let request = self.http.request(method.clone(), url.clone()).header(header::ACCEPT, accept);
+            request.headers(authorization.map(|value| (header::AUTHORIZATION, value)).into_iter().collect())
+        };
+        let known = self.authorization.lock().await.clone();
+        let mut answer = self.send(request(known)).await?;
         if answer.status() == StatusCode::UNAUTHORIZED {
-            let wanted = answer.headers().get(header::WWW_AUTHENTICATE).and_then(|value| value.to_str().ok());
-            let shown = self.authorize(image, wanted.unwrap_or_default()).await?;
-            *self.authorization.lock().await = Some(shown);
-            answer = self.send(&url, accept).await?;
+            let headers = answer.headers().get_all(header::WWW_AUTHENTICATE);
+            let challenge = headers.iter().find_map(|value| Challenge::parse(value.to_str().ok()?));
+            let shown = self.authorize(challenge).await?;
+            *self.authorization.lock().await = Some(shown.clone());
+            answer = self.send(request(Some(shown))).await?;
         }
         match answer.status() {
             StatusCode::OK => Ok(answer),
             StatusCode::NOT_FOUND => Err(RegistryError::NotFound),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(RegistryError::Denied),
-            status => {
-                let said = collected(self.paced(answer), TEXT_BYTES).await.ok().flatten().unwrap_or_default();
-                // So Go's servers and nginx answer a request without TLS.
-                let is_plain = status == StatusCode::BAD_REQUEST && self.base.scheme() == "http";
-                if is_plain && String::from_utf8_lossy(&said).contains("HTTPS") {
-                    return Err(RegistryError::Unavailable(Box::new(TlsRequired)));
+            _ => Err(self.failure("the registry", answer).await),
+        }
+    }
+
+    async fn failure(&self, sender: &str, answer: Response) -> RegistryError {
+        let status = answer.status();
+        let said = collected(self.paced(answer), TEXT_BYTES).await.ok().flatten().unwrap_or_default();
+        // So Go's servers and nginx answer a request without TLS.
+        let is_plain = status == StatusCode::BAD_REQUEST && self.base.scheme() == "http";
+        if is_plain && String::from_utf8_lossy(&said).contains("HTTPS") {
+            return RegistryError::Unavailable(Box::new(TlsRequired));
+        }
+        let said = explanation(&said).map(|why| format!(": {why}")).unwrap_or_default();
+        let what = format!("{sender} responded with {status}{said}");
+        if is_overloaded(status) { RegistryError::Unavailable(Box::new(Overloaded(what))) } else { RegistryError::Other(what.into()) }
+    }
+
+    /// Sends a request, but not before the time that the registry named in `Retry-After`.
+    async fn send(&self, request: RequestBuilder) -> Result<Response, RegistryError> {
+        let key = format!("{} {}", self.base, self.login().map_or("", |login| login.secret.as_str()));
+        let mut retries = 0..RETRIES;
+        loop {
+            match self.rate_limits.pause_of(&key) {
+                Some(left) if left > SHORT_PAUSE => {
+                    let what = format!("it asked with Retry-After to wait for another {} seconds", left.as_secs());
+                    return Err(RegistryError::Unavailable(Box::new(Overloaded(what))));
                 }
-                let said = explanation(&said).map(|why| format!(": {why}")).unwrap_or_default();
-                let what = format!("the registry responded with {status}{said}");
-                if status.is_server_error() {
-                    return Err(RegistryError::Unavailable(what.into()));
-                }
-                Err(RegistryError::Other(what.into()))
+                Some(left) => tokio::time::sleep(left).await,
+                None => {}
+            }
+            let copy = request.try_clone().ok_or_else(|| RegistryError::Other("the request is invalid".into()))?;
+            let answer = copy.send().await.map_err(failed)?;
+            let header = answer.headers().get(header::RETRY_AFTER).filter(|_| is_overloaded(answer.status()));
+            let pause = header.and_then(|value| rate_limits::retry_after(value.to_str().ok()?, SystemTime::now()));
+            let Some(pause) = pause else { return Ok(answer) };
+            self.rate_limits.pause(&key, pause);
+            if pause > SHORT_PAUSE || retries.next().is_none() {
+                return Ok(answer);
             }
         }
     }
 
-    async fn send(&self, url: &Url, accept: &str) -> Result<Response, RegistryError> {
-        let mut request = self.http.get(url.clone()).header(header::ACCEPT, accept);
-        if let Some(authorization) = &*self.authorization.lock().await {
-            request = request.header(header::AUTHORIZATION, authorization.clone());
-        }
-        request.send().await.map_err(failed)
-    }
-
     /// What to show to a registry that wants to see something: the password itself, or a token that its service gives.
-    async fn authorize(&self, image: &Reference, wanted: &str) -> Result<HeaderValue, RegistryError> {
-        let Some(challenge) = Challenge::parse(wanted) else {
+    async fn authorize(&self, challenge: Option<Challenge<'_>>) -> Result<HeaderValue, RegistryError> {
+        let Some(challenge) = challenge else {
             let Login { user, password, .. } = self.login().ok_or(RegistryError::Denied)?;
             return header("Basic", &STANDARD.encode(format!("{user}:{password}")));
         };
         let unusable =
             |why: String| RegistryError::Other(format!("the registry's token service {why}").into());
-        let mut url: Url =
+        let url: Url =
             challenge.realm.parse().map_err(|error| unusable(format!("has an invalid URL: {error}")))?;
         if self.base.scheme() == "https" && url.scheme() != "https" {
             return Err(unusable(format!("at {url} would receive credentials without TLS")));
         }
         self.reach.check(&url).map_err(|why| RegistryError::Other(why.into()))?;
-        url.query_pairs_mut()
-            .extend_pairs(challenge.service.map(|service| ("service", service)))
-            .append_pair("scope", &format!("repository:{}:pull", image.repository()));
-        let mut request = self.http.get(url);
-        if let Some(Login { user, password, .. }) = self.login() {
-            request = request.basic_auth(user, Some(password));
-        }
-        let answer = request.send().await.map_err(failed)?;
+        let answer = self.send(self.token_request(url, challenge.service)).await?;
         match answer.status() {
             StatusCode::OK => {}
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Err(RegistryError::Denied),
-            status => return Err(unusable(format!("responded with {status}"))),
+            _ => return Err(self.failure("the registry's token service", answer).await),
         }
         let text = collected(self.paced(answer), TEXT_BYTES).await?;
         let given = text.and_then(|text| serde_json::from_slice::<TokenResponse>(&text).ok());
-        let token = given.and_then(|given| given.token.or(given.access_token));
+        let token = given.and_then(|given| given.token.into_iter().chain(given.access_token).find(|token| !token.is_empty()));
         header("Bearer", &token.ok_or_else(|| unusable("returned no token".to_owned()))?)
+    }
+
+    /// An identity token is exchanged as an OAuth 2 refresh token.
+    fn token_request(&self, mut url: Url, service: Option<&str>) -> RequestBuilder {
+        let scope = format!("repository:{}:pull", self.repository);
+        let wanted = service.map(|service| ("service", service)).into_iter().chain([("scope", scope.as_str())]);
+        if let Some(token) = self.login().and_then(|login| login.identity_token.as_deref()) {
+            let grant = [("grant_type", "refresh_token"), ("client_id", "isopod"), ("refresh_token", token)];
+            let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(wanted.chain(grant)).finish();
+            return self.http.post(url).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form);
+        }
+        url.query_pairs_mut().extend_pairs(wanted);
+        match self.login() {
+            Some(Login { user, password, .. }) => self.http.get(url).basic_auth(user, Some(password)),
+            None => self.http.get(url),
+        }
     }
 
     /// The body, which ends in an error when it hardly moves.
@@ -234,6 +314,10 @@ async fn collected(
         }
     }
     Ok(Some(bytes.freeze()))
+}
+
+fn is_overloaded(status: StatusCode) -> bool {
+    status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
 }
 
 fn header(scheme: &str, value: &str) -> Result<HeaderValue, RegistryError> {
@@ -274,48 +358,4 @@ fn explanation(body: &[u8]) -> Option<String> {
     let body: serde_json::Value = serde_json::from_slice(body).ok()?;
     let message = body["errors"][0]["message"].as_str()?;
     Some(message.chars().filter(|c| !c.is_control()).take(200).collect())
-}
-
-/// `Bearer realm="…",service="…"`.
-#[derive(Debug, PartialEq)]
-struct Challenge<'a> {
-    realm: &'a str,
-    service: Option<&'a str>,
-}
-
-impl<'a> Challenge<'a> {
-    /// `None` for another scheme.
-    fn parse(text: &'a str) -> Option<Self> {
-        let (scheme, mut rest) = text.split_once(' ')?;
-        if !scheme.eq_ignore_ascii_case("bearer") {
-            return None;
-        }
-        let (mut realm, mut service) = (None, None);
-        while let Some((name, quoted)) = rest.split_once("=\"") {
-            let (value, more) = quoted.split_once('"')?;
-            match name.trim_matches([' ', ',']) {
-                "realm" => realm = Some(value),
-                "service" => service = Some(value),
-                _ => {}
-            }
-            rest = more;
-        }
-        Some(Self { realm: realm?, service })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn challenges_are_understood() {
-        let parse = Challenge::parse;
-        let known = "Bearer realm=\"https://a/token\", service=\"r, s\",scope=\"repository:x:pull\"";
-        assert_eq!(parse(known), Some(Challenge { realm: "https://a/token", service: Some("r, s") }));
-        assert_eq!(parse("bearer realm=\"b\""), Some(Challenge { realm: "b", service: None }));
-        for other in ["", "Basic realm=\"x\"", "Bearer", "Bearer realm=\"open", "Bearer service=\"s\""] {
-            assert_eq!(parse(other), None, "{other}");
-        }
-    }
 }

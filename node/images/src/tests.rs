@@ -1,6 +1,7 @@
 //! Tests of pulls from a fake registry on loopback.
 
 mod hostile;
+mod registries;
 mod resources;
 mod secrets;
 

@@ -114,7 +114,7 @@ impl Images {
         credentials: &Credentials,
     ) -> Result<PathBuf, ImageError> {
         let _turn = self.turn(parsed).await;
-        let pull = self.begin(name, parsed, credentials)?;
+        let pull = self.begin(name, parsed, credentials).await?;
         self.in_time(name, self.unpack(&pull)).await
     }
 

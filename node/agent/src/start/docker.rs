@@ -39,7 +39,7 @@ impl Starter {
         let here = self.images.present_for(name, &named).is_some() && insists != Some(DOCKER);
         let mut uninspected = None;
         if let Some(docker) = self.docker.as_ref().filter(|_| insists != Some(WASM) && !here) {
-            let known = if policy == PullPolicy::Always { Ok(None) } else { present(docker, name).await };
+            let known = if policy == PullPolicy::Always { Ok(None) } else { present(docker, name, self.images.loads(name)).await };
             match known {
                 Ok(Some(image)) => {
                     let told = format!("Container image \"{name}\" already present on machine");
@@ -87,7 +87,7 @@ impl Starter {
                 Err(error) => match &*error {
                     ImageError::NotWasm { .. } if may_be_docker => {}
                     // The daemon may know other ways: mirrors, certificates, registries without TLS.
-                    _ if may_be_docker && error.is_unreached() && self.images.present(name).is_none() => {
+                    _ if may_be_docker && error.is_unreached() && self.images.present(name).is_none() && !self.images.loads(name) => {
                         unreached = Some(refused_image(&error));
                     }
                     _ => return Err(refused_image(&error)),
@@ -137,14 +137,21 @@ impl Starter {
         credentials: &isopod_images::Credentials,
     ) -> Result<Image, StartError> {
         let started = std::time::Instant::now();
-        let registry = registry_of(name);
-        let pulled = if registry == CLUSTER_REGISTRY {
-            self.images.load(name, docker.clone()).await.map_err(|error| refused_image(&error))?
-        } else {
-            let tell = |news| {
-                self.tell(request, Kind::Normal, "Pulling", format!("Pulling image \"{name}\": {news}"))
-            };
-            docker.pull(name, &credentials.for_image(name), tell).await
+        let loaded = match self.images.loads(name) {
+            true => Some(self.images.load_with(name, credentials.clone(), docker.clone()).await),
+            false => None,
+        };
+        // The daemon's own pulls have no size limit.
+        let is_for_daemon = |error: &ImageError| matches!(error, ImageError::TooLarge { .. }) && registry_of(name) != CLUSTER_REGISTRY;
+        let pulled = match loaded {
+            Some(Ok(loaded)) => loaded,
+            Some(Err(error)) if !is_for_daemon(&error) => return Err(refused_image(&error)),
+            _ => {
+                let tell = |news| {
+                    self.tell(request, Kind::Normal, "Pulling", format!("Pulling image \"{name}\": {news}"))
+                };
+                docker.pull(name, &self.images.logins(name, credentials).await, tell).await
+            }
         };
         let image = pulled.map_err(|error| match error {
             PullError::Refused(why) => StartError { reason: WaitingReason::ErrImagePull, message: why },
@@ -324,11 +331,12 @@ impl Starter {
     }
 }
 
-async fn present(docker: &Docker, name: &str) -> Result<Option<Image>, StartError> {
-    let found = match registry_of(name) == CLUSTER_REGISTRY {
-        true => docker.image(&daemon::loaded_name(name)).await,
-        false => docker.image(name).await,
-    };
+/// An image that the node `loads` has another name in the daemon if it is named by digest.
+async fn present(docker: &Docker, name: &str, loads: bool) -> Result<Option<Image>, StartError> {
+    let mut found = if loads { docker.image(&daemon::loaded_name(name)).await } else { Ok(None) };
+    if matches!(found, Ok(None)) && registry_of(name) != CLUSTER_REGISTRY {
+        found = docker.image(name).await;
+    }
     found.map_err(|error| {
         let message = format!("Failed to inspect image \"{name}\": {error}");
         StartError { reason: WaitingReason::ImageInspectError, message }
