@@ -18,6 +18,7 @@ mod node;
 mod pod_security;
 mod progress;
 mod ranges;
+mod registry;
 mod server;
 mod snapshot;
 mod telemetry;

@@ -11,6 +11,8 @@ pub(crate) const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+js
 /// The media types of the CNCF's Wasm OCI artifact layout.
 const CONFIG_TYPE: &str = "application/vnd.wasm.config.v0+json";
 const LAYER_TYPE: &str = "application/wasm";
+/// The largest binary that a node compiles.
+const NODE_BYTES_MAX: usize = 128 << 20;
 
 /// A config or a layer.
 pub(crate) struct Blob {
@@ -108,6 +110,9 @@ impl Artifact {
                 "no entry point: a pod needs an export of wasi:http/incoming-handler, wasi:http/handler, wasi:cli/run or _start"
                     .to_owned(),
             );
+        }
+        if self.blobs.iter().any(|blob| is_wasm_layer(&blob.media_type) && blob.content.len() > NODE_BYTES_MAX) {
+            warnings.push(format!("nodes do not run WebAssembly files of more than {} MiB", NODE_BYTES_MAX >> 20));
         }
         let mut missing: Vec<String> =
             self.outlines.iter().flat_map(missing_imports).map(|import| import.to_string()).collect();

@@ -1,15 +1,21 @@
 //! Connects to the cluster from a kubeconfig, and sends requests for objects of any kind.
 
+mod kubeconfig;
+
 use std::path::PathBuf;
 
 use anyhow::Context as _;
 use http::header::WARNING;
 use http::{Request, StatusCode, request};
 use http_body_util::BodyExt as _;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use isopod_http_proxy::Proxies;
+use kube::client::ClientBuilder;
+use kube::config::Kubeconfig;
 use kube::core::Status;
 use kube::{Client, Config};
 use serde_json::Value;
+use tower::BoxError;
+use tower::util::MapErrLayer;
 
 use crate::{output, paths};
 
@@ -33,14 +39,13 @@ impl Connection {
 
     /// A client whose default namespace is the context's.
     pub(crate) async fn client(&self) -> anyhow::Result<Client> {
-        Client::try_from(self.config().await?).context("cannot create an API client")
+        connect(self.config().await?)
     }
 
     /// The cluster's address and CA, and the user's credentials.
     pub(crate) async fn config(&self) -> anyhow::Result<Config> {
-        let options = KubeConfigOptions { context: self.context.clone(), ..KubeConfigOptions::default() };
-        let (kubeconfig, origin) = self.read()?;
-        let config = Config::from_custom_kubeconfig(kubeconfig, &options).await;
+        let (read, origin) = self.read()?;
+        let config = Box::pin(kubeconfig::config(read, self.context.as_deref(), &proxies())).await;
         config.with_context(|| format!("cannot use the kubeconfig {origin}"))
     }
 
@@ -50,9 +55,8 @@ impl Connection {
                 .with_context(|| format!("cannot read the kubeconfig {}", file.display()))?;
             return Ok((read, file.display().to_string()));
         }
-        if std::env::var_os("KUBECONFIG").is_some() {
-            let read = Kubeconfig::read().context("cannot read the kubeconfig in $KUBECONFIG")?;
-            return Ok((read, "in $KUBECONFIG".into()));
+        if let Some(list) = std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
+            return Ok((kubeconfig::read_list(&list)?, "in $KUBECONFIG".into()));
         }
         let own = paths::data_dir().join(paths::KUBECONFIG_FILE);
         if own.exists() {
@@ -64,6 +68,21 @@ impl Connection {
             .context("no cluster found: start one with `isopod dev`, or pass --kubeconfig")?;
         Ok((read, "~/.kube/config".into()))
     }
+}
+
+/// The proxies of this process's environment.
+pub(crate) fn proxies() -> Proxies {
+    Proxies::new(|name| std::env::var(name).ok())
+}
+
+/// A client whose connection errors name the server and the proxy.
+pub(crate) fn connect(config: Config) -> anyhow::Result<Client> {
+    let proxy = config.proxy_url.as_ref().and_then(|url| url.authority()?.as_str().rsplit('@').next());
+    let proxy = proxy.map(|proxy| format!(" through the proxy {proxy}")).unwrap_or_default();
+    let failed = format!("the request to {}{proxy} failed", config.cluster_url.to_string().trim_end_matches('/'));
+    let explain = move |error: BoxError| -> BoxError { anyhow::Error::from_boxed(error).context(failed).into() };
+    let builder = ClientBuilder::try_from(config).context("cannot create an API client")?;
+    Ok(builder.with_layer(&MapErrLayer::new(explain)).build())
 }
 
 /// The object at an API path.

@@ -33,6 +33,8 @@ fn causes(error: &anyhow::Error) -> Vec<String> {
                 messages.push(status.message.clone());
                 break;
             }
+            // It only repeats its source.
+            Some(kube::Error::Service(_)) => {}
             _ => messages.push(cause.to_string()),
         }
     }

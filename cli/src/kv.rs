@@ -102,7 +102,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let mut config = args.connection.config().await?;
     // The library would repeat a 503 for minutes, also for a write that may have been applied.
     config.default_retry = false;
-    let client = &Client::try_from(config).context("cannot create an API client")?;
+    let client = &crate::client::connect(config)?;
     match args.verb {
         Verb::List { store: None, scope } => list_stores(client, namespace(client, &scope)?).await,
         Verb::List { store: Some(store), scope } => Store::new(client, &scope, &store)?.list().await,

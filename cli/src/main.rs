@@ -20,6 +20,7 @@ mod delete;
 mod duration;
 mod error;
 mod get;
+mod image;
 mod inspect;
 mod kinds;
 mod kv;
@@ -62,6 +63,8 @@ enum Command {
     Run(Box<run::Args>),
     /// Push a WebAssembly file or a project to the cluster's registry
     Push(push::Args),
+    /// List, delete and prune the images of the cluster's registry
+    Image(image::Args),
     /// Show the imports and exports of a WebAssembly file or image
     Inspect(inspect::Args),
     /// Create or update objects from manifest files
@@ -95,6 +98,7 @@ fn main() -> ExitCode {
         Command::New(args) => new::run(&args),
         Command::Run(args) => block_on(run::run(*args)),
         Command::Push(args) => block_on(push::run(args)),
+        Command::Image(args) => block_on(image::run(args)),
         Command::Inspect(args) => block_on(inspect::run(args)),
         Command::Apply(args) => block_on(apply::run(args)),
         Command::Get(args) => block_on(get::run(args)),

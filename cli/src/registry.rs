@@ -8,6 +8,7 @@ use http::header::{CONTENT_TYPE, LINK};
 use http::{Request, Response, StatusCode, request};
 use http_body_util::BodyExt as _;
 use kube::Client;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::artifact::{Artifact, Blob, MANIFEST_TYPE, is_wasm_layer};
@@ -64,6 +65,31 @@ impl fmt::Display for Reference {
         self.tag.iter().try_for_each(|tag| write!(f, ":{tag}"))?;
         self.digest.iter().try_for_each(|digest| write!(f, "@{digest}"))
     }
+}
+
+/// A manifest as the registry lists it.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Image {
+    pub(crate) repository: String,
+    /// The owner of the repository.
+    pub(crate) namespace: Option<String>,
+    pub(crate) digest: String,
+    pub(crate) tags: Vec<String>,
+    pub(crate) size: u64,
+    pub(crate) pushed: Option<String>,
+    pub(crate) in_use: bool,
+    #[serde(flatten)]
+    other: serde_json::Map<String, Value>,
+}
+
+/// What a prune did.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Pruned {
+    pub(crate) images: Vec<Image>,
+    pub(crate) freed_bytes: u64,
+    pub(crate) changed_repositories: Vec<String>,
 }
 
 /// Whether the first component of an image reference is a registry's host, by Docker's rule.
@@ -123,8 +149,8 @@ pub(crate) async fn delete(client: &Client, image: &Reference) -> anyhow::Result
 /// Every tag with its digest. A repository without tags appears once, with neither.
 pub(crate) async fn list(client: &Client) -> anyhow::Result<Vec<Reference>> {
     let mut images = Vec::new();
-    for repository in names(client, "/v2/_catalog", "repositories").await? {
-        let tags = names(client, &format!("/v2/{repository}/tags/list"), "tags").await?;
+    for repository in pages::<String>(client, "/v2/_catalog", "repositories").await? {
+        let tags = pages::<String>(client, &format!("/v2/{repository}/tags/list"), "tags").await?;
         let untagged = Reference { repository, tag: None, digest: None };
         images.extend(tags.is_empty().then(|| untagged.clone()));
         for tag in tags {
@@ -136,20 +162,41 @@ pub(crate) async fn list(client: &Client) -> anyhow::Result<Vec<Reference>> {
     Ok(images)
 }
 
-/// The strings in `field` of all pages of a listing.
-async fn names(client: &Client, path: &str, field: &str) -> anyhow::Result<Vec<String>> {
-    let (mut names, mut next) = (Vec::new(), Some(path.to_owned()));
+/// Every manifest that the user may pull. `filter` is empty or further query parameters.
+pub(crate) async fn images(client: &Client, filter: &str) -> anyhow::Result<Vec<Image>> {
+    pages(client, &format!("/v2/_isopod/images?usage=true{filter}"), "images").await
+}
+
+/// Deletes unused manifests.
+pub(crate) async fn prune(client: &Client, query: &str) -> anyhow::Result<Pruned> {
+    let response = success(send(client, Request::post(format!("/v2/_isopod/prune?{query}")), Bytes::new()).await?)?;
+    serde_json::from_slice(response.body()).context("the registry's response is malformed")
+}
+
+/// What goes before the names of the repositories that the user creates for a namespace: `<namespace>/` or nothing.
+pub(crate) async fn prefix(client: &Client, namespace: &str) -> anyhow::Result<String> {
+    let namespace = percent_encoding::utf8_percent_encode(namespace, percent_encoding::NON_ALPHANUMERIC);
+    let response = send(client, Request::get(format!("/v2/_isopod/prefix?namespace={namespace}")), Bytes::new()).await?;
+    // A member of an earlier release has no such route, and no prefixes.
+    if matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) {
+        return Ok(String::new());
+    }
+    let body: Value = serde_json::from_slice(success(response)?.body()).context("the registry's response is not JSON")?;
+    Ok(body["prefix"].as_str().unwrap_or_default().to_owned())
+}
+
+/// The items in `field` of all pages of a listing.
+async fn pages<T: serde::de::DeserializeOwned>(client: &Client, path: &str, field: &str) -> anyhow::Result<Vec<T>> {
+    let (mut items, mut next) = (Vec::new(), Some(path.to_owned()));
     while let Some(path) = next {
         let response = get(client, &path).await?;
         let page: Value =
             serde_json::from_slice(response.body()).context("the registry's list is not JSON")?;
-        names.extend(
-            page[field].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned),
-        );
+        items.extend(Vec::<T>::deserialize(&page[field]).context("the registry's list is malformed")?);
         let link = response.headers().get(LINK).and_then(|link| link.to_str().ok());
         next = link.and_then(|link| link.split(['<', '>']).nth(1)).map(str::to_owned);
     }
-    Ok(names)
+    Ok(items)
 }
 
 async fn get(client: &Client, path: &str) -> anyhow::Result<Response<Bytes>> {
@@ -163,9 +210,17 @@ async fn send(client: &Client, request: request::Builder, body: Bytes) -> anyhow
 }
 
 fn success(response: Response<Bytes>) -> anyhow::Result<Response<Bytes>> {
-    let (status, body) = (response.status(), response.body());
-    ensure!(status.is_success(), "the registry returned {status}: {}", String::from_utf8_lossy(body).trim());
-    Ok(response)
+    let status = response.status();
+    if status.is_success() {
+        return Ok(response);
+    }
+    let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    let (error, text) = (&body["errors"][0], String::from_utf8_lossy(response.body()));
+    ensure!(
+        status != StatusCode::NOT_FOUND || error["code"] != "UNSUPPORTED",
+        "this member's registry does not support the command: upgrade the cluster"
+    );
+    bail!("the registry returned {status}: {}", error["message"].as_str().unwrap_or(text.trim()))
 }
 
 #[cfg(test)]

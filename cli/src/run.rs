@@ -69,7 +69,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     }
     let client = args.connection.client().await?;
     let namespace = args.scope.resolve(&client).to_owned();
-    let deployer = Deployer { args: &args, client, namespace, name };
+    let prefix = if source.is_some() { registry::prefix(&client, &namespace).await? } else { String::new() };
+    let deployer = Deployer { args: &args, client, namespace, name, prefix };
     if args.watch {
         return Box::pin(watch::run(&deployer)).await;
     }
@@ -85,12 +86,19 @@ async fn emit(args: &Args, name: String, source: Option<&Source>) -> anyhow::Res
     let mut workload = Workload { name, image: args.target.clone(), serves_http: false, application: None };
     if let Some(source) = source {
         let artifact = source.build().await?;
-        workload.image = by_digest(&workload.name, &artifact).to_string();
+        // This also works without a cluster.
+        let prefix = async {
+            let client = args.connection.client().await?;
+            registry::prefix(&client, args.scope.resolve(&client)).await
+        };
+        let prefix = tokio::time::timeout(Duration::from_secs(2), Box::pin(prefix)).await.ok().and_then(Result::ok);
+        let image = by_digest(&prefix.unwrap_or_default(), &workload.name, &artifact);
+        workload.image = image.to_string();
         workload.serves_http = artifact.serves_http();
         workload.application = artifact.application();
         output::note(format_args!(
             "note: the image is not pushed; run `isopod push {} {}`",
-            args.target, workload.name
+            args.target, image.repository
         ));
     }
     for object in args.flags.objects(&workload, 1) {
@@ -100,8 +108,8 @@ async fn emit(args: &Args, name: String, source: Option<&Source>) -> anyhow::Res
 }
 
 /// A built artifact gets no tag, so that `run` never moves a tag that another workload uses.
-fn by_digest(name: &str, artifact: &Artifact) -> Reference {
-    Reference { repository: source::object_name(name), tag: None, digest: Some(artifact.digest().to_owned()) }
+fn by_digest(prefix: &str, name: &str, artifact: &Artifact) -> Reference {
+    Reference { repository: format!("{prefix}{}", source::object_name(name)), tag: None, digest: Some(artifact.digest().to_owned()) }
 }
 
 /// The last path component of an image reference, without tag or digest.
@@ -116,6 +124,8 @@ struct Deployer<'a> {
     client: Client,
     namespace: String,
     name: String,
+    /// See [`registry::prefix`].
+    prefix: String,
 }
 
 impl Deployer<'_> {
@@ -123,7 +133,7 @@ impl Deployer<'_> {
         for warning in artifact.warnings() {
             output::note(format_args!("warning: {warning}"));
         }
-        let image = by_digest(&self.name, artifact);
+        let image = by_digest(&self.prefix, &self.name, artifact);
         registry::push(&self.client, artifact, &image)
             .await
             .with_context(|| format!("cannot push {image}"))?;
@@ -193,7 +203,7 @@ impl Deployer<'_> {
 
     /// Waits for the rollout and prints how to reach the workload.
     async fn finish(&self, workload: &Workload) -> anyhow::Result<()> {
-        let Deployer { client, namespace, name, args } = self;
+        let Deployer { client, namespace, name, args, .. } = self;
         let has_service = args.flags.port(workload).is_some();
         if !args.no_wait {
             rollout::wait(client, namespace, workload, has_service, args.timeout).await?;

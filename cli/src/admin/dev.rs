@@ -43,6 +43,10 @@ pub(crate) struct Args {
     pub(crate) eviction: kubelet::Eviction,
     #[command(flatten)]
     pub(crate) wasm: compile::RuntimeArgs,
+    #[command(flatten)]
+    pub(crate) registry: super::registry::MemberArgs,
+    #[command(flatten)]
+    pub(crate) registries: super::registry::NodeArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Text)]
     pub(crate) output: Format,

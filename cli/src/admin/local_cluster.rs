@@ -75,6 +75,7 @@ impl LocalCluster {
         node_options.telemetry = args.telemetry.open()?;
         let mut options = isopod_control::run::Options::default();
         options.commit = crate::version::COMMIT;
+        options.registry = args.registry.settings();
         options.pod_security = args.admission.pod_security;
         let member = Member::start_with(config, options).await?;
         let mut cluster = LocalCluster {
@@ -211,6 +212,7 @@ async fn start_node(
         ));
     }
     config.pod_cidr = range.to_string();
+    options.registries = args.registries.read()?;
     options.service_cidr = Some(member.service_cidr().parse()?);
     Ok(Node::start_with(config, options).await?)
 }

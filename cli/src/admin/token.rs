@@ -107,7 +107,7 @@ pub(crate) async fn create(connection: &Connection, role: Role, ttl: Duration) -
     let server = config.cluster_url.authority().map(ToString::to_string).unwrap_or_default();
     let expires = Timestamp::now().checked_add(ttl).context("the token's lifetime is too long")?;
     let credential = Credential::draw();
-    let client = Client::try_from(config).context("cannot create an API client")?;
+    let client = crate::client::connect(config)?;
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
     secrets
         .create(&PostParams::default(), &tokens::secret(&credential, role, expires))

@@ -90,7 +90,7 @@ async fn deploy(
     pushed: &mut VecDeque<Reference>,
 ) -> anyhow::Result<Workload> {
     let artifact = source.build().await?;
-    let image = by_digest(&deployer.name, &artifact);
+    let image = by_digest(&deployer.prefix, &deployer.name, &artifact);
     let is_new = matches!(registry::manifest(&deployer.client, &image).await, Ok(None));
     let workload = deployer.push(&artifact).await?;
     deployer.apply(&workload).await?;

@@ -53,6 +53,8 @@ pub(crate) struct Flags {
     eviction: kubelet::Eviction,
     #[command(flatten)]
     wasm: compile::RuntimeArgs,
+    #[command(flatten)]
+    registries: crate::admin::registry::NodeArgs,
 }
 
 /// A node whose flags were checked against its directory and this machine.
@@ -73,6 +75,8 @@ impl Setup {
         pod_cidr: Option<Ipv4Net>,
     ) -> anyhow::Result<Setup> {
         flags.network.warn();
+        // A mistake in the file must not use up the join token.
+        flags.registries.read()?;
         flags.cache_key_file.as_deref().map(Keyring::read).transpose()?;
         let Some(mut joined) = identity::read(&data_dir)? else {
             flags.address.map(address::check_local).transpose()?;
@@ -209,6 +213,7 @@ impl Setup {
         }
         let mut options = Options::default();
         options.link_port = flags.link_port;
+        options.registries = flags.registries.read()?;
         let keys = match &flags.cache_key_file {
             Some(path) => Keyring::read(path)?,
             None => Keyring::read_or_create(&data_dir.join(DEFAULT_KEY_FILE))?,

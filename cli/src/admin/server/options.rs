@@ -41,6 +41,8 @@ pub(super) struct ClusterFlags {
     secondary_node_eviction_rate: f64,
     #[command(flatten)]
     admission: crate::admin::pod_security::Args,
+    #[command(flatten)]
+    registry: crate::admin::registry::MemberArgs,
 }
 
 impl ClusterFlags {
@@ -48,6 +50,7 @@ impl ClusterFlags {
         let (heartbeat, election) = (self.heartbeat_interval, self.election_timeout);
         let mut options = Options::default();
         options.commit = crate::version::COMMIT;
+        options.registry = self.registry.settings();
         options.timing = Timing::new(heartbeat, election).with_context(|| {
             format!("cannot use --heartbeat-interval {heartbeat:?} with --election-timeout {election:?}")
         })?;
