@@ -134,6 +134,8 @@ install_tools() {
   install_servers ||
     skip "tests against Redis, PostgreSQL and S3 need micromamba" ::redis_server_ ::postgres_server_ ::s3_server_
   install_browser || skip "the browser test of the dashboard needs npm and Debian's chromium" ::chromium_
+  conda_install registry skopeo oras crane ||
+    skip "the test of registry clients needs micromamba" ::registry_clients_
   guests=(all)
   if ! install_go; then
     skip "tests of Go programs need Go 1.24 or micromamba" ::a_go_command_ _in_go_ _in_four_languages_

@@ -111,8 +111,15 @@ impl Artifact {
                     .to_owned(),
             );
         }
-        if self.blobs.iter().any(|blob| is_wasm_layer(&blob.media_type) && blob.content.len() > NODE_BYTES_MAX) {
-            warnings.push(format!("nodes do not run WebAssembly files of more than {} MiB", NODE_BYTES_MAX >> 20));
+        if self
+            .blobs
+            .iter()
+            .any(|blob| is_wasm_layer(&blob.media_type) && blob.content.len() > NODE_BYTES_MAX)
+        {
+            warnings.push(format!(
+                "nodes do not run WebAssembly files of more than {} MiB",
+                NODE_BYTES_MAX >> 20
+            ));
         }
         let mut missing: Vec<String> =
             self.outlines.iter().flat_map(missing_imports).map(|import| import.to_string()).collect();

@@ -79,8 +79,10 @@ pub(crate) fn proxies() -> Proxies {
 pub(crate) fn connect(config: Config) -> anyhow::Result<Client> {
     let proxy = config.proxy_url.as_ref().and_then(|url| url.authority()?.as_str().rsplit('@').next());
     let proxy = proxy.map(|proxy| format!(" through the proxy {proxy}")).unwrap_or_default();
-    let failed = format!("the request to {}{proxy} failed", config.cluster_url.to_string().trim_end_matches('/'));
-    let explain = move |error: BoxError| -> BoxError { anyhow::Error::from_boxed(error).context(failed).into() };
+    let failed =
+        format!("the request to {}{proxy} failed", config.cluster_url.to_string().trim_end_matches('/'));
+    let explain =
+        move |error: BoxError| -> BoxError { anyhow::Error::from_boxed(error).context(failed).into() };
     let builder = ClientBuilder::try_from(config).context("cannot create an API client")?;
     Ok(builder.with_layer(&MapErrLayer::new(explain)).build())
 }

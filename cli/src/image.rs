@@ -63,7 +63,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             Ok(())
         }
         Command::Prune { repository, dry_run, include_recent } => {
-            let query = format!("dryRun={dry_run}&includeRecent={include_recent}{}", filter(repository.as_deref())?);
+            let query =
+                format!("dryRun={dry_run}&includeRecent={include_recent}{}", filter(repository.as_deref())?);
             prune(client, &query, dry_run).await.context("cannot prune the registry")
         }
     }
@@ -85,7 +86,8 @@ async fn list(client: &Client, repository: Option<&str>, format: Format) -> anyh
         output::note("No images found");
         return Ok(());
     }
-    let header = ["REPOSITORY", "TAGS", "DIGEST", "SIZE", "PUSHED", "OWNER", "IN USE"].map(str::to_owned).to_vec();
+    let header =
+        ["REPOSITORY", "TAGS", "DIGEST", "SIZE", "PUSHED", "OWNER", "IN USE"].map(str::to_owned).to_vec();
     let row = |image: &Image| {
         let pushed = image.pushed.as_ref().and_then(|time| time.parse::<Timestamp>().ok());
         vec![
@@ -93,7 +95,8 @@ async fn list(client: &Client, repository: Option<&str>, format: Format) -> anyh
             if image.tags.is_empty() { "<none>".to_owned() } else { image.tags.join(",") },
             image.digest.clone(),
             size(image.size),
-            pushed.map_or_else(|| "<unknown>".to_owned(), |time| time.strftime("%Y-%m-%d %H:%MZ").to_string()),
+            pushed
+                .map_or_else(|| "<unknown>".to_owned(), |time| time.strftime("%Y-%m-%d %H:%MZ").to_string()),
             image.namespace.clone().unwrap_or_else(|| "<none>".to_owned()),
             if image.in_use { "yes" } else { "no" }.to_owned(),
         ]
@@ -110,7 +113,10 @@ async fn delete(client: &Client, text: &str, force: bool) -> anyhow::Result<()> 
         None => image.tags.iter().any(|tag| Some(tag) == reference.tag.as_ref()),
     });
     let image = image.context("it does not exist: `isopod image list` shows the images")?;
-    ensure!(force || !image.in_use, "a workload or a rollout history names it: pass --force to delete it anyway");
+    ensure!(
+        force || !image.in_use,
+        "a workload or a rollout history names it: pass --force to delete it anyway"
+    );
     if reference.digest.is_none() && image.tags.len() > 1 {
         registry::delete(client, &reference).await?;
         return output::line(format_args!("untagged {reference}"));
@@ -127,7 +133,9 @@ async fn prune(client: &Client, query: &str, dry_run: bool) -> anyhow::Result<()
         output::line(format_args!("{verb} {HOST}/{}@{}", image.repository, image.digest))?;
     }
     for name in &pruned.changed_repositories {
-        output::note(format_args!("warning: {HOST}/{name} changed during the prune and may still have unused images"));
+        output::note(format_args!(
+            "warning: {HOST}/{name} changed during the prune and may still have unused images"
+        ));
     }
     let freed = if dry_run { String::new() } else { format!(", freed {}", size(pruned.freed_bytes)) };
     let plural = if pruned.images.len() == 1 { "" } else { "s" };

@@ -169,24 +169,31 @@ pub(crate) async fn images(client: &Client, filter: &str) -> anyhow::Result<Vec<
 
 /// Deletes unused manifests.
 pub(crate) async fn prune(client: &Client, query: &str) -> anyhow::Result<Pruned> {
-    let response = success(send(client, Request::post(format!("/v2/_isopod/prune?{query}")), Bytes::new()).await?)?;
+    let response =
+        success(send(client, Request::post(format!("/v2/_isopod/prune?{query}")), Bytes::new()).await?)?;
     serde_json::from_slice(response.body()).context("the registry's response is malformed")
 }
 
 /// What goes before the names of the repositories that the user creates for a namespace: `<namespace>/` or nothing.
 pub(crate) async fn prefix(client: &Client, namespace: &str) -> anyhow::Result<String> {
     let namespace = percent_encoding::utf8_percent_encode(namespace, percent_encoding::NON_ALPHANUMERIC);
-    let response = send(client, Request::get(format!("/v2/_isopod/prefix?namespace={namespace}")), Bytes::new()).await?;
+    let response =
+        send(client, Request::get(format!("/v2/_isopod/prefix?namespace={namespace}")), Bytes::new()).await?;
     // A member of an earlier release has no such route, and no prefixes.
     if matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) {
         return Ok(String::new());
     }
-    let body: Value = serde_json::from_slice(success(response)?.body()).context("the registry's response is not JSON")?;
+    let body: Value =
+        serde_json::from_slice(success(response)?.body()).context("the registry's response is not JSON")?;
     Ok(body["prefix"].as_str().unwrap_or_default().to_owned())
 }
 
 /// The items in `field` of all pages of a listing.
-async fn pages<T: serde::de::DeserializeOwned>(client: &Client, path: &str, field: &str) -> anyhow::Result<Vec<T>> {
+async fn pages<T: serde::de::DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    field: &str,
+) -> anyhow::Result<Vec<T>> {
     let (mut items, mut next) = (Vec::new(), Some(path.to_owned()));
     while let Some(path) = next {
         let response = get(client, &path).await?;

@@ -91,7 +91,8 @@ async fn emit(args: &Args, name: String, source: Option<&Source>) -> anyhow::Res
             let client = args.connection.client().await?;
             registry::prefix(&client, args.scope.resolve(&client)).await
         };
-        let prefix = tokio::time::timeout(Duration::from_secs(2), Box::pin(prefix)).await.ok().and_then(Result::ok);
+        let prefix =
+            tokio::time::timeout(Duration::from_secs(2), Box::pin(prefix)).await.ok().and_then(Result::ok);
         let image = by_digest(&prefix.unwrap_or_default(), &workload.name, &artifact);
         workload.image = image.to_string();
         workload.serves_http = artifact.serves_http();
@@ -109,7 +110,11 @@ async fn emit(args: &Args, name: String, source: Option<&Source>) -> anyhow::Res
 
 /// A built artifact gets no tag, so that `run` never moves a tag that another workload uses.
 fn by_digest(prefix: &str, name: &str, artifact: &Artifact) -> Reference {
-    Reference { repository: format!("{prefix}{}", source::object_name(name)), tag: None, digest: Some(artifact.digest().to_owned()) }
+    Reference {
+        repository: format!("{prefix}{}", source::object_name(name)),
+        tag: None,
+        digest: Some(artifact.digest().to_owned()),
+    }
 }
 
 /// The last path component of an image reference, without tag or digest.

@@ -183,7 +183,8 @@ where
         return key_value::handle(access, api, identity, route, request).boxed();
     }
     if is_registry {
-        return registry::handle(handlers.access.clone(), handlers.registry.clone(), identity, request).boxed();
+        return registry::handle(handlers.access.clone(), handlers.registry.clone(), identity, request)
+            .boxed();
     }
     if !is_membership {
         if identity.node().is_some()

@@ -456,8 +456,10 @@ fn key_value_client(config: &Config, api: &ApiClient) -> Result<isopod_kv_client
 async fn open_images(config: &Config, registries: Registries, client: kube::Client) -> Result<Images, Error> {
     let folder = config.data_dir.join("images");
     let path = folder.clone();
-    let opened =
-        tokio::task::spawn_blocking(move || Images::open_with(isopod_images::Config::new(folder), client, registries)).await;
+    let opened = tokio::task::spawn_blocking(move || {
+        Images::open_with(isopod_images::Config::new(folder), client, registries)
+    })
+    .await;
     opened.map_err(io::Error::other).flatten().map_err(|source| Error::Data { path, source })
 }
 

@@ -152,3 +152,41 @@ fn each_reason_why_there_is_no_image_is_told() {
     cluster.apply(never);
     await_waiting(&cluster, "never", "ErrImageNeverPull", "is not present with pull policy of Never");
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_daemon_with_userns_remap_runs_an_image_from_the_nodes_mirror() {
+    let (docker, mirror, directory) =
+        (Dockerd::start_with(true), ImageRegistry::start(), tempfile::tempdir().unwrap());
+    mirror.add("v1", "amd64", &docker.busybox());
+    let (file, host) = (directory.path().join("registries.toml"), mirror.image("v1").replace("/app:v1", ""));
+    std::fs::write(&file, format!("[registry.'127.0.0.1:1']\nmirrors = ['{host}']")).unwrap();
+    let args = ["--docker", docker.socket().to_str().unwrap(), "--registries", file.to_str().unwrap()]
+        .map(str::to_owned);
+    let cluster = Cluster::with(Options { args: args.to_vec(), ..Options::default() });
+    for (name, more, first_user) in [("remapped", "", "200000"), ("on-host", ", hostNetwork: true", "0")] {
+        run_image(&cluster, name, "127.0.0.1:1/app:v1", more);
+        cluster.await_ready(name);
+        let map = cluster.kubectl(&["exec", name, "--", "cat", "/proc/self/uid_map"]).ok();
+        assert_eq!(map.split_whitespace().nth(1), Some(first_user));
+        cluster
+            .kubectl(&[
+                "exec",
+                name,
+                "--",
+                "cat",
+                "/etc/hosts",
+                "/var/run/secrets/kubernetes.io/serviceaccount/token",
+            ])
+            .ok();
+    }
+    // An image of the cluster's registry is not available under its id.
+    docker.docker(&["tag", "127.0.0.1:1/app:v1", "registry.local/a/app:v1"]).ok();
+    docker.docker(&["rmi", "--force", "127.0.0.1:1/app:v1"]).ok();
+    let id = docker.docker(&["images", "--quiet", "registry.local/a/app:v1"]).ok();
+    let container = format!("{{name: c, image: '{}', imagePullPolicy: Never}}", id.trim());
+    cluster.apply(&format!(
+        "apiVersion: v1\nkind: Pod\nmetadata: {{name: by-id}}\nspec: {{containers: [{container}]}}"
+    ));
+    await_waiting(&cluster, "by-id", "ErrImageNeverPull", "is not present");
+}

@@ -30,12 +30,22 @@ impl Dockerd {
     /// Starts one. Tests that call this are marked `#[ignore = "needs root"]`.
     #[track_caller]
     pub fn start() -> Dockerd {
+        Dockerd::start_with(false)
+    }
+
+    /// Starts one with `--userns-remap` if `remaps_users`. The host's `/etc/subuid` stays as it is.
+    #[track_caller]
+    pub fn start_with(remaps_users: bool) -> Dockerd {
         let installed = Command::new("dockerd").arg("--version").stdout(Stdio::null()).status().is_ok();
         assert!(
             is_root() && installed && Path::new("/bin/busybox").exists(),
             "this test needs root, dockerd and a static busybox"
         );
         let folder = tempfile::tempdir().expect("a temporary folder");
+        if remaps_users {
+            std::fs::write(folder.path().join("subids"), "nobody:200000:65536\nnogroup:200000:65536\n")
+                .expect("it is written");
+        }
         let child = spawn(folder.path());
         let docker = Dockerd { child, folder };
         docker.await_answer();
@@ -157,7 +167,13 @@ fn spawn(folder: &Path) -> Child {
         File::options().create(true).append(true).open(folder.join("log")).expect("a log can be written");
     writeln!(log, "-- dockerd begins").expect("a log can be written");
     let at = |name: &str| folder.join(name);
-    Command::new("dockerd")
+    let mut command = Command::new("dockerd");
+    if at("subids").exists() {
+        let script = r#"mount --bind "$0" /etc/subuid; mount --bind "$0" /etc/subgid; exec dockerd --userns-remap nobody:nogroup "$@""#;
+        command = Command::new("unshare");
+        command.args(["--mount", "--propagation", "slave", "sh", "-ec", script]).arg(at("subids"));
+    }
+    command
         .args(["--iptables=false", "--ip6tables=false", "--bridge=none"])
         .arg("--data-root")
         .arg(at("data"))

@@ -13,7 +13,8 @@ use rustls::pki_types::pem::PemObject as _;
 
 /// Merges the files of a `$KUBECONFIG` list. The first to set something wins, and missing files are skipped.
 pub(super) fn read_list(list: &OsStr) -> anyhow::Result<Kubeconfig> {
-    let files: Vec<_> = std::env::split_paths(list).filter(|file| file.try_exists().unwrap_or(true)).collect();
+    let files: Vec<_> =
+        std::env::split_paths(list).filter(|file| file.try_exists().unwrap_or(true)).collect();
     ensure!(!files.is_empty(), "no file in $KUBECONFIG exists: {}", list.display());
     files.iter().try_fold(Kubeconfig::default(), |merged, file| {
         let next = Kubeconfig::read_from(file).and_then(|mut next| {
@@ -25,7 +26,11 @@ pub(super) fn read_list(list: &OsStr) -> anyhow::Result<Kubeconfig> {
 }
 
 /// The configuration of a context, or of the current one.
-pub(super) async fn config(kubeconfig: Kubeconfig, context: Option<&str>, proxies: &Proxies) -> anyhow::Result<Config> {
+pub(super) async fn config(
+    kubeconfig: Kubeconfig,
+    context: Option<&str>,
+    proxies: &Proxies,
+) -> anyhow::Result<Config> {
     let options = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
     let loaded = Config::from_custom_kubeconfig(kubeconfig.clone(), &options).await;
     let name = context.or(kubeconfig.current_context.as_deref());
@@ -48,13 +53,19 @@ pub(super) async fn config(kubeconfig: Kubeconfig, context: Option<&str>, proxie
         loaded => loaded?,
     };
     let server = &config.cluster_url;
-    let of_environment = proxies.select(server.scheme_str().unwrap_or("https"), server.host().unwrap_or_default(), server.port_u16());
+    let of_environment = proxies.select(
+        server.scheme_str().unwrap_or("https"),
+        server.host().unwrap_or_default(),
+        server.port_u16(),
+    );
     let proxy = cluster.proxy_url.as_deref().filter(|url| !url.is_empty()).or(of_environment);
     config.proxy_url = proxy.map(str::parse).transpose().context("proxy-url or HTTPS_PROXY is not a URL")?;
     if let Some(file) = config.auth_info.token_file.clone() {
         // The file wins over an inline token. kube would send its trailing newline; without one, kube rereads the file.
         match std::fs::read_to_string(&file) {
-            Ok(token) => config.auth_info.token = (token.trim() != token).then(|| token.trim().to_owned().into()),
+            Ok(token) => {
+                config.auth_info.token = (token.trim() != token).then(|| token.trim().to_owned().into())
+            }
             Err(_) if config.auth_info.token.is_some() => {}
             Err(error) => return Err(error).with_context(|| format!("cannot read the tokenFile {file}")),
         }
@@ -69,7 +80,8 @@ fn of_cluster(cluster: &kube::config::Cluster) -> anyhow::Result<Config> {
         (Some(data), _) => Some(base64::engine::general_purpose::STANDARD.decode(data)?),
         (None, file) => file.as_ref().map(std::fs::read).transpose()?,
     };
-    let certificates = |pem: Vec<u8>| CertificateDer::pem_slice_iter(&pem).flatten().map(|der| der.to_vec()).collect();
+    let certificates =
+        |pem: Vec<u8>| CertificateDer::pem_slice_iter(&pem).flatten().map(|der| der.to_vec()).collect();
     config.root_cert = authority.map(certificates);
     config.accept_invalid_certs = cluster.insecure_skip_tls_verify.unwrap_or(false);
     config.tls_server_name.clone_from(&cluster.tls_server_name);

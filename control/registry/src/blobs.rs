@@ -79,7 +79,13 @@ impl Blobs {
         // What the API gives only to those who may have it is not for every user of the machine.
         std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o700))
             .map_err(|source| failed(directory, source))?;
-        Ok(Blobs { directory: directory.to_owned(), limits, reserve, holds: Arc::new(()), uploads: Mutex::default() })
+        Ok(Blobs {
+            directory: directory.to_owned(),
+            limits,
+            reserve,
+            holds: Arc::new(()),
+            uploads: Mutex::default(),
+        })
     }
 
     /// Where the blobs are.
@@ -147,11 +153,17 @@ impl Blobs {
         let id = uuid::Uuid::new_v4().to_string();
         {
             let mut uploads = self.uploads();
-            let in_scope = uploads.values().filter(|upload| scope.is_some() && upload.scope.as_deref() == scope).count();
-            if uploads.len() >= self.limits.uploads_max || in_scope >= self.limits.uploads_max.div_ceil(SCOPE_SHARE) {
+            let in_scope =
+                uploads.values().filter(|upload| scope.is_some() && upload.scope.as_deref() == scope).count();
+            if uploads.len() >= self.limits.uploads_max
+                || in_scope >= self.limits.uploads_max.div_ceil(SCOPE_SHARE)
+            {
                 return Err(Error::too_many_uploads());
             }
-            uploads.insert(id.clone(), Upload { hasher: Sha256::new(), length: 0, scope: scope.map(str::to_owned) });
+            uploads.insert(
+                id.clone(),
+                Upload { hasher: Sha256::new(), length: 0, scope: scope.map(str::to_owned) },
+            );
         }
         if let Err(error) = fs::write(self.upload_path(&id), b"").await {
             self.uploads().remove(&id);

@@ -84,7 +84,9 @@ pub(crate) fn deletion(snapshot: &Snapshot, name: &RepositoryName, manifests: &[
     let unchanged = |range| Compare::RangeUnchanged(range, snapshot.revision());
     let (mut ops, mut tags) = (Vec::new(), tags_by_digest(snapshot, name));
     for Manifest { digest, .. } in manifests {
-        ops.extend([MANIFESTS, PLATFORMS, WANTS, PUSHES].map(|table| Op::Delete(keys::of(table, name, digest))));
+        ops.extend(
+            [MANIFESTS, PLATFORMS, WANTS, PUSHES].map(|table| Op::Delete(keys::of(table, name, digest))),
+        );
         let own = tags.remove(digest.as_str()).unwrap_or_default();
         ops.extend(own.iter().map(|tag| Op::Delete(keys::tag(name, tag))));
     }
@@ -132,7 +134,10 @@ pub(crate) fn has_blob(snapshot: &Snapshot, name: &RepositoryName, digest: &Dige
 }
 
 pub(crate) fn is_released(snapshot: &Snapshot, digest: &Digest) -> bool {
-    snapshot.get(&keys::released(digest)).and_then(keys::decode::<Release>).is_some_and(|release| release.pending)
+    snapshot
+        .get(&keys::released(digest))
+        .and_then(keys::decode::<Release>)
+        .is_some_and(|release| release.pending)
 }
 
 pub(crate) fn exists(snapshot: &Snapshot, name: &RepositoryName) -> bool {
@@ -142,7 +147,8 @@ pub(crate) fn exists(snapshot: &Snapshot, name: &RepositoryName) -> bool {
 /// All repositories in order.
 pub(crate) fn repositories(snapshot: &Snapshot) -> Vec<RepositoryName> {
     let range = KeyRange::prefix(MANIFESTS);
-    let mut names: Vec<_> = snapshot.range(&range).filter_map(|(key, _)| Some(keys::parse(MANIFESTS, key)?.0)).collect();
+    let mut names: Vec<_> =
+        snapshot.range(&range).filter_map(|(key, _)| Some(keys::parse(MANIFESTS, key)?.0)).collect();
     names.dedup();
     names.sort_by(|a, b| a.as_str().cmp(b.as_str()));
     names

@@ -9,6 +9,7 @@ use std::time::Duration;
 use isopod_raft_store::{Compare, Entry, KeyRange, Op, Snapshot, Txn};
 use serde_json::{Value, json};
 
+use crate::Registry;
 use crate::catalog::{self, Manifest};
 use crate::error::Error;
 use crate::keys::{self, OWNERS, PUSHES, Push, RELEASED, UPLOADS};
@@ -16,7 +17,6 @@ use crate::reference::RepositoryName;
 use crate::rights::{self, Caller, DELETE};
 use crate::unused::{self, Mode};
 use crate::usage::Usage;
-use crate::Registry;
 
 /// Manifests that one transaction deletes.
 const BATCH: usize = 32;
@@ -68,8 +68,10 @@ impl Registry {
             };
             // An index that is not due yet keeps its entries.
             let waiting = unused.iter().filter(|manifest| !is_due(manifest));
-            let listed: HashSet<_> = waiting.flat_map(|index| index.parts().children).map(|child| child.digest).collect();
-            let due: Vec<_> = unused.iter().filter(is_due).filter(|due| !listed.contains(&due.digest)).collect();
+            let listed: HashSet<_> =
+                waiting.flat_map(|index| index.parts().children).map(|child| child.digest).collect();
+            let due: Vec<_> =
+                unused.iter().filter(is_due).filter(|due| !listed.contains(&due.digest)).collect();
             let deleted = self.delete_all(&snapshot, name, &due, false).await?;
             for manifest in &due[..deleted] {
                 tracing::info!(repository = name.as_str(), digest = %manifest.digest, "registry: deleted an unused image");
@@ -84,12 +86,16 @@ impl Registry {
         let may_delete = |name: &RepositoryName| rights::allows(caller, &snapshot, DELETE, name);
         let names = match &prune.repository {
             Some(name) if !may_delete(name) => return Err(rights::refusal(caller, DELETE, name)),
-            Some(name) if !catalog::exists(&snapshot, name) => return Err(Error::name_unknown(name.as_str())),
+            Some(name) if !catalog::exists(&snapshot, name) => {
+                return Err(Error::name_unknown(name.as_str()));
+            }
             Some(name) => vec![name.clone()],
             None => catalog::repositories(&snapshot).into_iter().filter(may_delete).collect(),
         };
-        let (snapshot, usage) = if names.is_empty() { (snapshot, Usage::default()) } else { self.usage().await? };
-        let mode = Mode::Prune { recent_after: if prune.include_recent { i64::MAX } else { keys::now() - RECENT } };
+        let (snapshot, usage) =
+            if names.is_empty() { (snapshot, Usage::default()) } else { self.usage().await? };
+        let mode =
+            Mode::Prune { recent_after: if prune.include_recent { i64::MAX } else { keys::now() - RECENT } };
         let (mut images, mut changed) = (Vec::new(), Vec::new());
         for name in &names {
             let unused = unused::find(&snapshot, &usage, name, mode);
@@ -104,7 +110,9 @@ impl Registry {
         }
         let freed = match prune.dry_run || images.is_empty() {
             true => 0,
-            false => self.sweep_released().await.map_err(|e| Error::internal("remove the pruned blobs", &e))?,
+            false => {
+                self.sweep_released().await.map_err(|e| Error::internal("remove the pruned blobs", &e))?
+            }
         };
         Ok(json!({ "images": images, "freedBytes": freed, "changedRepositories": changed }))
     }
@@ -150,13 +158,17 @@ impl Registry {
 fn marks(snapshot: &Snapshot, name: &RepositoryName, unused: &[Manifest], now: i64) -> Vec<Txn> {
     let unused: HashSet<_> = unused.iter().map(|manifest| &manifest.digest).collect();
     let marks = catalog::manifests(snapshot, name).into_iter().filter_map(|manifest| {
-        let (push, is_unused) = (catalog::last_push(snapshot, name, &manifest)?, unused.contains(&manifest.digest));
+        let (push, is_unused) =
+            (catalog::last_push(snapshot, name, &manifest)?, unused.contains(&manifest.digest));
         if push.unused_since.is_some() == is_unused {
             return None;
         }
         let key = keys::of(PUSHES, name, &manifest.digest);
         let compares = vec![Compare::Modified(key.clone(), snapshot.get(&key)?.modified)];
-        Some(Txn { compares, ops: vec![keys::put(key, &Push { unused_since: is_unused.then_some(now), ..push })] })
+        Some(Txn {
+            compares,
+            ops: vec![keys::put(key, &Push { unused_since: is_unused.then_some(now), ..push })],
+        })
     });
     marks.collect()
 }
@@ -164,16 +176,23 @@ fn marks(snapshot: &Snapshot, name: &RepositoryName, unused: &[Manifest], now: i
 /// Removes expired uploads and releases, and the records of manifests and repositories that no longer exist.
 fn stale_records(snapshot: &Snapshot, now: i64) -> Vec<Txn> {
     let is_stale = |table: &str, key: &[u8], entry: &Entry| match table {
-        PUSHES => keys::parse(PUSHES, key).is_some_and(|(name, digest)| catalog::stored(snapshot, &name, &digest).is_none()),
+        PUSHES => keys::parse(PUSHES, key)
+            .is_some_and(|(name, digest)| catalog::stored(snapshot, &name, &digest).is_none()),
         OWNERS => RepositoryName::parse(&String::from_utf8_lossy(&key[OWNERS.len()..]))
             .is_ok_and(|name| !catalog::exists(snapshot, &name)),
-        _ => keys::decode::<Value>(entry).and_then(|record| record["at"].as_i64()).is_some_and(|at| now - at > RECORD_LIFE),
+        _ => keys::decode::<Value>(entry)
+            .and_then(|record| record["at"].as_i64())
+            .is_some_and(|at| now - at > RECORD_LIFE),
     };
     let mut stale = Vec::new();
     for table in [UPLOADS, RELEASED, PUSHES, OWNERS] {
         let range = KeyRange::prefix(table);
         let found = snapshot.range(&range).filter(|(key, entry)| is_stale(table, key, entry));
-        stale.extend(found.map(|(key, entry)| (Compare::Modified(key.clone(), entry.modified), Op::Delete(key.clone()))));
+        stale.extend(
+            found.map(|(key, entry)| {
+                (Compare::Modified(key.clone(), entry.modified), Op::Delete(key.clone()))
+            }),
+        );
     }
     let txns = stale.chunks(256).map(|batch| {
         let (compares, ops) = batch.iter().cloned().unzip();

@@ -107,7 +107,11 @@ impl Error {
     }
 
     pub(crate) fn unauthorized() -> Error {
-        Error::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", "authentication required: log in with a valid token as the password")
+        Error::new(
+            StatusCode::UNAUTHORIZED,
+            "UNAUTHORIZED",
+            "authentication required: log in with a valid token as the password",
+        )
     }
 
     pub(crate) fn no_space(message: impl Into<String>) -> Error {

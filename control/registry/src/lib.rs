@@ -34,20 +34,20 @@ use std::time::Duration;
 
 pub use backup::{BlobHold, restore_blob};
 pub use blobs::OpenError;
-pub use catalog::blobs_in;
-pub use owner::PRIVATE_LABEL;
-pub use rights::{Caller, RESOURCE, Right, check_images};
-use tokio_util::sync::CancellationToken;
 use bytes::Bytes;
+pub use catalog::blobs_in;
 use http::Response;
 use http_body_util::combinators::UnsyncBoxBody;
 use isopod_raft_store::Store;
+pub use owner::PRIVATE_LABEL;
 pub use reference::{Digest, RepositoryName};
 pub use replication::{NoPeers, PeerRegistries, PeerResponse, TlsPeers};
+pub use rights::{Caller, RESOURCE, Right, check_images};
 pub use runtimes::Runtimes;
 pub use runtimes::imports;
 pub use runtimes::is_component;
 pub use runtimes::unmet_imports;
+use tokio_util::sync::CancellationToken;
 
 /// Answers of the registry: small JSON, or a blob streamed from disk.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
@@ -131,7 +131,8 @@ impl Registry {
 
     /// Collects unused images and removes their blobs, until `shutdown`.
     pub async fn keep_clean(self, shutdown: CancellationToken) {
-        let all = futures::future::join3(self.collect_periodically(), self.sweep_hourly(), self.follow_releases());
+        let all =
+            futures::future::join3(self.collect_periodically(), self.sweep_hourly(), self.follow_releases());
         shutdown.run_until_cancelled(Box::pin(all)).await;
     }
 

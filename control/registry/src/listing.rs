@@ -25,13 +25,19 @@ pub(crate) fn visible(snapshot: &Snapshot, caller: &dyn Caller) -> Vec<Repositor
 /// What goes before the name of a repository that the caller creates for a namespace.
 pub(crate) fn prefix(snapshot: &Snapshot, caller: &dyn Caller, namespace: &str) -> String {
     let (owner, name) = (Owner::below(snapshot, namespace), format!("{namespace}/*"));
-    let may_push = caller.may_request("put", &format!("/v2/{name}")) || rights::grants(&|right| caller.may(right), PUSH, &owner, &name);
+    let may_push = caller.may_request("put", &format!("/v2/{name}"))
+        || rights::grants(&|right| caller.may(right), PUSH, &owner, &name);
     if may_push && owner != Owner::Shared { format!("{namespace}/") } else { String::new() }
 }
 
 impl Registry {
     /// Every manifest of one page of repositories.
-    pub(crate) async fn images(&self, caller: &dyn Caller, path: &str, query: Query<'_>) -> Result<Response<Body>, Error> {
+    pub(crate) async fn images(
+        &self,
+        caller: &dyn Caller,
+        path: &str,
+        query: Query<'_>,
+    ) -> Result<Response<Body>, Error> {
         let snapshot = self.catalog.newest().await?;
         let names = match query.repository()? {
             Some(name) if rights::allows(caller, &snapshot, PULL, &name) => vec![name],
@@ -39,8 +45,10 @@ impl Registry {
             None => visible(&snapshot, caller),
         };
         let (names, next) = query.page(path, names, RepositoryName::as_str);
-        let usage = if query.is_true("usage") && !names.is_empty() { Some(self.usage().await?.1) } else { None };
-        let images: Vec<Value> = names.iter().flat_map(|name| describe(&snapshot, name, usage.as_ref())).collect();
+        let usage =
+            if query.is_true("usage") && !names.is_empty() { Some(self.usage().await?.1) } else { None };
+        let images: Vec<Value> =
+            names.iter().flat_map(|name| describe(&snapshot, name, usage.as_ref())).collect();
         Ok(response::page(&json!({ "images": images }), next))
     }
 }
@@ -53,10 +61,12 @@ fn describe(snapshot: &Snapshot, name: &RepositoryName, usage: Option<&Usage>) -
     let image = |manifest: &Manifest| {
         let (digest, parts) = (&manifest.digest, manifest.parts());
         let tags = tags.remove(digest.as_str()).unwrap_or_default();
-        let children = parts.children.iter().filter_map(|child| catalog::stored(snapshot, name, &child.digest));
+        let children =
+            parts.children.iter().filter_map(|child| catalog::stored(snapshot, name, &child.digest));
         let blobs = children.flat_map(|child| child.parts().blobs).chain(parts.blobs.iter().cloned());
         let size = blobs.map(|blob| blob.size).fold(0, u64::saturating_add);
-        let pushed = catalog::last_push(snapshot, name, manifest).and_then(|push| jiff::Timestamp::from_second(push.at).ok());
+        let pushed = catalog::last_push(snapshot, name, manifest)
+            .and_then(|push| jiff::Timestamp::from_second(push.at).ok());
         let mut image = json!({
             "repository": name.as_str(),
             "namespace": owner.namespace(),
@@ -77,19 +87,27 @@ fn describe(snapshot: &Snapshot, name: &RepositoryName, usage: Option<&Usage>) -
 }
 
 /// The index of the manifests whose subject is the digest, in pages that clients accept as manifests.
-pub(crate) fn referrers(snapshot: &Snapshot, name: &RepositoryName, subject: &Digest, query: Query<'_>) -> Response<Body> {
-    let (wanted, last) = (query.get("artifactType").filter(|kind| !kind.is_empty()), query.get("last").unwrap_or_default());
+pub(crate) fn referrers(
+    snapshot: &Snapshot,
+    name: &RepositoryName,
+    subject: &Digest,
+    query: Query<'_>,
+) -> Response<Body> {
+    let (wanted, last) =
+        (query.get("artifactType").filter(|kind| !kind.is_empty()), query.get("last").unwrap_or_default());
     let (mut entries, mut bytes, mut next) = (Vec::<Value>::new(), 0, None);
     for manifest in catalog::mentioning(snapshot, &keys::range(MANIFESTS, name), subject) {
         let content = manifest.json();
         let own_type = content["artifactType"].as_str().filter(|kind| !kind.is_empty());
         let kind = own_type.or(content["config"]["mediaType"].as_str());
         let is_wanted = wanted.is_none() || wanted.as_deref() == kind;
-        if content["subject"]["digest"] != subject.as_str() || !is_wanted || manifest.digest.as_str() <= last.as_str() {
+        if content["subject"]["digest"] != subject.as_str()
+            || !is_wanted
+            || manifest.digest.as_str() <= last.as_str()
+        {
             continue;
         }
-        let mut entry =
-            json!({ "mediaType": manifest.media_type, "digest": manifest.digest.as_str(), "size": manifest.content.len() });
+        let mut entry = json!({ "mediaType": manifest.media_type, "digest": manifest.digest.as_str(), "size": manifest.content.len() });
         if let Some(kind) = kind {
             entry["artifactType"] = kind.into();
         }
@@ -104,7 +122,8 @@ pub(crate) fn referrers(snapshot: &Snapshot, name: &RepositoryName, subject: &Di
         }
         entries.push(entry);
     }
-    let mut response = response::page(&json!({ "schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries }), next);
+    let mut response =
+        response::page(&json!({ "schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries }), next);
     response.headers_mut().insert(header::CONTENT_TYPE, response::text(OCI_INDEX));
     if wanted.is_some() {
         response.headers_mut().insert("oci-filters-applied", response::text("artifactType"));
@@ -113,7 +132,12 @@ pub(crate) fn referrers(snapshot: &Snapshot, name: &RepositoryName, subject: &Di
 }
 
 /// One page of a repository's tags.
-pub(crate) fn tags(snapshot: &Snapshot, name: &RepositoryName, path: &str, query: Query<'_>) -> Result<Response<Body>, Error> {
+pub(crate) fn tags(
+    snapshot: &Snapshot,
+    name: &RepositoryName,
+    path: &str,
+    query: Query<'_>,
+) -> Result<Response<Body>, Error> {
     if !catalog::exists(snapshot, name) {
         return Err(Error::name_unknown(name.as_str()));
     }

@@ -93,7 +93,9 @@ fn media_type(manifest: &Value, content_type: Option<&str>) -> Result<&'static s
     let field = &manifest["mediaType"];
     match header {
         Some(header) if field.is_null() || *field == header => Ok(header),
-        Some(header) => Err(Error::manifest_invalid(format!("mediaType differs from the Content-Type {header}"))),
+        Some(header) => {
+            Err(Error::manifest_invalid(format!("mediaType differs from the Content-Type {header}")))
+        }
         None => field.as_str().and_then(known).ok_or_else(|| {
             let types = [IMAGE_TYPES, INDEX_TYPES].concat().join(", ");
             Error::manifest_invalid(format!("Content-Type must be one of {types}"))

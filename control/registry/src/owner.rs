@@ -17,7 +17,10 @@ pub const PRIVATE_LABEL: (&str, &str) = ("isopod.dev/registry", "private");
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Owner {
     Shared,
-    Namespace { name: String, uid: String },
+    Namespace {
+        name: String,
+        uid: String,
+    },
     /// Its namespace was deleted. A new one of the same name is another owner.
     Deleted,
 }

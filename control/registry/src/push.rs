@@ -111,11 +111,18 @@ fn check_size(Descriptor { digest, size }: &Descriptor, actual: Option<u64>) -> 
 }
 
 /// Stores the manifest, its tag and its owner, unless its blobs were released or its entries deleted since the snapshot.
-fn transaction(snapshot: &Snapshot, pushed: &Pushed<'_>, (digest, media_type): (&Digest, &str), parts: &Parts) -> Txn {
+fn transaction(
+    snapshot: &Snapshot,
+    pushed: &Pushed<'_>,
+    (digest, media_type): (&Digest, &str),
+    parts: &Parts,
+) -> Txn {
     let name = pushed.name;
     let value = [media_type.as_bytes(), b"\n", &pushed.content[..]].concat();
     let mut txn = Txn::of(vec![Op::Put(keys::of(MANIFESTS, name, digest), value.into())]);
-    txn.compares.extend(parts.children.iter().map(|child| Compare::Present(keys::of(MANIFESTS, name, &child.digest))));
+    txn.compares.extend(
+        parts.children.iter().map(|child| Compare::Present(keys::of(MANIFESTS, name, &child.digest))),
+    );
     for digest in parts.blobs.iter().map(|blob| &blob.digest).collect::<std::collections::HashSet<_>>() {
         let key = keys::released(digest);
         txn.compares.push(match snapshot.get(&key) {

@@ -254,7 +254,8 @@ pub(super) async fn give(
             continue;
         }
         let length = blobs.length(digest).await.unwrap_or(0);
-        let content = crate::blobs::file_body(blobs, digest, 0..length).await.map_err(|error| error.message)?;
+        let content =
+            crate::blobs::file_body(blobs, digest, 0..length).await.map_err(|error| error.message)?;
         let path = format!("/v2/{}/blobs/uploads/?digest={digest}", name.as_str());
         let upload = others.ask(address.to_owned(), request(Method::POST, &path, content));
         let answer = tokio::time::timeout(transfer_timeout(length), upload).await??;

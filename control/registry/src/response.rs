@@ -74,7 +74,9 @@ pub(crate) struct Query<'a>(pub(crate) &'a str);
 
 impl Query<'_> {
     pub(crate) fn get(self, name: &str) -> Option<String> {
-        form_urlencoded::parse(self.0.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+        form_urlencoded::parse(self.0.as_bytes())
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.into_owned())
     }
 
     pub(crate) fn is_true(self, name: &str) -> bool {
@@ -90,7 +92,12 @@ impl Query<'_> {
     }
 
     /// `n` items after `last`, and if there are more, the address of those at `path`.
-    pub(crate) fn page<T>(self, path: &str, mut items: Vec<T>, name: fn(&T) -> &str) -> (Vec<T>, Option<String>) {
+    pub(crate) fn page<T>(
+        self,
+        path: &str,
+        mut items: Vec<T>,
+        name: fn(&T) -> &str,
+    ) -> (Vec<T>, Option<String>) {
         let most = self.get("n").and_then(|n| n.parse().ok()).unwrap_or(PAGE_MAX).min(PAGE_MAX);
         let last = self.get("last").unwrap_or_default();
         items.retain(|item| name(item) > last.as_str());
@@ -103,7 +110,10 @@ impl Query<'_> {
     /// The same query at `path`, for the items after `last`.
     pub(crate) fn continued(self, path: &str, last: &str) -> String {
         let others = form_urlencoded::parse(self.0.as_bytes()).filter(|(key, _)| key != "last");
-        let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(others).append_pair("last", last).finish();
+        let query = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(others)
+            .append_pair("last", last)
+            .finish();
         format!("{path}?{query}")
     }
 }

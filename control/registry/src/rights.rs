@@ -73,7 +73,8 @@ pub(crate) fn is_unrestricted(caller: &dyn Caller) -> bool {
 pub(crate) fn grants(may: &dyn Fn(&Right<'_>) -> bool, verb: &str, owner: &Owner, name: &str) -> bool {
     let namespace = owner.namespace().unwrap_or_default();
     let mut prefixes = name.match_indices('/').map(|(at, _)| format!("{}/*", &name[..at]));
-    may(&Right { verb, namespace, name }) || prefixes.any(|prefix| may(&Right { verb, namespace, name: &prefix }))
+    may(&Right { verb, namespace, name })
+        || prefixes.any(|prefix| may(&Right { verb, namespace, name: &prefix }))
 }
 
 /// Whether the caller may pull from, or delete in, a whole repository by either kind of rule.
@@ -121,7 +122,9 @@ pub fn check_images(
         let owner = Owner::of(snapshot, &name);
         let is_available = match &owner {
             // A private namespace must not claim in advance a name that a later namespace will own.
-            Owner::Shared => catalog::exists(snapshot, &name) || Owner::below(snapshot, namespace) == Owner::Shared,
+            Owner::Shared => {
+                catalog::exists(snapshot, &name) || Owner::below(snapshot, namespace) == Owner::Shared
+            }
             _ => owner.namespace() == Some(namespace),
         };
         if !is_available && !grants(may, PULL, &owner, name.as_str()) {

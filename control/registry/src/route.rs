@@ -37,7 +37,9 @@ pub(super) fn route(method: &Method, path: &str) -> Result<Operation, Error> {
         "_isopod/images" if reads => return Ok(Operation::Images),
         "_isopod/prefix" if reads => return Ok(Operation::Prefix),
         "_isopod/prune" if method == Method::POST => return Ok(Operation::Prune),
-        "" | "_catalog" | "_isopod/images" | "_isopod/prefix" | "_isopod/prune" => return Err(Error::unsupported()),
+        "" | "_catalog" | "_isopod/images" | "_isopod/prefix" | "_isopod/prune" => {
+            return Err(Error::unsupported());
+        }
         _ => {}
     }
     let parts: Vec<&str> = rest.split('/').collect();

@@ -88,10 +88,24 @@ impl Call<'_> {
             }
             Operation::GetManifest { name, reference } => self.get_manifest(&name, &reference).await,
             Operation::PutManifest { name, reference } => {
-                let too_large = || Error::size_invalid(format!("a manifest may have at most {MANIFEST_BYTES_MAX} bytes"));
-                let content = Limited::new(body, MANIFEST_BYTES_MAX).collect().await.map_err(|_| too_large())?.to_bytes();
-                let (content_type, is_unrestricted) = (self.header(header::CONTENT_TYPE), self.is_unrestricted);
-                registry.put_manifest(Pushed { name: &name, reference: &reference, content_type, content, is_unrestricted }).await
+                let too_large =
+                    || Error::size_invalid(format!("a manifest may have at most {MANIFEST_BYTES_MAX} bytes"));
+                let content = Limited::new(body, MANIFEST_BYTES_MAX)
+                    .collect()
+                    .await
+                    .map_err(|_| too_large())?
+                    .to_bytes();
+                let (content_type, is_unrestricted) =
+                    (self.header(header::CONTENT_TYPE), self.is_unrestricted);
+                registry
+                    .put_manifest(Pushed {
+                        name: &name,
+                        reference: &reference,
+                        content_type,
+                        content,
+                        is_unrestricted,
+                    })
+                    .await
             }
             Operation::DeleteManifest { name, reference } => self.delete_manifest(&name, &reference).await,
             Operation::GetBlob { name, digest } => self.get_blob(&name, &digest).await,
@@ -104,7 +118,9 @@ impl Call<'_> {
                 Ok(response::upload(StatusCode::ACCEPTED, &name, &id, length))
             }
             Operation::FinishUpload { name, id } => {
-                let digest = query.digest()?.ok_or_else(|| Error::digest_invalid("the query needs digest=sha256:…"))?;
+                let digest = query
+                    .digest()?
+                    .ok_or_else(|| Error::digest_invalid("the query needs digest=sha256:…"))?;
                 let size = registry.blobs.append(&id, content_range(&self.head.headers)?, body).await?;
                 self.finish_upload(&name, &id, Descriptor { digest, size }).await
             }
@@ -122,7 +138,11 @@ impl Call<'_> {
         let operation = route(method, self.head.uri.path());
         let operation = operation.map_err(|error| if must_log_in { Error::unauthorized() } else { error })?;
         let (name, verb) = match &operation {
-            Operation::Base | Operation::Catalog | Operation::Images | Operation::Prefix | Operation::Prune => {
+            Operation::Base
+            | Operation::Catalog
+            | Operation::Images
+            | Operation::Prefix
+            | Operation::Prune => {
                 return if must_log_in { Err(Error::unauthorized()) } else { Ok(operation) };
             }
             Operation::Tags(name)
@@ -177,7 +197,8 @@ impl Call<'_> {
 
     async fn get_manifest(&self, name: &RepositoryName, reference: &Reference) -> Outcome {
         let snapshot = self.registry.catalog.newest().await?;
-        let found = catalog::resolve(&snapshot, name, reference)?.and_then(|digest| catalog::stored(&snapshot, name, &digest));
+        let found = catalog::resolve(&snapshot, name, reference)?
+            .and_then(|digest| catalog::stored(&snapshot, name, &digest));
         let manifest = found.ok_or_else(|| unknown(name, reference))?;
         let mut response = Response::new(whole(manifest.content.clone()));
         let headers = response.headers_mut();
@@ -204,7 +225,8 @@ impl Call<'_> {
             return Ok(!catalog::is_released(&snapshot, digest)
                 || catalog::names_blob(&snapshot, &KeyRange::prefix(MANIFESTS), digest));
         }
-        Ok(catalog::has_blob(&snapshot, name, digest) || catalog::has_blob(&self.registry.catalog.newest().await?, name, digest))
+        Ok(catalog::has_blob(&snapshot, name, digest)
+            || catalog::has_blob(&self.registry.catalog.newest().await?, name, digest))
     }
 
     async fn get_blob(&self, name: &RepositoryName, digest: &Digest) -> Outcome {
@@ -220,14 +242,18 @@ impl Call<'_> {
         };
         let length = if exists { blobs.length(digest).await } else { None };
         let length = length.ok_or_else(|| Error::blob_unknown(digest.as_str()))?;
-        let range = self.header(header::RANGE).filter(|_| !is_head).and_then(|range| response::byte_range(range, length));
+        let range = self
+            .header(header::RANGE)
+            .filter(|_| !is_head)
+            .and_then(|range| response::byte_range(range, length));
         if range.as_ref().is_some_and(|range| range.is_empty()) {
             let mut response = Error::range_invalid(length).into_response();
             response.headers_mut().insert(header::CONTENT_RANGE, text(&format!("bytes */{length}")));
             return Ok(response);
         }
         let sent = range.clone().unwrap_or(0..length);
-        let body = if is_head { whole(Bytes::new()) } else { blobs::file_body(blobs, digest, sent.clone()).await? };
+        let body =
+            if is_head { whole(Bytes::new()) } else { blobs::file_body(blobs, digest, sent.clone()).await? };
         let mut response = Response::new(body);
         if range.is_some() {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
@@ -256,7 +282,9 @@ impl Call<'_> {
             return self.record_upload(name, &blob).await;
         }
         let digest = self.query.digest()?;
-        let id = blobs.start(self.caller.user().filter(|_| !self.is_unrestricted).and(name.as_str().split('/').next())).await?;
+        let id = blobs
+            .start(self.caller.user().filter(|_| !self.is_unrestricted).and(name.as_str().split('/').next()))
+            .await?;
         let Some(digest) = digest else { return Ok(response::upload(StatusCode::ACCEPTED, name, &id, 0)) };
         match blobs.append(&id, None, body).await {
             Ok(size) => self.finish_upload(name, &id, Descriptor { digest, size }).await,
@@ -294,8 +322,13 @@ impl Call<'_> {
     }
 
     /// Records that the repository has the blob, so that any member accepts a manifest that names it.
-    async fn record_upload(&self, name: &RepositoryName, Descriptor { digest, size }: &Descriptor) -> Outcome {
-        let mut ops = vec![keys::put(keys::of(UPLOADS, name, digest), &Upload { at: keys::now(), size: *size })];
+    async fn record_upload(
+        &self,
+        name: &RepositoryName,
+        Descriptor { digest, size }: &Descriptor,
+    ) -> Outcome {
+        let mut ops =
+            vec![keys::put(keys::of(UPLOADS, name, digest), &Upload { at: keys::now(), size: *size })];
         if catalog::is_released(&self.registry.catalog.store.snapshot(), digest) {
             ops.push(withdrawal(digest));
         }

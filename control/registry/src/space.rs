@@ -19,7 +19,8 @@ pub(crate) struct Reserve {
 impl Reserve {
     /// Refuses to write `more` bytes if the disk would then lack the reserve plus room for two snapshots of the store.
     pub(crate) fn check(&self, directory: &Path, more: u64) -> Result<(), Error> {
-        let disk = rustix::fs::statvfs(directory).map_err(|e| Error::internal("read the free disk space", &e))?;
+        let disk =
+            rustix::fs::statvfs(directory).map_err(|e| Error::internal("read the free disk space", &e))?;
         let [free, total] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
         let reserve = self.bytes.unwrap_or((total / 10).clamp(RESERVE_MIN, RESERVE_MAX));
         let reserve = reserve.saturating_add(2 * self.store.status().data_bytes);

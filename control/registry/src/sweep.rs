@@ -51,7 +51,8 @@ impl Registry {
 
     /// Removes the released blobs that no manifest names. Returns how many bytes that gave.
     pub(crate) async fn sweep_released(&self) -> io::Result<u64> {
-        self.remove_unneeded(SystemTime::now(), |_, snapshot| Ok(released(snapshot, Revision::default()))).await
+        self.remove_unneeded(SystemTime::now(), |_, snapshot| Ok(released(snapshot, Revision::default())))
+            .await
     }
 
     async fn remove_unneeded(

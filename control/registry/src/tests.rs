@@ -129,7 +129,11 @@ impl Fixture {
 
     /// Writes a key of the store, or with null deletes it.
     async fn write(&self, key: impl Into<Bytes>, value: &Value) {
-        let op = if value.is_null() { Op::Delete(key.into()) } else { Op::Put(key.into(), value.to_string().into()) };
+        let op = if value.is_null() {
+            Op::Delete(key.into())
+        } else {
+            Op::Put(key.into(), value.to_string().into())
+        };
         self.store.propose(Txn::of(vec![op])).await.expect("it is written");
     }
 
@@ -232,7 +236,8 @@ async fn manifests_are_validated() {
         assert_eq!(code(fixture.put("app/manifests/v1", &manifest).await).await, expected, "{manifest}");
     }
     for (kind, content) in [(IMAGE, "not json".to_owned()), (INDEX, good.to_string())] {
-        let response = fixture.send("PUT", "/v2/app/manifests/v1", &[("content-type", kind)], content.as_bytes()).await;
+        let response =
+            fixture.send("PUT", "/v2/app/manifests/v1", &[("content-type", kind)], content.as_bytes()).await;
         assert_eq!(code(response).await, "MANIFEST_INVALID");
     }
 }
@@ -353,7 +358,10 @@ async fn repositories_and_tags_are_listed_in_pages_and_deleted() {
 async fn images_for_docker_are_told_from_webassembly() {
     let fixture = fixture(Limits::default()).await;
     let push = async |tag: &str, manifest: Value| {
-        assert_eq!(fixture.put(&format!("app/manifests/{tag}"), &manifest).await.status(), StatusCode::CREATED);
+        assert_eq!(
+            fixture.put(&format!("app/manifests/{tag}"), &manifest).await.status(),
+            StatusCode::CREATED
+        );
         manifest
     };
     let image = async |platform: Value, layer: &str| {

@@ -33,7 +33,9 @@ pub(crate) fn find(snapshot: &Snapshot, usage: &Usage, name: &RepositoryName, mo
             _ if is_orphaned => false,
             _ if !tags.is_empty() => true,
             (Mode::Collect, Some(push)) => !push.tagged && Some(manifest.revision) == newest,
-            (Mode::Prune { recent_after }, push) => push.is_some_and(|push| !push.tagged && push.at > recent_after),
+            (Mode::Prune { recent_after }, push) => {
+                push.is_some_and(|push| !push.tagged && push.at > recent_after)
+            }
         };
         is_kept || usage.names(name, &manifest.digest, tags)
     };
@@ -55,7 +57,8 @@ pub(crate) fn find(snapshot: &Snapshot, usage: &Usage, name: &RepositoryName, mo
         pending.extend(keeps.remove(&digest).unwrap_or_default());
         used.insert(digest);
     }
-    let mut unused: Vec<_> = manifests.into_iter().filter(|manifest| !used.contains(&manifest.digest)).collect();
+    let mut unused: Vec<_> =
+        manifests.into_iter().filter(|manifest| !used.contains(&manifest.digest)).collect();
     // An index is pushed after the indexes that it lists.
     unused.sort_by_key(|manifest| std::cmp::Reverse((indexes.contains(&manifest.digest), manifest.revision)));
     unused

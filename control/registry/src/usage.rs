@@ -46,7 +46,8 @@ impl Usage {
 
     /// Whether an object names the manifest, by its digest or by one of its tags.
     pub(crate) fn names(&self, name: &RepositoryName, digest: &Digest, tags: &[String]) -> bool {
-        self.digests.contains(digest) || tags.iter().any(|tag| self.tags.contains(&format!("{}:{tag}", name.as_str())))
+        self.digests.contains(digest)
+            || tags.iter().any(|tag| self.tags.contains(&format!("{}:{tag}", name.as_str())))
     }
 }
 

@@ -19,8 +19,10 @@ impl Plugin for ImageRights {
         let Some((_, spec)) = pod_spec(request.object) else { return Ok(()) };
         let old = request.old.and_then(pod_spec).map(|(_, old)| old);
         let may = |right: &Right<'_>| {
-            let account = spec.service_account_name.as_deref().filter(|name| !name.is_empty()).unwrap_or("default");
-            User { access: &self.0, identity: &Identity::service_account(request.namespace, account) }.may(right)
+            let account =
+                spec.service_account_name.as_deref().filter(|name| !name.is_empty()).unwrap_or("default");
+            User { access: &self.0, identity: &Identity::service_account(request.namespace, account) }
+                .may(right)
         };
         let checked = check_images(request.snapshot, request.namespace, spec, old, &may);
         checked.map_err(|why| Status::forbidden(request.kind, request.object.name(), &why))

@@ -220,7 +220,13 @@ impl Parts<'_> {
             others.map(|(_, record)| record.api_address).collect()
         };
         let (others, limits) = (Arc::new(TlsPeers::new(tls, others)), isopod_registry::Limits::default());
-        Ok(Registry::open_with(&self.config.data_dir, self.store.clone(), others, limits, self.options.registry)?)
+        Ok(Registry::open_with(
+            &self.config.data_dir,
+            self.store.clone(),
+            others,
+            limits,
+            self.options.registry,
+        )?)
     }
 
     /// Fails on a store of a newer cluster version, such as one restored from a later release's snapshot.

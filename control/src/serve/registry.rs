@@ -28,7 +28,14 @@ impl Caller for User<'_> {
     }
 
     fn may(&self, &Right { verb, namespace, name }: &Right<'_>) -> bool {
-        let on = ResourceAttributes { verb, group: GROUP, resource: RESOURCE, namespace, name, ..Default::default() };
+        let on = ResourceAttributes {
+            verb,
+            group: GROUP,
+            resource: RESOURCE,
+            namespace,
+            name,
+            ..Default::default()
+        };
         self.access.allows(self.identity, &Attributes::Resource(on))
     }
 }
@@ -50,12 +57,16 @@ where
     }
     let identity = match access.identify(&connection, request.headers()).await {
         Ok(identity) => identity,
-        Err(status) if status.code != StatusCode::UNAUTHORIZED.as_u16() => return isopod_registry::denied(&status.message),
+        Err(status) if status.code != StatusCode::UNAUTHORIZED.as_u16() => {
+            return isopod_registry::denied(&status.message);
+        }
         Err(_) => {
             let mut response = isopod_registry::unauthorized();
             if has_bearer {
                 // A Basic challenge would make a browser prompt for a password.
-                response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer error=\"invalid_token\""));
+                response
+                    .headers_mut()
+                    .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer error=\"invalid_token\""));
             }
             return response;
         }
@@ -74,8 +85,10 @@ where
 
 /// Registry clients send a token as the password of Basic authentication, with any user name.
 fn password_as_bearer(header: &HeaderValue) -> Option<HeaderValue> {
-    let (_, encoded) = header.to_str().ok()?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-    let decoded = String::from_utf8(base64::engine::general_purpose::STANDARD.decode(encoded.trim()).ok()?).ok()?;
+    let (_, encoded) =
+        header.to_str().ok()?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let decoded =
+        String::from_utf8(base64::engine::general_purpose::STANDARD.decode(encoded.trim()).ok()?).ok()?;
     let mut bearer = HeaderValue::try_from(format!("Bearer {}", decoded.split_once(':')?.1.trim())).ok()?;
     bearer.set_sensitive(true);
     Some(bearer)

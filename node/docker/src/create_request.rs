@@ -92,8 +92,10 @@ fn dotted(name: &str) -> String {
 fn userns_mode(pod: &Pod) -> Option<String> {
     let spec = spec(pod);
     let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    let is_privileged = containers.any(|own| own.security_context.as_ref().is_some_and(|own| own.privileged == Some(true)));
-    (is_privileged || [spec.host_network, spec.host_pid, spec.host_ipc].contains(&Some(true))).then(|| "host".to_owned())
+    let is_privileged =
+        containers.any(|own| own.security_context.as_ref().is_some_and(|own| own.privileged == Some(true)));
+    (is_privileged || [spec.host_network, spec.host_pid, spec.host_ipc].contains(&Some(true)))
+        .then(|| "host".to_owned())
 }
 
 /// The container that holds the pod's network.

@@ -371,11 +371,15 @@ mod tests {
         let _server = tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
-                let response = format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{version}", version.len());
+                let response = format!(
+                    "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{version}",
+                    version.len()
+                );
                 stream.write_all(response.as_bytes()).await.unwrap();
             }
         });
-        let error = Docker::connect(&socket, directory.path().join("files"), LocalPods::default()).await.unwrap_err();
+        let error =
+            Docker::connect(&socket, directory.path().join("files"), LocalPods::default()).await.unwrap_err();
         assert!(error.to_string().contains("Podman is not supported"), "{error}");
     }
 }

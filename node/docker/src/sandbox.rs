@@ -284,7 +284,12 @@ async fn settled(pid: u32) -> Result<(), DockerError> {
         let status = status.map_err(|source| DockerError::File { path: path.clone(), source })?;
         let user = status.lines().find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().next());
         let user = user.and_then(|user| user.parse::<u64>().ok());
-        let remapped = || host_user(&std::fs::read_to_string(path.with_file_name("uid_map")).unwrap_or_default(), pause::NOBODY.into());
+        let remapped = || {
+            host_user(
+                &std::fs::read_to_string(path.with_file_name("uid_map")).unwrap_or_default(),
+                pause::NOBODY.into(),
+            )
+        };
         if user == Some(pause::NOBODY.into()) || user == Some(remapped()) {
             return Ok(());
         }

@@ -44,7 +44,11 @@ mod tests {
     #[test]
     fn challenges_are_understood() {
         for (header, realm, service) in [
-            (r#"Bearer realm="https://a/t?a=b", service="r, s",scope="repository:x:pull""#, "https://a/t?a=b", Some("r, s")),
+            (
+                r#"Bearer realm="https://a/t?a=b", service="r, s",scope="repository:x:pull""#,
+                "https://a/t?a=b",
+                Some("r, s"),
+            ),
             (r#"bearer realm="b""#, "b", None),
             (r#"Basic realm="x", Bearer realm="b",Service=s, Other realm="y""#, "b", Some("s")),
         ] {

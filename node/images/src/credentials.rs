@@ -139,7 +139,14 @@ impl Login {
     /// Credential helpers mark an identity token by the user name `<token>`.
     pub(crate) fn of_node(user: String, password: String) -> Self {
         let identity_token = (user == "<token>").then(|| password.clone());
-        Self { host: String::new(), path: String::new(), secret: String::new(), user, password, identity_token }
+        Self {
+            host: String::new(),
+            path: String::new(),
+            secret: String::new(),
+            user,
+            password,
+            identity_token,
+        }
     }
 
     fn is_for(&self, image: &Reference) -> bool {

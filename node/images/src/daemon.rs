@@ -103,7 +103,8 @@ impl Images {
         let config = &manifest.config.digest;
         let derived = lock(&self.inner.loaded_ids).get(config).cloned();
         let known = daemon.has(&loaded).await;
-        if let Some(known) = known.filter(|known| known.id == *config || Some(&known.id) == derived.as_ref()) {
+        if let Some(known) = known.filter(|known| known.id == *config || Some(&known.id) == derived.as_ref())
+        {
             return Ok(Ok(known));
         }
         // A slow external registry must not hold up the cluster's own images.

@@ -40,9 +40,15 @@ impl Images {
 
 impl Mirrored {
     /// Pods' logins go only to the registry itself.
-    pub(crate) async fn new(images: &Images, image: &Reference, credentials: &Credentials) -> Result<Self, RegistryError> {
+    pub(crate) async fn new(
+        images: &Images,
+        image: &Reference,
+        credentials: &Credentials,
+    ) -> Result<Self, RegistryError> {
         let (inner, mut sources) = (&images.inner, Vec::new());
-        let open = |source: Source<'_>| RemoteRegistry::new(source, &inner.registries, inner.rate_limits.clone(), inner.patience);
+        let open = |source: Source<'_>| {
+            RemoteRegistry::new(source, &inner.registries, inner.rate_limits.clone(), inner.patience)
+        };
         for mirror in inner.registries.of(image.registry()).mirrors {
             let (host, repository) = match mirror.split_once('/') {
                 Some((host, prefix)) => (host, format!("{prefix}/{}", image.repository())),
@@ -51,7 +57,8 @@ impl Mirrored {
             let logins = Vec::from_iter(inner.registries.of(host).login(host).await);
             sources.push(open(Source { host, repository, logins, mirror_of: Some(image.registry()) })?);
         }
-        let (repository, logins) = (image.repository().to_owned(), images.logins_for(image, credentials).await);
+        let (repository, logins) =
+            (image.repository().to_owned(), images.logins_for(image, credentials).await);
         sources.push(open(Source { host: image.resolve_registry(), repository, logins, mirror_of: None })?);
         Ok(Self { sources, current: AtomicUsize::new(0) })
     }
@@ -61,7 +68,10 @@ impl Mirrored {
         self.first(|source| Box::pin(source.manifest(name))).await
     }
 
-    pub(crate) async fn blob(&self, digest: &str) -> Result<BoxStream<'static, io::Result<Bytes>>, RegistryError> {
+    pub(crate) async fn blob(
+        &self,
+        digest: &str,
+    ) -> Result<BoxStream<'static, io::Result<Bytes>>, RegistryError> {
         self.first(|source| Box::pin(source.blob(digest))).await
     }
 
@@ -86,7 +96,9 @@ impl Mirrored {
                 Err(error) if is_last => return Err(error),
                 Err(RegistryError::NotFound) => "not found".to_owned(),
                 Err(RegistryError::Denied) => "access denied".to_owned(),
-                Err(RegistryError::Unavailable(source) | RegistryError::Other(source)) => chain(source.as_ref()),
+                Err(RegistryError::Unavailable(source) | RegistryError::Other(source)) => {
+                    chain(source.as_ref())
+                }
             };
             let mirror = self.sources[index].host();
             tracing::warn!(mirror, reason, "failed to pull from a mirror; trying the next source");

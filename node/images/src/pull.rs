@@ -137,7 +137,9 @@ impl Pull<'_> {
     pub(crate) fn secret(&self) -> Option<String> {
         match &self.registry {
             Registry::Cluster(_) => None,
-            Registry::Remote(registry) => registry.login().map(|login| login.secret.clone()).filter(|secret| !secret.is_empty()),
+            Registry::Remote(registry) => {
+                registry.login().map(|login| login.secret.clone()).filter(|secret| !secret.is_empty())
+            }
         }
     }
 

@@ -70,10 +70,17 @@ mod tests {
 
     #[test]
     fn retry_after_is_seconds_or_a_date() {
-        for (header, seconds) in
-            [("7", Some(7)), ("99999999999", Some(3600)), ("Thu, 01 Jan 1970 00:01:00 GMT", Some(60)), ("soon", None)]
-        {
-            assert_eq!(retry_after(header, SystemTime::UNIX_EPOCH), seconds.map(Duration::from_secs), "{header}");
+        for (header, seconds) in [
+            ("7", Some(7)),
+            ("99999999999", Some(3600)),
+            ("Thu, 01 Jan 1970 00:01:00 GMT", Some(60)),
+            ("soon", None),
+        ] {
+            assert_eq!(
+                retry_after(header, SystemTime::UNIX_EPOCH),
+                seconds.map(Duration::from_secs),
+                "{header}"
+            );
         }
     }
 }

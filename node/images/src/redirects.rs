@@ -62,7 +62,12 @@ impl RedirectPolicy {
     pub(crate) fn new(host: &str) -> RedirectPolicy {
         // A name has its place once it is looked up.
         let known = host.trim_matches(['[', ']']).parse().map_or(AddressScope::World, place);
-        RedirectPolicy { host: host.into(), place: Arc::new(Mutex::new(known)), granted: AddressScope::World, proxies: Arc::new([]) }
+        RedirectPolicy {
+            host: host.into(),
+            place: Arc::new(Mutex::new(known)),
+            granted: AddressScope::World,
+            proxies: Arc::new([]),
+        }
     }
 
     pub(crate) fn with(self, proxies: &Proxies, private_redirects: bool) -> RedirectPolicy {
@@ -80,7 +85,9 @@ impl RedirectPolicy {
         let host = url.host_str().unwrap_or_default();
         match host.trim_matches(['[', ']']).parse() {
             Ok(address) if host != &*self.host => self.admit(address),
-            Err(_) if host != &*self.host && self.is_proxy(host) => Err(format!("the registry refers to the node's proxy {host}")),
+            Err(_) if host != &*self.host && self.is_proxy(host) => {
+                Err(format!("the registry refers to the node's proxy {host}"))
+            }
             _ => Ok(()),
         }
     }
@@ -164,8 +171,9 @@ impl ImageError {
         let Self::Unavailable { source, .. } = self else { return false };
         let first: &(dyn Error + 'static) = source.as_ref();
         let causes = || std::iter::successors(Some(first), |&cause| Error::source(cause));
-        causes().any(|cause| cause.is::<TlsRequired>() || cause.is::<Overloaded>() || cause.is::<reqwest::Error>())
-            && !causes().any(|cause| cause.is::<ForbiddenAddress>())
+        causes().any(|cause| {
+            cause.is::<TlsRequired>() || cause.is::<Overloaded>() || cause.is::<reqwest::Error>()
+        }) && !causes().any(|cause| cause.is::<ForbiddenAddress>())
     }
 }
 

@@ -81,7 +81,11 @@ impl Registries {
         let file: File = toml::from_str(text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
             // A message about a value quotes the value.
-            let message = if error.message().starts_with("invalid type") { "the value has the wrong type" } else { error.message() };
+            let message = if error.message().starts_with("invalid type") {
+                "the value has the wrong type"
+            } else {
+                error.message()
+            };
             format!("line {}: {message}", before.matches('\n').count() + 1)
         })?;
         let mut by_host = BTreeMap::new();
@@ -119,11 +123,13 @@ impl Settings {
         } else if self.username.is_some() && self.credential_helper.is_some() {
             Some("set either a password or a credential-helper".to_owned())
         } else {
-            (self.ca.is_some() && self.plain_http == Some(true)).then(|| "ca has no effect with plain-http".to_owned())
+            (self.ca.is_some() && self.plain_http == Some(true))
+                .then(|| "ca has no effect with plain-http".to_owned())
         };
         conflict.map_or(Ok(()), Err)?;
         if let Some(path) = self.ca.as_ref().map(|ca| directory.join(ca)) {
-            let tls = tls::trusting(&path).map_err(|error| format!("cannot use the CA {}: {error}", path.display()))?;
+            let tls = tls::trusting(&path)
+                .map_err(|error| format!("cannot use the CA {}: {error}", path.display()))?;
             self.tls = Some(Arc::new(tls));
         }
         Ok(())
@@ -163,7 +169,8 @@ async fn ask_helper(helper: &Path, host: &str) -> std::io::Result<Login> {
     }
     let output = child.wait_with_output().await?;
     let parsed = serde_json::from_slice::<Output>(&output.stdout).ok().filter(|_| output.status.success());
-    let parsed = parsed.ok_or_else(|| std::io::Error::other(format!("it printed no credentials ({})", output.status)))?;
+    let parsed = parsed
+        .ok_or_else(|| std::io::Error::other(format!("it printed no credentials ({})", output.status)))?;
     Ok(Login::of_node(parsed.username, parsed.secret))
 }
 

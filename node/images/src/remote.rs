@@ -88,11 +88,14 @@ impl RemoteRegistry {
         let (settings, proxies) = (registries.of(host), registries.proxies.clone());
         let is_plain = settings.plain_http.unwrap_or(is_this_machine(host) && settings.tls.is_none());
         let scheme = if is_plain { "http" } else { "https" };
-        let mut base: Url =
-            format!("{scheme}://{host}/v2/{repository}/").parse().map_err(|error| RegistryError::Other(Box::new(error)))?;
+        let mut base: Url = format!("{scheme}://{host}/v2/{repository}/")
+            .parse()
+            .map_err(|error| RegistryError::Other(Box::new(error)))?;
         base.set_query(mirror_of.map(|registry| format!("ns={registry}")).as_deref());
-        let reach = RedirectPolicy::new(base.host_str().unwrap_or_default()).with(&proxies, settings.private_redirects);
-        let proxy = move |url: &Url| proxies.select(url.scheme(), url.host_str()?, url.port()).map(str::to_owned);
+        let reach = RedirectPolicy::new(base.host_str().unwrap_or_default())
+            .with(&proxies, settings.private_redirects);
+        let proxy =
+            move |url: &Url| proxies.select(url.scheme(), url.host_str()?, url.port()).map(str::to_owned);
         let mut http = Client::builder()
             .connect_timeout(patience.silence)
             .read_timeout(patience.silence)
@@ -125,7 +128,12 @@ impl RemoteRegistry {
         let (url, accept) = (self.url(&format!("manifests/{name}"))?, MANIFEST_TYPES.join(", "));
         if let Some(known) = self.rate_limits.manifest(url.as_str()) {
             match self.request(&Method::HEAD, &url, &accept).await {
-                Ok(head) if head.headers().get("docker-content-digest").is_some_and(|digest| *digest == digest_of(&known)) => {
+                Ok(head)
+                    if head
+                        .headers()
+                        .get("docker-content-digest")
+                        .is_some_and(|digest| *digest == digest_of(&known)) =>
+                {
                     return Ok(known);
                 }
                 Err(error @ RegistryError::Unavailable(_)) => return Err(error),
@@ -140,12 +148,16 @@ impl RemoteRegistry {
         }
         let body = self.paced(self.request(&Method::GET, &url, &accept).await?);
         let what = format!("the manifest is larger than {MANIFEST_BYTES} bytes");
-        let manifest = collected(body, MANIFEST_BYTES).await?.ok_or_else(|| RegistryError::Other(what.into()))?;
+        let manifest =
+            collected(body, MANIFEST_BYTES).await?.ok_or_else(|| RegistryError::Other(what.into()))?;
         self.rate_limits.remember(url.as_str(), &manifest);
         Ok(manifest)
     }
 
-    pub(crate) async fn blob(&self, digest: &str) -> Result<BoxStream<'static, io::Result<Bytes>>, RegistryError> {
+    pub(crate) async fn blob(
+        &self,
+        digest: &str,
+    ) -> Result<BoxStream<'static, io::Result<Bytes>>, RegistryError> {
         // Only the digest is handed on: a descriptor's own URLs could point anywhere.
         let url = self.url(&format!("blobs/{digest}"))?;
         Ok(self.paced(self.request(&Method::GET, &url, "*/*").await?))
@@ -212,7 +224,11 @@ impl RemoteRegistry {
         }
         let said = explanation(&said).map(|why| format!(": {why}")).unwrap_or_default();
         let what = format!("{sender} responded with {status}{said}");
-        if is_overloaded(status) { RegistryError::Unavailable(Box::new(Overloaded(what))) } else { RegistryError::Other(what.into()) }
+        if is_overloaded(status) {
+            RegistryError::Unavailable(Box::new(Overloaded(what)))
+        } else {
+            RegistryError::Other(what.into())
+        }
     }
 
     /// Sends a request, but not before the time that the registry named in `Retry-After`.
@@ -222,16 +238,19 @@ impl RemoteRegistry {
         loop {
             match self.rate_limits.pause_of(&key) {
                 Some(left) if left > SHORT_PAUSE => {
-                    let what = format!("it asked with Retry-After to wait for another {} seconds", left.as_secs());
+                    let what =
+                        format!("it asked with Retry-After to wait for another {} seconds", left.as_secs());
                     return Err(RegistryError::Unavailable(Box::new(Overloaded(what))));
                 }
                 Some(left) => tokio::time::sleep(left).await,
                 None => {}
             }
-            let copy = request.try_clone().ok_or_else(|| RegistryError::Other("the request is invalid".into()))?;
+            let copy =
+                request.try_clone().ok_or_else(|| RegistryError::Other("the request is invalid".into()))?;
             let answer = copy.send().await.map_err(failed)?;
             let header = answer.headers().get(header::RETRY_AFTER).filter(|_| is_overloaded(answer.status()));
-            let pause = header.and_then(|value| rate_limits::retry_after(value.to_str().ok()?, SystemTime::now()));
+            let pause =
+                header.and_then(|value| rate_limits::retry_after(value.to_str().ok()?, SystemTime::now()));
             let Some(pause) = pause else { return Ok(answer) };
             self.rate_limits.pause(&key, pause);
             if pause > SHORT_PAUSE || retries.next().is_none() {
@@ -262,18 +281,26 @@ impl RemoteRegistry {
         }
         let text = collected(self.paced(answer), TEXT_BYTES).await?;
         let given = text.and_then(|text| serde_json::from_slice::<TokenResponse>(&text).ok());
-        let token = given.and_then(|given| given.token.into_iter().chain(given.access_token).find(|token| !token.is_empty()));
+        let token = given.and_then(|given| {
+            given.token.into_iter().chain(given.access_token).find(|token| !token.is_empty())
+        });
         header("Bearer", &token.ok_or_else(|| unusable("returned no token".to_owned()))?)
     }
 
     /// An identity token is exchanged as an OAuth 2 refresh token.
     fn token_request(&self, mut url: Url, service: Option<&str>) -> RequestBuilder {
         let scope = format!("repository:{}:pull", self.repository);
-        let wanted = service.map(|service| ("service", service)).into_iter().chain([("scope", scope.as_str())]);
+        let wanted =
+            service.map(|service| ("service", service)).into_iter().chain([("scope", scope.as_str())]);
         if let Some(token) = self.login().and_then(|login| login.identity_token.as_deref()) {
             let grant = [("grant_type", "refresh_token"), ("client_id", "isopod"), ("refresh_token", token)];
-            let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(wanted.chain(grant)).finish();
-            return self.http.post(url).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form);
+            let form =
+                form_urlencoded::Serializer::new(String::new()).extend_pairs(wanted.chain(grant)).finish();
+            return self
+                .http
+                .post(url)
+                .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
+                .body(form);
         }
         url.query_pairs_mut().extend_pairs(wanted);
         match self.login() {

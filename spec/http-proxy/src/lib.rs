@@ -17,10 +17,17 @@ impl Proxies {
     /// Reads the variables through `variable`. The upper-case name wins, and an empty value counts as unset.
     pub fn new(variable: impl Fn(&str) -> Option<String>) -> Proxies {
         let read = |name: &str| {
-            [name, &name.to_ascii_lowercase()].into_iter().find_map(|name| variable(name).filter(|value| !value.is_empty()))
+            [name, &name.to_ascii_lowercase()]
+                .into_iter()
+                .find_map(|name| variable(name).filter(|value| !value.is_empty()))
         };
-        let url = |name| read(name).map(|url| if url.contains("://") { url } else { format!("http://{url}") });
-        Proxies { https: url("HTTPS_PROXY"), http: url("HTTP_PROXY"), no_proxy: read("NO_PROXY").unwrap_or_default().to_ascii_lowercase() }
+        let url =
+            |name| read(name).map(|url| if url.contains("://") { url } else { format!("http://{url}") });
+        Proxies {
+            https: url("HTTPS_PROXY"),
+            http: url("HTTP_PROXY"),
+            no_proxy: read("NO_PROXY").unwrap_or_default().to_ascii_lowercase(),
+        }
     }
 
     /// The URLs of the configured proxies. They may contain passwords.
@@ -73,7 +80,9 @@ mod tests {
     use super::*;
 
     fn proxies(variables: &[(&str, &str)]) -> Proxies {
-        Proxies::new(|name| variables.iter().find(|(own, _)| *own == name).map(|(_, value)| (*value).to_owned()))
+        Proxies::new(|name| {
+            variables.iter().find(|(own, _)| *own == name).map(|(_, value)| (*value).to_owned())
+        })
     }
 
     #[test]
@@ -100,7 +109,11 @@ mod tests {
             (",:,/,<local>", "api.example", false),
         ] {
             let proxies = proxies(&[("HTTPS_PROXY", "http://p:1"), ("no_proxy", no_proxy)]);
-            assert_eq!(proxies.select("https", host, Some(6443)).is_none(), is_direct, "{host} with {no_proxy}");
+            assert_eq!(
+                proxies.select("https", host, Some(6443)).is_none(),
+                is_direct,
+                "{host} with {no_proxy}"
+            );
         }
     }
 

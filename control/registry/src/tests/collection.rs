@@ -29,7 +29,8 @@ impl Fixture {
         let snapshot = self.store.snapshot();
         assert!(crate::blobs_in(&snapshot).iter().all(|digest| self.registry.blobs.path(digest).exists()));
         for name in catalog::repositories(&snapshot) {
-            let mut children = catalog::manifests(&snapshot, &name).into_iter().flat_map(|it| it.parts().children);
+            let mut children =
+                catalog::manifests(&snapshot, &name).into_iter().flat_map(|it| it.parts().children);
             assert!(children.all(|child| catalog::stored(&snapshot, &name, &child.digest).is_some()));
         }
     }
@@ -70,7 +71,10 @@ async fn displaced_images_are_collected_after_the_retention_time() {
         fixture.registry.collect(now + week * WEEK).await.unwrap();
     }
     assert!(!fixture.has("app", deployed).await);
-    assert_eq!(fixture.prune("").await["images"], json!([{ "repository": "app", "digest": digest_of(&legacy).as_str() }]));
+    assert_eq!(
+        fixture.prune("").await["images"],
+        json!([{ "repository": "app", "digest": digest_of(&legacy).as_str() }])
+    );
     assert!(!fixture.has_blob(b"legacy"));
     fixture.assert_complete();
 }

@@ -40,7 +40,8 @@ const A: User = User::Tenant("a");
 impl Fixture {
     async fn send_as(&self, user: User, request: &str, body: impl Into<Bytes>) -> Response<Body> {
         let (method, path) = request.split_once(' ').expect("a method and a path");
-        let request = Request::builder().method(method).uri(format!("/v2/{path}")).body(Full::new(body.into()));
+        let request =
+            Request::builder().method(method).uri(format!("/v2/{path}")).body(Full::new(body.into()));
         self.registry.handle_as(&user, request.expect("a valid request")).await
     }
 }
@@ -104,7 +105,10 @@ async fn a_caller_reaches_only_the_repositories_that_its_rules_name() {
     mentioning["annotations"] = json!({ "digest": foreign.to_string() });
     assert_eq!(fixture.send_as(A, "PUT a/app/manifests/v2", mentioning.to_string()).await.status(), 201);
     assert_eq!(fixture.send_as(A, &format!("GET a/app/blobs/{foreign}"), "").await.status(), 404);
-    assert_eq!(body(fixture.send_as(A, "GET _catalog", "").await).await, json!({ "repositories": ["a/app"] }));
+    assert_eq!(
+        body(fixture.send_as(A, "GET _catalog", "").await).await,
+        json!({ "repositories": ["a/app"] })
+    );
     let images = body(fixture.send_as(A, "GET _isopod/images", "").await).await;
     assert!(images["images"].as_array().unwrap().iter().all(|image| image["namespace"] == "a"), "{images}");
     for (namespace, prefix) in [("a", "a/"), ("b", "")] {

@@ -39,7 +39,11 @@ impl Starter {
         let here = self.images.present_for(name, &named).is_some() && insists != Some(DOCKER);
         let mut uninspected = None;
         if let Some(docker) = self.docker.as_ref().filter(|_| insists != Some(WASM) && !here) {
-            let known = if policy == PullPolicy::Always { Ok(None) } else { present(docker, name, self.images.loads(name)).await };
+            let known = if policy == PullPolicy::Always {
+                Ok(None)
+            } else {
+                present(docker, name, self.images.loads(name)).await
+            };
             match known {
                 Ok(Some(image)) => {
                     let told = format!("Container image \"{name}\" already present on machine");
@@ -87,7 +91,11 @@ impl Starter {
                 Err(error) => match &*error {
                     ImageError::NotWasm { .. } if may_be_docker => {}
                     // The daemon may know other ways: mirrors, certificates, registries without TLS.
-                    _ if may_be_docker && error.is_unreached() && self.images.present(name).is_none() && !self.images.loads(name) => {
+                    _ if may_be_docker
+                        && error.is_unreached()
+                        && self.images.present(name).is_none()
+                        && !self.images.loads(name) =>
+                    {
                         unreached = Some(refused_image(&error));
                     }
                     _ => return Err(refused_image(&error)),
@@ -142,7 +150,9 @@ impl Starter {
             false => None,
         };
         // The daemon's own pulls have no size limit.
-        let is_for_daemon = |error: &ImageError| matches!(error, ImageError::TooLarge { .. }) && registry_of(name) != CLUSTER_REGISTRY;
+        let is_for_daemon = |error: &ImageError| {
+            matches!(error, ImageError::TooLarge { .. }) && registry_of(name) != CLUSTER_REGISTRY
+        };
         let pulled = match loaded {
             Some(Ok(loaded)) => loaded,
             Some(Err(error)) if !is_for_daemon(&error) => return Err(refused_image(&error)),

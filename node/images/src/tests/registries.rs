@@ -36,7 +36,8 @@ impl Fake {
                 let line = format!("{} {} {shown} {}", head.method, head.uri, String::from_utf8_lossy(&body));
                 let (content, digest, log) = &*shared;
                 let number = lock(log).len();
-                let mut reply = rule(&line, address, number).unwrap_or_else(|| content.answer(head.uri.path()));
+                let mut reply =
+                    rule(&line, address, number).unwrap_or_else(|| content.answer(head.uri.path()));
                 reply.headers_mut().insert("docker-content-digest", digest.parse().unwrap());
                 lock(log).push(line);
                 Ok::<_, hyper::Error>(reply)
@@ -44,7 +45,10 @@ impl Fake {
         });
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()));
+                tokio::spawn(
+                    hyper::server::conn::http1::Builder::new()
+                        .serve_connection(TokioIo::new(stream), service.clone()),
+                );
             }
         });
         Fake { address, log }
@@ -85,7 +89,10 @@ async fn a_known_manifest_is_confirmed_with_head() {
     }
     assert_eq!([registry.count("GET /v2/app/manifests"), registry.count("HEAD")], [1, 2]);
     // A manifest with another digest is fetched again.
-    images.inner.rate_limits.remember(&format!("http://{}/v2/app/manifests/v1", registry.address), &"{}".into());
+    images
+        .inner
+        .rate_limits
+        .remember(&format!("http://{}/v2/app/manifests/v1", registry.address), &"{}".into());
     pull(&images, &registry.image()).await.unwrap();
     assert_eq!(registry.count("GET /v2/app/manifests"), 2);
 }
@@ -94,7 +101,8 @@ async fn a_known_manifest_is_confirmed_with_head() {
 async fn retry_after_is_honoured() {
     let directory = TempDir::new().unwrap();
     let images = node(&directory, "", None);
-    let briefly = Fake::start(|_, _, number| (number == 0).then(|| reply(429, &[("retry-after", "1")], ""))).await;
+    let briefly =
+        Fake::start(|_, _, number| (number == 0).then(|| reply(429, &[("retry-after", "1")], ""))).await;
     pull(&images, &briefly.image()).await.unwrap();
     let for_long = Fake::start(|_, _, _| Some(reply(429, &[("retry-after", "600")], ""))).await;
     for expected in ["429 Too Many Requests", "Retry-After"] {
@@ -108,11 +116,19 @@ async fn retry_after_is_honoured() {
 async fn mirrors_are_tried_in_order_with_the_nodes_login_only() {
     let empty = Fake::start(|_, _, _| Some(reply(404, &[], ""))).await;
     // "node:secret"
-    let guarded = Fake::start(|line, _, _| (!line.contains("Basic bm9kZTpzZWNyZXQ=")).then(|| reply(401, &[], ""))).await;
+    let guarded =
+        Fake::start(|line, _, _| (!line.contains("Basic bm9kZTpzZWNyZXQ=")).then(|| reply(401, &[], "")))
+            .await;
     let (origin, directory) = (Fake::start(|_, _, _| None).await, TempDir::new().unwrap());
     let [first, second, last] = [&empty, &guarded, &origin].map(|fake| fake.address);
-    let mirrors = format!("[registry.'{last}']\nmirrors = ['{first}', '{second}/cache']\n[registry.'127.0.0.1:1']\nmirrors = ['{first}']\n");
-    let images = node(&directory, &format!("{mirrors}[registry.'{second}']\nusername = 'node'\npassword = 'secret'"), None);
+    let mirrors = format!(
+        "[registry.'{last}']\nmirrors = ['{first}', '{second}/cache']\n[registry.'127.0.0.1:1']\nmirrors = ['{first}']\n"
+    );
+    let images = node(
+        &directory,
+        &format!("{mirrors}[registry.'{second}']\nusername = 'node'\npassword = 'secret'"),
+        None,
+    );
     let mut credentials = Credentials::default();
     let login = json!({ last.to_string(): { "username": "pod", "password": "p" } });
     credentials.add_dockercfg("s", login.to_string().as_bytes()).unwrap();
@@ -121,7 +137,10 @@ async fn mirrors_are_tried_in_order_with_the_nodes_login_only() {
     assert_eq!([empty.count(""), guarded.count("/v2/cache/app/blobs/"), origin.count("")], [1, 1, 0]);
     assert_eq!(guarded.count(&format!("?ns={last}")), guarded.count(""));
     let error = pull(&images, "127.0.0.1:1/app:v1").await.unwrap_err();
-    assert!(error.is_unreached() && error.to_string().contains(&format!("mirror {first}: not found")), "{error}");
+    assert!(
+        error.is_unreached() && error.to_string().contains(&format!("mirror {first}: not found")),
+        "{error}"
+    );
     pull(&node(&directory, &mirrors, None), &origin.image()).await.unwrap();
     assert_eq!(origin.count("/manifests/"), 1);
 }
@@ -141,7 +160,8 @@ async fn a_helpers_identity_token_is_exchanged_at_the_second_challenge() {
     .await;
     let directory = TempDir::new().unwrap();
     let helper = directory.path().join("helper");
-    std::fs::write(&helper, "#!/bin/sh\necho '{\"Username\": \"<token>\", \"Secret\": \"identity\"}'").unwrap();
+    std::fs::write(&helper, "#!/bin/sh\necho '{\"Username\": \"<token>\", \"Secret\": \"identity\"}'")
+        .unwrap();
     std::fs::set_permissions(&helper, std::fs::Permissions::from_mode(0o755)).unwrap();
     let settings = format!("[registry.'{}']\ncredential-helper = '{}'", registry.address, helper.display());
     pull(&node(&directory, &settings, None), &registry.image()).await.unwrap();
@@ -161,7 +181,9 @@ async fn tls_proxy(registry: SocketAddr, directory: &TempDir) -> String {
     std::fs::write(directory.path().join("ca.pem"), certificate.pem()).unwrap();
     rustls::crypto::ring::default_provider().install_default().ok();
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(key.serialize_der().into());
-    let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certificate.der().clone()], key);
+    let tls = rustls::ServerConfig::builder()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.der().clone()], key);
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls.unwrap()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("localhost:{}", listener.local_addr().unwrap().port());
@@ -174,7 +196,8 @@ async fn tls_proxy(registry: SocketAddr, directory: &TempDir) -> String {
                     head.push(stream.read_u8().await?);
                 }
                 stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
-                let (mut client, mut server) = (acceptor.accept(stream).await?, TcpStream::connect(registry).await?);
+                let (mut client, mut server) =
+                    (acceptor.accept(stream).await?, TcpStream::connect(registry).await?);
                 tokio::io::copy_bidirectional(&mut client, &mut server).await
             });
         }
@@ -186,16 +209,23 @@ async fn tls_proxy(registry: SocketAddr, directory: &TempDir) -> String {
 async fn a_named_proxy_leads_to_registries_with_their_own_certificate_or_plain_http() {
     let (registry, directory) = (Fake::start(|_, _, _| None).await, TempDir::new().unwrap());
     let proxy = tls_proxy(registry.address, &directory).await;
-    let untrusted = pull(&node(&directory, "", Some(proxy.clone())), "registry.test/app:v1").await.unwrap_err();
+    let untrusted =
+        pull(&node(&directory, "", Some(proxy.clone())), "registry.test/app:v1").await.unwrap_err();
     assert!(untrusted.to_string().contains("certificate"), "{untrusted}");
-    let images = node(&directory, "[registry.'registry.test']\nca = 'ca.pem'\n[registry.'other.test']\nca = 'ca.pem'", Some(proxy));
+    let images = node(
+        &directory,
+        "[registry.'registry.test']\nca = 'ca.pem'\n[registry.'other.test']\nca = 'ca.pem'",
+        Some(proxy),
+    );
     pull(&images, "registry.test/app:v1").await.unwrap();
     let misnamed = pull(&images, "other.test/app:v1").await.unwrap_err();
     assert!(misnamed.to_string().contains("not valid for name"), "{misnamed}");
     // Loopback is reached directly.
     pull(&images, &registry.image()).await.unwrap();
     let proxy = format!("localhost:{}", registry.address.port());
-    pull(&node(&directory, "[registry.'lan.test']\nplain-http = true", Some(proxy)), "lan.test/app:v1").await.unwrap();
+    pull(&node(&directory, "[registry.'lan.test']\nplain-http = true", Some(proxy)), "lan.test/app:v1")
+        .await
+        .unwrap();
     assert_eq!(registry.count("GET http://lan.test/v2/app/manifests/v1"), 1);
 }
 
@@ -209,7 +239,8 @@ impl Daemon for ContainerdStore {
     }
 
     async fn has(&self, _: &str) -> Option<daemon::Image> {
-        (self.0.load(Ordering::SeqCst) > 0).then(|| daemon::Image { id: "sha256:1".to_owned(), ..Default::default() })
+        (self.0.load(Ordering::SeqCst) > 0)
+            .then(|| daemon::Image { id: "sha256:1".to_owned(), ..Default::default() })
     }
 
     async fn take(&self, name: &str, _: std::fs::File) -> Result<daemon::Image, PullError> {
