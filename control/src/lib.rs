@@ -12,6 +12,7 @@ mod tests;
 pub use isopod_apiserver::{KUBERNETES_VERSION, api};
 pub use isopod_audit as audit;
 pub use isopod_auth as security;
+pub use isopod_backup as backup;
 pub use isopod_certificates as certificates;
 pub use isopod_cluster::{membership, peers};
 pub use isopod_controllers as controllers;

@@ -422,6 +422,11 @@ impl Member {
         self.authority.certificate_pem()
     }
 
+    /// What its backups are taken from.
+    pub fn backups(&self) -> isopod_backup::Source {
+        self.handlers.backups.clone()
+    }
+
     /// Enrols nodes that run in this process.
     pub fn local_nodes(&self) -> LocalNodes {
         LocalNodes(Arc::clone(&self.handlers.membership))

@@ -57,6 +57,7 @@ pub(crate) struct Handlers {
     pub(crate) registry: Registry,
     pub(crate) key_value: isopod_kv::KeyValue,
     pub(crate) membership: Arc<Membership>,
+    pub(crate) backups: isopod_backup::Source,
     pub(crate) upgrades: membership::upgrade::Upgrades,
     /// The routes under `/isopod/v1/`.
     pub(crate) routes: Router,

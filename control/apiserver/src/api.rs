@@ -78,6 +78,7 @@ use self::health::LagCheck;
 use self::metrics::{Metrics, Subject};
 use self::reply::Reply;
 use self::restrict::Caller;
+pub use self::restrict::is_reserved_node_label;
 use self::route::Route;
 use self::socket::Sockets;
 use self::verb::Verb;

@@ -81,6 +81,11 @@ pub fn new(config: Config, registry: &mut Registry) -> (KeyValue, Supervisor) {
 }
 
 impl KeyValue {
+    /// The group's store, for a backup. `None` if key-value has never been used; an error while it has no quorum.
+    pub async fn group(&self) -> Result<Option<Store>, isopod_spec::status::Status> {
+        self.0.service.current_group().await
+    }
+
     /// Responds to a request whose caller has the rights that `route` names.
     pub async fn handle<B>(&self, route: &Route, request: Request<B>) -> Response<Bytes>
     where

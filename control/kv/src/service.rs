@@ -142,6 +142,16 @@ impl Service {
         Ok(RecoverResponse { member: self.control.id().0 })
     }
 
+    pub(crate) async fn current_group(&self) -> Result<Option<Store>, Status> {
+        let control = newest(&self.control).await?;
+        if descriptor(&control)?.is_none() {
+            return Ok(None);
+        }
+        let group = self.group(control, false).await?;
+        newest(&group).await?;
+        Ok(Some(group))
+    }
+
     async fn scope(&self, name: &str) -> Result<Scope, Status> {
         let control = newest(&self.control).await?;
         let missing = || Status::not_found(GroupResource { group: "", resource: "namespaces" }, name);

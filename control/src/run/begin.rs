@@ -86,8 +86,11 @@ pub(super) async fn begin(
                 service_cidr: config.service_cidr.clone(),
                 key: format!("{:032x}", rand::random::<u128>()),
             };
-            let answer = join::join(server, token.authority, &request).await?;
-            take_in(config, server, token.authority, answer)
+            let (answer, cluster_version) =
+                join::join_with_version(server, token.authority, &request).await?;
+            let identity = take_in(config, server, token.authority, answer)?;
+            version::record(&config.data_dir, cluster_version)?;
+            Ok(identity)
         }
     }
 }

@@ -17,7 +17,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use super::{Config, Options, StartError, StartMode};
+use super::{Config, StartError, StartMode};
 
 /// How often the key file and the cluster version are read, and the pause after a failure.
 const KEY_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,6 +37,13 @@ pub struct Security {
     pub tls_sans: Vec<String>,
     /// Where to look first for other members, by name or ID, if their recorded addresses are outdated.
     pub peer_addresses: Vec<(String, String)>,
+}
+
+impl Security {
+    /// Opens the files that the settings name, as a start does.
+    pub fn check(&self) -> Result<(), StartError> {
+        Secured::open(Some(self)).map(drop)
+    }
 }
 
 /// Why the security settings cannot be used.
@@ -83,13 +90,13 @@ impl Secured {
     }
 
     /// Locks the store's directory. A new one is encrypted from the start, unless the cluster version is held back.
-    pub(super) fn encryption(&self, config: &Config, options: Options) -> Result<Encryption, StartError> {
+    pub(super) fn encryption(&self, config: &Config) -> Result<Encryption, StartError> {
         let (data_dir, reseed) = (&config.data_dir, config.beginning == StartMode::Reseed);
         let key_files = KeyFiles::new(data_dir, self.settings.encryption_key_file.clone());
         let disk =
             EncryptedDisk::open(&data_dir.join("store"), key_files, reseed).map_err(encryption_failed)?;
         let is_new = disk.is_empty().map_err(encryption_failed)?;
-        if is_new && options.cluster_version_limit() >= ClusterVersion::ENCRYPTION {
+        if is_new && version::recorded(data_dir) >= ClusterVersion::ENCRYPTION {
             disk.enable();
         }
         Ok(Encryption { disk: Arc::new(disk), pending: Gauge::default() })

@@ -68,7 +68,7 @@ impl Member {
         let peer_tls =
             tls::peers(&authority, RenewingCertificate::new(ca::LIFE, move || issuer.issue_peer(member))?)?;
         let peers = Peers::new(directory.member, peer_tls, advertised.clone().unwrap_or_default());
-        let encryption = secured.encryption(&config, options)?;
+        let encryption = secured.encryption(&config)?;
         let opening =
             open_store(&config, options.timing, &mut directory, peers.clone(), encryption.disk.clone());
         let (store, driver) = Box::pin(opening).await?;
@@ -263,6 +263,16 @@ impl Parts<'_> {
         Ok(Dashboard::new(isopod_dashboard::Config { api, access, objects, nodes: self.node_client()? }))
     }
 
+    fn backups(
+        &self,
+        key_value: &isopod_kv::KeyValue,
+        registry: &Registry,
+        metrics: &mut Metrics,
+    ) -> isopod_backup::Source {
+        let data_dir = self.config.data_dir.clone();
+        isopod_backup::Source::new(data_dir, self.store.clone(), key_value.clone(), registry.clone(), metrics)
+    }
+
     fn handlers(
         &self,
         objects: Objects,
@@ -316,6 +326,7 @@ impl Parts<'_> {
             shutdown: draining,
         };
         let served = Arc::new(Api::new(config).with_aggregator(aggregator));
+        let backups = self.backups(&key_value, &registry, &mut metrics);
         let handlers = Handlers {
             audit: self.secured.audit.clone(),
             key_value,
@@ -325,7 +336,9 @@ impl Parts<'_> {
             access,
             routes: isopod_cluster::membership::serve::router(Arc::clone(&membership))
                 .merge(isopod_certificates::router(self.store.clone(), (*self.authority).clone()))
-                .merge(upgrades.router()),
+                .merge(upgrades.router())
+                .merge(backups.router()),
+            backups,
             upgrades,
             membership,
         };

@@ -219,7 +219,7 @@ const OWN_LABELS: [&str; 10] = [
 const OWN_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 
 /// Whether only administrators set this label on a node: by such they fence nodes off, or give them a role.
-fn is_reserved(label: &str) -> bool {
+pub fn is_reserved_node_label(label: &str) -> bool {
     let Some((domain, _)) = label.split_once('/') else { return false };
     let is_under =
         |top: &&str| domain.strip_suffix(top).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
@@ -248,7 +248,7 @@ fn keeps_marks(
     let before = stored.and_then(|stored| stored.get::<Node>());
     let restricted = |object: &Node| -> Vec<(String, String)> {
         let labels = object.metadata.labels.clone().into_iter().flatten();
-        labels.filter(|(key, _)| is_reserved(key)).collect()
+        labels.filter(|(key, _)| is_reserved_node_label(key)).collect()
     };
     if before.map(restricted).unwrap_or_default() != restricted(after) {
         return refused("labels under kubernetes.io and k8s.io, except the well-known node labels");

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::protocol::{
-    JOIN, JoinRequest, JoinResponse, NODES, NodeRequest, NodeResponse, VersionedJoinRequest,
+    CLUSTER_VERSION, JOIN, JoinRequest, JoinResponse, NODES, NodeRequest, NodeResponse, VersionedJoinRequest,
 };
 use super::version::ClusterVersion;
 
@@ -125,6 +125,26 @@ pub async fn join(
     authority: AuthorityHash,
     request: &JoinRequest,
 ) -> Result<JoinResponse, Error> {
+    join_with_version(server, authority, request).await.map(|(response, _)| response)
+}
+
+/// As [`join`], and also returns the cluster's version.
+pub async fn join_with_version(
+    server: &str,
+    authority: AuthorityHash,
+    request: &JoinRequest,
+) -> Result<(JoinResponse, ClusterVersion), Error> {
+    let body = join_with_retries(server, authority, request).await?;
+    let version = ClusterVersion::deserialize(&body[CLUSTER_VERSION]).unwrap_or_default();
+    let response = serde_json::from_value(body).map_err(|_| Error::Answer { server: server.to_owned() })?;
+    Ok((response, version))
+}
+
+async fn join_with_retries(
+    server: &str,
+    authority: AuthorityHash,
+    request: &JoinRequest,
+) -> Result<serde_json::Value, Error> {
     let request =
         VersionedJoinRequest { request: request.clone(), max_cluster_version: ClusterVersion::NEWEST };
     let mut tries = 1;

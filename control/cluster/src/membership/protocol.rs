@@ -61,6 +61,9 @@ pub(super) struct VersionedJoinRequest {
     pub(super) max_cluster_version: ClusterVersion,
 }
 
+/// The field beside those of a [`JoinResponse`] that has the cluster's version. The first releases do not send it.
+pub(super) const CLUSTER_VERSION: &str = "clusterVersion";
+
 /// What a new member is told.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

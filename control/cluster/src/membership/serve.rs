@@ -22,9 +22,10 @@ use serde::de::DeserializeOwned;
 use tower::ServiceExt as _;
 
 use super::protocol::{
-    HandOver, JOIN, LEADER, MEMBERS, NODES, NodeRequest, RenewalRequest, SNAPSHOT, VersionedJoinRequest,
+    CLUSTER_VERSION, HandOver, JOIN, LEADER, MEMBERS, NODES, NodeRequest, RenewalRequest, SNAPSHOT,
+    VersionedJoinRequest,
 };
-use super::{Membership, snapshot};
+use super::{Membership, snapshot, version};
 
 /// A join request has a token, a name and two addresses.
 const BODY_BYTES_MAX: usize = 16 << 10;
@@ -71,7 +72,12 @@ where
 }
 
 async fn join(State(membership): Shared, Json(body): Json<VersionedJoinRequest>) -> Response<ResponseBody> {
-    respond(membership.admit(body.request, body.max_cluster_version).await)
+    let response = membership.admit(body.request, body.max_cluster_version).await;
+    respond(response.map(|response| {
+        let mut body = serde_json::json!(response);
+        body[CLUSTER_VERSION] = version::current(&membership.store.snapshot()).0.into();
+        body
+    }))
 }
 
 async fn enroll(State(membership): Shared, Json(request): Json<NodeRequest>) -> Response<ResponseBody> {
