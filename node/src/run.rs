@@ -1,6 +1,7 @@
 //! Builds a node from its configuration, runs its tasks, and stops them in order.
 
 mod error;
+mod resume;
 mod tasks;
 
 use std::collections::BTreeSet;
@@ -36,6 +37,7 @@ use isopod_node_client::persist::{PersistFn, PersistedState, Persister};
 use isopod_node_client::renewal::metrics::ExpiryCollector;
 use isopod_node_client::renewal::{Authority, Renewal};
 use isopod_node_client::{ApiClient, Identity, InProcessApi, api_client};
+use isopod_node_net::handover;
 use isopod_node_net::listener::Sharing;
 use isopod_node_net::local::LocalPods;
 use isopod_node_net::range::Range;
@@ -127,6 +129,8 @@ pub struct Options {
     pub link_port: Option<u16>,
     /// The cluster's range of Service addresses. Needed if it is outside 127.0.0.0/8.
     pub service_cidr: Option<Range>,
+    /// The labels and taints that the node registers with.
+    pub registration: isopod_agent::registration::Settings,
     /// How external registries are reached.
     pub registries: Registries,
     /// The keys that encrypt the cache on disk.
@@ -300,6 +304,7 @@ impl Node {
         let monitor =
             monitor(&config, (&health, &events), (usage.clone(), ask), pressure::Files::of(&starter)).await;
         let registration = Registration::new(facts, &client, images, docker, events, &health)
+            .with_settings(options.registration.clone())
             .with_link_port(proxy.handle().link_port())
             .with_ingress(proxy.handle().ingress_addr());
         let agent = Agent::new(config.name.clone(), client.clone(), Arc::new(starter), addresses, asked)
@@ -350,17 +355,18 @@ impl Node {
     }
 
     async fn run_parts(self, shutdown: CancellationToken) -> Result<(), Error> {
-        let [leave, traffic, work, rest] = [(); 4].map(|()| CancellationToken::new());
+        let [leave, traffic, work, rest, resumed] = [(); 5].map(|()| CancellationToken::new());
         let mut parts = Tasks::default();
         if let Some(tunnels) = self.ties.tunnels {
             parts.spawn("tunnels", tunnels.run(rest.clone()));
         }
         let changes = Watches::cached(&self.client, &self.cache);
+        parts.spawn("hand-over", resume::run(self.proxy.handle(), resumed.clone(), traffic.clone()));
         parts.spawn("proxy", self.proxy.run_on(changes, self.client, traffic.clone()));
         parts.spawn("server", self.server.run(traffic.clone()));
         // No pod starts before its policies are known, unless the node is about to stop anyway.
         let policies = shutdown.clone().run_until_cancelled_owned(self.policy_loader.loaded());
-        let agent = self.agent.run(leave.clone(), work.clone());
+        let agent = self.agent.with_resume(handover::is_resuming(), resumed).run(leave.clone(), work.clone());
         parts.spawn("agent", policies.then(|_| agent));
         parts.spawn("policy watch", self.policy_loader.run(work.clone()));
         parts.spawn("measurer", self.usage.run(work.clone()));
@@ -376,7 +382,7 @@ impl Node {
         parts.spawn("event writer", self.event_writer.run(rest.clone()));
         tracing::info!(node = self.name, "node started");
         let ended = shutdown.run_until_cancelled(parts.first()).await;
-        if ended.is_none() && self.leave != ShutdownMode::AtOnce {
+        if ended.is_none() && self.leave != ShutdownMode::AtOnce && !handover::is_leaving() {
             self.health.change(|health| health.leaving = matches!(self.leave, ShutdownMode::EndPods { .. }));
             leave.cancel();
             parts.all_of(&["agent"]).await;

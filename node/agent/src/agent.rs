@@ -17,6 +17,7 @@ mod pod_watch;
 mod pods;
 mod requests;
 mod resize;
+mod resume;
 pub mod shutdown;
 mod timers;
 
@@ -41,6 +42,7 @@ use self::clock::Clock;
 use self::entry::Uid;
 use self::pod_watch::Changes;
 use self::pods::Pods;
+pub use self::resume::RESUME_TIMEOUT;
 use self::shutdown::{Shutdown, ShutdownMode};
 use self::timers::Timers;
 use crate::addresses::Addresses;
@@ -83,6 +85,7 @@ pub struct Agent {
     health: health::Shared,
     leave: ShutdownMode,
     leaving: Option<Shutdown>,
+    resume: Option<resume::Resume>,
     asked: AgentInbox,
     /// While the API lists all pods: those it named so far.
     listing: Option<HashSet<Uid>>,
@@ -146,6 +149,7 @@ impl Agent {
             health: health::Shared::default(),
             leave: ShutdownMode::AtOnce,
             leaving: None,
+            resume: None,
             asked,
             listing: None,
             listed: false,
@@ -189,7 +193,9 @@ impl Agent {
                 break;
             }
         }
-        self.stop_containers().await;
+        if !isopod_node_net::handover::is_leaving() {
+            self.stop_containers().await;
+        }
         // Dropping the tasks ends the containers.
         self.tasks.shutdown().await;
     }
@@ -260,6 +266,7 @@ impl Agent {
         }
         let now = Timestamp::now();
         self.heed_clock(now);
+        self.begin_resume(now);
         while let Some(uid) = self.timers.pop_due(now) {
             self.mark(&uid);
         }
@@ -268,6 +275,7 @@ impl Agent {
             self.settle_pod(&uid, now);
             self.starter.work.pod_looked_at(began.elapsed());
         }
+        self.end_resume();
         self.read_node();
     }
 

@@ -9,6 +9,7 @@ mod connection;
 mod lease;
 mod object;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use isopod_node_pod::errors::chain;
 use isopod_node_pod::machine::Machine;
 use isopod_spec::node::INGRESS_ADDRESS_ANNOTATION;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ContainerImage, Node, NodeCondition};
+use k8s_openapi::api::core::v1::{ContainerImage, Node, NodeCondition, Taint};
 use kube::Api;
 use kube::api::PostParams;
 use kube::runtime::watcher::{self, Event};
@@ -41,6 +42,19 @@ const RENEW: Duration = Duration::from_secs(10);
 const REPORT: Duration = Duration::from_secs(300);
 /// Looks whether something changed: images come and go.
 const LOOK: Duration = Duration::from_secs(10);
+
+/// The time that the last write of the Lease gets before a restart.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the operator wants on the Node object.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// Set at each start.
+    pub labels: BTreeMap<String, String>,
+    /// Set when the object is created; a node may not change them later.
+    pub taints: Vec<Taint>,
+}
 
 /// What this node says of itself.
 #[derive(Clone, Debug)]
@@ -78,6 +92,7 @@ pub struct Registration {
     uid: String,
     link_port: Option<u16>,
     ingress: Option<SocketAddr>,
+    settings: Settings,
     is_registered: bool,
     /// The status as last written, without conditions.
     reported: Value,
@@ -119,9 +134,15 @@ impl Registration {
             uid: String::new(),
             link_port: None,
             ingress: None,
+            settings: Settings::default(),
             is_registered: false,
             reported: Value::Null,
         }
+    }
+
+    /// Registers with these labels and taints.
+    pub fn with_settings(self, settings: Settings) -> Self {
+        Self { settings, ..self }
     }
 
     /// Publishes the port of the link between nodes.
@@ -166,6 +187,10 @@ impl Registration {
         let known = match api.get_opt(&facts.name).await? {
             Some(known) => {
                 let mut labels = object::labels(facts, self.link_port);
+                for (key, value) in &self.settings.labels {
+                    labels["metadata"]["labels"][key] = value.as_str().into();
+                }
+                report_missing_taints(&known, &self.settings.taints);
                 // Null removes the address of an earlier start.
                 labels["metadata"]["annotations"][INGRESS_ADDRESS_ANNOTATION] = ingress.into();
                 patch(client, &facts.name, "", "application/merge-patch+json", &labels).await?;
@@ -175,6 +200,9 @@ impl Registration {
                 let mut node = object::node(facts, self.link_port);
                 let ingress = ingress.map(|address| (INGRESS_ADDRESS_ANNOTATION.to_owned(), address));
                 node.metadata.annotations.get_or_insert_default().extend(ingress);
+                node.metadata.labels.get_or_insert_default().extend(self.settings.labels.clone());
+                node.spec.get_or_insert_default().taints =
+                    Some(self.settings.taints.clone()).filter(|all| !all.is_empty());
                 api.create(&PostParams::default(), &node).await?
             }
         };
@@ -206,6 +234,17 @@ impl Registration {
             self.keep_status(&not_ready),
         );
         shutdown.run_until_cancelled(Box::pin(all)).await;
+        if isopod_node_net::handover::is_leaving() {
+            // A Lease that names no connection gives the next process the whole heartbeat timeout.
+            let released =
+                tokio::time::timeout(RELEASE_TIMEOUT, Box::pin(lease::renew(&client, &name, &uid, None)))
+                    .await;
+            if !matches!(released, Ok(Ok(()))) {
+                tracing::warn!(
+                    "failed to announce the restart; a slow start may get this node's pods evicted"
+                );
+            }
+        }
     }
 
     async fn keep_status(mut self, not_ready: &Notify) {
@@ -286,6 +325,19 @@ impl Registration {
     }
 }
 
+fn report_missing_taints(node: &Node, wanted: &[Taint]) {
+    let present = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
+    let is_present = |taint: &Taint| {
+        present.iter().any(|it| (&it.key, &it.value, &it.effect) == (&taint.key, &taint.value, &taint.effect))
+    };
+    for taint in wanted.iter().filter(|taint| !is_present(taint)) {
+        tracing::warn!(
+            key = taint.key,
+            "--node-taint has no effect on an existing Node: use `kubectl taint node`"
+        );
+    }
+}
+
 /// Whether another try may go better: not when the API understood and refused.
 fn may_pass(error: &kube::Error) -> bool {
     match error {
@@ -326,6 +378,11 @@ async fn watch_readiness(client: &kube::Client, name: &str, not_ready: &Notify) 
     let own = watcher::Config::default().fields(&format!("metadata.name={name}"));
     let mut changes = watches::watch(Api::<Node>::all(client.clone()), own);
     while let Some(change) = changes.next().await {
+        if matches!(change, Event::Delete(_)) {
+            tracing::error!(
+                "this node's Node object was deleted, so it gets no pods; restart it to register again"
+            );
+        }
         if matches!(change, Event::Apply(node) | Event::InitApply(node) if !object::is_ready(&node)) {
             not_ready.notify_one();
         }

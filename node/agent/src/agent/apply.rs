@@ -225,7 +225,7 @@ impl Agent {
     /// meanwhile goes with the next.
     fn write_status(&mut self, uid: &Uid, now: Timestamp) {
         // Thousands of writes would delay the list that shows which restored pods must stop. Its end marks every pod.
-        if !self.listed_by_api {
+        if self.is_resuming(uid, now) || !self.listed_by_api {
             return;
         }
         let host = self.host();

@@ -64,7 +64,10 @@ async fn connect(client: &kube::Client, node: &str, told: &watch::Sender<Option<
             return End::Refused;
         }
         Err(error) => {
-            tracing::debug!(%error, "the node's presence connection failed");
+            tracing::debug!(
+                error = isopod_node_pod::errors::chain(&error),
+                "the node's presence connection failed"
+            );
             return End::Refused;
         }
     };
