@@ -1,11 +1,14 @@
 //! The commands that run or administer a cluster. They link the control plane and the node, and so need Linux.
 
 mod advice;
+mod backup;
 mod banner;
 mod ca;
 mod compile;
+mod config_file;
 mod demo;
 mod dev;
+mod doctor;
 mod drill;
 mod egress;
 mod encryption;
@@ -20,6 +23,7 @@ mod progress;
 mod ranges;
 mod registry;
 mod server;
+mod service;
 mod snapshot;
 mod telemetry;
 mod token;
@@ -28,6 +32,7 @@ use std::process::ExitCode;
 
 use clap::ArgMatches;
 
+pub(crate) use self::config_file::matches;
 use crate::{block_on, error};
 
 /// The version of the WebAssembly engine in this build.
@@ -53,8 +58,12 @@ pub(crate) enum Command {
     Ca(ca::Args),
     /// Show and rotate the key that encrypts a member's store
     Encryption(encryption::Args),
-    /// Save and restore the cluster state
+    /// Save, verify and restore backups of the control plane
+    Backup(backup::Args),
+    /// Save and restore the cluster's objects alone; `backup` saves everything
     Snapshot(snapshot::Args),
+    /// Check ports, clocks, disks, limits, certificates and links, and suggest remedies
+    Doctor(doctor::Args),
     /// Inject faults into a local cluster under load and report their effect
     Drill(drill::Args),
     /// Compile a component for the parent process
@@ -71,13 +80,15 @@ pub(crate) fn run(command: Command, matches: &ArgMatches) -> ExitCode {
         Command::Server(args) => matches
             .subcommand_matches("server")
             .map_or(Ok(()), server::check_node_flags)
-            .and_then(|()| block_on(server::run(*args))),
-        Command::Node(args) => block_on(node::run(args)),
+            .and_then(|()| service::run(server::run(*args))),
+        Command::Node(args) => service::run(node::run(args)),
         Command::Member(args) => block_on(member::run(args)),
         Command::Token(args) => block_on(token::run(args)),
         Command::Kubeconfig(args) => kubeconfig::run(args),
         Command::Ca(args) => block_on(ca::run(args)),
         Command::Encryption(args) => encryption::run(args),
+        Command::Backup(args) => block_on(backup::run(args)),
+        Command::Doctor(args) => block_on(doctor::run(args)),
         Command::Snapshot(args) => block_on(snapshot::run(args)),
         Command::Drill(args) => block_on(drill::run(args)),
         Command::Compile(args) => return compile::run(&args),

@@ -21,7 +21,9 @@ pub(crate) enum Command {
     Kubeconfig(Unavailable),
     Ca(Unavailable),
     Encryption(Unavailable),
+    Backup(Unavailable),
     Snapshot(Unavailable),
+    Doctor(Unavailable),
     Drill(Unavailable),
 }
 
@@ -30,6 +32,11 @@ pub(crate) enum Command {
 pub(crate) struct Unavailable {
     #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
     _arguments: Vec<OsString>,
+}
+
+/// Parses the process's arguments.
+pub(crate) fn matches(command: clap::Command) -> ArgMatches {
+    command.get_matches()
 }
 
 /// Reports that the command is not in this build.

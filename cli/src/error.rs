@@ -25,7 +25,7 @@ pub(crate) fn print(error: &anyhow::Error) {
 }
 
 /// The messages of the chain, without repeats. Of an API error only the message is kept, not the whole Status.
-fn causes(error: &anyhow::Error) -> Vec<String> {
+pub(crate) fn causes(error: &anyhow::Error) -> Vec<String> {
     let mut messages: Vec<String> = Vec::new();
     for cause in error.chain() {
         match cause.downcast_ref::<kube::Error>() {

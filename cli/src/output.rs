@@ -4,11 +4,15 @@
 
 use std::fmt::Display;
 use std::io::{self, Write};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context as _;
 
 static CLOSED: AtomicBool = AtomicBool::new(false);
+
+/// Takes the place of [`note`] once it is set, for a log that is not plain text.
+pub(crate) static NOTES: OnceLock<fn(&str)> = OnceLock::new();
 
 /// Values of `--output`.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -54,6 +58,9 @@ pub(crate) fn line(text: impl Display) -> anyhow::Result<()> {
 
 /// Prints text and a newline to standard error.
 pub(crate) fn note(text: impl Display) {
+    if let Some(log) = NOTES.get() {
+        return log(&text.to_string());
+    }
     // There is nowhere to report a failure.
     drop(io::stderr().write_all(printable(text).as_bytes()));
 }

@@ -4,6 +4,8 @@
 //!
 //! A line that cannot be written is dropped, so that a full disk or a closed pipe does not stop the process.
 
+mod json;
+
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
@@ -12,6 +14,8 @@ use std::sync::Mutex;
 use anyhow::Context as _;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
+
+use crate::output::{self, Format};
 
 /// Name of the log file in the data directory.
 pub(crate) const FILE: &str = "isopod.log";
@@ -64,7 +68,7 @@ fn with_sub_crates(filter: &str) -> String {
         let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
         let crates = match target {
             "isopod_control" => {
-                "apiserver auth cluster controllers kubelet_client kv reconcile registry scheduler storage"
+                "apiserver auth backup cluster controllers kubelet_client kv reconcile registry scheduler storage"
             }
             "isopod_node" => "agent capabilities docker images kv_client proxy wasm",
             _ => "",
@@ -77,13 +81,20 @@ fn with_sub_crates(filter: &str) -> String {
     directives.collect::<Vec<_>>().join(",")
 }
 
-fn start(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, ansi: bool) {
+fn start(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, ansi: bool, format: Format) {
     let filter =
         std::env::var("ISOPOD_LOG").ok().and_then(|text| EnvFilter::try_new(with_sub_crates(&text)).ok());
     let filter = filter.unwrap_or_else(|| EnvFilter::new("info"));
     // The subscriber reports its own errors with `eprintln!`, which panics if standard error is closed.
     let quiet = tracing_subscriber::fmt().log_internal_errors(false);
-    quiet.with_env_filter(filter).with_ansi(ansi).with_writer(writer).init();
+    let subscriber = quiet.with_env_filter(filter).with_ansi(ansi).with_writer(writer);
+    match format {
+        Format::Text => subscriber.init(),
+        Format::Json => {
+            output::NOTES.get_or_init(|| json::note);
+            subscriber.event_format(json::Json).init();
+        }
+    }
 }
 
 /// Logs to `<data>/isopod.log`, appending.
@@ -93,13 +104,13 @@ pub(crate) fn to_file(data_dir: &Path) -> anyhow::Result<()> {
     let path = data_dir.join(FILE);
     let file = Rotating::open(path.clone(), FILE_BYTES);
     let file = file.with_context(|| format!("cannot write the log file {}", path.display()))?;
-    start(Mutex::new(file), false);
+    start(Mutex::new(file), false, Format::Text);
     Ok(())
 }
 
 /// Logs to standard error.
-pub(crate) fn to_stderr() {
-    start(io::stderr, io::stderr().is_terminal());
+pub(crate) fn to_stderr(format: Format) {
+    start(io::stderr, io::stderr().is_terminal(), format);
 }
 
 #[cfg(test)]

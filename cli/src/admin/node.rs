@@ -2,6 +2,7 @@
 
 mod address;
 mod identity;
+mod labels;
 pub(crate) mod setup;
 
 use std::io::Write as _;
@@ -17,7 +18,7 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use self::setup::{Flags, Setup};
-use super::logging;
+use super::service::{self, ServiceFlags};
 use crate::output::{self, Format, Stdout};
 use crate::signals;
 
@@ -43,24 +44,32 @@ pub(crate) struct Args {
     #[arg(long, env = "ISOPOD_POD_CIDR", value_name = "CIDR", value_parser = ranges::parse)]
     pod_cidr: Option<Ipv4Net>,
     #[command(flatten)]
+    service: ServiceFlags,
+    #[command(flatten)]
     flags: Flags,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Text)]
     output: Format,
 }
 
-/// Runs until Ctrl-C or SIGTERM.
+/// Runs until Ctrl-C, SIGTERM or a restart.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let started = Instant::now();
-    logging::to_stderr();
+    args.service.start_logging();
     let data_dir = std::path::absolute(&args.data_dir)?;
     let setup = Setup::new(args.flags, data_dir, args.name, args.pod_cidr)?;
+    if args.service.check_config {
+        setup.check_files()?;
+        args.service.finish_check();
+        return Ok(());
+    }
     let (name, drains) = (setup.name.clone(), setup.drains());
     let node = Box::pin(setup.start_alone(&args.server, args.token.as_deref())).await?;
     banner(&name, &node, args.output, started.elapsed()).context("cannot write to standard output")?;
+    service::ready();
     let shutdown = CancellationToken::new();
     run_until(node.run(shutdown.clone()), &name, drains, async {
-        signals::interrupted().await;
+        service::stop_requested().await;
         shutdown.cancel();
     })
     .await
@@ -79,7 +88,7 @@ pub(crate) async fn run_until(
         outcome = running.as_mut() => return outcome.map_err(Into::into),
         () = stop => {}
     }
-    if drains {
+    if drains && !isopod_node::handover::is_leaving() {
         output::note(format_args!("node {name} is terminating its pods; signal again to exit immediately"));
     }
     // Cancel-safe: both branches end the process.

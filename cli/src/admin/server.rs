@@ -2,6 +2,8 @@
 //!
 //! The node starts after the member and stops before it, so that it can report that its pods have terminated.
 
+mod backups;
+mod first_start;
 mod options;
 mod security;
 mod with_node;
@@ -12,6 +14,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use isopod_control::backup::Schedule;
 use isopod_control::membership::local::LocalNodes;
 use isopod_control::membership::ranges::{Owner, PodRange};
 use isopod_control::membership::token::JoinToken;
@@ -21,9 +24,9 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::with_node::check_node_flags;
 use super::node::setup::Setup;
-use super::{logging, node, ranges};
+use super::{node, ranges, service};
+use crate::duration;
 use crate::output::{self, Format, Stdout};
-use crate::{duration, signals};
 
 /// Arguments of `server`.
 #[derive(clap::Args)]
@@ -74,6 +77,12 @@ pub(crate) struct Args {
     #[arg(short, long, value_enum, default_value_t = Format::Text)]
     output: Format,
     #[command(flatten)]
+    service: service::ServiceFlags,
+    #[command(flatten)]
+    first_start: first_start::FirstStart,
+    #[command(flatten)]
+    backups: backups::BackupFlags,
+    #[command(flatten)]
     cluster: options::ClusterFlags,
     #[command(flatten)]
     security: security::SecurityFlags,
@@ -113,13 +122,15 @@ impl Args {
 /// A member with corrupt state recovers automatically. A second corruption within this time suggests faulty hardware.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Runs until Ctrl-C or SIGTERM, or until the member is removed from its cluster.
+/// Runs until Ctrl-C, SIGTERM or a restart, or until the member is removed from its cluster.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let started = Instant::now();
     let beginning = args.beginning()?;
     let mut options = args.cluster.options()?;
     options.security = Some(args.security.settings());
-    logging::to_stderr();
+    args.service.start_logging();
+    let schedule = args.backups.schedule()?;
+    args.first_start.check(&args.data_dir, args.init)?;
     let mut config = Config {
         beginning: beginning.clone(),
         data_dir: std::path::absolute(&args.data_dir)?,
@@ -134,7 +145,14 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let pods = options.pod_range.map(PodRange::cidr);
     ranges::check(&config, pods).await?;
     let setup = args.node.setup(&config.data_dir, config.name.clone())?;
+    if args.service.check_config {
+        options.security.map(|security| security.check()).transpose()?;
+        setup.as_ref().map(Setup::check_files).transpose()?;
+        args.service.finish_check();
+        return Ok(());
+    }
     let member = Member::start_with(config.clone(), options).await?;
+    args.first_start.done()?;
     report(&member, &beginning);
     (config.listen, config.listen_peers) = (member.api_address(), member.peer_address());
     check_addresses(&member.local_nodes(), &config, pods).await?;
@@ -144,7 +162,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     // When the member or the node stops for any reason, so does the other.
     let member = async {
         let _guard = stopping.drop_guard_ref();
-        Box::pin(supervise(member, (config, options), &has_state, &stop_member)).await
+        Box::pin(supervise(member, (config, options), schedule.as_ref(), &has_state, &stop_member)).await
     };
     let foreground = async {
         let _guard = stop_member.drop_guard_ref();
@@ -158,7 +176,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Ok(())
     };
     let signal = async {
-        stopping.run_until_cancelled(signals::interrupted()).await;
+        stopping.run_until_cancelled(Box::pin(service::stop_requested())).await;
         stopping.cancel();
     };
     let ((), member, foreground) = tokio::join!(signal, Box::pin(member), foreground);
@@ -217,10 +235,11 @@ async fn run_node(
 async fn supervise(
     member: Member,
     (mut config, options): (Config, Options),
+    schedule: Option<&Schedule>,
     has_state: &CancellationToken,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let mut outcome = run_member(member, stop, || has_state.cancel()).await;
+    let mut outcome = run_member(member, schedule, stop, || has_state.cancel()).await;
     let mut restarted: Option<Instant> = None;
     while let Err(error) = &outcome {
         let remedy = error.downcast_ref::<RunError>().and_then(RunError::remedy);
@@ -240,18 +259,28 @@ async fn supervise(
             tracing::info!("member state recovered");
             has_state.cancel();
         };
-        outcome = run_member(member, stop, on_ready).await;
+        outcome = run_member(member, schedule, stop, on_ready).await;
     }
     outcome
 }
 
 /// Runs a member until `stop` or until it exits. Calls `on_ready` once it has its state.
-async fn run_member(member: Member, stop: &CancellationToken, on_ready: impl FnOnce()) -> anyhow::Result<()> {
+async fn run_member(
+    member: Member,
+    schedule: Option<&Schedule>,
+    stop: &CancellationToken,
+    on_ready: impl FnOnce(),
+) -> anyhow::Result<()> {
     let (has_state, nodes, stop) = (member.has_state(), member.local_nodes(), stop.child_token());
+    let backups = schedule.map(|schedule| schedule.run(member.backups()));
     let prepare = stop.run_until_cancelled(async {
         has_state.await;
         on_ready();
-        nodes.store_pod_range().await.inspect_err(|_| stop.cancel())
+        let stored = nodes.store_pod_range().await.inspect_err(|_| stop.cancel());
+        match backups {
+            Some(backups) if stored.is_ok() => match backups.await {},
+            _ => stored,
+        }
     });
     let running = async {
         let _guard = stop.drop_guard_ref();
@@ -339,6 +368,7 @@ impl Banner {
                 writeln!(out, "{facts}")?;
             }
         }
+        service::ready();
         Ok(out.flush()?)
     }
 }

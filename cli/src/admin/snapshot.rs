@@ -63,6 +63,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
                 "saved revision {}: {} keys, {} bytes",
                 saved.revision, saved.keys, saved.data_bytes
             ))?;
+            output::note(
+                "note: a snapshot lacks the cluster's keys, artifacts and key-value data; `isopod backup save` includes them",
+            );
             Ok(())
         }
         Command::Restore { file, data_dir } => {

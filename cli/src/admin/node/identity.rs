@@ -25,6 +25,11 @@ pub(super) struct Identity {
     pub(super) grant: NodeAnswer,
 }
 
+#[derive(Deserialize)]
+struct Versioned {
+    version: u32,
+}
+
 impl Identity {
     pub(super) fn new(name: String, address: IpAddr, grant: NodeAnswer) -> Identity {
         Identity { version: VERSION, name, address, grant }
@@ -58,13 +63,17 @@ pub(super) fn read(data_dir: &Path) -> anyhow::Result<Option<Identity>> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
     };
-    let joined: Identity = serde_json::from_slice(&text).with_context(|| {
-        format!("{} is damaged: restore it from a backup, or remove it and join again", path.display())
-    })?;
-    if joined.version > VERSION {
-        bail!("{} has format {}; this release reads formats up to {VERSION}", path.display(), joined.version);
+    let damaged =
+        || format!("{} is damaged: restore it from a backup, or remove it and join again", path.display());
+    // First, because a later format may have other fields.
+    let Versioned { version } = serde_json::from_slice(&text).with_context(damaged)?;
+    if version > VERSION {
+        bail!(
+            "{} has format {version}; this release reads formats up to {VERSION}: run a newer release",
+            path.display()
+        );
     }
-    Ok(Some(joined))
+    serde_json::from_slice(&text).map(Some).with_context(damaged)
 }
 
 #[cfg(test)]
@@ -84,11 +93,7 @@ mod tests {
             read(&directory).err().expect("refused").to_string()
         };
         assert!(error("{").contains("node.json is damaged"));
-        let later = json!({
-            "version": VERSION + 1, "name": "n", "address": "127.0.0.1", "authorityPem": "",
-            "clientCertificatePem": "", "clientKeyPem": "", "serverCertificatePem": "", "serverKeyPem": "",
-            "podCidr": "", "serviceCidr": "", "servers": [],
-        });
+        let later = json!({"version": VERSION + 1, "shape": "other"});
         assert!(error(&later.to_string()).contains("has format 2"));
         std::fs::remove_dir_all(&directory).expect("it can be removed");
     }

@@ -44,6 +44,8 @@ pub(crate) struct Flags {
     #[arg(long, env = "ISOPOD_CACHE_KEY_FILE", value_name = "FILE")]
     cache_key_file: Option<PathBuf>,
     #[command(flatten)]
+    labels: super::labels::LabelFlags,
+    #[command(flatten)]
     network: egress::Args,
     #[command(flatten)]
     telemetry: crate::admin::telemetry::Args,
@@ -114,6 +116,11 @@ impl Setup {
             ));
         }
         Ok(Setup { flags, data_dir, name: joined.name.clone(), pod_cidr, joined: Some(joined) })
+    }
+
+    /// Opens the files that the flags name, as a start does.
+    pub(crate) fn check_files(&self) -> anyhow::Result<()> {
+        self.flags.telemetry.open().map(drop)
     }
 
     /// Whether the node has yet to join.
@@ -213,6 +220,8 @@ impl Setup {
         }
         let mut options = Options::default();
         options.link_port = flags.link_port;
+        options.registration.labels = flags.labels.node_label.iter().cloned().collect();
+        options.registration.taints.clone_from(&flags.labels.node_taint);
         options.registries = flags.registries.read()?;
         let keys = match &flags.cache_key_file {
             Some(path) => Keyring::read(path)?,

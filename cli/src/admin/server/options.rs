@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use ipnet::Ipv4Net;
 use isopod_control::controllers::EvictionRates;
 use isopod_control::membership::ranges::{self, PodRange};
+use isopod_control::membership::version::ClusterVersion;
 use isopod_control::run::{Options, Timing};
 
 use crate::duration;
@@ -39,6 +40,9 @@ pub(super) struct ClusterFlags {
     /// The same while at least three nodes, and 55% of all, are unhealthy
     #[arg(long, env = "ISOPOD_SECONDARY_NODE_EVICTION_RATE", value_name = "RATE", default_value_t = EvictionRates::default().secondary, value_parser = rate)]
     secondary_node_eviction_rate: f64,
+    /// Keep the cluster version from rising above this one, so that a rollback stays possible (docs/upgrades.md)
+    #[arg(long, env = "ISOPOD_MAX_CLUSTER_VERSION", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    max_cluster_version: Option<u32>,
     #[command(flatten)]
     admission: crate::admin::pod_security::Args,
     #[command(flatten)]
@@ -61,6 +65,7 @@ impl ClusterFlags {
         options.eviction.primary = self.node_eviction_rate;
         options.eviction.secondary = self.secondary_node_eviction_rate;
         options.pod_security = self.admission.pod_security;
+        options.max_cluster_version = self.max_cluster_version.map(ClusterVersion);
         Ok(options)
     }
 }

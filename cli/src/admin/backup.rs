@@ -1,0 +1,163 @@
+//! `isopod backup`: saves everything that the control plane needs to a file, verifies such a file, and restores from it.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+
+use anyhow::{Context as _, bail, ensure};
+use futures::{AsyncRead, AsyncReadExt as _};
+use http::Request;
+use isopod_control::backup::{self, Passphrase, Summary};
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
+
+use crate::client::Connection;
+use crate::output::{self, Format};
+
+const NO_VOLUMES: &str =
+    "note: a backup does not include volumes; back up the `claims` directory of each node separately";
+
+/// Arguments of `backup`.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+    /// File with the passphrase that encrypts the backup
+    #[arg(long, value_name = "FILE", global = true)]
+    passphrase_file: Option<PathBuf>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Save the objects, keys, artifacts and built-in key-value data to a file; volumes are not included
+    Save {
+        /// Output file, readable only by its owner; an existing file is replaced
+        file: PathBuf,
+    },
+    /// Check every byte of a backup and print a summary
+    Verify {
+        /// File written by `backup save` or by a schedule
+        file: PathBuf,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t = Format::Text)]
+        output: Format,
+    },
+    /// Create the data directory of a new single-member cluster from a backup
+    Restore {
+        /// File written by `backup save` or by a schedule
+        file: PathBuf,
+        /// Data directory of the new member; it must not hold a member
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+    },
+}
+
+/// Runs the subcommand.
+pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    let passphrase = args.passphrase_file.as_deref().map(Passphrase::read).transpose()?;
+    let passphrase = passphrase.as_ref();
+    let open = |file: &Path| File::open(file).with_context(|| format!("cannot read {}", file.display()));
+    match args.command {
+        Command::Save { file } => {
+            let summary = save(&args.connection, &file, passphrase).await?;
+            output::line(format_args!("saved {}: {}", file.display(), contents(&summary)))?;
+            if passphrase.is_none() {
+                output::note(
+                    "note: the file holds the cluster's keys and every Secret; --passphrase-file encrypts it",
+                );
+            }
+            output::note(NO_VOLUMES);
+            check_blobs(&summary)
+        }
+        Command::Verify { file, output } => {
+            let summary = backup::verify(open(&file)?, passphrase);
+            let summary = summary.with_context(|| format!("cannot use the backup {}", file.display()))?;
+            output::line(match output {
+                Format::Json => serde_json::to_string(&summary)?,
+                Format::Text => format!(
+                    "{} is intact: cluster {} at {}, {}",
+                    file.display(),
+                    summary.cluster,
+                    summary.created,
+                    contents(&summary)
+                ),
+            })?;
+            check_blobs(&summary)
+        }
+        Command::Restore { file, data_dir } => {
+            let summary = backup::restore(open(&file)?, passphrase, &data_dir);
+            let summary = summary.with_context(|| format!("cannot restore {}", file.display()))?;
+            output::line(format_args!("restored the state of {}: {}", summary.created, contents(&summary)))?;
+            output::note(NO_VOLUMES);
+            if let Err(error) = check_blobs(&summary) {
+                output::note(format_args!("warning: {error}"));
+            }
+            output::line(format_args!(
+                "Stop all former members, then start this one at the address of one of them:\n  isopod server --data-dir {} --listen ADDRESS:6443 --peer-listen ADDRESS:6444",
+                data_dir.display()
+            ))
+        }
+    }
+}
+
+fn contents(summary: &Summary) -> String {
+    let Summary { revision, keys, blobs, blob_bytes, key_value_bytes, .. } = summary;
+    format!(
+        "revision {revision}, {keys} keys, {blobs} blobs of {blob_bytes} bytes, {key_value_bytes} bytes of key-value data"
+    )
+}
+
+fn check_blobs(summary: &Summary) -> anyhow::Result<()> {
+    ensure!(
+        summary.missing_blobs == 0,
+        "the backup lacks {} blobs that no reachable member had; the member's log names them. Push those artifacts again",
+        summary.missing_blobs
+    );
+    Ok(())
+}
+
+/// Writes to a temporary file first, so that `file` is only ever replaced by a verified backup.
+async fn save(
+    connection: &Connection,
+    file: &Path,
+    passphrase: Option<&Passphrase>,
+) -> anyhow::Result<Summary> {
+    ensure!(file.is_file() || !file.exists(), "{} is not a regular file", file.display());
+    let client = connection.client().await?;
+    let body = match client.request_stream(Request::post(backup::PATH).body(Vec::new())?).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => {
+            bail!("the member runs a release without backups: upgrade it, or use `isopod snapshot save`")
+        }
+        body => Download(Box::pin(body.context("cannot start the backup")?)),
+    };
+    let draft = file.with_added_extension("partial");
+    let writing = || format!("cannot write {}", file.display());
+    // A leftover file may have another mode.
+    drop(fs::remove_file(&draft));
+    let into = File::options().write(true).create_new(true).mode(0o600).open(&draft).with_context(writing)?;
+    let saved = block_in_place(|| {
+        let summary = backup::copy(body, &into, passphrase)?;
+        into.sync_all()?;
+        fs::rename(&draft, file)?;
+        let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
+        File::open(directory.unwrap_or(Path::new(".")))?.sync_all().map(|()| summary)
+    });
+    saved.inspect_err(|_| drop(fs::remove_file(&draft))).with_context(writing)
+}
+
+/// A response body for blocking code.
+struct Download<B>(Pin<Box<B>>);
+
+impl<B: AsyncRead> Read for Download<B> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        Handle::current().block_on(self.0.read(into)).map_err(|error| {
+            io::Error::other(format!(
+                "the download was interrupted ({error}); the member's log has the cause"
+            ))
+        })
+    }
+}
