@@ -6,6 +6,7 @@
 
 mod api;
 mod artifacts;
+mod backup;
 mod baseline_host;
 mod baseline_server;
 mod bench;
@@ -98,6 +99,8 @@ enum Benchmark {
     Scale,
     /// Three members with 5,000 simulated nodes and 150,000 pods, compared with a tenth of that
     Fleet(fleet::Args),
+    /// Write latency during a backup, and the memory that backups and restores take
+    Backup,
     /// Scheduling latency and throughput on simulated nodes
     Scheduler,
     /// Latency and throughput of starting Wasm pods
@@ -189,6 +192,7 @@ async fn measure(bench: &Bench, benchmark: Benchmark) -> anyhow::Result<Vec<Figu
         Benchmark::Api(kubernetes) => api::run(bench, &kubernetes).await,
         Benchmark::Scale => scale::run(bench).await,
         Benchmark::Fleet(args) => fleet::run(bench, &args).await,
+        Benchmark::Backup => backup::run(bench).await,
         Benchmark::Scheduler => scheduler::run(bench).await,
         Benchmark::Pods => pods::run(bench).await,
         Benchmark::Density => density::run(bench).await,

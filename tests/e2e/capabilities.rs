@@ -3,6 +3,7 @@
 //! The routes of the guests are described in `tests/guests/route.rs`.
 
 mod backends;
+mod backups;
 mod blobs;
 mod key_value;
 mod postgres;

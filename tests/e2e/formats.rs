@@ -32,6 +32,10 @@ fn a_cluster_stored_by_release_0db391a_resumes() {
     {
         super::encryption::await_no_plaintext(&lan.path(member), plaintext);
     }
+    eventually("the cluster version rises", || {
+        let file = std::fs::read_to_string(lan.path("m2/member.json")).unwrap();
+        if file.contains(r#""version": 2"#) { Ok(()) } else { Err(file) }
+    });
     // That release had no key-value store. One member founds it, and the other joins.
     assert_eq!(eventually("the stores are listed", || succeeded(lan.isopod(&["kv", "list"]))), "");
     eventually("a key is set", || succeeded(lan.isopod(&["kv", "set", "store", "key", "value"])));

@@ -5,6 +5,7 @@
 mod addresses;
 mod apply;
 mod audit;
+mod backups;
 mod bad_input;
 mod bombs;
 mod capabilities;
@@ -97,6 +98,7 @@ mod tenants;
 mod tidy;
 mod toolchains;
 mod unfinished;
+mod upgrades;
 mod volumes;
 mod watches;
 mod workloads;

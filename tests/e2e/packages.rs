@@ -14,6 +14,8 @@ const FILES: &[&str] = &[
     "usr/lib/systemd/system/isopod-node.service",
     "etc/isopod/server.env",
     "etc/isopod/node.env",
+    "etc/isopod/server.toml",
+    "etc/isopod/node.toml",
     "usr/share/bash-completion/completions/isopod",
     "usr/share/zsh/vendor-completions/_isopod",
     "usr/share/fish/vendor_completions.d/isopod.fish",
@@ -40,6 +42,11 @@ fn the_packaged_binary_runs_the_demo() {
         assert!(tarball.lines().any(|line| line.ends_with(file)), "the tarball lacks {file}");
     }
     assert!(shell(directory, "dpkg-deb --field *.deb Depends").starts_with("libc6 (>= 2."));
+
+    for role in ["server", "node"] {
+        let flags = format!("--config deb/etc/isopod/{role}.toml --data-dir unused --check-config");
+        shell(directory, &format!("deb/usr/bin/isopod {role} {flags}"));
+    }
 
     let ranges = Ranges::claim();
     let mut demo = Command::new(directory.join("deb/usr/bin/isopod"));
