@@ -1,0 +1,126 @@
+//! What one Ingress, Gateway or HTTPRoute compiles to: claims on hosts, and the facts for its status.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::claimed_at::Age;
+use crate::object::{GATEWAY_GROUP, Id, Kind};
+use crate::rule::{Backend, Rule};
+
+/// What one object wants for one host.
+#[derive(Debug)]
+pub(crate) struct Claim {
+    pub(crate) source: Id,
+    /// The host's key.
+    pub(crate) host: Arc<str>,
+    /// The namespace that it counts for: the source's, or that of a Gateway that shares the host with the source.
+    pub(crate) owner: Arc<str>,
+    pub(crate) age: Age,
+    pub(crate) rules: Vec<Arc<Rule>>,
+    pub(crate) http: bool,
+    pub(crate) https: bool,
+    /// A wildcard of the Gateway API matches several labels, that of an Ingress only one.
+    pub(crate) any_depth: bool,
+    /// Whether plain HTTP is redirected if the host has a certificate.
+    pub(crate) redirects: bool,
+    /// TLS Secrets.
+    pub(crate) certificates: Vec<Id>,
+    /// Whether the first of them is issued by ACME.
+    pub(crate) acme: bool,
+}
+
+/// Why a part of an object is not served.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    /// The reason of a condition or an event.
+    pub reason: &'static str,
+    /// The cause and the remedy.
+    pub message: String,
+}
+
+impl Problem {
+    /// A problem with this reason and message.
+    pub fn new(reason: &'static str, message: impl Into<String>) -> Problem {
+        Problem { reason, message: message.into() }
+    }
+}
+
+/// The result of compiling one object that Isopod serves.
+#[derive(Debug, Default)]
+pub struct Compiled {
+    pub(crate) claims: Vec<Arc<Claim>>,
+    /// The Service ports that it may send requests to.
+    pub backends: Vec<Backend>,
+    /// The TLS Secrets that it names and may use.
+    pub secrets: Vec<Id>,
+    /// Of a Gateway: why it is not accepted.
+    pub refusal: Option<Problem>,
+    /// Its parts that have no effect.
+    pub problems: Vec<Problem>,
+    /// Of an HTTPRoute: backends and filters that cannot be used.
+    pub unresolved: Vec<Problem>,
+    /// Of a Gateway.
+    pub listeners: Vec<ListenerState>,
+    /// Of an HTTPRoute: its parents that Isopod serves.
+    pub parents: Vec<ParentState>,
+}
+
+impl Compiled {
+    /// Every problem that follows from the routing objects alone, except for conflicts.
+    pub fn all_problems(&self) -> impl Iterator<Item = &Problem> {
+        let listeners = self.listeners.iter().flat_map(|listener| [&listener.refusal, &listener.unresolved]);
+        let parents = self.parents.iter().map(|parent| &parent.refusal);
+        let refusals = std::iter::once(&self.refusal).chain(listeners).chain(parents).flatten();
+        refusals.chain(&self.problems).chain(&self.unresolved)
+    }
+}
+
+/// The state of a Gateway's listener.
+#[derive(Debug)]
+pub struct ListenerState {
+    /// Its name.
+    pub name: Arc<str>,
+    /// Why it is not accepted.
+    pub refusal: Option<Problem>,
+    /// A certificate or a route kind that cannot be used.
+    pub unresolved: Option<Problem>,
+    /// Whether HTTPRoutes may attach.
+    pub takes_routes: bool,
+    /// The TLS Secrets that it names and may use.
+    pub secrets: Vec<Id>,
+}
+
+/// The state of an HTTPRoute at one parent.
+#[derive(Debug)]
+pub struct ParentState {
+    /// The reference in the route's spec.
+    pub reference: ParentRef,
+    /// Why the parent does not accept the route.
+    pub refusal: Option<Problem>,
+    pub(crate) gateway: Id,
+    /// The listeners that it is attached to.
+    pub(crate) listeners: Vec<Arc<str>>,
+}
+
+/// An element of `spec.parentRefs`, with its defaults.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ParentRef {
+    pub(crate) group: String,
+    pub(crate) kind: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) namespace: Option<String>,
+    pub(crate) name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) section_name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) port: Option<u16>,
+}
+
+impl Default for ParentRef {
+    fn default() -> ParentRef {
+        let (group, kind) = (GATEWAY_GROUP.to_owned(), Kind::Gateway.name().to_owned());
+        ParentRef { group, kind, namespace: None, name: String::new(), section_name: None, port: None }
+    }
+}

@@ -1,0 +1,146 @@
+//! Compiles an Ingress.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::networking::v1::{IngressBackend, IngressSpec, IngressTLS};
+use serde::Deserialize as _;
+
+use crate::claim::{Claim, Compiled, Problem};
+use crate::claimed_at::Ages;
+use crate::context::Context;
+use crate::object::{Document, Id, Kind};
+use crate::rule::{Action, Backend, Edits, Match, PathMatch, Port, Rule, Weighted};
+use crate::{annotations, host};
+
+/// All that is kept of an Ingress.
+pub(crate) struct Ingress {
+    class: Option<Box<str>>,
+    claims: Vec<Arc<Claim>>,
+    problems: Vec<Problem>,
+}
+
+impl Ingress {
+    pub(crate) fn parse(id: &Id, document: &Document) -> Ingress {
+        // The API server has validated it.
+        let spec = IngressSpec::deserialize(&document.spec).unwrap_or_default();
+        let mut problems = Vec::new();
+        let hosts = rules_by_host(id, &spec, &mut problems);
+        let tls = spec.tls.as_deref().unwrap_or_default();
+        if tls.iter().any(|tls| secret_name(tls).is_none()) {
+            let message = "an entry of spec.tls has no effect: it has no secretName, and there is no default certificate";
+            problems.push(Problem::new("InvalidCertificate", message));
+        }
+        let (ages, owner) = (Ages::of(&document.metadata), Arc::<str>::from(id.namespace()));
+        let wants_acme = document.annotation(annotations::ACME) == Some("true");
+        let claim = |(key, rules): (&str, Vec<Arc<Rule>>)| {
+            let secret = secret_for(tls, key).map(|name| Id::new(Kind::Secret, id.namespace(), name));
+            Arc::new(Claim {
+                source: id.clone(),
+                host: key.into(),
+                owner: Arc::clone(&owner),
+                age: ages.get(key),
+                rules,
+                http: true,
+                https: true,
+                any_depth: false,
+                redirects: document.annotation(annotations::SSL_REDIRECT) != Some("false"),
+                acme: wants_acme && secret.is_some(),
+                certificates: secret.as_slice().to_vec(),
+            })
+        };
+        let class = spec.ingress_class_name.as_deref().or(document.annotation(annotations::LEGACY_CLASS));
+        let mut claims: Vec<_> = hosts.into_iter().map(claim).collect();
+        claims.shrink_to_fit();
+        Ingress { class: class.map(Into::into), claims, problems }
+    }
+
+    /// `None` if it belongs to another controller.
+    pub(crate) fn compile(&self, context: &Context) -> Option<Compiled> {
+        if !context.serves_ingress(self.class.as_deref()) {
+            return None;
+        }
+        let mut compiled = Compiled { problems: self.problems.clone(), ..Compiled::default() };
+        for claim in &self.claims {
+            if let Err(problem) = context.may_claim(&claim.owner, None, &claim.host) {
+                compiled.problems.push(problem);
+                continue;
+            }
+            let backends = claim.rules.iter().flat_map(|rule| &rule.action.backends);
+            compiled.backends.extend(backends.filter_map(|weighted| weighted.backend.clone()));
+            compiled.secrets.extend(claim.certificates.iter().cloned());
+            compiled.claims.push(Arc::clone(claim));
+        }
+        Some(compiled)
+    }
+}
+
+/// The rules for each host key that the spec names.
+fn rules_by_host<'a>(
+    id: &Id,
+    spec: &'a IngressSpec,
+    problems: &mut Vec<Problem>,
+) -> BTreeMap<&'a str, Vec<Arc<Rule>>> {
+    let mut rule = |path: Result<PathMatch, String>, reference: &IngressBackend| {
+        let path = path.map_err(|message| problems.push(Problem::new("InvalidPath", message))).ok()?;
+        let backend = backend(id, reference);
+        if backend.is_none() {
+            problems.push(Problem::new("InvalidKind", "a resource backend gets status 500: use a Service"));
+        }
+        let backends = vec![Weighted { backend, weight: 1, edits: Edits::default() }];
+        let action = Arc::new(Action { backends, ..Action::default() });
+        Some(Arc::new(Rule { source: id.clone(), matcher: Match::of_path(path), action }))
+    };
+    let mut hosts: BTreeMap<&str, Vec<Arc<Rule>>> = BTreeMap::new();
+    for item in spec.rules.iter().flatten() {
+        let rules = hosts.entry(host::key(item.host.as_deref().unwrap_or_default())).or_default();
+        for path in item.http.iter().flat_map(|http| &http.paths) {
+            let text = path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/");
+            rules.extend(rule(PathMatch::new(text, path.path_type == "Exact"), &path.backend));
+        }
+    }
+    for pattern in spec.tls.iter().flatten().flat_map(|tls| tls.hosts.iter().flatten()) {
+        // A wildcard that only says which hosts its certificate is for claims nothing more.
+        let key = host::key(pattern);
+        if !hosts.keys().any(|known| host::covers(key, known)) {
+            hosts.insert(key, Vec::new());
+        }
+    }
+    if let Some(default) = spec.default_backend.as_ref().and_then(|backend| rule(Ok(PathMatch::Any), backend)) {
+        hosts.entry("").or_default();
+        hosts.values_mut().for_each(|rules| rules.push(Arc::clone(&default)));
+    }
+    let is_regex = |text: &&str| text.contains(['(', '*', '[', '$']);
+    let paths = spec.rules.iter().flatten().flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
+    let specific = paths.filter(|path| path.path_type == "ImplementationSpecific");
+    problems.extend(specific.filter_map(|path| path.path.as_deref()).filter(is_regex).map(|text| {
+        let message = format!("the path {text:?} is matched as a literal prefix: patterns are not supported");
+        Problem::new("InvalidPath", message)
+    }));
+    hosts
+}
+
+fn backend(id: &Id, reference: &IngressBackend) -> Option<Backend> {
+    let service = reference.service.as_ref()?;
+    let port = service.port.as_ref()?;
+    let port = match port.name.as_deref().filter(|name| !name.is_empty()) {
+        Some(name) => Port::Name(name.into()),
+        None => Port::Number(u16::try_from(port.number?).ok()?),
+    };
+    Some(Backend { service: Id::new(Kind::Service, id.namespace(), &service.name), port })
+}
+
+fn secret_name(tls: &IngressTLS) -> Option<&str> {
+    tls.secret_name.as_deref().filter(|name| !name.is_empty())
+}
+
+/// The Secret of the entry that lists the host, else its wildcard, else no hosts.
+fn secret_for<'a>(entries: &'a [IngressTLS], key: &str) -> Option<&'a str> {
+    host::keys(key).filter(|(_, is_deep)| !is_deep).find_map(|(wanted, _)| {
+        let applies = |tls: &&IngressTLS| match tls.hosts.as_deref().unwrap_or_default() {
+            [] => wanted.is_empty(),
+            hosts => hosts.iter().any(|pattern| host::key(pattern) == wanted),
+        };
+        entries.iter().filter(applies).find_map(secret_name)
+    })
+}

@@ -1,0 +1,135 @@
+//! Gateways and HTTPRoutes: attachment, matching, references and invalid input.
+
+use super::{World, id};
+
+const GATEWAY: &str = "
+spec:
+  gatewayClassName: isopod
+  listeners:
+  - {name: own, protocol: HTTP, port: 80}
+  - {name: apps, protocol: HTTPS, port: 443, hostname: '*.apps.test', tls: {certificateRefs: [{name: key}]},
+     allowedRoutes: {namespaces: {from: Selector, selector: {matchLabels: {public: 'yes'}}}}}
+  - {name: shared, protocol: HTTP, port: 80, hostname: shared.test, allowedRoutes: {namespaces: {from: All}}}
+";
+
+fn world() -> World {
+    let mut world = World::new();
+    world.apply("Gateway/infra/web", GATEWAY);
+    world
+}
+
+fn route(hosts: &str, rules: &str) -> String {
+    format!("spec: {{parentRefs: [{{name: web, namespace: infra}}], hostnames: [{hosts}], rules: [{rules}]}}")
+}
+
+fn to(service: &str, more: &str) -> String {
+    format!("{{backendRefs: [{{name: {service}, port: 80}}], {more}}}")
+}
+
+#[test]
+fn matches_have_the_precedence_of_the_gateway_api() {
+    let mut world = world();
+    let rewrite = |prefix: &str, with: &str| {
+        let filter = format!("{{type: URLRewrite, urlRewrite: {{path: {{type: ReplacePrefixMatch, replacePrefixMatch: '{with}'}}}}}}");
+        to("new", &format!("matches: [{{path: {{value: {prefix}}}}}], filters: [{filter}]"))
+    };
+    let rules = [
+        to("any", "name: any"),
+        to("query", "matches: [{queryParams: [{name: v, value: 'a b'}]}]"),
+        to("header", "matches: [{headers: [{name: Version, value: two}]}]"),
+        to("method", "matches: [{method: POST}]"),
+        to("exact", "matches: [{path: {type: Exact, value: /a}}]"),
+        rewrite("/old", "/v2/"),
+        rewrite("/strip/this/", "/"),
+    ];
+    world.apply("HTTPRoute/infra/web", &route("a.test", &rules.join(",")));
+    world.check(&[
+        ("http://a.test/", "any"),
+        ("http://a.test/?v=a+b", "query"),
+        ("http://a.test/?v=a+b version:two", "header"),
+        ("POST http://a.test/ version:two", "method"),
+        ("POST http://a.test/a", "exact"),
+        ("http://a.test/old", "new/v2"),
+        ("http://a.test/%6Fld/a%2Fb/", "new/v2/a%2Fb/"),
+        ("http://a.test/strip/this", "new/"),
+        ("https://a.test/", "404"),
+    ]);
+}
+
+#[test]
+fn routes_attach_only_where_a_listener_admits_them() {
+    let mut world = world();
+    world.apply("HTTPRoute/shop/web", &route("shop.apps.test", &to("shop", "name: a")));
+    world.check(&[("https://shop.apps.test/", "404"), ("http://shop.apps.test/", "404")]);
+    assert_eq!(world.reasons("HTTPRoute/shop/web"), ["NoMatchingListenerHostname"]);
+    for namespace in ["shop", "evil"] {
+        world.apply(&format!("Namespace//{namespace}"), "metadata: {labels: {public: 'yes'}}");
+    }
+    let pay = to("other", "matches: [{path: {value: /pay}}]");
+    world.apply("HTTPRoute/evil/web", &route("shop.apps.test", &pay));
+    world.apply("HTTPRoute/shop/shared", &route("shared.test", &to("shop", "name: a")));
+    world.apply("HTTPRoute/pay/shared", &route("shared.test", &pay));
+    world.check(&[("https://shop.apps.test/pay", "shop"), ("http://shared.test/pay", "other"), ("http://shared.test/", "shop")]);
+    assert_eq!(world.reasons("HTTPRoute/evil/web"), ["HostConflict"]);
+    assert_eq!(world.certificates("shop.apps.test"), "Secret/infra/key");
+    assert_eq!(world.router.attached_routes(&id("Gateway/infra/web"), &"shared".into()), 2);
+    world.delete("Gateway/infra/web");
+    world.check(&[("https://shop.apps.test/", "404"), ("http://shared.test/", "404")]);
+    assert_eq!(world.router.attached_routes(&id("Gateway/infra/web"), &"shared".into()), 0);
+}
+
+#[test]
+fn another_namespace_is_referred_to_only_with_its_grant() {
+    let mut world = world();
+    world.apply("Gateway/infra/web", &GATEWAY.replace("{name: key}", "{name: key, namespace: vault}"));
+    world.apply("HTTPRoute/infra/web", &route("a.test", "{backendRefs: [{name: db, namespace: vault, port: 80}]}"));
+    let grant = |from: &str, to: &str| {
+        format!("spec: {{from: [{{group: gateway.networking.k8s.io, kind: {from}, namespace: infra}}], to: [{{group: '', {to}}}]}}")
+    };
+    world.apply("ReferenceGrant/infra/misplaced", &grant("HTTPRoute", "kind: Service"));
+    world.apply("ReferenceGrant/vault/other", &grant("HTTPRoute", "kind: Service, name: other"));
+    world.check(&[("http://a.test/", "500")]);
+    assert_eq!([world.reasons("HTTPRoute/infra/web"), world.reasons("Gateway/infra/web")], [["RefNotPermitted"]; 2]);
+    assert!(!world.router.uses_secret(&id("Secret/vault/key")));
+    world.apply("ReferenceGrant/vault/db", &grant("HTTPRoute", "kind: Service, name: db"));
+    world.apply("ReferenceGrant/vault/key", &grant("Gateway", "kind: Secret"));
+    world.check(&[("http://a.test/", "db")]);
+    assert!(world.router.uses_secret(&id("Secret/vault/key")));
+    world.delete("ReferenceGrant/vault/db");
+    world.check(&[("http://a.test/", "500")]);
+}
+
+#[test]
+fn an_invalid_route_affects_only_itself() {
+    let mut world = world();
+    world.apply("HTTPRoute/infra/good", &route("good.test", &to("good", "timeouts: {request: 1m30s}")));
+    let header = "filters: [{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: Content-Length, value: '1'}]}}]";
+    for (rule, status, reason) in [
+        (to("a", "matches: [{path: {type: RegularExpression, value: '/.*'}}]"), "404", "UnsupportedValue"),
+        (to("a", "matches: [{path: {value: /a/../b}}]"), "404", "UnsupportedValue"),
+        (to("a", "timeouts: {request: soon}"), "404", "UnsupportedValue"),
+        (to("a", "retry: {attempts: 2}"), "404", "UnsupportedValue"),
+        (to("a", "filters: [{type: ExtensionRef}]"), "500", "UnsupportedValue"),
+        (to("a", header), "500", "UnsupportedValue"),
+        (to("../a", "name: a"), "500", "BackendNotFound"),
+        ("{backendRefs: [{name: a, kind: Bucket}]}".to_owned(), "500", "InvalidKind"),
+    ] {
+        world.apply("HTTPRoute/infra/bad", &route("bad.test", &rule));
+        world.check(&[("http://bad.test/", status), ("http://good.test/", "good")]);
+        assert_eq!(world.reasons("HTTPRoute/infra/bad"), [reason], "{rule}");
+    }
+    for (listener, reason) in [("protocol: TCP, port: 80", "UnsupportedProtocol"), ("protocol: HTTP, port: 9000", "PortUnavailable")] {
+        world.apply("Gateway/infra/bad", &format!("spec: {{gatewayClassName: isopod, listeners: [{{name: a, {listener}}}]}}"));
+        assert_eq!(world.reasons("Gateway/infra/bad"), [reason]);
+    }
+}
+
+#[test]
+fn backends_get_their_weights() {
+    let mut world = world();
+    let backends = "{backendRefs: [{name: a, port: 80, weight: 3}, {name: b, port: 80, weight: 0}, {name: c, port: 80}]}";
+    world.apply("HTTPRoute/infra/web", &route("a.test", backends));
+    let action = &world.router.compiled(&id("HTTPRoute/infra/web")).unwrap().claims[0].rules[0].action;
+    let picked: String = (0..8).map(|point| action.pick(|| point).unwrap().backend.as_ref().unwrap().service.name()).collect();
+    assert_eq!(picked, "aaacaaac");
+}
