@@ -131,6 +131,9 @@ install_tools() {
   else
     skip "tests marked 'needs root' need root, dockerd, busybox, ip, nft, dig and Python's grpc and websockets"
   fi
+  if ! apt_install pebble nghttp2-client || ! conda_install grpcurl grpcurl; then
+    skip "tests of public listeners need pebble, h2load and micromamba" ::public_clients_
+  fi
   install_servers ||
     skip "tests against Redis, PostgreSQL and S3 need micromamba" ::redis_server_ ::postgres_server_ ::s3_server_
   install_browser || skip "the browser test of the dashboard needs npm and Debian's chromium" ::chromium_

@@ -20,6 +20,7 @@ mod member;
 mod node;
 mod pod_security;
 mod progress;
+mod public;
 mod ranges;
 mod registry;
 mod server;

@@ -2,6 +2,7 @@
 
 mod hardening;
 mod objects;
+mod public;
 mod rollout;
 mod watch;
 
@@ -36,6 +37,8 @@ pub(crate) struct Args {
     name: Option<String>,
     #[command(flatten)]
     flags: objects::Flags,
+    #[command(flatten)]
+    public: public::Flags,
     /// Redeploy whenever the source changes, and follow the logs
     #[arg(short, long, conflicts_with_all = ["emit", "no_wait"])]
     watch: bool,
@@ -102,7 +105,8 @@ async fn emit(args: &Args, name: String, source: Option<&Source>) -> anyhow::Res
             args.target, image.repository
         ));
     }
-    for object in args.flags.objects(&workload, 1) {
+    let ingress = args.public.ingress(&workload.name, args.flags.port(&workload).is_some())?;
+    for object in args.flags.objects(&workload, 1).into_iter().chain(ingress) {
         output::line(format_args!("---\n{}", serde_saphyr::to_string(&object)?.trim_end()))?;
     }
     Ok(())
@@ -188,7 +192,8 @@ impl Deployer<'_> {
         let current = client::find(client, &self.deployment_path()).await?;
         let replicas = current.and_then(|current| current["spec"]["replicas"].as_u64()).unwrap_or(1);
         let is_restricted = Box::pin(hardening::is_required(client, namespace)).await;
-        for mut object in self.args.flags.objects(workload, replicas) {
+        let ingress = self.args.public.ingress(&workload.name, self.args.flags.port(workload).is_some())?;
+        for mut object in self.args.flags.objects(workload, replicas).into_iter().chain(ingress) {
             if is_restricted {
                 hardening::apply(&mut object);
             }
@@ -218,6 +223,7 @@ impl Deployer<'_> {
             output::note("note: no Service was created; if the workload listens on a port, pass --port");
             return Ok(());
         }
+        args.public.print_urls(client).await?;
         match ingress_port(client).await {
             Some(port) => output::line(format_args!("URL: http://{name}.{namespace}.localhost:{port}/"))?,
             None => output::line(format_args!(

@@ -2,6 +2,8 @@
 //!
 //! The logic is in [`isopod_explain`], which the dashboard also uses.
 
+mod url;
+
 use kube::Client;
 use serde_json::Value;
 
@@ -13,7 +15,7 @@ use crate::target::{self, Scope};
 /// Arguments of `why`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// KIND/NAME, e.g. pod/web-1 or deployment/web
+    /// KIND/NAME, e.g. pod/web-1 or deployment/web; or a URL, to follow a request to its pod
     #[arg(value_name = "OBJECT")]
     object: String,
     #[command(flatten)]
@@ -26,7 +28,11 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let client = args.connection.client().await?;
     let namespace = args.scope.resolve(&client).to_owned();
-    for sentence in sentences(&client, &namespace, &args.object).await? {
+    let sentences = match args.object.contains("://") {
+        true => Box::pin(url::sentences(&client, &namespace, &args.object)).await?,
+        false => sentences(&client, &namespace, &args.object).await?,
+    };
+    for sentence in sentences {
         output::line(sentence)?;
     }
     Ok(())

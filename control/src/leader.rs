@@ -9,6 +9,7 @@ use isopod_auth::CertificateAuthority;
 use isopod_auth::tokens::Tokens;
 use isopod_cluster::membership::{reconciler, token_cleaner};
 use isopod_controllers::event_expiry;
+use isopod_ingress_controller::{AcmeConfig, IngressController};
 use isopod_kubelet_client::node_api::NodeApi;
 use isopod_kubelet_client::usage::Usage;
 use isopod_raft_store::{Leadership, MemberId};
@@ -37,6 +38,8 @@ pub struct Config {
     pub(crate) eviction: isopod_controllers::EvictionRates,
     /// Replaces the stored Pod Security default.
     pub(crate) pod_security: Option<isopod_pod_security::Modes>,
+    /// Issues certificates for Ingresses and Gateways.
+    pub(crate) acme: Option<&'static AcmeConfig>,
     /// The objects that every cluster has.
     pub bootstrap: bootstrap::Config,
     /// Signs what Secrets of ServiceAccounts hold.
@@ -157,6 +160,7 @@ async fn lead(
         "scheduler"
     });
     isopod_controllers::spawn_all(&mut tasks, &context, &mut feed, &config.for_controllers());
+    spawn_ingress(&mut tasks, &context, &mut feed, config);
     let token = stop.clone();
     tasks.spawn(async {
         writer.run(token).await;
@@ -217,6 +221,18 @@ fn spawn_status_controllers(
     tasks.spawn(async {
         services.await;
         "APIService availability"
+    });
+}
+
+fn spawn_ingress(tasks: &mut JoinSet<&'static str>, context: &Context, feed: &mut Feed, config: &Config) {
+    let name = <IngressController as isopod_reconcile::runner::Controller>::NAME;
+    let controller = Box::new(IngressController::new(context.objects.store().clone(), config.acme.cloned()));
+    let running =
+        isopod_reconcile::runner::run(controller, context.clone(), config.queues.of(name), feed.subscribe());
+    let installing = isopod_ingress_controller::install(context.objects.clone());
+    tasks.spawn(async move {
+        tokio::join!(Box::pin(running), Box::pin(installing));
+        name
     });
 }
 

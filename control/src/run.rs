@@ -84,6 +84,8 @@ pub struct Options {
     pub pod_security: Option<isopod_pod_security::Modes>,
     /// Encryption, auditing, OpenID Connect and certificates. A reference, so that the options stay `Copy`.
     pub security: Option<&'static Security>,
+    /// The server that issues certificates for Ingresses and Gateways.
+    pub acme: Option<&'static isopod_ingress_controller::AcmeConfig>,
     /// The commit that `/version` reports.
     pub commit: &'static str,
     /// When the registry frees disk space, and how much it leaves.

@@ -8,6 +8,7 @@ mod metrics;
 pub mod run;
 pub mod server;
 
+pub use isopod_ingress as ingress;
 pub use isopod_node_net::handover;
 pub use isopod_wasm::WASMTIME_VERSION;
 

@@ -135,6 +135,8 @@ pub struct Options {
     pub registries: Registries,
     /// The keys that encrypt the cache on disk.
     pub cache_keys: CacheKeys,
+    /// The public listeners.
+    pub public: isopod_ingress::Config,
     /// The access log and the export of spans.
     pub telemetry: isopod_telemetry::Telemetry,
 }
@@ -147,6 +149,7 @@ pub struct Node {
     usage: Usage,
     monitor: pressure::Monitor,
     proxy: Proxy,
+    public: isopod_ingress::Listeners,
     server: Server,
     agent: Agent,
     service_watch: ServiceWatch,
@@ -264,6 +267,8 @@ impl Node {
         let mut proxy = proxy(&config, range, local.clone(), &mut registry)?;
         options.telemetry.register(registry.sub_registry_with_prefix("isopod_proxy"));
         proxy.record_with(options.telemetry.clone());
+        let public = registry.sub_registry_with_prefix("isopod_ingress");
+        let public = isopod_ingress::Listeners::bind(options.public.clone(), proxy.handle().edge(), public)?;
         let claims = Claims::new(cache.reading(&client), &config.name, &data("claims"));
         let (consoles, (ask, asked)) = (Consoles::default(), handle::channel());
         let usage = Usage::new(&config.name, ask.clone());
@@ -306,6 +311,7 @@ impl Node {
         let registration = Registration::new(facts, &client, images, docker, events, &health)
             .with_settings(options.registration.clone())
             .with_link_port(proxy.handle().link_port())
+            .with_annotations(public.addresses().annotations())
             .with_ingress(proxy.handle().ingress_addr());
         let agent = Agent::new(config.name.clone(), client.clone(), Arc::new(starter), addresses, asked)
             .with_health(health.clone())
@@ -323,6 +329,7 @@ impl Node {
             usage,
             monitor,
             proxy,
+            public,
             server,
             service_watch,
             policy_loader,
@@ -343,6 +350,11 @@ impl Node {
         self.proxy.handle().ingress_addr()
     }
 
+    /// The addresses of the public listeners, with the ports that the kernel chose.
+    pub fn public_addresses(&self) -> isopod_ingress::Addresses {
+        self.public.addresses()
+    }
+
     /// Where members ask for logs, with the port that the kernel chose.
     pub fn server_address(&self) -> SocketAddr {
         self.server_address
@@ -360,6 +372,11 @@ impl Node {
         if let Some(tunnels) = self.ties.tunnels {
             parts.spawn("tunnels", tunnels.run(rest.clone()));
         }
+        let public = CancellationToken::new();
+        parts.spawn(
+            "public listeners",
+            Box::pin(self.public.run(self.client.clone(), self.cache.clone(), public.clone())),
+        );
         let changes = Watches::cached(&self.client, &self.cache);
         parts.spawn("hand-over", resume::run(self.proxy.handle(), resumed.clone(), traffic.clone()));
         parts.spawn("proxy", self.proxy.run_on(changes, self.client, traffic.clone()));
@@ -387,6 +404,9 @@ impl Node {
             leave.cancel();
             parts.all_of(&["agent"]).await;
         }
+        // Their open requests need the proxy.
+        public.cancel();
+        parts.all_of(&["public listeners"]).await;
         traffic.cancel();
         parts.all_of(&["proxy", "server"]).await;
         work.cancel();

@@ -46,7 +46,9 @@ impl Sample {
 fn every_kind_that_is_served_is_in_a_table_here() {
     let cluster = Cluster::start();
     let served = cluster.kubectl(&["api-resources", "--verbs=create,delete", "-o", "name"]).ok();
-    let mut served: Vec<&str> = served.lines().collect();
+    // The Gateway API consists of custom resources.
+    let mut served: Vec<&str> =
+        served.lines().filter(|name| !name.ends_with(".gateway.networking.k8s.io")).collect();
     let tables = [CORE, WORKLOADS, RULES, NETWORK_AND_STORAGE];
     let mut here: Vec<&str> = tables.into_iter().flatten().map(|sample| sample.resource).collect();
     served.sort_unstable();

@@ -43,6 +43,7 @@ mod helm;
 mod history;
 mod hosting;
 mod images;
+mod ingress;
 mod instances;
 mod joining;
 mod key_value;

@@ -10,6 +10,7 @@ pub(crate) struct Banner {
     pub(crate) ready_after: Duration,
     pub(crate) api: SocketAddr,
     pub(crate) ingress: SocketAddr,
+    pub(crate) public: isopod_node::ingress::Addresses,
     pub(crate) dashboard: String,
     pub(crate) kubeconfig: PathBuf,
     pub(crate) log: PathBuf,
@@ -23,6 +24,7 @@ impl Banner {
         writeln!(out, "isopod is ready in {} ms", self.ready_after.as_millis())?;
         writeln!(out, "  API      https://{}", self.api)?;
         writeln!(out, "  services http://<service>.<namespace>.localhost:{}", self.ingress.port())?;
+        write!(out, "{}", super::public::banner(self.public))?;
         writeln!(out, "  UI       {}", self.dashboard)?;
         writeln!(out, "  logs     {}", self.log.display())?;
         writeln!(out, "Next steps:")?;
@@ -36,6 +38,8 @@ impl Banner {
             "readyMs": self.ready_after.as_millis(),
             "api": format!("https://{}", self.api),
             "ingress": format!("http://{}", self.ingress),
+            "httpListen": self.public.http,
+            "httpsListen": self.public.https,
             "dashboard": self.dashboard,
             "kubeconfig": self.kubeconfig,
             "log": self.log,

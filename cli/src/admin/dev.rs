@@ -36,6 +36,10 @@ pub(crate) struct Args {
     #[command(flatten)]
     pub(crate) admission: super::pod_security::Args,
     #[command(flatten)]
+    pub(crate) public: super::public::Listeners,
+    #[command(flatten)]
+    pub(crate) acme: super::public::Acme,
+    #[command(flatten)]
     pub(crate) network: egress::Args,
     #[command(flatten)]
     pub(crate) telemetry: super::telemetry::Args,

@@ -39,6 +39,7 @@ pub(crate) struct LocalCluster {
     started: Instant,
     api: SocketAddr,
     ingress: SocketAddr,
+    public: isopod_node::ingress::Addresses,
     /// The link that signs in to the dashboard.
     dashboard: String,
     kubeconfig: PathBuf,
@@ -73,15 +74,18 @@ impl LocalCluster {
         ranges::check(&config, Some(pods)).await?;
         let mut node_options = Options::default();
         node_options.telemetry = args.telemetry.open()?;
+        node_options.public = args.public.config()?;
         let mut options = isopod_control::run::Options::default();
         options.commit = crate::version::COMMIT;
         options.registry = args.registry.settings();
         options.pod_security = args.admission.pod_security;
+        options.acme = args.acme.config()?;
         let member = Member::start_with(config, options).await?;
         let mut cluster = LocalCluster {
             started,
             api: member.api_address(),
             ingress: args.ingress,
+            public: isopod_node::ingress::Addresses::default(),
             dashboard: String::new(),
             kubeconfig: member.kubeconfig().to_owned(),
             log: data_dir.join(logging::FILE),
@@ -131,6 +135,7 @@ impl LocalCluster {
             };
             if let Some(ingress) = node.ingress() {
                 self.ingress = ingress;
+                self.public = node.public_addresses();
             }
             let shutdown = self.shutdown.clone();
             self.nodes.push(name.clone());
@@ -147,6 +152,7 @@ impl LocalCluster {
             ready_after: self.ready_after,
             api: self.api,
             ingress: self.ingress,
+            public: self.public,
             dashboard: self.dashboard.clone(),
             kubeconfig: self.kubeconfig.clone(),
             log: self.log.clone(),
@@ -213,6 +219,10 @@ async fn start_node(
     }
     config.pod_cidr = range.to_string();
     options.registries = args.registries.read()?;
+    // Only the first node listens for clients.
+    if config.ingress.is_none() {
+        options.public = isopod_node::ingress::Config::default();
+    }
     options.service_cidr = Some(member.service_cidr().parse()?);
     Ok(Node::start_with(config, options).await?)
 }

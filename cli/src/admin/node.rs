@@ -105,6 +105,7 @@ fn banner(name: &str, node: &Node, output: Format, elapsed: Duration) -> anyhow:
         Format::Text if !node.is_registered() => writeln!(out, "node {name} {OFFLINE}")?,
         Format::Text => {
             writeln!(out, "node {name} is ready in {ms} ms")?;
+            write!(out, "{}", super::public::banner(node.public_addresses()))?;
             if let Some(ingress) = node.ingress() {
                 writeln!(out, "  services http://<service>.<namespace>.localhost:{}", ingress.port())?;
             }
@@ -113,6 +114,7 @@ fn banner(name: &str, node: &Node, output: Format, elapsed: Duration) -> anyhow:
         Format::Json => {
             let facts = json!({
                 "readyMs": ms, "name": name, "ingress": ingress, "pid": std::process::id(),
+                "httpListen": node.public_addresses().http, "httpsListen": node.public_addresses().https,
                 "registered": node.is_registered(),
             });
             writeln!(out, "{facts}")?;

@@ -224,6 +224,7 @@ async fn run_node(
     };
     let Some(node) = stopping.run_until_cancelled(Box::pin(start)).await.transpose()? else { return Ok(()) };
     (banner.node, banner.ingress) = (Some(name.clone()), node.ingress());
+    banner.public = node.public_addresses();
     banner.print().context("cannot write to standard output")?;
     if !node.is_registered() {
         output::note(format_args!("note: node {name} {}", node::OFFLINE));
@@ -315,6 +316,7 @@ struct Banner {
     kubeconfig: PathBuf,
     node: Option<String>,
     ingress: Option<SocketAddr>,
+    public: isopod_node::ingress::Addresses,
     output: Format,
     started: Instant,
 }
@@ -334,13 +336,15 @@ impl Banner {
             kubeconfig: member.kubeconfig().to_owned(),
             node: None,
             ingress: None,
+            public: isopod_node::ingress::Addresses::default(),
             output,
             started,
         }
     }
 
     fn print(self) -> anyhow::Result<()> {
-        let Banner { name, number, status, api, peers, kubeconfig, node, ingress, output, started } = self;
+        let Banner { name, number, status, api, peers, kubeconfig, node, ingress, public, output, started } =
+            self;
         let ms = started.elapsed().as_millis();
         let mut out = Stdout;
         match output {
@@ -350,6 +354,7 @@ impl Banner {
                 if let Some(node) = node {
                     writeln!(out, "  node     {node}")?;
                 }
+                write!(out, "{}", super::public::banner(public))?;
                 if let Some(ingress) = ingress {
                     writeln!(out, "  services http://<service>.<namespace>.localhost:{}", ingress.port())?;
                 }
@@ -364,6 +369,7 @@ impl Banner {
                     "readyMs": ms, "api": api, "peers": peers, "kubeconfig": kubeconfig, "member": number,
                     "name": name, "pid": std::process::id(), "node": node,
                     "ingress": ingress.map(|ingress| format!("http://{ingress}")),
+                    "httpListen": public.http, "httpsListen": public.https,
                 });
                 writeln!(out, "{facts}")?;
             }

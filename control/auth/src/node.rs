@@ -1,9 +1,12 @@
-//! The node authorizer: a node may access only what its agent needs for the pods bound to it.
+//! The node authorizer: a node may access only what its agent needs for the pods bound to it, and the TLS Secrets of routes.
 //!
 //! Checks that depend on the request body (NodeRestriction) are in the API server.
 
+mod routes;
+
 use std::collections::{BTreeSet, HashMap};
 
+use isopod_routes::GATEWAY_GROUP;
 use isopod_spec::core::pod::annotations::Annotations;
 use isopod_spec::core::pod::stores;
 use isopod_spec::resource;
@@ -11,6 +14,7 @@ use k8s_openapi::api::core::v1::{EnvFromSource, EnvVar, LocalObjectReference, Vo
 use memchr::memmem;
 use serde::Deserialize;
 
+pub(crate) use self::routes::TlsSecrets;
 use crate::attributes::{Attributes, GROUP, ResourceAttributes};
 
 /// What an agent does, as (group, resource, subresource, verbs).
@@ -32,6 +36,12 @@ const RULES: &[(&str, &str, &str, &[&str])] = &[
     ("", "events", "", &["create", "update", "patch"]),
     ("events.k8s.io", "events", "", &["create", "update", "patch"]),
     ("discovery.k8s.io", "endpointslices", "", &["get", "list", "watch"]),
+    ("networking.k8s.io", "ingresses", "", &["get", "list", "watch"]),
+    ("networking.k8s.io", "ingressclasses", "", &["get", "list", "watch"]),
+    (GATEWAY_GROUP, "gatewayclasses", "", &["get", "list", "watch"]),
+    (GATEWAY_GROUP, "gateways", "", &["get", "list", "watch"]),
+    (GATEWAY_GROUP, "httproutes", "", &["get", "list", "watch"]),
+    (GATEWAY_GROUP, "referencegrants", "", &["get", "list", "watch"]),
     ("node.k8s.io", "runtimeclasses", "", &["get"]),
     ("coordination.k8s.io", "leases", "", &["get", "create", "update", "patch"]),
     ("authentication.k8s.io", "selfsubjectreviews", "", &["create"]),
@@ -74,6 +84,7 @@ fn is_own(pods: &Pods, node: &str, on: &ResourceAttributes<'_>) -> bool {
         ("pods", "") if lists => on.of_node == node,
         ("pods", _) => pods.uses(node, "pods", on.namespace, on.name),
         ("keyvaluestores", _) => pods.uses(node, "namespaces", "", on.namespace),
+        ("secrets", _) if on.verb == "get" && pods.tls.contains(on.namespace, on.name) => true,
         ("configmaps" | "secrets", _) if lists && on.metadata_only => true,
         ("configmaps" | "secrets" | "serviceaccounts" | "persistentvolumeclaims", _) => {
             pods.uses(node, on.resource, on.namespace, on.name)
@@ -85,6 +96,8 @@ fn is_own(pods: &Pods, node: &str, on: &ResourceAttributes<'_>) -> bool {
 /// Which objects the pods of each node use.
 #[derive(Debug, Default)]
 pub(crate) struct Pods {
+    /// Needed by every node, whatever its pods.
+    pub(crate) tls: TlsSecrets,
     /// By `namespace/name`.
     pods: HashMap<String, Used>,
     /// By node, then by `resource/namespace/name`: how many of its pods use it.

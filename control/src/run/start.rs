@@ -195,6 +195,7 @@ impl Parts<'_> {
             member: self.store.id(),
             nodes: self.options.nodes,
             eviction: self.options.eviction,
+            acme: self.options.acme,
             pod_security: self.options.pod_security,
             bootstrap,
             tokens,

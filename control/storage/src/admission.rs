@@ -16,6 +16,7 @@ pub mod no_effect;
 mod plugin;
 mod pods;
 mod priority;
+pub mod routes;
 pub mod runtime_class;
 mod storage;
 mod token_mount;
@@ -88,6 +89,7 @@ pub(crate) fn create(
     if let Some(fill_in) = hooks.fill_in {
         additions.join(fill_in(&write, object)?);
     }
+    routes::stamp(snapshot, kind, object, None);
     check(hooks, &write, object, None)?;
     Ok(additions)
 }
@@ -103,6 +105,7 @@ pub(crate) fn update(
 ) -> Result<Additions, Status> {
     let (hooks, write) = (hooks::of(kind), Write { policy, snapshot, kind, seed });
     let definition = definitions::unchanged(snapshot, kind, object, Some(old))?;
+    routes::stamp(snapshot, kind, object, Some(old));
     check(hooks, &write, object, Some(old))?;
     let mut additions =
         hooks.update.map_or_else(|| Ok(Additions::default()), |update| update(&write, object, old))?;

@@ -92,6 +92,7 @@ pub struct Registration {
     uid: String,
     link_port: Option<u16>,
     ingress: Option<SocketAddr>,
+    annotations: Vec<(&'static str, Option<String>)>,
     settings: Settings,
     is_registered: bool,
     /// The status as last written, without conditions.
@@ -134,6 +135,7 @@ impl Registration {
             uid: String::new(),
             link_port: None,
             ingress: None,
+            annotations: Vec::new(),
             settings: Settings::default(),
             is_registered: false,
             reported: Value::Null,
@@ -148,6 +150,11 @@ impl Registration {
     /// Publishes the port of the link between nodes.
     pub fn with_link_port(self, link_port: Option<u16>) -> Self {
         Self { link_port, ..self }
+    }
+
+    /// Sets these annotations of the Node, and removes those without a value.
+    pub fn with_annotations(self, annotations: Vec<(&'static str, Option<String>)>) -> Self {
+        Self { annotations, ..self }
     }
 
     /// Publishes the ingress address, from which `isopod run` derives a Service's URL.
@@ -193,13 +200,20 @@ impl Registration {
                 report_missing_taints(&known, &self.settings.taints);
                 // Null removes the address of an earlier start.
                 labels["metadata"]["annotations"][INGRESS_ADDRESS_ANNOTATION] = ingress.into();
+                for (key, value) in &self.annotations {
+                    labels["metadata"]["annotations"][*key] = value.clone().into();
+                }
                 patch(client, &facts.name, "", "application/merge-patch+json", &labels).await?;
                 known
             }
             None => {
                 let mut node = object::node(facts, self.link_port);
                 let ingress = ingress.map(|address| (INGRESS_ADDRESS_ANNOTATION.to_owned(), address));
-                node.metadata.annotations.get_or_insert_default().extend(ingress);
+                let more = self
+                    .annotations
+                    .iter()
+                    .filter_map(|(key, value)| Some(((*key).to_owned(), value.clone()?)));
+                node.metadata.annotations.get_or_insert_default().extend(more.chain(ingress));
                 node.metadata.labels.get_or_insert_default().extend(self.settings.labels.clone());
                 node.spec.get_or_insert_default().taints =
                     Some(self.settings.taints.clone()).filter(|all| !all.is_empty());

@@ -4,6 +4,7 @@
 //! Changes are coalesced by key and written in batches. Memory holds the current batch and an index, not the objects.
 
 mod codec;
+mod entries;
 mod log;
 mod pods;
 mod reads;

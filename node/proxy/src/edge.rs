@@ -105,6 +105,11 @@ impl Edge {
         self.path.forward(route, Source { addr: client, is_ingress: true }, &Client::Ingress, request).await
     }
 
+    /// Whether the Service and its port exist.
+    pub fn exists(&self, backend: &Backend) -> bool {
+        self.route(backend).is_some()
+    }
+
     fn route(&self, backend: &Backend) -> Option<Route> {
         let routes = self.path.routes();
         let service = routes.service(&backend.namespace, &backend.service)?;

@@ -13,6 +13,9 @@ use crate::server;
 /// Why a node does not start, or no longer runs.
 #[derive(Debug, Error)]
 pub enum Error {
+    /// A public listener could not be opened.
+    #[error(transparent)]
+    Public(#[from] isopod_ingress::ListenError),
     /// The API server is not given as a URL.
     #[error("invalid API server URL {text:?}: expected a form like https://127.0.0.1:6443")]
     Server {

@@ -36,7 +36,8 @@ pub fn warnings(metadata: &ObjectMeta) -> Vec<String> {
     let warning = |(key, value): (&String, &String)| {
         if [SSL_REDIRECT, ACME].contains(&key.as_str()) {
             let is_valid = matches!(value.as_str(), "true" | "false");
-            return (!is_valid).then(|| format!("annotation {key} has no effect: it must be \"true\" or \"false\""));
+            return (!is_valid)
+                .then(|| format!("annotation {key} has no effect: it must be \"true\" or \"false\""));
         }
         let (domain, name) = key.split_once('/')?;
         let is_within = |known: &&str| {
@@ -52,7 +53,8 @@ pub fn warnings(metadata: &ObjectMeta) -> Vec<String> {
             }
             _ => String::new(),
         };
-        is_foreign.then(|| format!("annotation {key} has no effect: it is for another ingress controller{remedy}"))
+        is_foreign
+            .then(|| format!("annotation {key} has no effect: it is for another ingress controller{remedy}"))
     };
     metadata.annotations.iter().flatten().filter_map(warning).collect()
 }

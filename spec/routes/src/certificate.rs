@@ -24,7 +24,9 @@ pub fn load(secret: &Secret) -> Result<CertifiedKey, String> {
         .map_err(|_| format!("{KEY} is not an unencrypted PEM private key"))?;
     let provider = rustls::crypto::ring::default_provider();
     CertifiedKey::from_der(chain, key, &provider).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => format!("{KEY} does not match the first certificate in {CHAIN}"),
+        rustls::Error::InconsistentKeys(_) => {
+            format!("{KEY} does not match the first certificate in {CHAIN}")
+        }
         error => format!("its certificate or key is not supported: {error}"),
     })
 }

@@ -31,7 +31,8 @@ pub(crate) struct Ages {
 
 impl Ages {
     pub(crate) fn of(metadata: &ObjectMeta) -> Ages {
-        let revisions = recorded(metadata).into_iter().map(|(key, revision)| (key.into(), revision)).collect();
+        let revisions =
+            recorded(metadata).into_iter().map(|(key, revision)| (key.into(), revision)).collect();
         Ages { revisions, created: metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second()) }
     }
 

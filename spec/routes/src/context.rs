@@ -101,7 +101,8 @@ impl Context {
     pub(crate) fn selects(&self, selector: &Selector, namespace: &str) -> bool {
         self.namespaces.get(namespace).is_some_and(|namespace| {
             let labels = &namespace.labels;
-            selector.matches_by(|name| labels.iter().find(|label| label.0 == name).map(|label| label.1.as_str()))
+            selector
+                .matches_by(|name| labels.iter().find(|label| label.0 == name).map(|label| label.1.as_str()))
         })
     }
 
@@ -111,7 +112,9 @@ impl Context {
         let is_restricted = self.namespaces.get(namespace).is_some_and(|own| own.hosts.is_some());
         let is_shared = |holders: &BTreeSet<String>| gateway.is_some_and(|gateway| holders.contains(gateway));
         let why = match holders {
-            Some(holders) if holders.contains(namespace) || (!is_restricted && is_shared(holders)) => return Ok(()),
+            Some(holders) if holders.contains(namespace) || (!is_restricted && is_shared(holders)) => {
+                return Ok(());
+            }
             Some(_) => "it is reserved for another namespace",
             None if is_restricted => "this namespace may use only the hosts that are reserved for it",
             None => return Ok(()),
@@ -135,10 +138,13 @@ impl Context {
             is_kind(entry, to.kind()) && entry["name"].as_str().is_none_or(|name| name == to.name())
         };
         let mut grants = self.grants.get(to.namespace()).into_iter().flat_map(BTreeMap::values);
-        if grants.any(|grant| items(&grant["from"]).iter().any(is_from) && items(&grant["to"]).iter().any(is_to)) {
+        if grants
+            .any(|grant| items(&grant["from"]).iter().any(is_from) && items(&grant["to"]).iter().any(is_to))
+        {
             return Ok(());
         }
-        let message = format!("{to} may not be used: no ReferenceGrant in namespace {} permits it", to.namespace());
+        let message =
+            format!("{to} may not be used: no ReferenceGrant in namespace {} permits it", to.namespace());
         Err(Problem::new("RefNotPermitted", message))
     }
 }

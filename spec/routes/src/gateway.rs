@@ -57,7 +57,10 @@ impl Gateway {
         let refusal = if let Err(error) = &listeners {
             Some(Problem::new("Invalid", format!("spec.listeners is invalid: {error}")))
         } else if !items(&spec["addresses"]).is_empty() {
-            Some(Problem::new("UnsupportedAddress", "remove spec.addresses: every node with a listener serves the Gateway"))
+            Some(Problem::new(
+                "UnsupportedAddress",
+                "remove spec.addresses: every node with a listener serves the Gateway",
+            ))
         } else if !spec["tls"].is_null() {
             Some(Problem::new("Invalid", "remove spec.tls: client certificates are not supported"))
         } else {
@@ -71,7 +74,9 @@ impl Gateway {
             listeners: listeners.unwrap_or_default(),
             ages: Ages::of(&document.metadata),
             refusal,
-            ignored: ignored.map(|field| Problem::new("UnsupportedValue", format!("spec.{field} has no effect"))).collect(),
+            ignored: ignored
+                .map(|field| Problem::new("UnsupportedValue", format!("spec.{field} has no effect")))
+                .collect(),
             acme: document.annotation(annotations::ACME) == Some("true"),
         }
     }
@@ -91,7 +96,11 @@ impl Gateway {
             match context.may_claim(self.id.namespace(), None, key) {
                 Err(problem) if is_claim && !key.is_empty() => state.refusal = Some(problem),
                 Ok(()) if is_claim => {
-                    let acme = self.acme && state.secrets.first().is_some_and(|secret| secret.namespace() == self.id.namespace());
+                    let acme = self.acme
+                        && state
+                            .secrets
+                            .first()
+                            .is_some_and(|secret| secret.namespace() == self.id.namespace());
                     compiled.claims.push(Arc::new(Claim { acme, ..self.claim(listener, &state) }));
                 }
                 _ => {}
@@ -131,15 +140,19 @@ impl Gateway {
         }
         let kinds = &listener.allowed_routes.kinds;
         if !kinds.iter().all(is_http_route) {
-            unresolved.get_or_insert_with(|| Problem::new("InvalidRouteKinds", "only HTTPRoute is supported"));
+            unresolved
+                .get_or_insert_with(|| Problem::new("InvalidRouteKinds", "only HTTPRoute is supported"));
         }
-        let takes_routes = listener.is_http_or_https() && (kinds.is_empty() || kinds.iter().any(is_http_route));
+        let takes_routes =
+            listener.is_http_or_https() && (kinds.is_empty() || kinds.iter().any(is_http_route));
         ListenerState { name: Arc::clone(&listener.name), refusal, unresolved, takes_routes, secrets }
     }
 
     fn secret(&self, reference: &Value, context: &Context, reads: &mut Vec<Id>) -> Result<Id, Problem> {
         let text = |field: &str| reference[field].as_str();
-        if Kind::find(text("group").unwrap_or_default(), text("kind").unwrap_or("Secret")) != Some(Kind::Secret) {
+        if Kind::find(text("group").unwrap_or_default(), text("kind").unwrap_or("Secret"))
+            != Some(Kind::Secret)
+        {
             return Err(Problem::new("InvalidCertificateRef", "a certificate must be a Secret"));
         }
         let namespace = text("namespace").unwrap_or(self.id.namespace());
@@ -162,14 +175,18 @@ impl Gateway {
 
 /// The id in a reference. A slash in a name would make it the id of an object in another namespace.
 pub(crate) fn checked_id(kind: Kind, namespace: &str, name: &str) -> Result<Id, String> {
-    match [namespace, name].into_iter().find(|part| !isopod_spec::meta::dns_1123_subdomain_faults(part).is_empty()) {
+    match [namespace, name]
+        .into_iter()
+        .find(|part| !isopod_spec::meta::dns_1123_subdomain_faults(part).is_empty())
+    {
         Some(invalid) => Err(format!("the reference to a {} has the invalid name {invalid:?}", kind.name())),
         None => Ok(Id::new(kind, namespace, name)),
     }
 }
 
 fn is_http_route(kind: &Value) -> bool {
-    kind["group"].as_str().is_none_or(|group| group == GATEWAY_GROUP) && kind["kind"] == Kind::HttpRoute.name()
+    kind["group"].as_str().is_none_or(|group| group == GATEWAY_GROUP)
+        && kind["kind"] == Kind::HttpRoute.name()
 }
 
 impl Listener {
@@ -195,7 +212,9 @@ impl Listener {
         // Serving another port on the same socket would publish what was meant to be separate.
         let (port, flag) = if self.is_https() { (443, "--https-listen") } else { (80, "--http-listen") };
         if self.port != port {
-            let message = format!("use port {port}, which stands for the {flag} address of each node, whatever its port");
+            let message = format!(
+                "use port {port}, which stands for the {flag} address of each node, whatever its port"
+            );
             return Err(Problem::new("PortUnavailable", message));
         }
         let unsupported = |message: String| Problem::new("UnsupportedValue", message);
@@ -206,7 +225,9 @@ impl Listener {
         }
         let terminates = tls["mode"].as_str().is_none_or(|mode| mode == "Terminate");
         if self.is_https() && (!terminates || items(&tls["certificateRefs"]).is_empty()) {
-            return Err(unsupported("an HTTPS listener needs tls.mode Terminate and tls.certificateRefs".to_owned()));
+            return Err(unsupported(
+                "an HTTPS listener needs tls.mode Terminate and tls.certificateRefs".to_owned(),
+            ));
         }
         Ok(())
     }

@@ -29,7 +29,8 @@ pub(crate) struct HttpRoute {
 impl HttpRoute {
     pub(crate) fn parse(id: &Id, document: &Document) -> HttpRoute {
         let spec = &document.spec;
-        let patterns: Vec<&str> = items(&spec["hostnames"]).iter().map(|name| name.as_str().unwrap_or_default()).collect();
+        let patterns: Vec<&str> =
+            items(&spec["hostnames"]).iter().map(|name| name.as_str().unwrap_or_default()).collect();
         let checked = patterns.iter().try_for_each(|pattern| host::check(pattern));
         let mut hosts: Vec<String> = patterns.iter().map(|pattern| host::key(pattern).to_owned()).collect();
         if hosts.is_empty() {
@@ -37,7 +38,10 @@ impl HttpRoute {
         }
         HttpRoute {
             id: id.clone(),
-            parents: items(&spec["parentRefs"]).iter().filter_map(|parent| ParentRef::deserialize(parent).ok()).collect(),
+            parents: items(&spec["parentRefs"])
+                .iter()
+                .filter_map(|parent| ParentRef::deserialize(parent).ok())
+                .collect(),
             hosts,
             ages: Ages::of(&document.metadata),
             rules: checked.and_then(|()| rules::parse(id, items(&spec["rules"]))),
@@ -64,12 +68,18 @@ impl HttpRoute {
                 continue;
             };
             if context.serves_gateway(&gateway.class) {
-                let mut attachment = Attachment { route: self, gateway, context, rules: &rules, compiled: &mut compiled };
+                let mut attachment =
+                    Attachment { route: self, gateway, context, rules: &rules, compiled: &mut compiled };
                 let (listeners, refusal) = match attachment.attach(reference, reads) {
                     Ok(listeners) => (listeners, None),
                     Err(problem) => (Vec::new(), Some(problem)),
                 };
-                compiled.parents.push(ParentState { reference: reference.clone(), refusal, gateway: id, listeners });
+                compiled.parents.push(ParentState {
+                    reference: reference.clone(),
+                    refusal,
+                    gateway: id,
+                    listeners,
+                });
             }
         }
         (!compiled.parents.is_empty() || !compiled.problems.is_empty()).then_some(compiled)
@@ -87,12 +97,17 @@ impl HttpRoute {
                     Ok(()) => compiled.backends.push(backend.clone()),
                     Err(problem) => {
                         compiled.unresolved.push(problem);
-                        restricted.get_or_insert_with(|| Action::clone(&rule.action)).backends[index].backend = None;
+                        restricted.get_or_insert_with(|| Action::clone(&rule.action)).backends[index]
+                            .backend = None;
                     }
                 }
             }
             let Some(action) = restricted else { return Arc::clone(rule) };
-            Arc::new(Rule { source: self.id.clone(), matcher: rule.matcher.clone(), action: Arc::new(action) })
+            Arc::new(Rule {
+                source: self.id.clone(),
+                matcher: rule.matcher.clone(),
+                action: Arc::new(action),
+            })
         };
         rules.iter().map(&mut resolve).collect()
     }

@@ -106,7 +106,8 @@ fn rules_by_host<'a>(
             hosts.insert(key, Vec::new());
         }
     }
-    if let Some(default) = spec.default_backend.as_ref().and_then(|backend| rule(Ok(PathMatch::Any), backend)) {
+    if let Some(default) = spec.default_backend.as_ref().and_then(|backend| rule(Ok(PathMatch::Any), backend))
+    {
         hosts.entry("").or_default();
         hosts.values_mut().for_each(|rules| rules.push(Arc::clone(&default)));
     }

@@ -195,7 +195,8 @@ pub struct Document {
 impl Document {
     /// Changes with everything that routing reads, but not with the status.
     pub(crate) fn fingerprint(&self) -> u64 {
-        let (mut hasher, ObjectMeta { uid, labels, annotations, .. }) = (DefaultHasher::new(), &self.metadata);
+        let (mut hasher, ObjectMeta { uid, labels, annotations, .. }) =
+            (DefaultHasher::new(), &self.metadata);
         (uid, labels, annotations, &self.spec).hash(&mut hasher);
         hasher.finish()
     }

@@ -63,7 +63,9 @@ impl Router {
         match kind {
             Kind::Ingress => replace(&mut self.ingresses, id, document.map(|new| Ingress::parse(id, new))),
             Kind::Gateway => replace(&mut self.gateways, id, document.map(|new| Gateway::parse(id, new))),
-            Kind::HttpRoute => replace(&mut self.routes, id, document.map(|new| HttpRoute::parse(id, new).into())),
+            Kind::HttpRoute => {
+                replace(&mut self.routes, id, document.map(|new| HttpRoute::parse(id, new).into()))
+            }
             _ => self.is_all_stale |= self.context.set(id, document),
         }
         if matches!(kind, Kind::Ingress | Kind::Gateway | Kind::HttpRoute) {
@@ -102,7 +104,9 @@ impl Router {
             let claimants = self.claimants.range((Arc::clone(&key), Id::first())..);
             let mut claims = Vec::new();
             for (_, id) in claimants.take_while(|(host, _)| *host == key) {
-                let Some(compiled) = self.results.get(id).and_then(|own| own.compiled.as_deref()) else { continue };
+                let Some(compiled) = self.results.get(id).and_then(|own| own.compiled.as_deref()) else {
+                    continue;
+                };
                 claims.extend(compiled.claims.iter().filter(|claim| claim.host == key));
                 changes.secrets.extend(compiled.secrets.iter().cloned());
                 changes.affected.insert(id.clone());
@@ -191,9 +195,15 @@ impl Router {
         let claims = self.claims(id);
         // A default backend that also serves named hosts need not be the one for all other hosts.
         let is_implied = |claim: &Claim| {
-            claims.len() > 1 && claim.host.is_empty() && claim.rules.iter().all(|rule| rule.matcher.path == PathMatch::Any)
+            claims.len() > 1
+                && claim.host.is_empty()
+                && claim.rules.iter().all(|rule| rule.matcher.path == PathMatch::Any)
         };
-        claims.iter().filter(|claim| !is_implied(claim)).flat_map(|claim| self.table.conflicts(claim)).collect()
+        claims
+            .iter()
+            .filter(|claim| !is_implied(claim))
+            .flat_map(|claim| self.table.conflicts(claim))
+            .collect()
     }
 
     /// The host patterns for which an object uses a Secret, and whether it asks for ACME.

@@ -74,7 +74,10 @@ impl Match {
         };
         self.path.matches(path)
             && self.method.as_ref().is_none_or(|wanted| wanted == method)
-            && self.headers.iter().all(|(name, value)| headers.get_all(name).iter().any(|found| found == value))
+            && self
+                .headers
+                .iter()
+                .all(|(name, value)| headers.get_all(name).iter().any(|found| found == value))
             && self.query.iter().all(has_parameter)
     }
 
@@ -107,7 +110,9 @@ impl fmt::Display for Match {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.path {
             PathMatch::Exact(path) => write!(f, "path {path}")?,
-            PathMatch::Prefix(prefix) => write!(f, "path prefix {}", if prefix.is_empty() { "/" } else { prefix })?,
+            PathMatch::Prefix(prefix) => {
+                write!(f, "path prefix {}", if prefix.is_empty() { "/" } else { prefix })?
+            }
             PathMatch::Any => f.write_str("default backend")?,
         }
         self.method.iter().try_for_each(|method| write!(f, ", method {method}"))?;

@@ -81,7 +81,8 @@ impl Table {
 
     /// The entries that match a host name, most specific first.
     fn matching<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a Host, bool)> {
-        let found = host::keys(name).filter_map(move |(key, is_deep)| Some((&**self.hosts.get(key)?, is_deep)));
+        let found =
+            host::keys(name).filter_map(move |(key, is_deep)| Some((&**self.hosts.get(key)?, is_deep)));
         found.filter(|(host, is_deep)| host.any_depth || !is_deep)
     }
 
@@ -150,19 +151,25 @@ impl Table {
         let Some(host) = self.hosts.get(&claim.host) else { return Vec::new() };
         let (name, mut problems) = (host::pattern(&claim.host), Vec::new());
         if host.owner != claim.owner && !claim.certificates.is_empty() {
-            let message = format!("host {name} is not served over HTTPS: namespace {} has an older claim on it", host.owner);
+            let message = format!(
+                "host {name} is not served over HTTPS: namespace {} has an older claim on it",
+                host.owner
+            );
             problems.push(Problem::new("HostConflict", message));
         }
         let own = host.entries.iter().enumerate().filter(|(_, entry)| Arc::ptr_eq(&entry.claim, claim));
         for (index, entry) in own {
             let hides = |other: &&Entry| {
                 other.rule.source != claim.source
-                    && [false, true].into_iter().any(|https| entry.has_scheme(https) && other.has_scheme(https))
+                    && [false, true]
+                        .into_iter()
+                        .any(|https| entry.has_scheme(https) && other.has_scheme(https))
                     && other.rule.matcher.covers(&entry.rule.matcher)
             };
             if let Some(winner) = host.entries[..index].iter().find(hides) {
                 let (matcher, winner) = (&entry.rule.matcher, &winner.rule.source);
-                let message = format!("host {name}, {matcher} is not served: {winner} has an older claim on it");
+                let message =
+                    format!("host {name}, {matcher} is not served: {winner} has an older claim on it");
                 problems.push(Problem::new("HostConflict", message));
             }
         }
@@ -179,7 +186,8 @@ impl Host {
         for claim in &claims {
             let next = ranks.len();
             let rank = *ranks.entry(&*claim.owner).or_insert(next);
-            let entry = |rule| Entry { rule: Arc::clone(rule), claim: Arc::clone(claim), is_owner: rank == 0 };
+            let entry =
+                |rule| Entry { rule: Arc::clone(rule), claim: Arc::clone(claim), is_owner: rank == 0 };
             entries.extend(claim.rules.iter().map(|rule| (rank, entry(rule))));
         }
         entries.sort_by_key(|(rank, entry)| (*rank, entry.rule.matcher.precedence()));

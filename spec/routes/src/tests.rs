@@ -34,7 +34,9 @@ impl World {
         let mut object: Value = serde_json::from_slice(&yaml_to_json(yaml.as_bytes()).unwrap()).unwrap();
         object["metadata"]["name"] = id.name().into();
         self.revision += 1;
-        if let Some(stamp) = claimed_at::stamp(id.kind(), &object["spec"], self.stored.get(&id), self.revision) {
+        if let Some(stamp) =
+            claimed_at::stamp(id.kind(), &object["spec"], self.stored.get(&id), self.revision)
+        {
             object["metadata"]["annotations"][claimed_at::ANNOTATION] = stamp.into();
         }
         self.stored.insert(id.clone(), Document::deserialize(&object).unwrap());
@@ -62,7 +64,8 @@ impl World {
 
     /// The reasons of an object's problems and conflicts.
     fn reasons(&self, name: &str) -> Vec<&'static str> {
-        let (compiled, conflicts) = (self.router.compiled(&id(name)).unwrap(), self.router.conflicts(&id(name)));
+        let (compiled, conflicts) =
+            (self.router.compiled(&id(name)).unwrap(), self.router.conflicts(&id(name)));
         compiled.all_problems().chain(&conflicts).map(|problem| problem.reason).collect()
     }
 
@@ -81,16 +84,20 @@ fn destination(router: &Router, request: &str) -> String {
     let url = words.next().unwrap();
     let uri: Uri = url.parse().unwrap();
     let pairs = words.map(|word| word.split_once(':').unwrap());
-    let headers: HeaderMap = pairs.map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap())).collect();
+    let headers: HeaderMap =
+        pairs.map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap())).collect();
     let (host, path, query) = (uri.host().unwrap(), uri.path(), uri.query().unwrap_or_default());
-    let query = Query { host, https: url.starts_with("https"), method: &method, path, query, headers: &headers };
+    let query =
+        Query { host, https: url.starts_with("https"), method: &method, path, query, headers: &headers };
     match router.table().find(&query) {
         Err(crate::Miss::BadPath(_)) => "400".to_owned(),
         Err(_) => "404".to_owned(),
         Ok(found) if found.requires_https => "308".to_owned(),
         Ok(found) => match found.rule.action.pick(|| 0).and_then(|picked| picked.backend.as_ref()) {
             None => "500".to_owned(),
-            Some(backend) => format!("{}{}", backend.service.name(), found.rule.rewritten_path(path).unwrap_or_default()),
+            Some(backend) => {
+                format!("{}{}", backend.service.name(), found.rule.rewritten_path(path).unwrap_or_default())
+            }
         },
     }
 }

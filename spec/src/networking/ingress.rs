@@ -18,9 +18,6 @@ impl Resource for Ingress {
     fn declaration() -> Declaration {
         Declaration {
             has_generation: true,
-            inert: Some(
-                "Ingress has no effect yet: it is stored only. The ingress address serves each Service by its name",
-            ),
             ..Declaration::of::<Self>("ingress").short_names(&["ing"]).subresources(&[Subresource::STATUS])
         }
     }

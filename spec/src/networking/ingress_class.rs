@@ -16,11 +16,7 @@ pub const DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
 
 impl Resource for IngressClass {
     fn declaration() -> Declaration {
-        Declaration {
-            has_generation: true,
-            inert: Some("IngressClass has no effect yet: it is stored only"),
-            ..Declaration::of::<Self>("ingressclass")
-        }
+        Declaration { has_generation: true, ..Declaration::of::<Self>("ingressclass") }
     }
 
     fn set_defaults(&mut self) {

@@ -46,6 +46,8 @@ pub(crate) struct Flags {
     #[command(flatten)]
     labels: super::labels::LabelFlags,
     #[command(flatten)]
+    public: crate::admin::public::Listeners,
+    #[command(flatten)]
     network: egress::Args,
     #[command(flatten)]
     telemetry: crate::admin::telemetry::Args,
@@ -220,6 +222,7 @@ impl Setup {
         }
         let mut options = Options::default();
         options.link_port = flags.link_port;
+        options.public = flags.public.config()?;
         options.registration.labels = flags.labels.node_label.iter().cloned().collect();
         options.registration.taints.clone_from(&flags.labels.node_taint);
         options.registries = flags.registries.read()?;

@@ -44,6 +44,8 @@ pub(super) struct ClusterFlags {
     #[arg(long, env = "ISOPOD_MAX_CLUSTER_VERSION", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_cluster_version: Option<u32>,
     #[command(flatten)]
+    acme: crate::admin::public::Acme,
+    #[command(flatten)]
     admission: crate::admin::pod_security::Args,
     #[command(flatten)]
     registry: crate::admin::registry::MemberArgs,
@@ -64,6 +66,7 @@ impl ClusterFlags {
         options.nodes.grace_disconnected = self.node_disconnect_grace_period;
         options.eviction.primary = self.node_eviction_rate;
         options.eviction.secondary = self.secondary_node_eviction_rate;
+        options.acme = self.acme.config()?;
         options.pod_security = self.admission.pod_security;
         options.max_cluster_version = self.max_cluster_version.map(ClusterVersion);
         Ok(options)

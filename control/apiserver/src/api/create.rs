@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use isopod_spec::resource::Kind;
 use isopod_spec::status::Status;
-use isopod_storage::admission::{imports, no_effect};
+use isopod_storage::admission::{imports, no_effect, routes};
 use isopod_storage::objects::Written;
 
 use super::call::Call;
@@ -38,6 +38,7 @@ pub(crate) fn view(kind: &Arc<Kind>, call: &Call) -> Result<View, Status> {
 pub(crate) fn written_reply(api: &Api, view: &View, written: &Written) -> Result<Reply, Status> {
     let code = if written.created { StatusCode::CREATED } else { StatusCode::OK };
     let mut warnings = no_effect::warnings(api.objects.store(), written.object.as_ref());
+    warnings.extend(routes::warnings(api.objects.store(), written.object.as_ref()));
     warnings.extend(imports::warnings(api.objects.store(), written.object.as_ref(), written.created));
     warnings.extend(isopod_aggregation::warning(written.object.as_ref()));
     Ok(Reply::json(code, view.single(&written.value, written.revision)?).warn(warnings))

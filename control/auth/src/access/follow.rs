@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 
 use super::Shared;
-use crate::node::{Pods, Used};
+use crate::node::{Pods, TlsSecrets, Used};
 use crate::rbac::Policy;
 
 /// Reads what there is into a new index.
@@ -32,6 +32,7 @@ impl Shared {
         for (key, entry) in snapshot.range(&KeyRange::prefix(prefix.clone())) {
             pods.set(&String::from_utf8_lossy(&key[prefix.len()..]), Used::by(&entry.value));
         }
+        pods.tls = TlsSecrets::of(snapshot);
         self.policy.store(Arc::new(policy));
         *self.pods.write().unwrap_or_else(PoisonError::into_inner) = pods;
         self.seen.send_replace(snapshot.revision());
@@ -86,6 +87,13 @@ impl Shared {
             for (key, used) in changed {
                 pods.set(&key, used);
             }
+        }
+        let routes = events.iter().filter_map(|event| {
+            Some((TlsSecrets::locate(&event.key)?, event.entry.as_deref().map(|entry| &entry.value[..])))
+        });
+        let routes: Vec<_> = routes.collect();
+        if !routes.is_empty() {
+            self.pods.write().unwrap_or_else(PoisonError::into_inner).tls.apply(&routes);
         }
         if let Some(last) = events.last() {
             self.seen.send_replace(last.revision);

@@ -279,7 +279,7 @@ fn monitors_read_the_metrics_of_nodes_and_no_object() {
 fn nodes_reach_what_their_pods_name_and_other_nodes_do_not() {
     const OF_ALL: &Rights = &[
         (READ, "", "namespaces nodes services"),
-        (READ, "networking.k8s.io", "networkpolicies"),
+        (READ, "networking.k8s.io", "ingressclasses ingresses networkpolicies"),
         (READ, "discovery.k8s.io", "endpointslices"),
         ("create patch update", "", "events"),
         ("create patch update", "events.k8s.io", "events"),

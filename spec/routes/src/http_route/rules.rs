@@ -82,7 +82,8 @@ pub(super) fn parse(id: &Id, rules: &[Value]) -> Result<Parsed, String> {
     }
     for (index, rule) in rules.iter().enumerate() {
         let spec = RuleSpec::deserialize(rule).map_err(|error| error.to_string());
-        spec.and_then(|spec| add(id, &spec, &mut parsed)).map_err(|why| format!("spec.rules[{index}]: {why}"))?;
+        spec.and_then(|spec| add(id, &spec, &mut parsed))
+            .map_err(|why| format!("spec.rules[{index}]: {why}"))?;
     }
     Ok(parsed)
 }
@@ -97,12 +98,18 @@ fn add(id: &Id, spec: &RuleSpec, parsed: &mut Parsed) -> Result<(), String> {
     let timeouts = timeouts.map(|text| duration(text)).collect::<Result<Vec<_>, _>>()?;
     let action = match filters(&spec.filters) {
         Ok(action) => Action {
-            backends: spec.backend_refs.iter().map(|spec| weighted(id, spec, &mut parsed.unresolved)).collect(),
+            backends: spec
+                .backend_refs
+                .iter()
+                .map(|spec| weighted(id, spec, &mut parsed.unresolved))
+                .collect(),
             timeout: timeouts.into_iter().filter(|timeout| !timeout.is_zero()).min(),
             ..action
         },
         Err(why) => {
-            parsed.unresolved.push(Problem::new("UnsupportedValue", format!("a rule responds with status 500: {why}")));
+            parsed
+                .unresolved
+                .push(Problem::new("UnsupportedValue", format!("a rule responds with status 500: {why}")));
             Action::default()
         }
     };
@@ -127,7 +134,8 @@ fn matcher(spec: &MatchSpec) -> Result<Match, String> {
     if let Some(other) = types.find(|kind| *kind != "Exact") {
         return Err(unsupported(other));
     }
-    let method = |name: &String| Method::from_bytes(name.as_bytes()).map_err(|_| format!("{name:?} is not a method"));
+    let method =
+        |name: &String| Method::from_bytes(name.as_bytes()).map_err(|_| format!("{name:?} is not a method"));
     let mut matcher = Match::of_path(PathMatch::new(spec.path.value.as_deref().unwrap_or("/"), is_exact)?);
     matcher.method = spec.method.as_ref().map(method).transpose()?;
     for Condition { name, value, .. } in &spec.headers {
@@ -152,11 +160,13 @@ fn weighted(id: &Id, spec: &BackendSpec, unresolved: &mut Vec<Problem>) -> Weigh
         if Kind::find(&spec.group, spec.kind.as_deref().unwrap_or("Service")) != Some(Kind::Service) {
             return Err(Problem::new("InvalidKind", format!("backend {:?} is not a Service", spec.name)));
         }
-        let service = checked_id(Kind::Service, spec.namespace.as_deref().unwrap_or(id.namespace()), &spec.name);
+        let service =
+            checked_id(Kind::Service, spec.namespace.as_deref().unwrap_or(id.namespace()), &spec.name);
         let service = service.map_err(|why| Problem::new("BackendNotFound", why))?;
         let unsupported = |why: &str| Problem::new("UnsupportedValue", format!("backend {service}: {why}"));
         let port = spec.port.ok_or_else(|| unsupported("port is required"))?;
-        let is_header_filter = |filter: &Value| filter["type"].as_str().is_some_and(|kind| kind.ends_with("HeaderModifier"));
+        let is_header_filter =
+            |filter: &Value| filter["type"].as_str().is_some_and(|kind| kind.ends_with("HeaderModifier"));
         if !spec.filters.iter().all(is_header_filter) {
             return Err(unsupported("only header filters are supported on a backend"));
         }
@@ -172,16 +182,22 @@ fn filters(filters: &[Value]) -> Result<Action, String> {
     let (mut action, mut changes_url) = (Action::default(), false);
     for filter in filters {
         let kind = filter["type"].as_str().unwrap_or_default();
-        let settings = |field: &str| filter.get(field).ok_or_else(|| format!("a filter of type {kind} needs {field}"));
+        let settings =
+            |field: &str| filter.get(field).ok_or_else(|| format!("a filter of type {kind} needs {field}"));
         match kind {
-            "RequestHeaderModifier" => action.edits.request.extend(edits(settings("requestHeaderModifier")?)?),
-            "ResponseHeaderModifier" => action.edits.response.extend(edits(settings("responseHeaderModifier")?)?),
+            "RequestHeaderModifier" => {
+                action.edits.request.extend(edits(settings("requestHeaderModifier")?)?)
+            }
+            "ResponseHeaderModifier" => {
+                action.edits.response.extend(edits(settings("responseHeaderModifier")?)?)
+            }
             "RequestRedirect" | "URLRewrite" if changes_url => {
                 return Err("a rule may have only one RequestRedirect or URLRewrite filter".to_owned());
             }
             "RequestRedirect" => {
                 let settings = settings("requestRedirect")?;
-                (action.redirect, action.rewrite, changes_url) = (Some(redirect(settings)?), rewrite(settings)?, true);
+                (action.redirect, action.rewrite, changes_url) =
+                    (Some(redirect(settings)?), rewrite(settings)?, true);
             }
             "URLRewrite" => (action.rewrite, changes_url) = (rewrite(settings("urlRewrite")?)?, true),
             other => return Err(format!("filters of type {other} are not supported")),
@@ -198,7 +214,8 @@ fn edits(settings: &Value) -> Result<Vec<Edit>, String> {
             false => Ok((name, value)),
         }
     };
-    let pairs = |field: &str| items(&settings[field]).iter().map(|pair| checked(&pair["name"], &pair["value"]));
+    let pairs =
+        |field: &str| items(&settings[field]).iter().map(|pair| checked(&pair["name"], &pair["value"]));
     let removed = items(&settings["remove"]).iter().map(|name| checked(name, &Value::Null));
     let removed = removed.map(|pair| pair.map(|(name, _)| Edit::Remove(name)));
     let set = pairs("set").map(|pair| pair.map(|(name, value)| Edit::Set(name, value)));
@@ -207,7 +224,9 @@ fn edits(settings: &Value) -> Result<Vec<Edit>, String> {
 }
 
 fn redirect(settings: &Value) -> Result<Redirect, String> {
-    let number = |field: &str| Option::<u16>::deserialize(&settings[field]).map_err(|_| format!("{field} is out of range"));
+    let number = |field: &str| {
+        Option::<u16>::deserialize(&settings[field]).map_err(|_| format!("{field} is out of range"))
+    };
     let status = match number("statusCode")?.unwrap_or(302) {
         code @ (301..=303 | 307 | 308) => StatusCode::from_u16(code).expect("these are status codes"),
         code => return Err(format!("status {code} is not a redirect")),
@@ -227,8 +246,13 @@ fn rewrite(settings: &Value) -> Result<Rewrite, String> {
     }
     let replacement = |field: &str| {
         let text = settings["path"][field].as_str().ok_or_else(|| format!("path.{field} is required"))?;
-        let is_path = text.starts_with('/') && !text.contains(['?', '#']) && PathAndQuery::try_from(text).is_ok();
-        if is_path || text.is_empty() { Ok(Box::<str>::from(text)) } else { Err(format!("{text:?} is not a path")) }
+        let is_path =
+            text.starts_with('/') && !text.contains(['?', '#']) && PathAndQuery::try_from(text).is_ok();
+        if is_path || text.is_empty() {
+            Ok(Box::<str>::from(text))
+        } else {
+            Err(format!("{text:?} is not a path"))
+        }
     };
     let path = match settings["path"]["type"].as_str() {
         None => None,
@@ -244,7 +268,8 @@ fn duration(text: &str) -> Result<Duration, String> {
     let parse = || {
         let (mut rest, mut total) = (text, Duration::ZERO);
         for _ in 0..4 {
-            let digits = rest.find(|char: char| !char.is_ascii_digit()).filter(|count| (1..=5).contains(count))?;
+            let digits =
+                rest.find(|char: char| !char.is_ascii_digit()).filter(|count| (1..=5).contains(count))?;
             let (number, after) = rest.split_at(digits);
             let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
             let (unit, milliseconds) = units.into_iter().find(|(unit, _)| after.starts_with(unit))?;

@@ -30,7 +30,9 @@ fn to(service: &str, more: &str) -> String {
 fn matches_have_the_precedence_of_the_gateway_api() {
     let mut world = world();
     let rewrite = |prefix: &str, with: &str| {
-        let filter = format!("{{type: URLRewrite, urlRewrite: {{path: {{type: ReplacePrefixMatch, replacePrefixMatch: '{with}'}}}}}}");
+        let filter = format!(
+            "{{type: URLRewrite, urlRewrite: {{path: {{type: ReplacePrefixMatch, replacePrefixMatch: '{with}'}}}}}}"
+        );
         to("new", &format!("matches: [{{path: {{value: {prefix}}}}}], filters: [{filter}]"))
     };
     let rules = [
@@ -69,7 +71,11 @@ fn routes_attach_only_where_a_listener_admits_them() {
     world.apply("HTTPRoute/evil/web", &route("shop.apps.test", &pay));
     world.apply("HTTPRoute/shop/shared", &route("shared.test", &to("shop", "name: a")));
     world.apply("HTTPRoute/pay/shared", &route("shared.test", &pay));
-    world.check(&[("https://shop.apps.test/pay", "shop"), ("http://shared.test/pay", "other"), ("http://shared.test/", "shop")]);
+    world.check(&[
+        ("https://shop.apps.test/pay", "shop"),
+        ("http://shared.test/pay", "other"),
+        ("http://shared.test/", "shop"),
+    ]);
     assert_eq!(world.reasons("HTTPRoute/evil/web"), ["HostConflict"]);
     assert_eq!(world.certificates("shop.apps.test"), "Secret/infra/key");
     assert_eq!(world.router.attached_routes(&id("Gateway/infra/web"), &"shared".into()), 2);
@@ -82,14 +88,22 @@ fn routes_attach_only_where_a_listener_admits_them() {
 fn another_namespace_is_referred_to_only_with_its_grant() {
     let mut world = world();
     world.apply("Gateway/infra/web", &GATEWAY.replace("{name: key}", "{name: key, namespace: vault}"));
-    world.apply("HTTPRoute/infra/web", &route("a.test", "{backendRefs: [{name: db, namespace: vault, port: 80}]}"));
+    world.apply(
+        "HTTPRoute/infra/web",
+        &route("a.test", "{backendRefs: [{name: db, namespace: vault, port: 80}]}"),
+    );
     let grant = |from: &str, to: &str| {
-        format!("spec: {{from: [{{group: gateway.networking.k8s.io, kind: {from}, namespace: infra}}], to: [{{group: '', {to}}}]}}")
+        format!(
+            "spec: {{from: [{{group: gateway.networking.k8s.io, kind: {from}, namespace: infra}}], to: [{{group: '', {to}}}]}}"
+        )
     };
     world.apply("ReferenceGrant/infra/misplaced", &grant("HTTPRoute", "kind: Service"));
     world.apply("ReferenceGrant/vault/other", &grant("HTTPRoute", "kind: Service, name: other"));
     world.check(&[("http://a.test/", "500")]);
-    assert_eq!([world.reasons("HTTPRoute/infra/web"), world.reasons("Gateway/infra/web")], [["RefNotPermitted"]; 2]);
+    assert_eq!(
+        [world.reasons("HTTPRoute/infra/web"), world.reasons("Gateway/infra/web")],
+        [["RefNotPermitted"]; 2]
+    );
     assert!(!world.router.uses_secret(&id("Secret/vault/key")));
     world.apply("ReferenceGrant/vault/db", &grant("HTTPRoute", "kind: Service, name: db"));
     world.apply("ReferenceGrant/vault/key", &grant("Gateway", "kind: Secret"));
@@ -118,8 +132,14 @@ fn an_invalid_route_affects_only_itself() {
         world.check(&[("http://bad.test/", status), ("http://good.test/", "good")]);
         assert_eq!(world.reasons("HTTPRoute/infra/bad"), [reason], "{rule}");
     }
-    for (listener, reason) in [("protocol: TCP, port: 80", "UnsupportedProtocol"), ("protocol: HTTP, port: 9000", "PortUnavailable")] {
-        world.apply("Gateway/infra/bad", &format!("spec: {{gatewayClassName: isopod, listeners: [{{name: a, {listener}}}]}}"));
+    for (listener, reason) in [
+        ("protocol: TCP, port: 80", "UnsupportedProtocol"),
+        ("protocol: HTTP, port: 9000", "PortUnavailable"),
+    ] {
+        world.apply(
+            "Gateway/infra/bad",
+            &format!("spec: {{gatewayClassName: isopod, listeners: [{{name: a, {listener}}}]}}"),
+        );
         assert_eq!(world.reasons("Gateway/infra/bad"), [reason]);
     }
 }
@@ -130,6 +150,7 @@ fn backends_get_their_weights() {
     let backends = "{backendRefs: [{name: a, port: 80, weight: 3}, {name: b, port: 80, weight: 0}, {name: c, port: 80}]}";
     world.apply("HTTPRoute/infra/web", &route("a.test", backends));
     let action = &world.router.compiled(&id("HTTPRoute/infra/web")).unwrap().claims[0].rules[0].action;
-    let picked: String = (0..8).map(|point| action.pick(|| point).unwrap().backend.as_ref().unwrap().service.name()).collect();
+    let picked: String =
+        (0..8).map(|point| action.pick(|| point).unwrap().backend.as_ref().unwrap().service.name()).collect();
     assert_eq!(picked, "aaacaaac");
 }

@@ -52,17 +52,38 @@ fn hosts_and_paths_match_as_kubernetes_specifies() {
         ("http://b.test/", "404"),
         ("http://other.test/any", "any"),
     ]);
-    world.apply("Ingress/a/web", &ingress(&rules[..1], json!({"spec": {"defaultBackend": backend("default")}})));
-    world.check(&[("http://a.test/foo", "prefix"), ("http://a.test/x", "default"), ("http://x.b.test/own", "default")]);
+    world.apply(
+        "Ingress/a/web",
+        &ingress(&rules[..1], json!({"spec": {"defaultBackend": backend("default")}})),
+    );
+    world.check(&[
+        ("http://a.test/foo", "prefix"),
+        ("http://a.test/x", "default"),
+        ("http://x.b.test/own", "default"),
+    ]);
 }
 
 #[test]
 fn no_spelling_of_a_path_bypasses_a_rule() {
     let mut world = World::new();
-    world.apply("Ingress/a/web", &ingress(&["a.test Prefix / open", "a.test Prefix /admin guarded"], json!({})));
+    world.apply(
+        "Ingress/a/web",
+        &ingress(&["a.test Prefix / open", "a.test Prefix /admin guarded"], json!({})),
+    );
     let refused = [
-        "/x/../admin", "/x/%2e%2E/admin", "/./admin", "/x/..%2fadmin", "/x/..%5Cadmin", "/x/..;/admin", "/admin%2Fx",
-        "//admin", "/admin;x", "/admin/..", "/%00", "/%zz", "/%",
+        "/x/../admin",
+        "/x/%2e%2E/admin",
+        "/./admin",
+        "/x/..%2fadmin",
+        "/x/..%5Cadmin",
+        "/x/..;/admin",
+        "/admin%2Fx",
+        "//admin",
+        "/admin;x",
+        "/admin/..",
+        "/%00",
+        "/%zz",
+        "/%",
     ];
     for path in refused {
         world.check(&[(&format!("http://a.test{path}"), "400")]);
@@ -93,9 +114,15 @@ fn only_ingresses_of_our_classes_are_served() {
 #[test]
 fn a_namespace_cannot_take_the_host_or_the_certificate_of_an_older_claim() {
     let mut world = World::new();
-    world.apply("Ingress/evil/old", &ingress(&["evil.test Prefix / evil", "- Prefix / catch-all"], json!({})));
+    world
+        .apply("Ingress/evil/old", &ingress(&["evil.test Prefix / evil", "- Prefix / catch-all"], json!({})));
     world.apply("Ingress/shop/web", &ingress(&["shop.test Prefix /cart shop"], tls(&["*.test"], "key")));
-    let rules = ["shop.test Exact /cart/pay evil", "shop.test Prefix /blog blog", "shop.test Prefix /.well-known evil", "- Prefix / catch-all"];
+    let rules = [
+        "shop.test Exact /cart/pay evil",
+        "shop.test Prefix /blog blog",
+        "shop.test Prefix /.well-known evil",
+        "- Prefix / catch-all",
+    ];
     let mut forged = tls(&["shop.test"], "forged");
     forged["metadata"]["annotations"]["isopod.dev/claimed-at"] = json!("shop.test=0");
     world.apply("Ingress/evil/old", &ingress(&rules, forged));
@@ -107,7 +134,10 @@ fn a_namespace_cannot_take_the_host_or_the_certificate_of_an_older_claim() {
         ("http://shop.test/.well-known/acme-challenge/x", "404"),
         ("http://shop.test/unclaimed", "404"),
     ]);
-    assert_eq!((world.certificates("shop.test"), world.certificates("evil.test")), ("Secret/shop/key".into(), String::new()));
+    assert_eq!(
+        (world.certificates("shop.test"), world.certificates("evil.test")),
+        ("Secret/shop/key".into(), String::new())
+    );
     assert_eq!(world.reasons("Ingress/evil/old"), ["HostConflict", "HostConflict"]);
     assert!(world.reasons("Ingress/shop/web").is_empty());
     assert!(world.router.acme_hosts(&id("Secret/evil/forged")).is_empty());
@@ -120,7 +150,10 @@ fn a_namespace_cannot_take_the_host_or_the_certificate_of_an_older_claim() {
 fn reserved_hosts_are_for_their_namespace_and_confine_it() {
     let mut world = World::new();
     world.apply("Ingress/evil/web", &ingress(&["www.shop.test Prefix / evil"], json!({})));
-    world.apply("Ingress/shop/web", &ingress(&["www.shop.test Prefix / shop", "bank.test Prefix / shop"], json!({})));
+    world.apply(
+        "Ingress/shop/web",
+        &ingress(&["www.shop.test Prefix / shop", "bank.test Prefix / shop"], json!({})),
+    );
     world.apply("Namespace//shop", "metadata: {annotations: {isopod.dev/hosts: 'shop.test, *.shop.test'}}");
     world.check(&[("http://www.shop.test/", "shop"), ("http://bank.test/", "404")]);
     assert_eq!([world.reasons("Ingress/evil/web"), world.reasons("Ingress/shop/web")], [["HostReserved"]; 2]);
@@ -129,7 +162,8 @@ fn reserved_hosts_are_for_their_namespace_and_confine_it() {
 #[test]
 fn a_change_recompiles_only_its_own_host() {
     let mut world = World::new();
-    let app = |number: u32, service: &str| ingress(&[&format!("app{number}.test Prefix / {service}")], json!({}));
+    let app =
+        |number: u32, service: &str| ingress(&[&format!("app{number}.test Prefix / {service}")], json!({}));
     for number in 0..200 {
         world.apply(&format!("Ingress/a/app{number}"), &app(number, "old"));
     }

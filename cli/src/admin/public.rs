@@ -1,0 +1,71 @@
+//! The flags of the public listeners and of ACME.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use ipnet::IpNet;
+use isopod_control::ingress::AcmeConfig;
+use isopod_node::ingress::{Addresses, Config};
+
+/// Flags of `node`, `server --with-node` and `dev`.
+#[derive(clap::Args, Clone)]
+#[group(skip)]
+pub(crate) struct Listeners {
+    /// Public listen address for the HTTP traffic of Ingresses and Gateways, e.g. 0.0.0.0:80 (docs/ingress.md)
+    #[arg(long, env = "ISOPOD_HTTP_LISTEN", value_name = "ADDRESS")]
+    http_listen: Option<SocketAddr>,
+    /// Public listen address for their HTTPS traffic, e.g. 0.0.0.0:443
+    #[arg(long, env = "ISOPOD_HTTPS_LISTEN", value_name = "ADDRESS")]
+    https_listen: Option<SocketAddr>,
+    /// Addresses or ranges of the proxies whose X-Forwarded-* headers are kept [default: none]
+    #[arg(long, env = "ISOPOD_TRUSTED_PROXIES", value_name = "CIDRS", value_delimiter = ',', value_parser = range)]
+    trusted_proxies: Vec<IpNet>,
+}
+
+impl Listeners {
+    pub(crate) fn config(&self) -> anyhow::Result<Config> {
+        anyhow::ensure!(
+            self.trusted_proxies.is_empty() || self.http_listen.or(self.https_listen).is_some(),
+            "--trusted-proxies has no effect without --http-listen or --https-listen"
+        );
+        let mut config = Config::default();
+        (config.http, config.https) = (self.http_listen, self.https_listen);
+        config.trusted_proxies.clone_from(&self.trusted_proxies);
+        Ok(config)
+    }
+}
+
+fn range(text: &str) -> Result<IpNet, String> {
+    let range = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    range.map_err(|_| "expected an address or a range, such as 192.0.2.7 or 10.0.0.0/8".to_owned())
+}
+
+/// The lines of a startup banner, each with its newline.
+pub(crate) fn banner(addresses: Addresses) -> String {
+    let both = [("http", addresses.http), ("https", addresses.https)].into_iter();
+    both.filter_map(|(scheme, address)| Some(format!("  public   {scheme}://{}\n", address?))).collect()
+}
+
+/// Flags of `server` and `dev`.
+#[derive(clap::Args, Clone)]
+#[group(skip)]
+pub(crate) struct Acme {
+    /// Directory URL of the ACME server that issues certificates; setting it accepts that server's terms of service
+    #[arg(long, env = "ISOPOD_ACME_DIRECTORY", value_name = "URL")]
+    acme_directory: Option<String>,
+    /// Contact address for a new ACME account
+    #[arg(long, env = "ISOPOD_ACME_EMAIL", value_name = "ADDRESS", requires = "acme_directory")]
+    acme_email: Option<String>,
+    /// PEM file with the CA certificate of a private ACME server [default: the system's]
+    #[arg(long, env = "ISOPOD_ACME_CA_FILE", value_name = "FILE", requires = "acme_directory")]
+    acme_ca_file: Option<PathBuf>,
+}
+
+impl Acme {
+    /// The configuration lives as long as the process, since a member's options are `Copy`.
+    pub(crate) fn config(&self) -> anyhow::Result<Option<&'static AcmeConfig>> {
+        let Some(directory) = self.acme_directory.clone() else { return Ok(None) };
+        let config = AcmeConfig::new(directory, self.acme_email.clone(), self.acme_ca_file.clone());
+        Ok(Some(Box::leak(Box::new(config.map_err(anyhow::Error::msg)?))))
+    }
+}

@@ -1,0 +1,57 @@
+//! Checks the Services and Secrets that a route names.
+
+use isopod_raft_store::Snapshot;
+use isopod_reconcile::cache::{ObjectKey, View};
+use isopod_routes::rule::{Backend, Port};
+use isopod_routes::{Id, Problem, certificate};
+use isopod_spec::registry;
+use isopod_storage::stored::try_decode;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Secret, ServicePort};
+
+/// Why a backend cannot be used.
+pub(crate) fn backend(view: &View, backend: &Backend) -> Option<Problem> {
+    let Backend { service: id, port } = backend;
+    let service = view.services.get(&ObjectKey::new(id.namespace(), id.name()));
+    let is_named = |own: &ServicePort| match port {
+        Port::Number(number) => own.port == i32::from(*number),
+        Port::Name(name) => own.name.as_deref() == Some(&**name),
+    };
+    let is_tcp = |own: &&ServicePort| own.protocol.as_deref().is_none_or(|protocol| protocol == "TCP");
+    let why = match service.and_then(|service| service.spec.as_ref()) {
+        None => "does not exist".to_owned(),
+        Some(spec) if spec.type_.as_deref() == Some("ExternalName") => {
+            "is of type ExternalName, which is not supported".to_owned()
+        }
+        Some(spec) if spec.ports.iter().flatten().filter(is_tcp).any(is_named) => return None,
+        Some(_) => format!("has no TCP port {port}"),
+    };
+    Some(Problem::new("BackendNotFound", format!("{id} {why}")))
+}
+
+pub(crate) fn stored_secret(snapshot: &Snapshot, id: &Id) -> Option<Secret> {
+    try_decode(snapshot.get(&registry::kind_of::<Secret>().key(id.namespace(), id.name()))?).ok()
+}
+
+/// What matters about a usable certificate.
+pub(crate) struct Inspected {
+    pub(crate) not_before: Timestamp,
+    pub(crate) not_after: Timestamp,
+    /// The first of the hosts that it is not valid for.
+    pub(crate) uncovered: Option<String>,
+}
+
+/// `Err` says why the Secret cannot be used. Only exact `hosts` are checked.
+pub(crate) fn inspect(secret: &Secret, hosts: impl IntoIterator<Item = String>) -> Result<Inspected, String> {
+    let loaded = certificate::load(secret)?;
+    let leaf = loaded.cert.first().and_then(|leaf| x509_parser::parse_x509_certificate(leaf).ok());
+    let (_, leaf) = leaf.ok_or("its certificate cannot be parsed")?;
+    let time = |seconds| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
+    Ok(Inspected {
+        not_before: time(leaf.validity().not_before.timestamp()),
+        not_after: time(leaf.validity().not_after.timestamp()),
+        uncovered: hosts
+            .into_iter()
+            .find(|host| !host.starts_with('*') && !certificate::covers(&loaded, host)),
+    })
+}

@@ -1,0 +1,114 @@
+//! Accepts public connections and terminates TLS.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::ServerConfig;
+use rustls::crypto::ring;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::forwarded::Client;
+use crate::limits::Limits;
+use crate::request::Connection;
+use crate::state::Shared;
+
+/// How long connections wait in the backlog for the first routes after a start.
+const STARTUP_WAIT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The kernel closes a connection whose client takes no data for this long.
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause after an error such as running out of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+pub(crate) struct Acceptor {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) limits: Arc<Limits>,
+    pub(crate) tasks: TaskTracker,
+    pub(crate) stop: CancellationToken,
+}
+
+impl Acceptor {
+    /// Accepts until it is dropped.
+    pub(crate) async fn run(&self, listener: Option<TcpListener>, is_tls: bool) {
+        let Some(listener) = listener else { return };
+        let tls = is_tls.then(|| tls_acceptor(Arc::clone(&self.shared)));
+        if timeout(STARTUP_WAIT, self.shared.loaded.cancelled()).await.is_err() {
+            tracing::warn!("routes are not loaded yet; public requests get status 503");
+        }
+        loop {
+            isopod_node_net::handover::resumed().await;
+            match listener.accept().await {
+                Ok((stream, peer)) => self.spawn(stream, peer, tls.clone()),
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(error) => {
+                    tracing::warn!(%error, "failed to accept a public connection; retrying");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn spawn(&self, stream: TcpStream, peer: SocketAddr, tls: Option<TlsAcceptor>) {
+        let (shared, stop) = (Arc::clone(&self.shared), self.stop.child_token());
+        let client = Client::new(peer.ip().to_canonical(), &shared.trusted_proxies);
+        let Some(permit) = self.limits.admit(client.address, client.is_trusted) else {
+            shared.metrics.refused.inc();
+            return;
+        };
+        self.tasks.spawn(async move {
+            shared.metrics.connections.inc();
+            if let Err(error) = configure(&stream) {
+                tracing::debug!(%peer, %error, "failed to set socket options");
+            }
+            let mut connection =
+                Connection { shared: Arc::clone(&shared), client, is_tls: tls.is_some(), server_name: None };
+            match tls {
+                None => Box::pin(shared.edge.serve(stream, peer, connection, stop)).await,
+                Some(tls) => match Box::pin(timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)))
+                    .await
+                    .unwrap_or_else(|elapsed| Err(elapsed.into()))
+                {
+                    Ok(stream) => {
+                        connection.server_name =
+                            stream.get_ref().1.server_name().map(|name| name.trim_end_matches('.').into());
+                        Box::pin(shared.edge.serve(stream, peer, connection, stop)).await;
+                    }
+                    Err(error) => {
+                        shared.metrics.failed_handshakes.inc();
+                        tracing::debug!(%peer, %error, "TLS handshake failed");
+                    }
+                },
+            }
+            shared.metrics.connections.dec();
+            drop(permit);
+        });
+    }
+}
+
+fn configure(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let socket = SockRef::from(stream);
+    // Probes find a client that has vanished from an idle WebSocket.
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SEND_TIMEOUT))?;
+    socket.set_tcp_user_timeout(Some(SEND_TIMEOUT))
+}
+
+fn tls_acceptor(shared: Arc<Shared>) -> TlsAcceptor {
+    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default protocol versions")
+        .with_no_client_auth()
+        .with_cert_resolver(shared);
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+    if let Ok(ticketer) = ring::Ticketer::new() {
+        config.ticketer = ticketer;
+    }
+    TlsAcceptor::from(Arc::new(config))
+}

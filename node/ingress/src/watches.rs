@@ -1,0 +1,117 @@
+//! Watches the objects that routes are compiled from, and the names of Secrets.
+
+use std::time::Duration;
+
+use futures::stream::{self, BoxStream, StreamExt as _};
+use isopod_node_client::cache::Cache;
+use isopod_node_client::retry::Retry;
+use isopod_node_client::watches::{Watch, Watched, watch};
+use isopod_node_pod::errors::chain;
+use isopod_routes::{Document, Kind};
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::core::PartialObjectMeta;
+use kube::runtime::watcher::{Config, Error, Event, watcher};
+use kube::{Api, Client};
+use serde::{Deserialize, Serialize};
+
+/// How often a kind whose definition is missing is looked for.
+const ABSENT_PAUSE: Duration = Duration::from_secs(2);
+
+pub(crate) type Events = BoxStream<'static, (Kind, Event<Document>)>;
+
+/// The events of all kinds. Those of Secrets carry only names and versions.
+pub(crate) fn all(client: &Client, cache: &Cache) -> Events {
+    let secrets = watch(Api::<PartialObjectMeta<Secret>>::all(client.clone()), Config::default());
+    let secrets = secrets.map(|event| {
+        (Kind::Secret, convert(event, |secret| Document { metadata: secret.metadata, ..Document::default() }))
+    });
+    let kinds: [Events; Kind::WATCHED.len()] = [
+        of::<0>(client, cache),
+        of::<1>(client, cache),
+        of::<2>(client, cache),
+        of::<3>(client, cache),
+        of::<4>(client, cache),
+        of::<5>(client, cache),
+        of::<6>(client, cache),
+    ];
+    stream::select_all(kinds.into_iter().chain([secrets.boxed()])).boxed()
+}
+
+/// An object of the kind at index `K` of [`Kind::WATCHED`].
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(transparent)]
+struct Object<const K: usize>(Document);
+
+impl<const K: usize> k8s_openapi::Resource for Object<K> {
+    const API_VERSION: &'static str = Kind::WATCHED[K].api_version();
+    const GROUP: &'static str = Kind::WATCHED[K].group();
+    const KIND: &'static str = Kind::WATCHED[K].name();
+    const VERSION: &'static str = Kind::WATCHED[K].version();
+    const URL_PATH_SEGMENT: &'static str = Kind::WATCHED[K].plural();
+    type Scope = k8s_openapi::ClusterResourceScope;
+}
+
+impl<const K: usize> k8s_openapi::Metadata for Object<K> {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.0.metadata
+    }
+
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.0.metadata
+    }
+}
+
+fn of<const K: usize>(client: &Client, cache: &Cache) -> Events {
+    let events = cache.or_restored(|| cache.record(watch_optional(Api::<Object<K>>::all(client.clone()))));
+    events.map(|event| (Kind::WATCHED[K], convert(event, |object| object.0))).boxed()
+}
+
+/// Like [`watch`], but a kind that is not served has no objects: Ingresses must work without the Gateway API's definitions.
+fn watch_optional<K: Watched>(api: Api<K>) -> Watch<K> {
+    let open = move || watcher(api.clone(), Config::default()).boxed();
+    let batches = stream::unfold(
+        (open(), open, Retry::default()),
+        |(mut events, open, mut retry)| async move {
+            loop {
+                let error = match events.next().await? {
+                    // `Init` precedes the request, so it is no sign of success.
+                    Ok(Event::Init) => return Some((vec![Event::Init], (events, open, retry))),
+                    Ok(event) => return Some((vec![event], (events, open, Retry::default()))),
+                    Err(error) => error,
+                };
+                let code = match &error {
+                    Error::InitialListFailed(kube::Error::Api(status))
+                    | Error::WatchStartFailed(kube::Error::Api(status)) => status.code,
+                    _ => 0,
+                };
+                if code == 404 {
+                    let later =
+                        stream::once(tokio::time::sleep(ABSENT_PAUSE)).filter_map(|()| async { None });
+                    events = later.chain(open()).boxed();
+                    return Some((vec![Event::Init, Event::InitDone], (events, open, retry)));
+                }
+                if retry.should_log() {
+                    tracing::warn!(kind = %K::kind(&()), error = chain(&error), "watch interrupted; retrying");
+                }
+                if matches!(code, 410 | 504) {
+                    events = open();
+                }
+                retry.wait().await;
+            }
+        },
+    );
+    batches.flat_map(stream::iter).boxed()
+}
+
+fn convert<A>(event: Event<A>, document: impl FnOnce(A) -> Document) -> Event<Document> {
+    match event {
+        Event::Init => Event::Init,
+        Event::InitApply(object) => Event::InitApply(document(object)),
+        Event::InitDone => Event::InitDone,
+        Event::Apply(object) => Event::Apply(document(object)),
+        Event::Delete(object) => Event::Delete(document(object)),
+    }
+}

@@ -1,0 +1,194 @@
+//! The listeners of `isopod dev`: the commands, conflicts between namespaces, and bad input.
+
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::Command;
+
+use isopod_tests::wait::PATIENCE;
+use isopod_tests::{Cluster, Options, eventually, run};
+use serde_json::json;
+
+use super::{Certificate, containing, ingress};
+use crate::kubectl::assert_has;
+
+#[test]
+fn one_node_serves_what_ingresses_name_and_refuses_bad_input() {
+    let args = ["--http-listen", "127.0.0.1:0", "--https-listen", "127.0.0.1:0"].map(String::from).into();
+    let cluster = Cluster::with(Options { args, ..Options::default() });
+    let mut slow = [connect(&cluster, "httpListen"), connect(&cluster, "httpsListen")];
+    slow[0].write_all(b"GET / HTTP/1.1\r\nHost: sh").unwrap();
+    cluster.kubectl(&["create", "namespace", "other"]).ok();
+    cluster.apply(&ingress("other/old", "old.test", &[("/", "absent", 80)], None).to_string());
+
+    let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/../samples/hello/hello.wasm");
+    let deployed = cluster.isopod(&["run", sample, "--name", "shop", "--host", "shop.test"]).ok();
+    assert_has(&deployed, &["ingress.networking.k8s.io/shop", "Public URL: http://shop.test:"]);
+    await_response(&cluster, "shop.test", "/a?b", "You asked for /a?b");
+    cluster.await_field("ingress/shop", "{.status.loadBalancer.ingress[*].ip}", "127.0.0.1");
+    assert_has(
+        &cluster.isopod(&["run", sample, "--host", "Not a host"]).err(),
+        &["is not a lower-case host name"],
+    );
+
+    conflicts_and_classes(&cluster);
+    secrets(&cluster);
+    malformed_requests(&cluster);
+    stream_flood(&cluster);
+    for mut connection in slow {
+        let ended = connection.read_to_end(&mut Vec::new());
+        assert!(
+            !ended.is_err_and(|error| error.kind() == ErrorKind::WouldBlock),
+            "a slow client is disconnected"
+        );
+    }
+    assert_has(&get(&cluster, "shop.test", "/"), &["200 OK"]);
+}
+
+fn connect(cluster: &Cluster, listener: &str) -> TcpStream {
+    let stream = TcpStream::connect(cluster.fact(listener)).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream
+}
+
+/// All that the listener sends until it closes the connection.
+fn exchange(cluster: &Cluster, request: &str) -> String {
+    let (mut stream, mut response) = (connect(cluster, "httpListen"), Vec::new());
+    // A refusal may come, with a reset, before all is written or read.
+    drop(stream.write_all(request.as_bytes()));
+    let ended = stream.read_to_end(&mut response);
+    assert!(!ended.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "still open: {request:.80}");
+    String::from_utf8_lossy(&response).into_owned()
+}
+
+fn get(cluster: &Cluster, host: &str, path: &str) -> String {
+    exchange(cluster, &format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"))
+}
+
+#[track_caller]
+fn await_response(cluster: &Cluster, host: &str, path: &str, part: &str) {
+    eventually(&format!("{host}{path} responds with {part}"), || {
+        containing(get(cluster, host, path), &[part])
+    });
+}
+
+fn conflicts_and_classes(cluster: &Cluster) {
+    await_response(cluster, "old.test", "/", "503");
+    assert_has(
+        &cluster.isopod(&["why", "http://old.test/"]).ok(),
+        &["It stops here: Service other/absent does not exist"],
+    );
+
+    // The older object gains the host later, and forges the record of when.
+    let mut takeover = ingress("other/old", "shop.test", &[("/login", "absent", 80)], None);
+    takeover["metadata"]["annotations"] = json!({"isopod.dev/claimed-at": "shop.test=0"});
+    cluster.apply(&takeover.to_string());
+    let expected = ["HostConflict", "Ingress default/shop has an older claim", "BackendNotFound"];
+    eventually("the loser gets events", || {
+        containing(cluster.kubectl(&["get", "events", "-n", "other"]).ok(), &expected)
+    });
+    await_response(cluster, "old.test", "/", "404");
+    assert_has(&get(cluster, "shop.test", "/login"), &["You asked for /login"]);
+    let expected = ["node/isopod", "matches Ingress default/shop", "1 of 1 endpoint ready", "older claim"];
+    assert_has(&cluster.isopod(&["why", "http://shop.test/login"]).ok(), &expected);
+    assert_has(&cluster.isopod(&["why", "ftp://shop.test/"]).err(), &["is not a URL"]);
+
+    let mut foreign = ingress("foreign", "foreign.test", &[("/", "shop", 80)], None);
+    foreign["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/rewrite-target": "/"});
+    let apply =
+        |object: &serde_json::Value| cluster.kubectl_with(&["apply", "-f", "-"], &object.to_string()).stderr;
+    assert_has(&apply(&foreign), &["rewrite-target has no effect", "use an HTTPRoute"]);
+    await_response(cluster, "foreign.test", "/", "200 OK");
+    cluster.await_field("ingress/foreign", "{.status.loadBalancer.ingress[*].ip}", "127.0.0.1");
+    foreign["spec"]["ingressClassName"] = json!("nginx");
+    assert_has(&apply(&foreign), &["IngressClass \"nginx\" does not exist"]);
+    await_response(cluster, "foreign.test", "/", "404");
+    cluster.await_field("ingress/foreign", "{.status.loadBalancer}", "{}");
+    assert_has(&cluster.isopod(&["why", "http://foreign.test/"]).ok(), &["its class is not served"]);
+}
+
+fn secrets(cluster: &Cluster) {
+    let certificate = Certificate::new(&["secure.test"]);
+    let ca = certificate.save(cluster.data_dir().join("secure.pem"));
+    let fetch = || {
+        let to = format!("::{}", cluster.fact("httpsListen"));
+        run(
+            Command::new("curl").args([
+                "-sS",
+                "-m",
+                "30",
+                "--cacert",
+                &ca,
+                "--connect-to",
+                &to,
+                "https://secure.test/",
+            ]),
+            "",
+        )
+    };
+    cluster.apply(&ingress("secure", "secure.test", &[("/", "shop", 80)], Some("secure")).to_string());
+    cluster.await_event("secure", "Secret default/secure does not exist");
+    assert!(!fetch().success);
+    assert_has(&cluster.isopod(&["why", "https://secure.test/"]).ok(), &["stops at the TLS handshake"]);
+    cluster.apply(&certificate.secret("secure"));
+    cluster.apply(&certificate.secret("unused"));
+    eventually("the certificate is served", || containing(fetch().stdout, &["Hello from"]));
+    let port = cluster.fact("httpsListen").replace("127.0.0.1", "");
+    assert_has(
+        &get(cluster, "secure.test:8080", "/a"),
+        &["308", &format!("location: https://secure.test{port}/a")],
+    );
+
+    let node_reads = |name: &str| {
+        cluster.kubectl(&["get", "secret", name, "--as=system:node:isopod", "--as-group=system:nodes"])
+    };
+    node_reads("secure").ok();
+    assert_has(&node_reads("unused").err(), &["Forbidden"]);
+    cluster.kubectl(&["delete", "ingress", "secure"]).ok();
+    eventually("the node loses access", || containing(node_reads("secure").stderr, &["Forbidden"]));
+}
+
+fn malformed_requests(cluster: &Cluster) {
+    for path in ["/a/../b", "/a/%2e%2e/b", "/a/..%2Fb", "/%00"] {
+        assert_has(&get(cluster, "shop.test", path), &["400 Bad Request"]);
+    }
+    for head in [
+        "Host: shop.test\r\nHost: other.test",
+        "Accept: */*",
+        "Host: shop.test\r\nContent-Length: 1\r\nContent-Length: 2",
+        "Host: shop.test\r\nTransfer-Encoding: gzip",
+        "Host: shop.test\r\nContent-Length : 0",
+    ] {
+        let response = exchange(cluster, &format!("POST / HTTP/1.1\r\n{head}\r\nConnection: close\r\n\r\n"));
+        assert_has(&response, &["400 Bad Request"]);
+    }
+    let both = "POST / HTTP/1.1\r\nHost: shop.test\r\nContent-Length: 4\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n";
+    let response = exchange(cluster, &format!("{both}GET /smuggled HTTP/1.1\r\nHost: shop.test\r\n\r\n"));
+    assert_eq!(response.matches("HTTP/1.1 ").count(), 1, "{response}");
+    let many = "X-Many: 1\r\n".repeat(200);
+    assert_has(&exchange(cluster, &format!("GET / HTTP/1.1\r\nHost: shop.test\r\n{many}\r\n")), &["431"]);
+    let response = exchange(
+        cluster,
+        &format!("GET / HTTP/1.1\r\nHost: shop.test\r\nX-Big: {}\r\n\r\n", "x".repeat(300_000)),
+    );
+    assert!(response.is_empty() || response.contains("431"), "{response}");
+}
+
+/// Opens and resets 5,000 HTTP/2 streams at once, which must end the connection.
+fn stream_flood(cluster: &Cluster) {
+    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+        let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
+        [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+    };
+    let (headers, reset, settings) = (1, 3, 4);
+    let mut flood = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(settings, 0, 0, &[])].concat();
+    for stream in (1..10_000).step_by(2) {
+        // GET http://none.test/, with END_STREAM and END_HEADERS; then CANCEL.
+        flood.extend(frame(headers, 5, stream, b"\x82\x86\x84\x01\x09none.test"));
+        flood.extend(frame(reset, 0, stream, &[0, 0, 0, 8]));
+    }
+    let mut connection = connect(cluster, "httpListen");
+    drop(connection.write_all(&flood));
+    assert_has(&get(cluster, "shop.test", "/"), &["200 OK"]);
+    let ended = connection.read_to_end(&mut Vec::new());
+    assert!(!ended.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "the flood is still served");
+}

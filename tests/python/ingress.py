@@ -1,0 +1,59 @@
+"""Backends and a client for the tests of public listeners, with the libraries `websockets` and `grpcio`.
+
+`serve` echoes HTTP on 8000, WebSocket on 8001 and gRPC on 8002.
+`websocket ADDRESS HOST CA_FILE` echoes each line of standard input over one TLS connection.
+"""
+
+import asyncio
+import http.server
+import socket
+import ssl
+import sys
+import threading
+from concurrent import futures
+from typing import Any
+
+import grpc
+import websockets
+
+
+class Echo(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self) -> None:
+        if self.path == "/never":
+            threading.Event().wait()
+        lines = [self.path, *(f"{name.lower()}: {value}" for name, value in self.headers.items())]
+        body = "\n".join([*lines, ""]).encode()
+        self.send_response(200)
+        self.send_header("content-length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, format: str, *args: Any) -> None:
+        pass
+
+
+async def echo(connection: Any) -> None:
+    async for message in connection:
+        await connection.send(message)
+
+
+async def serve() -> None:
+    method = grpc.unary_unary_rpc_method_handler(lambda request, _: request)
+    server = grpc.server(futures.ThreadPoolExecutor(2), [grpc.method_handlers_generic_handler("Test", {"Echo": method})])
+    server.add_insecure_port("0.0.0.0:8002")
+    server.start()
+    async with websockets.serve(echo, "0.0.0.0", 8001, ping_interval=None):
+        await asyncio.to_thread(http.server.ThreadingHTTPServer(("", 8000), Echo).serve_forever)
+
+
+async def websocket(address: str, host: str, ca_file: str) -> None:
+    tcp, tls = socket.create_connection((address, 443), 30), ssl.create_default_context(cafile=ca_file)
+    async with websockets.connect(f"wss://{host}/ws", sock=tcp, ssl=tls, server_hostname=host, ping_interval=None) as peer:
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            await peer.send(line)
+            print(await peer.recv(), end="", flush=True)
+
+
+asyncio.run(serve() if sys.argv[1] == "serve" else websocket(*sys.argv[2:]))
