@@ -73,6 +73,7 @@ impl LocalCluster {
         };
         ranges::check(&config, Some(pods)).await?;
         let mut node_options = Options::default();
+        node_options.registries = args.registries.read()?;
         node_options.telemetry = args.telemetry.open()?;
         node_options.public = args.public.config()?;
         let mut options = isopod_control::run::Options::default();
@@ -218,7 +219,6 @@ async fn start_node(
         ));
     }
     config.pod_cidr = range.to_string();
-    options.registries = args.registries.read()?;
     // Only the first node listens for clients.
     if config.ingress.is_none() {
         options.public = isopod_node::ingress::Config::default();
