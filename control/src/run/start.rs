@@ -312,6 +312,7 @@ impl Parts<'_> {
             reseed: self.config.beginning == StartMode::Reseed,
         };
         let (key_value, supervisor) = isopod_kv::new(key_value, &mut metrics);
+        let backups = self.backups(&key_value, &registry, &mut metrics);
         let config = api::Config {
             objects: objects.clone(),
             access: access.clone(),
@@ -327,7 +328,6 @@ impl Parts<'_> {
             shutdown: draining,
         };
         let served = Arc::new(Api::new(config).with_aggregator(aggregator));
-        let backups = self.backups(&key_value, &registry, &mut metrics);
         let handlers = Handlers {
             audit: self.secured.audit.clone(),
             key_value,

@@ -24,6 +24,5 @@ pub(super) async fn run(proxy: isopod_proxy::Handle, pods: CancellationToken, sh
     if handover::is_resuming() {
         shutdown.run_until_cancelled(resume).await;
     }
-    drop(proxy);
     shutdown.cancelled().await;
 }
