@@ -7,14 +7,12 @@ use isopod_spec::apiextensions::expressions::Evaluator;
 use isopod_spec::apply::overlay;
 use isopod_spec::patch::{self, PatchError, PatchType};
 use isopod_spec::schema;
-use isopod_spec::status::{Reason, Status};
+use isopod_spec::status::Status;
 use isopod_storage::objects::chain::Review;
 use serde_json::Value;
 
 use crate::policy::{Bound, Mutation, Policy};
 use crate::view::{Inputs, View, conditions_hold, with_defaults};
-
-const SUBJECT: &str = "policy";
 
 /// Returns whether the object changed; `None` if the binding does not apply. A delete has no object to change.
 pub(crate) async fn run(
@@ -26,7 +24,7 @@ pub(crate) async fn run(
     let original = View::new(review, access, &found).await?;
     let fail = |why: String| match bound.policy.fails_open {
         true => Ok(()),
-        false => Err(bound.denial(&original, SUBJECT, Reason::Invalid, &why)),
+        false => Err(Status { message: bound.denial("policy", &why), ..original.forbidden("") }),
     };
     let params = bound.params(original.review).await.or_else(|why| fail(why).map(|()| Vec::new()))?;
     let (mut object, mut applied) = (Value::clone(&original.object), false);

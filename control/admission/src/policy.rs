@@ -7,7 +7,7 @@ use isopod_raft_store::{Entry, KeyRange};
 use isopod_spec::apiextensions::expressions::Expression;
 use isopod_spec::resource::visit_labels;
 use isopod_spec::selector::Selector;
-use isopod_spec::status::{Cause, Reason, Status};
+use isopod_spec::status::Reason;
 use isopod_storage::objects::chain::{Attributes, Review};
 use k8s_openapi::api::admissionregistration::v1::{
     MutatingAdmissionPolicy, MutatingAdmissionPolicyBinding, ParamKind, ParamRef, ValidatingAdmissionPolicy,
@@ -16,7 +16,6 @@ use k8s_openapi::api::admissionregistration::v1::{
 use serde_json::Value;
 
 use crate::matcher::{Match, Matcher, Owner};
-use crate::view::View;
 
 /// Parameter objects of one binding. The policy is evaluated once for each.
 const PARAMS_MAX: usize = 1000;
@@ -211,21 +210,9 @@ impl Bound {
         entries.iter().map(parse).collect::<Result<_, _>>().map_err(|error| misconfigured(&error.to_string()))
     }
 
-    /// The response to a request that the policy denies. `subject` is how Kubernetes' message names the kind of policy.
-    pub(crate) fn denial(&self, view: &View<'_>, subject: &str, reason: Reason, why: &str) -> Status {
-        let message = format!(
-            "{subject} '{}' with binding '{}' denied request: {why}",
-            self.policy.name, self.binding.name
-        );
-        let code = match reason {
-            Reason::Forbidden => 403,
-            Reason::Unauthorized => 401,
-            Reason::RequestEntityTooLarge => 413,
-            _ => 422,
-        };
-        let mut status = Status { code, reason, ..view.forbidden(&message) };
-        status.details_mut().causes.push(Cause { message, ..Cause::default() });
-        status
+    /// Kubernetes' message for a denial. `subject` is how it names this kind of policy.
+    pub(crate) fn denial(&self, subject: &str, why: &str) -> String {
+        format!("{subject} '{}' with binding '{}' denied request: {why}", self.policy.name, self.binding.name)
     }
 }
 

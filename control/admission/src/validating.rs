@@ -2,7 +2,7 @@
 
 use isopod_auth::Access;
 use isopod_spec::apiextensions::expressions::Evaluator;
-use isopod_spec::status::{Reason, Status};
+use isopod_spec::status::{Cause, Reason, Status};
 use isopod_storage::objects::chain::Review;
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ pub(crate) async fn run(policies: &[Bound], review: &Review<'_>, access: &Access
         let view = converted.as_ref().unwrap_or(&exact);
         let params = bound.params(review).await.unwrap_or_else(|why| {
             if !bound.policy.fails_open {
-                outcome.denial.get_or_insert_with(|| bound.denial(view, SUBJECT, Reason::Invalid, &why));
+                outcome.denial.get_or_insert_with(|| denial(bound, view, Reason::Invalid, &why));
             }
             Vec::new()
         });
@@ -72,7 +72,7 @@ impl Outcome {
         for action in &bound.binding.actions {
             match action.as_str() {
                 "Deny" if self.denial.is_none() => {
-                    self.denial = Some(bound.denial(view, SUBJECT, failure.reason, message))
+                    self.denial = Some(denial(bound, view, failure.reason, message))
                 }
                 "Warn" => {
                     let warning = format!(
@@ -91,6 +91,19 @@ impl Outcome {
             }
         }
     }
+}
+
+fn denial(bound: &Bound, view: &View<'_>, reason: Reason, why: &str) -> Status {
+    let code = match reason {
+        Reason::Forbidden => 403,
+        Reason::Unauthorized => 401,
+        Reason::RequestEntityTooLarge => 413,
+        _ => 422,
+    };
+    let message = bound.denial(SUBJECT, why);
+    let mut status = Status { code, reason, ..view.forbidden(&message) };
+    status.details_mut().causes.push(Cause { message, ..Cause::default() });
+    status
 }
 
 /// Evaluates a policy with one parameter object, and records its audit annotations.

@@ -128,7 +128,8 @@ impl<'a> View<'a> {
             return Ok(after);
         }
         // The matched version may lack fields of the request's, so only the difference is carried over.
-        let before = Box::pin(objects.translate(self.kind, kind, Value::clone(&self.object))).await?;
+        let before = with_defaults(self.kind, &self.object)?;
+        let before = Box::pin(objects.translate(self.kind, kind, before)).await?;
         let mut object = self.review.object.clone();
         json_patch::patch(&mut object, &json_patch::diff(&before, &after)).map_err(Status::internal)?;
         Ok(object)
