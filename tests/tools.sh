@@ -57,6 +57,14 @@ install_python_client() {
   "$python/bin/python" -m pip install --quiet --disable-pip-version-check 'kubernetes==36.*' 'pyjwt[crypto]==2.*' grpcio-health-checking
 }
 
+# kopf, for the system's Python, which a test mounts into a pod.
+install_kopf() {
+  [ -d "$ISOPOD_TEST_TOOLS/kopf/kopf" ] && return
+  say "installing kopf"
+  "$ISOPOD_TEST_TOOLS/python/bin/python" -m pip --python /usr/bin/python3 install --quiet --disable-pip-version-check \
+    --target "$ISOPOD_TEST_TOOLS/kopf" 'kopf==1.*'
+}
+
 # apt_install PACKAGE...: installs the missing ones without starting any daemon. Fails without root or apt.
 apt_install() {
   dpkg -s "$@" >/dev/null 2>&1 && return
@@ -128,12 +136,14 @@ install_tools() {
   install_python_client
   if install_host_tools; then
     filters+=(--include-ignored)
+    install_kopf
   else
     skip "tests marked 'needs root' need root, dockerd, busybox, ip, nft, dig and Python's grpc and websockets"
   fi
   if ! apt_install pebble nghttp2-client || ! conda_install grpcurl grpcurl; then
     skip "tests of public listeners need pebble, h2load and micromamba" ::public_clients_
   fi
+  command -v openssl >/dev/null || apt_install openssl || skip "tests of webhooks need openssl" admission::
   install_servers ||
     skip "tests against Redis, PostgreSQL and S3 need micromamba" ::redis_server_ ::postgres_server_ ::s3_server_
   install_browser || skip "the browser test of the dashboard needs npm and Debian's chromium" ::chromium_

@@ -2,6 +2,7 @@
 //!
 //! Both run at the same time and take each load in alternating rounds, because the speed of a shared machine drifts.
 
+pub(crate) mod admission;
 mod control_plane;
 mod lists;
 mod watches;

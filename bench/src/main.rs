@@ -94,6 +94,8 @@ enum Benchmark {
     Start,
     /// API creates, gets, patches, deletes, lists and watches, compared with kube-apiserver
     Api(api::Kubernetes),
+    /// Pod creates with Pod Security, a quota and a CEL policy, compared with kube-apiserver
+    Admission(api::Kubernetes),
     /// The API with 100,000 objects and with 10,000 watchers
     #[command(alias = "crowd")]
     Scale,
@@ -190,6 +192,7 @@ async fn measure(bench: &Bench, benchmark: Benchmark) -> anyhow::Result<Vec<Figu
     match benchmark {
         Benchmark::Start => start::run(bench).await,
         Benchmark::Api(kubernetes) => api::run(bench, &kubernetes).await,
+        Benchmark::Admission(kubernetes) => api::admission::run(bench, &kubernetes).await,
         Benchmark::Scale => scale::run(bench).await,
         Benchmark::Fleet(args) => fleet::run(bench, &args).await,
         Benchmark::Backup => backup::run(bench).await,

@@ -269,8 +269,8 @@ fn a_node_is_drained_as_far_as_budgets_allow_and_takes_pods_again() {
     cluster.kubectl(&["delete", "deployment,pdb", "web"]).ok();
 }
 
-/// What charts often ship of the kinds that are stored without effect. `kinds.rs` has an object of each.
-const INERT: &str = "
+/// Kinds that charts often ship beside their workloads. `kinds.rs` has an object of each.
+const SHIPPED: &str = "
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata: {name: web}
@@ -310,18 +310,14 @@ webhooks:
 ";
 
 #[test]
-fn kinds_that_charts_ship_are_stored_with_a_warning_and_listed() {
+fn kinds_that_charts_ship_are_stored_and_listed() {
     let cluster = Cluster::start();
-    let kinds: Vec<&str> = INERT.lines().filter_map(|line| line.strip_prefix("kind: ")).collect();
-    let first = cluster.kubectl_with(&["apply", "-f", "-"], INERT);
+    let kinds: Vec<&str> = SHIPPED.lines().filter_map(|line| line.strip_prefix("kind: ")).collect();
+    let first = cluster.kubectl_with(&["apply", "-f", "-"], SHIPPED);
     assert!(first.success, "{}", first.stderr);
     assert_eq!(first.stdout.matches(" created").count(), kinds.len(), "{}", first.stdout);
-    for kind in &kinds {
-        // Both kinds of webhook are named together.
-        let named = if kind.ends_with("WebhookConfiguration") { "admission webhooks" } else { kind };
-        assert_has(&first.stderr, &[&format!("Warning: {named} ")]);
-    }
-    let again = apply(&cluster, INERT);
+    assert_has(&first.stderr, &["Warning: PodTemplate "]);
+    let again = apply(&cluster, SHIPPED);
     assert_eq!(again.matches(" unchanged").count(), kinds.len(), "{again}");
     for (kind, parts) in [("ingress", &["CLASS", "HOSTS", "web.test", "80"][..]), ("quota", &["pods: 0/10"])]
     {
@@ -329,6 +325,6 @@ fn kinds_that_charts_ship_are_stored_with_a_warning_and_listed() {
     }
     assert_has(&cluster.kubectl(&["describe", "ingress", "web"]).ok(), &["web.test"]);
     assert_has(&cluster.kubectl(&["explain", "ingress.spec.rules.http.paths"]).ok(), &["pathType"]);
-    let deleted = cluster.kubectl_with(&["delete", "-f", "-", "--timeout=60s"], INERT).ok();
+    let deleted = cluster.kubectl_with(&["delete", "-f", "-", "--timeout=60s"], SHIPPED).ok();
     assert_eq!(deleted.matches(" deleted").count(), kinds.len(), "{deleted}");
 }

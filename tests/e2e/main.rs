@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "the helpers of tests may stop at the first surprise, as tests do")]
 
 mod addresses;
+mod admission;
 mod apply;
 mod audit;
 mod backups;

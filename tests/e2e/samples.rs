@@ -23,7 +23,7 @@ pub(crate) fn build(out: &Path, names: &[&str]) {
 #[test]
 fn samples_and_guests_build_from_their_sources() {
     let out = tempfile::tempdir().expect("a temporary folder");
-    let samples = ["hello", "greeter", "keeper", "batch-core"];
+    let samples = ["hello", "greeter", "keeper", "batch-core", "webhook"];
     let of_tests = ["stranger", "tool", "unruly", "conform", "command3", "service3", "posix"];
     let guests = [&samples[..], &of_tests].concat();
     build(out.path(), &guests);
