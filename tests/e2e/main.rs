@@ -64,6 +64,7 @@ mod node_access;
 mod node_life;
 mod nodes;
 mod numbers;
+mod observability;
 mod oidc;
 mod operators;
 mod outages;
