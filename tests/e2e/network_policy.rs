@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::docker_hosts::{PEER, docker_node, docker_pod, exec, peer, pod_ip, service};
 use crate::kubectl::assert_has;
+use crate::tenants::{from_its_node, web_server};
 
 /// An external client that no policy allows.
 const OUTSIDER: u8 = 3;
@@ -70,9 +71,9 @@ fn role(name: &str) -> Value {
     json!({"matchLabels": {"role": name}})
 }
 
-/// A `wasi:http` request of a pod. The API's proxy reaches that pod as its node, whatever the policies.
+/// A `wasi:http` request of a client pod.
 fn fetch(lan: &Lan, role: &str, target: &str) -> String {
-    lan.k(&format!("get --raw /api/v1/namespaces/default/pods/{role}-http/proxy/fetch?{target}/count"))
+    from_its_node(lan, ("default", &format!("{role}-http")), &format!("fetch?{target}/count")).unwrap()
 }
 
 #[track_caller]
@@ -160,7 +161,8 @@ fn check_clients(lan: &Lan) {
         lan.curl(CLIENT, &args).unwrap();
         assert_has(&lan.curl(OUTSIDER, &args).unwrap_err(), &["403", "ingress is denied by a NetworkPolicy"]);
     }
-    lan.curl(1, &[&format!("{}/count", pod_ip(lan, "http-1"))]).expect("a pod's own node is always allowed");
+    from_its_node(lan, ("default", "http-1"), "count").expect("a pod's own node is always allowed");
+    lan.k("get --raw /api/v1/namespaces/default/pods/http-2/proxy/count");
 }
 
 fn check_reports(lan: &Lan, object: &str, node: &str, phase: &str) {
@@ -188,7 +190,7 @@ fn check_egress(lan: &Lan) {
     check_pods(lan, "egress");
     check_reports(lan, "pod/stranger-http", "n1", "egress");
     std::fs::write(lan.path("count"), "outside\n").unwrap();
-    let _servers = [CLIENT, OUTSIDER].map(|host| crate::tenants::web_server(lan, host));
+    let _servers = [CLIENT, OUTSIDER].map(|host| web_server(lan, host));
     await_fetch(lan, "friend", "192.0.2.100:9000", "200");
     await_fetch(lan, "friend", "192.0.2.3:9000", "no response");
     await_fetch(lan, "stranger", "192.0.2.100:9000", "no response");

@@ -23,6 +23,19 @@ pub(super) fn web_server(lan: &Lan, host: u8) -> Running {
     Running(command.args(["httpd", "-f", "-p", "9000", "-h"]).arg(lan.path("")).spawn().unwrap())
 }
 
+/// Requests a path of a pod from its own node, which every policy allows.
+pub(super) fn from_its_node(lan: &Lan, (namespace, pod): (&str, &str), path: &str) -> Result<String, String> {
+    // One kubectl for each pod, not for each request.
+    let known = lan.path(&format!("{namespace}.{pod}.place"));
+    let place = std::fs::read_to_string(&known).unwrap_or_else(|_| {
+        let place = lan.k(&format!("get pod {pod} -n {namespace} -o jsonpath={{.spec.nodeName}},{{.status.podIP}}"));
+        std::fs::write(&known, &place).unwrap();
+        place
+    });
+    let (node, address) = place.split_once(',').unwrap();
+    lan.curl(node[1..].parse().unwrap(), &["--globoff", &format!("{address}/{path}")])
+}
+
 /// A client with a tenant's kubeconfig.
 struct Tenant<'a> {
     lan: &'a Lan,
@@ -89,9 +102,8 @@ impl Table {
 }
 
 /// A `wasi:http` request of a pod; `Ok` for status 200.
-fn fetch(lan: &Lan, (namespace, pod): (&str, &str), target: &str) -> Result<String, String> {
-    let response =
-        lan.k(&format!("get --raw /api/v1/namespaces/{namespace}/pods/{pod}/proxy/fetch?{target}/count"));
+fn fetch(lan: &Lan, pod: (&str, &str), target: &str) -> Result<String, String> {
+    let response = from_its_node(lan, pod, &format!("fetch?{target}/count")).unwrap();
     if response.starts_with("200") { Ok(response) } else { Err(response) }
 }
 
@@ -166,15 +178,8 @@ fn check_pods(red: &Tenant<'_>, table: &mut Table) {
         pod["metadata"]["annotations"] = json!({"isopod.dev/egress": rule});
         table.denied(rule, succeeded(red.apply(&pod)), "egress to the node or link-local addresses");
     }
-    let read = format!(
-        "kubectl get --raw /api/v1/namespaces/red/pods/p1/proxy/read?{}",
-        red.lan.path("count").display()
-    );
-    let read = red.run(&read, "");
-    assert!(
-        !read.stdout.contains("mock") && (read.stdout.clone() + &read.stderr).contains("NotFound"),
-        "{read:?}"
-    );
+    let read = format!("read?{}", red.lan.path("count").display());
+    table.denied("a file of the node", from_its_node(red.lan, ("red", "p1"), &read), "NotFound");
 
     // Only the node's program listens on that port.
     red.apply(&red.pod("probed", container(json!({"readinessProbe": {"tcpSocket": {"port": 9000}}})))).ok();
