@@ -28,7 +28,8 @@ pub(super) fn from_its_node(lan: &Lan, (namespace, pod): (&str, &str), path: &st
     // One kubectl for each pod, not for each request.
     let known = lan.path(&format!("{namespace}.{pod}.place"));
     let place = std::fs::read_to_string(&known).unwrap_or_else(|_| {
-        let place = lan.k(&format!("get pod {pod} -n {namespace} -o jsonpath={{.spec.nodeName}},{{.status.podIP}}"));
+        let place =
+            lan.k(&format!("get pod {pod} -n {namespace} -o jsonpath={{.spec.nodeName}},{{.status.podIP}}"));
         std::fs::write(&known, &place).unwrap();
         place
     });
@@ -104,7 +105,7 @@ impl Table {
 /// A `wasi:http` request of a pod; `Ok` for status 200.
 fn fetch(lan: &Lan, pod: (&str, &str), target: &str) -> Result<String, String> {
     let response = from_its_node(lan, pod, &format!("fetch?{target}/count")).unwrap();
-    if response.starts_with("200") { Ok(response) } else { Err(response) }
+    if response.starts_with("200") { Ok(response) } else { Err(response.replace("not sent", "no response")) }
 }
 
 fn pod_ip(lan: &Lan, namespace: &str, pod: &str) -> String {
