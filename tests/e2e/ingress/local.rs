@@ -22,7 +22,7 @@ fn one_node_serves_what_ingresses_name_and_refuses_bad_input() {
 
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/../samples/hello/hello.wasm");
     let deployed = cluster.isopod(&["run", sample, "--name", "shop", "--host", "shop.test"]).ok();
-    assert_has(&deployed, &["ingress.networking.k8s.io/shop", "Public URL: http://shop.test:"]);
+    assert_has(&deployed, &["ingress/shop created", "Public URL: http://shop.test:"]);
     await_response(&cluster, "shop.test", "/a?b", "You asked for /a?b");
     cluster.await_field("ingress/shop", "{.status.loadBalancer.ingress[*].ip}", "127.0.0.1");
     assert_has(
