@@ -210,6 +210,10 @@ fn pushes_leave_the_store_its_disk_space() {
     let push = |seed| cluster.isopod(&["push", &variant(directory.path(), seed, 6 << 20), "app:v1"]);
     let refused = (0..20).map(push).find(|pushed| !pushed.success).expect("the disk fills up").err();
     assert!(refused.contains("reserved for the cluster's store"), "{refused}");
+    let pruned = cluster.isopod(&["image", "prune"]).ok();
+    assert!(pruned.contains(" MiB"), "{pruned}");
+    push(21).ok();
+    assert!((22..40).map(push).any(|pushed| !pushed.success));
     let file = directory.path().join("value");
     fs::write(&file, "x".repeat(500_000)).unwrap();
     for number in 0..8 {
@@ -218,9 +222,6 @@ fn pushes_leave_the_store_its_disk_space() {
             .ok();
     }
     cluster.kubectl(&["get", "--raw", "/readyz"]).ok();
-    let pruned = cluster.isopod(&["image", "prune"]).ok();
-    assert!(pruned.contains(" MiB"), "{pruned}");
-    push(21).ok();
 }
 
 #[test]

@@ -256,7 +256,7 @@ fn answer(shared: &Shared, mut stream: TcpStream) -> std::io::Result<()> {
 }
 
 fn last(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or_default()
+    path.split('?').next().and_then(|path| path.rsplit('/').next()).unwrap_or_default()
 }
 
 /// The digest of a file, by a tool that is not ours.
