@@ -13,7 +13,7 @@ use super::backends::{PASSWORD, WRONG_PASSWORD, isolated};
 #[test]
 #[ignore = "needs root"]
 fn s3_server_keeps_scheduled_backups() {
-    isolated(|cluster, backends| {
+    isolated(|_, backends| {
         let (_s3, directory) = (backends.s3(), tempfile::tempdir().unwrap());
         let directory = directory.path();
         fs::write(directory.join("passphrase"), "correct horse").unwrap();
@@ -29,19 +29,16 @@ fn s3_server_keeps_scheduled_backups() {
         let refused = member(WRONG_PASSWORD);
         eventually("the refusal is logged", || log().contains("403 Forbidden").then_some(()).ok_or_else(log));
         assert!(!log().contains(WRONG_PASSWORD));
+        // A custom section of 16 MiB, so that the upload has more than one part.
+        let mut large = include_bytes!("../../../samples/hello/hello.wasm").to_vec();
+        large.extend([0, 0x80, 0x80, 0x80, 0x08]);
+        large.resize(large.len() + (16 << 20), 0);
+        fs::write(directory.join("large.wasm"), large).unwrap();
+        let push = ["push", "large.wasm", "--kubeconfig", "data/admin.kubeconfig"];
+        run(Command::new(isopod()).current_dir(directory).args(push), "").ok();
         drop(refused);
 
-        // More than one part of an upload.
         let _member = member(PASSWORD);
-        fs::write(directory.join("value"), vec![b'x'; 1_000_000]).unwrap();
-        let on_member = format!("--kubeconfig={}", directory.join("data/admin.kubeconfig").display());
-        let from_file = format!("--from-file={}", directory.join("value").display());
-        eventually("it is ready", || succeeded(cluster.kubectl(&[&on_member, "get", "--raw", "/readyz"])));
-        for number in 0..14 {
-            cluster
-                .kubectl(&[&on_member, "create", "secret", "generic", &format!("s{number}"), &from_file])
-                .ok();
-        }
         let mut seen = BTreeSet::new();
         eventually("three were written, and the two newest are left", || {
             let listing = run(&mut backends.s3_request("", "archive?prefix=cluster"), "").ok();
