@@ -219,7 +219,8 @@ fn fill<T>(server: &Server, mut seen: impl FnMut(Outcome) -> Option<T>) -> T {
 /// Flips one bit in the middle of what the log holds, long before its end.
 fn flip_bit(path: &Path) {
     let mut bytes = fs::read(path).expect("it can be read");
-    let end = bytes.iter().rposition(|byte| *byte != 0).expect("the log is not empty");
+    // The last sector of an encrypted file holds its length, and is never zero.
+    let end = bytes[..bytes.len() - 512].iter().rposition(|byte| *byte != 0).expect("the log is not empty");
     bytes[end / 2] ^= 0x10;
     fs::write(path, bytes).expect("it can be written");
 }

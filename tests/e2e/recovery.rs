@@ -116,7 +116,9 @@ fn a_damaged_log_names_file_and_offset_and_nothing_is_lost() {
     cluster.kill();
     let log = largest(&cluster.data_dir().join("store"));
     let whole = std::fs::read(&log).expect("the log can be read");
-    let written = whole.iter().rposition(|byte| *byte != 0).expect("the log is not empty");
+    // The last sector of an encrypted file holds its length, and is never zero.
+    let written =
+        whole[..whole.len() - 512].iter().rposition(|byte| *byte != 0).expect("the log is not empty");
     let mut file = std::fs::OpenOptions::new().write(true).open(&log).expect("the log can be opened");
     file.seek(SeekFrom::Start(written as u64 / 2)).expect("a place in the log");
     file.write_all(&[whole[written / 2] ^ 0xff]).expect("written");
