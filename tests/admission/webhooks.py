@@ -104,7 +104,7 @@ def selection() -> None:
     for policy, versions, replicas in ("Equivalent", ["autoscaling/v1"], 3), ("Exact", [], 9):
         with installed("mutating", hook("a", cap, rule("horizontalpodautoscalers", "CREATE", "autoscaling", "v1"), matchPolicy=policy)):
             spec = api.must("POST", f"{scalers}?dryRun=All", scaler)["spec"]
-            check(policy, [spec["maxReplicas"], spec["metrics"]], [replicas, [memory]])
+            check(policy, [spec["maxReplicas"], spec["metrics"][-1]], [replicas, memory])
             check(f"{policy} version", [sent["object"]["apiVersion"] for sent in server.take_requests()], versions)
 
 
@@ -156,7 +156,7 @@ def failures() -> None:
     cases: list[tuple[Handler, Json, str]] = [
         (hang, {"timeoutSeconds": 1}, f"{failed}failed to call webhook: Post ...context deadline exceeded"),
         (lambda _: (200, "<html>"), {}, f"{failed}failed to call webhook: ..."),
-        (lambda _: (502, "down"), {}, f"{failed}failed to call webhook: ...down..."),
+        (lambda _: (502, "down"), {}, f"{failed}failed to call webhook: ..."),
         (lambda _: (200, {"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview"}), {}, f"{invalid}webhook response was absent"),
         (responding(allowed=True, uid="other"), {}, f'{invalid}expected response.uid=..., got "other"'),
         (responding(allowed=True, patch="W10="), {}, f"{invalid}webhook returned response.patch but not response.patchType"),

@@ -106,8 +106,7 @@ fn kopf_serves_webhooks_over_tls_from_a_pod_that_the_member_has_no_route_to() {
     openssl.current_dir(tls.path()).args(request.split(' ')).args(["-out", "tls.crt", "-keyout", "tls.key"]);
     run(&mut openssl, "").ok();
 
-    let command =
-        "PYTHONPATH=/kopf exec /usr/bin/python3 -m kopf run --standalone -A /admission/kopf_operator.py";
+    let command = "USER=kopf PYTHONPATH=/kopf exec /usr/bin/python3 -m kopf run --standalone -A /admission/kopf_operator.py";
     let mut pod = docker_pod("kopf", 2, command);
     let kopf = Path::new(&std::env::var("ISOPOD_TEST_TOOLS").expect("tests/run sets it")).join("kopf");
     for (name, path) in [("kopf", kopf.as_path()), ("admission", Path::new(SCRIPTS)), ("tls", tls.path())] {
