@@ -71,7 +71,7 @@ impl Upstream {
         if let Some(index) = (state.failures % (state.members.len() + 1)).checked_sub(1) {
             config.cluster_url = state.members[index].clone();
         }
-        let client = Client::try_from(config).context("cannot create an API client")?;
+        let client = client::connect(config)?;
         state.client = Some(client.clone());
         Ok((client, state.failures))
     }
