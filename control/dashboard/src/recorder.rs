@@ -202,11 +202,12 @@ async fn check_replacements(state: &State, displaced: &mut Vec<Displaced>) {
             return !is_unneeded && lost.since.elapsed() < REPLACEMENT_TIMEOUT;
         }
         let text = format!(
-            "{} of {}/{} replaced {:.1} s after the loss of its node",
+            "{} of {}/{} replaced {:.1} s after the loss of {}",
             if lost.pods == 1 { "1 pod".to_owned() } else { format!("{} pods", lost.pods) },
             lost.namespace,
             lost.workload,
-            lost.since.elapsed().as_secs_f64()
+            lost.since.elapsed().as_secs_f64(),
+            lost.node
         );
         let id = format!("pods/{}/{}", lost.controller, lost.revision.0);
         record(state, EntryKind::PodsReplaced, id, &lost.namespace, text);

@@ -153,7 +153,7 @@ async function everyPageShowsTheCluster({ page }: Scene): Promise<void> {
     const stop = [load("api.shop", "/fetch?web.default/", 100), load("api.shop", "/trap", 500)];
     await visit(page, "map");
     await page.getByRole("img", { name: /^api to web: [\d.]+\/s, p95/ }).waitFor();
-    await page.getByRole("img", { name: /^Ingress to api: .*% err/ }).waitFor();
+    await page.getByRole("img", { name: /^Ingress to api: .*% errors/ }).waitFor();
     for (const [view, text] of [
         ["map", /Failing\s+1/],
         ["overview", "1 pod failing"],
@@ -267,7 +267,7 @@ async function thePageSurvivesFailovers({ cluster, page }: Scene): Promise<void>
     await see(page, new RegExp(`was elected leader in term \\d+, replacing ${leader}`));
     cluster.signal("node-2", "SIGKILL");
     await see(page, "Node node-2 is not ready");
-    await see(page, /of \S+ replaced [\d.]+ s after the loss of its node/);
+    await see(page, /of \S+ replaced [\d.]+ s after the loss of /);
     await visit(page, "overview");
     await see(page, "1 member unhealthy, 1 node not ready");
     await see(page.getByRole("status"), "Live");

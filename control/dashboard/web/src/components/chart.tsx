@@ -23,6 +23,9 @@ export const REQUESTS: Metric = {
     ],
 };
 
+export const ERRORS: Metric = { format: rate, series: REQUESTS.series.slice(1) };
+export const TOTAL: Metric = { format: rate, series: REQUESTS.series.slice(0, 1) };
+
 export const LATENCY: Metric = {
     format: latency,
     series: [

@@ -11,8 +11,8 @@ import { servicesOf, type Workload } from "../workloads";
 
 /** More edges are unreadable; the busiest are shown. */
 export const EDGES_MAX = 60;
-const BOX = { width: 148, height: 50 };
-const LABEL = { width: 92, height: 34 };
+const BOX = { width: 140, height: 50 };
+const LABEL = { width: 76, height: 46 };
 const OUTSIDE = { ingress: "Ingress", external: "External clients", other: "Other callers" };
 
 interface Box {
@@ -64,7 +64,7 @@ function connect(edges: Edge[], workloads: Workload[], services: Service[]): Lin
 
 function arrange(links: Link[]): Graph<GraphLabel, NodeLabel, EdgeLabel> {
     const graph = new Graph<GraphLabel, NodeLabel, EdgeLabel>({ multigraph: true });
-    graph.setGraph({ rankdir: "LR", nodesep: 22, edgesep: 14, ranksep: 44, marginx: 8, marginy: 8 });
+    graph.setGraph({ rankdir: "LR", nodesep: 30, edgesep: 16, ranksep: 76, marginx: 8, marginy: 8 });
     for (const { id, from, to } of links) {
         graph.setNode(from.id, { ...BOX }).setNode(to.id, { ...BOX });
         graph.setEdge(from.id, to.id, { ...LABEL, labelpos: "c" }, id);
@@ -97,18 +97,20 @@ function EdgeShape({
         points[0] = { x: (source.x ?? 0) + side, y: source.y ?? 0 };
         points[points.length - 1] = { x: (target.x ?? 0) - side, y: target.y ?? 0 };
     }
+    // The line is level where it passes a label, and bends in the gaps on both sides.
+    const level = (index: number): number =>
+        from.id === to.id || index === 0 || index === points.length - 1 ? 0 : (Math.sign(side) * LABEL.width) / 2;
     const curve = points.map(({ x, y }, index) => {
         const previous = points[index - 1];
-        // Beside a label the line stays level, and it bends in the gaps between ranks.
-        const bend = previous && (index === 1 ? previous.x + Math.sign(side) * 16 : x - Math.sign(side) * 16);
-        return previous ? `C${bend},${previous.y} ${bend},${y} ${x},${y}` : `M${x},${y}`;
+        if (!previous) return `M${x},${y}`;
+        const [start, end] = [previous.x + level(index - 1), x - level(index)];
+        return `H${start}C${(start + end) / 2},${previous.y} ${(start + end) / 2},${y} ${end},${y}`;
     });
+    const errors = edge.errors ? [`${percent(edge.errors, edge.requests)} errors`] : [];
     const lines = edge.requests
-        ? [
-              rate(edge.requests) + (edge.errors ? ` · ${percent(edge.errors, edge.requests)} err` : ""),
-              `p95 ${latency(edge.p95)}`,
-          ]
+        ? [rate(edge.requests), ...errors, `p95 ${latency(edge.p95)}`]
         : [`${number(edge.connections)} conn/s`, "TCP"];
+    const height = 8 + 13 * lines.length;
     const tone = toneOf(edge);
     return (
         <g class={`edge ${tone}`} role="img" aria-label={`${from.name} to ${to.name}: ${lines.join(", ")}`}>
@@ -118,11 +120,16 @@ function EdgeShape({
                 marker-end={`url(#arrow-${tone})`}
             />
             <g transform={`translate(${label.x},${label.y})`}>
-                <rect x={-LABEL.width / 2} y={-LABEL.height / 2} {...LABEL} rx={6} />
-                <text y={-2}>{lines[0]}</text>
-                <text y={11} class="detail">
-                    {lines[1]}
-                </text>
+                <rect x={-LABEL.width / 2} y={-height / 2} width={LABEL.width} height={height} rx={6} />
+                {lines.map((line, index) => (
+                    <text
+                        key={index}
+                        y={14 + 13 * index - height / 2}
+                        class={index === lines.length - 1 ? "detail" : ""}
+                    >
+                        {line}
+                    </text>
+                ))}
             </g>
         </g>
     );
@@ -139,7 +146,7 @@ function BoxShape({ box: { name, namespace, workload }, at }: { box: Box; at: No
             <rect {...BOX} rx={8} />
             <circle cx={15} cy={namespace ? 18 : 25} r={4} />
             <text x={26} y={namespace ? 22 : 29}>
-                {shorten(name, 16)}
+                {shorten(name, 15)}
             </text>
             {namespace && (
                 <text x={11} y={39} class="detail">

@@ -5,7 +5,7 @@ import { clock } from "../format";
 import type { Status } from "../objects";
 import type { Point, TimelineEntry } from "../types";
 import { Badge, Table } from "./basics";
-import { Chart, REQUESTS } from "./chart";
+import { Chart, ERRORS, TOTAL } from "./chart";
 
 const KINDS: Record<TimelineEntry["kind"], Status & { lane: string }> = {
     fault: { label: "Fault", tone: "muted", lane: "Faults" },
@@ -26,6 +26,7 @@ export function Timeline({
 }): JSX.Element {
     const lanes = [...(entries.some(({ kind }) => kind === "fault") ? ["Faults"] : []), "Leader", "Nodes", "Pods"];
     const [start, end] = span;
+    const marks = entries.map(({ at, kind }) => ({ at, tone: KINDS[kind].tone }));
     return (
         <>
             <div class="lanes" aria-hidden="true">
@@ -47,13 +48,8 @@ export function Timeline({
                     </div>
                 ))}
             </div>
-            <Chart
-                metric={REQUESTS}
-                points={points}
-                span={span}
-                height={220}
-                marks={entries.map(({ at, kind }) => ({ at, tone: KINDS[kind].tone }))}
-            />
+            <Chart metric={ERRORS} points={points} span={span} marks={marks} height={130} />
+            <Chart metric={TOTAL} points={points} span={span} marks={marks} height={130} />
         </>
     );
 }

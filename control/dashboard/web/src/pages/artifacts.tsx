@@ -52,7 +52,7 @@ export function ArtifactsPage(): JSX.Element {
         </span>,
         image.tags.length ? <Chips items={image.tags} /> : <span class="subtle">Untagged</span>,
         image.platform ?? NONE,
-        image.imports?.length ? <Imports imports={image.imports} /> : NONE,
+        image.imports?.length ? <Imports imports={image.imports.toSorted()} /> : NONE,
         workloads.data && <Users image={image} workloads={workloads.data} />,
         bytes(image.size),
         image.pushed ? age(image.pushed) : NONE,

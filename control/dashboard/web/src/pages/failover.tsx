@@ -13,9 +13,7 @@ import type { Point, TimelineEntry } from "../types";
 /** The number of events behind a series of rates. */
 function total(points: Point[], field: "requests" | "errors"): number {
     const seconds = (index: number): number => ((points[index]?.at ?? 0) - (points[index - 1]?.at ?? Infinity)) / 1000;
-    return Math.round(
-        sum(points.map((point, index) => point[field] * Math.max(0, seconds(index) > 0 ? seconds(index) : seconds(1)))),
-    );
+    return Math.round(sum(points.map((point, index) => point[field] * Math.max(0, seconds(index || 1)))));
 }
 
 export function FailoverPage(): JSX.Element {

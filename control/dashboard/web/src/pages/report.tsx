@@ -73,7 +73,7 @@ export function ReportPage({ report }: { report: Report }): JSX.Element {
             </div>
             <Card title="Timeline">
                 <Timeline entries={entries} points={points} span={span} />
-                <Chart metric={LATENCY} points={points} span={span} />
+                <Chart metric={LATENCY} points={points} span={span} height={130} />
             </Card>
             <Card title="Effect of each fault">
                 <Table

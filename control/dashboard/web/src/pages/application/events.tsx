@@ -4,7 +4,7 @@ import type { JSX } from "preact";
 import { collection, list } from "../../api";
 import { Card, Empty, Loaded } from "../../components/basics";
 import { EventTable, ObjectLink } from "../../components/events";
-import { age } from "../../format";
+import { age, count } from "../../format";
 import { eventTime, newestFirst } from "../../objects";
 import { type Polled, usePoll } from "../../poll";
 import type { ClusterEvent } from "../../types";
@@ -56,10 +56,35 @@ export function EventsTab({ workload }: { workload: Workload }): JSX.Element {
     );
 }
 
+/** Groups trap events by their cause and backtrace, keeping their order. */
+function groupTraps(events: ClusterEvent[]): [string, ClusterEvent[]][] {
+    const groups = new Map<string, ClusterEvent[]>();
+    for (const event of events.filter(({ reason }) => reason === "Trapped" || reason === "OOMKilled")) {
+        const trace = event.message?.replace(/^[^:\n]* because (of a trap: )?/, "") ?? "";
+        groups.set(trace, [...(groups.get(trace) ?? []), event]);
+    }
+    return [...groups].slice(0, TRAPS_MAX);
+}
+
+function Trap({ trace, events }: { trace: string; events: ClusterEvent[] }): JSX.Element | null {
+    const [latest] = events;
+    if (!latest) return null;
+    const pods = new Set(events.map(({ involvedObject }) => involvedObject.name));
+    return (
+        <div class="trap">
+            <p class="subtle">
+                In {count(pods.size, "pod")}, most recently {age(eventTime(latest))} ago in{" "}
+                <ObjectLink {...latest.involvedObject} />
+            </p>
+            <pre>{trace}</pre>
+        </div>
+    );
+}
+
 export function TrapsTab({ workload }: { workload: Workload }): JSX.Element {
     function traps(events: ClusterEvent[]): JSX.Element {
-        const found = events.filter(({ reason }) => reason === "Trapped" || reason === "OOMKilled").slice(0, TRAPS_MAX);
-        if (!found.length)
+        const groups = groupTraps(events);
+        if (!groups.length)
             return (
                 <Empty title="No traps in the last hour">
                     When a component panics or traps, its backtrace appears here.
@@ -67,14 +92,8 @@ export function TrapsTab({ workload }: { workload: Workload }): JSX.Element {
             );
         return (
             <div class="body">
-                {found.map((event) => (
-                    <div key={event.metadata.uid} class="trap">
-                        <div class="row spread">
-                            <ObjectLink {...event.involvedObject} />
-                            <span class="subtle">{age(eventTime(event))} ago</span>
-                        </div>
-                        <pre>{event.message}</pre>
-                    </div>
+                {groups.map(([trace, group]) => (
+                    <Trap key={trace} trace={trace} events={group} />
                 ))}
             </div>
         );

@@ -19,7 +19,7 @@ function Imports({ container: { name, image } }: { container: Container }): JSX.
                     if (imports?.length)
                         return (
                             <div class="body">
-                                <Chips items={imports} />
+                                <Chips items={imports.toSorted()} />
                             </div>
                         );
                     return (

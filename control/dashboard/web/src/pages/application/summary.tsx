@@ -18,9 +18,16 @@ export function usePods({ metadata, podQuery }: Workload): Polled<Pod[]> {
     return usePoll(path, () => list<Pod>(path));
 }
 
-/** Shows what is between backticks as code. */
+/** Shows what is between backticks as code. Further lines are a backtrace, which has its own tab. */
 function Sentence({ text }: { text: string }): JSX.Element {
-    return <p>{text.split("`").map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part))}</p>;
+    const [line = "", ...more] = text.split("\n");
+    const parts = line.split("`").map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part));
+    return (
+        <p title={more.length ? text : undefined}>
+            {parts}
+            {more.length > 0 && " …"}
+        </p>
+    );
 }
 
 export function SummaryTab({ workload, services }: { workload: Workload; services?: Service[] }): JSX.Element {
