@@ -2,8 +2,10 @@
 //!
 //! Each path is tried by a friend, whom the policy allows, and by a stranger, whom it does not.
 
+use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
+use isopod_tests::command::Running;
 use isopod_tests::lan::{CLIENT, Lan, succeeded};
 use isopod_tests::{eventually, run};
 use serde_json::{Value, json};
@@ -112,8 +114,12 @@ fn from_sockets(lan: &Lan, name: &str, role: &str) -> Vec<String> {
         .collect();
     lan.apply(&wasm_pod(name, role, 1, &json!(containers)));
     lan.k(&format!("wait pod/{name} --for=jsonpath={{.status.phase}}=Succeeded --timeout=60s"));
-    let lines: Vec<String> =
-        lan.k(&format!("logs {name} --all-containers")).lines().map(str::to_owned).collect();
+    let lines: Vec<String> = lan
+        .k(&format!("logs {name} --all-containers"))
+        .lines()
+        .filter(|line| !line.is_empty())
+        .map(str::to_owned)
+        .collect();
     assert_eq!(lines.len(), containers.len(), "{lines:?}");
     lines
 }
@@ -179,7 +185,22 @@ fn check_reports(lan: &Lan, object: &str, node: &str, phase: &str) {
     });
 }
 
+/// A connection of the stranger to the other node, whose process ends when the connection does.
+fn hold_connection(lan: &Lan) -> Running {
+    const SCRIPT: &str = "import socket; s = socket.create_connection(('wasm-2', 7946)); s.send(b'hi\\n'); \
+                          print(s.recv(9).decode(), flush=True); s.recv(9)";
+    eventually("the stranger connects", || {
+        let mut command = lan.kubectl_at(lan.api);
+        command.args(["exec", "stranger", "--", "/usr/bin/python3", "-c", SCRIPT]);
+        let mut held = Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+        let mut reply = String::new();
+        BufReader::new(held.0.stdout.as_mut().unwrap()).read_line(&mut reply).unwrap();
+        if reply == "hi, hi\n" { Ok(held) } else { Err(reply) }
+    })
+}
+
 fn check_egress(lan: &Lan) {
+    let mut held = hold_connection(lan);
     policy(lan, "egress", &json!({"podSelector": role("stranger"), "policyTypes": ["Egress"]}));
     let peers = json!([{"podSelector": role("server")}, {"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.3/32"]}}]);
     policy(
@@ -187,6 +208,7 @@ fn check_egress(lan: &Lan) {
         "friends",
         &json!({"podSelector": role("friend"), "policyTypes": ["Egress"], "egress": [{"to": peers}]}),
     );
+    eventually("the open connection is reset", || held.0.try_wait().unwrap().ok_or_else(String::new));
     check_pods(lan, "egress");
     check_reports(lan, "pod/stranger-http", "n1", "egress");
     std::fs::write(lan.path("count"), "outside\n").unwrap();

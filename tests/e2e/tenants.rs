@@ -180,7 +180,7 @@ fn check_pods(red: &Tenant<'_>, table: &mut Table) {
         table.denied(rule, succeeded(red.apply(&pod)), "egress to the node or link-local addresses");
     }
     let read = format!("read?{}", red.lan.path("count").display());
-    table.denied("a file of the node", from_its_node(red.lan, ("red", "p1"), &read), "NotFound");
+    table.denied("a file of the node", from_its_node(red.lan, ("red", "p1"), &read), "503");
 
     // Only the node's program listens on that port.
     red.apply(&red.pod("probed", container(json!({"readinessProbe": {"tcpSocket": {"port": 9000}}})))).ok();
