@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, LINK};
 use http::{Request, Response, StatusCode, request};
 use http_body_util::BodyExt as _;
+use isopod_spec::component::{self, World};
 use kube::Client;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -186,6 +187,17 @@ pub(crate) async fn prefix(client: &Client, namespace: &str) -> anyhow::Result<S
     let body: Value =
         serde_json::from_slice(success(response)?.body()).context("the registry's response is not JSON")?;
     Ok(body["prefix"].as_str().unwrap_or_default().to_owned())
+}
+
+/// The digest of a shared image, and whether it is an HTTP handler. The users of a private namespace may ask this of an image
+/// that they may run but not pull.
+pub(crate) async fn outline(client: &Client, namespace: &str, image: &Reference) -> Option<(String, bool)> {
+    let response =
+        get(client, &format!("/v2/_isopod/exports?namespace={namespace}&image={image}")).await.ok()?;
+    let body: Value = serde_json::from_slice(response.body()).ok()?;
+    let exports = body["exports"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let serves_http = component::of_exports(exports).is_some_and(|(world, _)| world == World::Http);
+    Some((body["digest"].as_str()?.to_owned(), serves_http))
 }
 
 /// The items in `field` of all pages of a listing.

@@ -178,7 +178,13 @@ impl Deployer<'_> {
                 workload.application = artifact.application();
             }
             Ok(None) => {}
-            Err(error) => output::note(format_args!("warning: deploying {image} by tag: {error:#}")),
+            Err(error) => match registry::outline(&self.client, &self.namespace, &image).await {
+                Some((digest, serves_http)) => {
+                    workload.image = Reference { digest: Some(digest), ..image }.to_string();
+                    workload.serves_http = serves_http;
+                }
+                None => output::note(format_args!("warning: deploying {image} by tag: {error:#}")),
+            },
         }
         workload
     }

@@ -110,6 +110,7 @@ fn a_tenant_pushes_and_runs_its_own_images_and_no_others() {
 
     let error = b.isopod(&["run", "registry.local/a/app:v1"]).err();
     assert!(error.contains("is not available to namespace \"b\""), "{error}");
+    assert!(b.isopod(&["run", "registry.local/a/older:v1"]).ok().contains("service/older"));
     let pod = |image: &str| cluster.kubectl(&["run", "p", "-n", "b", "--dry-run=server", "--image", image]);
     assert!(pod("registry.local/a/app:v1").err().contains("is not available"));
     pod("registry.local/a/older:v1").ok();

@@ -13,7 +13,7 @@ use crate::reference::{Digest, RepositoryName};
 use crate::response::{self, Query};
 use crate::rights::{self, Caller, PULL, PUSH};
 use crate::usage::Usage;
-use crate::{Body, MANIFEST_BYTES_MAX, Registry};
+use crate::{Body, MANIFEST_BYTES_MAX, Registry, replication, runtimes};
 
 /// The repositories from which the caller may pull.
 pub(crate) fn visible(snapshot: &Snapshot, caller: &dyn Caller) -> Vec<RepositoryName> {
@@ -31,6 +31,33 @@ pub(crate) fn prefix(snapshot: &Snapshot, caller: &dyn Caller, namespace: &str) 
 }
 
 impl Registry {
+    /// The digest and the exports of a shared image, for the users of a private namespace: their pods may run the image
+    /// although they may not pull it.
+    pub(crate) async fn exports(
+        &self,
+        caller: &dyn Caller,
+        query: Query<'_>,
+    ) -> Result<Response<Body>, Error> {
+        let (snapshot, image) = (self.catalog.newest().await?, query.get("image").unwrap_or_default());
+        let (name, reference) = runtimes::parse(&image).ok_or_else(|| Error::name_invalid(&image))?;
+        let is_tenant = !prefix(&snapshot, caller, &query.get("namespace").unwrap_or_default()).is_empty();
+        let digest = catalog::resolve(&snapshot, &name, &reference)?;
+        let manifest = digest.and_then(|digest| catalog::stored(&snapshot, &name, &digest));
+        let manifest = manifest.filter(|_| is_tenant && Owner::of(&snapshot, &name) == Owner::Shared);
+        let manifest = manifest.ok_or_else(|| rights::refusal(caller, PULL, &name))?;
+        let mut config = Value::Null;
+        if let Some(Ok(digest)) = manifest.json()["config"]["digest"].as_str().map(Digest::parse)
+            && replication::ensure(&self.others, &self.blobs, &name, &digest).await
+            && self.blobs.length(&digest).await.is_some_and(|length| length <= MANIFEST_BYTES_MAX as u64)
+        {
+            let bytes = tokio::fs::read(self.blobs.path(&digest)).await.unwrap_or_default();
+            config = serde_json::from_slice(&bytes).unwrap_or_default();
+        }
+        Ok(response::json(
+            &json!({ "digest": manifest.digest.as_str(), "exports": config["component"]["exports"] }),
+        ))
+    }
+
     /// Every manifest of one page of repositories.
     pub(crate) async fn images(
         &self,

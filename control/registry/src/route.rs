@@ -12,6 +12,7 @@ pub(super) enum Operation {
     Catalog,
     Images,
     Prefix,
+    Exports,
     Prune,
     Tags(RepositoryName),
     Referrers { name: RepositoryName, digest: Digest },
@@ -36,8 +37,9 @@ pub(super) fn route(method: &Method, path: &str) -> Result<Operation, Error> {
         // Extensions, named as the specification reserves for them.
         "_isopod/images" if reads => return Ok(Operation::Images),
         "_isopod/prefix" if reads => return Ok(Operation::Prefix),
+        "_isopod/exports" if reads => return Ok(Operation::Exports),
         "_isopod/prune" if method == Method::POST => return Ok(Operation::Prune),
-        "" | "_catalog" | "_isopod/images" | "_isopod/prefix" | "_isopod/prune" => {
+        "" | "_catalog" | "_isopod/images" | "_isopod/prefix" | "_isopod/exports" | "_isopod/prune" => {
             return Err(Error::unsupported());
         }
         _ => {}

@@ -50,7 +50,7 @@ pub fn imports(snapshot: &Snapshot, image: &str) -> Vec<String> {
 }
 
 /// The name in this registry; `None` for images elsewhere.
-fn parse(image: &str) -> Option<(RepositoryName, Reference)> {
+pub(crate) fn parse(image: &str) -> Option<(RepositoryName, Reference)> {
     let rest = image.strip_prefix(CLUSTER_REGISTRY)?.strip_prefix('/')?;
     let (rest, digest) = match rest.split_once('@') {
         Some((rest, digest)) => (rest, Some(digest)),

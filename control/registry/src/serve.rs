@@ -77,6 +77,7 @@ impl Call<'_> {
                 let prefix = listing::prefix(&registry.catalog.newest().await?, caller, &namespace);
                 Ok(response::json(&json!({ "prefix": prefix })))
             }
+            Operation::Exports => registry.exports(caller, query).await,
             Operation::Prune => {
                 let (dry_run, include_recent) = (query.is_true("dryRun"), query.is_true("includeRecent"));
                 let prune = Prune { repository: query.repository()?, dry_run, include_recent };
@@ -142,6 +143,7 @@ impl Call<'_> {
             | Operation::Catalog
             | Operation::Images
             | Operation::Prefix
+            | Operation::Exports
             | Operation::Prune => {
                 return if must_log_in { Err(Error::unauthorized()) } else { Ok(operation) };
             }

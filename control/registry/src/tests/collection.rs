@@ -104,6 +104,27 @@ async fn a_prune_frees_space_at_once_and_keeps_recent_pushes_by_digest() {
 }
 
 #[tokio::test]
+async fn other_members_remove_the_blobs_of_a_deleted_manifest() {
+    let mut fixture = fixture(Limits::default()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let other = Registry::open(directory.path(), fixture.store.clone(), Arc::new(NoPeers), Limits::default())
+        .unwrap();
+    fixture.registry = fixture.beside(vec![Some(other.clone())]);
+    let (digest, copy) = (fixture.push_app("v1").await, other.blobs.path(&Digest::of(b"\0asm")));
+    fixture.send("DELETE", &format!("/v2/app/manifests/{digest}"), &[], b"").await;
+    assert!(copy.exists() && !fixture.has_blob(b"\0asm"));
+    let stop = CancellationToken::new();
+    let removed = async {
+        while copy.exists() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        stop.cancel();
+    };
+    let both = futures::future::join(other.keep_clean(stop.clone()), removed);
+    tokio::time::timeout(Duration::from_secs(60), both).await.unwrap();
+}
+
+#[tokio::test]
 async fn the_images_of_a_deleted_namespace_and_abandoned_uploads_go() {
     let fixture = fixture(Limits::default()).await;
     fixture.namespace("a", Some(private("1"))).await;
