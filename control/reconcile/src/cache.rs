@@ -131,7 +131,7 @@ pub struct RawEvent {
 
 /// Declares the cached kinds: a store of the view, a variant of [`Change`], and how events reach them.
 macro_rules! cached {
-    ($($store:ident: $kind:ident $(by $index_key:path)? $(, filed by $index_labels:path)? $(, slimmed by $slim:path, read as $part:path)?);+ $(;)?) => {
+    ($($store:ident: $kind:ident $(by $index_key:path)? $(, filed by $index_labels:path)? $(, slimmed by $slim:path $(, read as $part:path)?)?);+ $(;)?) => {
         /// Decoded objects at one revision. Cloning costs a few pointers per kind; a clone never changes.
         #[derive(Clone)]
         pub struct View {
@@ -185,7 +185,7 @@ macro_rules! cached {
             $(fn index_labels(index: &mut LabelIndex, key: &ObjectKey, old: Option<&Self>, new: Option<&Self>) {
                 $index_labels(index, key, old, new)
             })?
-            $(const PART: Part = $part;
+            $($(const PART: Part = $part;)?
             fn slim(&mut self) {
                 $slim(self)
             })?
@@ -202,11 +202,11 @@ cached! {
     pods: Pod by node_of, filed by its_labels, slimmed by slim::pod, read as slim::POD;
     nodes: Node;
     namespaces: Namespace;
-    services: Service, filed by its_selector;
+    services: Service, filed by its_selector, slimmed by slim::service;
     endpoints: Endpoints;
-    endpoint_slices: EndpointSlice by service_of;
-    deployments: Deployment, filed by its_template_labels;
-    replica_sets: ReplicaSet;
+    endpoint_slices: EndpointSlice by service_of, slimmed by slim::endpoint_slice;
+    deployments: Deployment, filed by its_template_labels, slimmed by slim::deployment;
+    replica_sets: ReplicaSet, slimmed by slim::replica_set;
     replication_controllers: ReplicationController;
     stateful_sets: StatefulSet;
     daemon_sets: DaemonSet;

@@ -1,7 +1,9 @@
 //! Strips unused fields from cached objects to save memory.
 
 use isopod_spec::resource::Part;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 /// A pod's volumes count only as far as they are claims, and its containers by their names, images, ports and resources:
 /// what else there is of them need not be read. That is a third of what the whole takes in memory.
@@ -42,6 +44,39 @@ pub(super) fn pod(pod: &mut Pod) {
     fit(&mut spec.tolerations);
     spec.containers.shrink_to_fit();
     spec.containers.iter_mut().for_each(|container| fit(&mut container.ports));
+}
+
+/// This and the following kinds lose nothing but spare capacity: a decoder makes room for four of everything, and a container
+/// takes over a kilobyte.
+pub(super) fn deployment(deployment: &mut Deployment) {
+    deployment.spec.iter_mut().for_each(|spec| template(&mut spec.template));
+    deployment.status.iter_mut().for_each(|status| fit(&mut status.conditions));
+}
+
+pub(super) fn replica_set(set: &mut ReplicaSet) {
+    fit(&mut set.metadata.owner_references);
+    set.spec.iter_mut().flat_map(|spec| &mut spec.template).for_each(template);
+}
+
+pub(super) fn service(service: &mut Service) {
+    service.spec.iter_mut().for_each(|spec| fit(&mut spec.ports));
+}
+
+pub(super) fn endpoint_slice(slice: &mut EndpointSlice) {
+    fit(&mut slice.metadata.owner_references);
+    fit(&mut slice.ports);
+    fit(&mut slice.endpoints);
+}
+
+fn template(template: &mut PodTemplateSpec) {
+    let Some(spec) = &mut template.spec else { return };
+    fit(&mut spec.volumes);
+    fit(&mut spec.init_containers);
+    spec.containers.shrink_to_fit();
+    for container in &mut spec.containers {
+        fit(&mut container.ports);
+        fit(&mut container.env);
+    }
 }
 
 fn fit<T>(list: &mut Option<Vec<T>>) {
