@@ -3,7 +3,7 @@
 pub(crate) mod dial;
 pub(crate) mod endpoint;
 mod forward;
-mod http1;
+pub(crate) mod http1;
 pub(crate) mod link;
 mod policy;
 pub(crate) mod remote;

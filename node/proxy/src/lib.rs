@@ -54,6 +54,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::activity::Activity;
 use self::connection::{Server, Target};
+pub use self::data_path::http1::decode_response;
 use self::data_path::{DataPath, link};
 use self::edge::Edge;
 use self::listen::Listeners;

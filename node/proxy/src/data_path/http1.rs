@@ -17,10 +17,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use futures::FutureExt as _;
 use http::{Method, Request, Response, StatusCode};
-use isopod_node_net::body::Body;
+use isopod_node_net::body::{Body, empty_body};
 use isopod_node_net::traffic::Stream;
-use tokio_util::io::poll_read_buf;
+use tokio_util::io::{StreamReader, poll_read_buf};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 pub(crate) use self::download::Download;
@@ -45,6 +46,23 @@ pub(crate) enum Error {
 
 fn invalid(what: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
+}
+
+/// The body of the response in `input`, read in pieces of `read_size` bytes; None if it is invalid. For the fuzzer.
+#[doc(hidden)]
+pub fn decode_response(input: &[u8], read_size: usize) -> Option<Vec<u8>> {
+    let reads: Vec<_> =
+        input.chunks(read_size.max(1)).map(|read| io::Result::Ok(Bytes::copy_from_slice(read))).collect();
+    let stream =
+        Stream::tunnel(tokio::io::join(StreamReader::new(futures::stream::iter(reads)), tokio::io::sink()));
+    let mut request = Request::new(empty_body());
+    let mut download =
+        Connection::new(stream).send(&mut request, &TaskTracker::new()).now_or_never()?.ok()?.into_body();
+    let mut body = Vec::new();
+    while let Some(frame) = poll_fn(|cx| download.poll_frame(cx)).now_or_never()?.ok()? {
+        body.extend(frame.into_data().unwrap_or_default());
+    }
+    Some(body)
 }
 
 /// A connection to a server.

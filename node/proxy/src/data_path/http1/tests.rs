@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
-use isopod_node_net::body::{BoxError, empty_body, full_body};
+use isopod_node_net::body::{BoxError, full_body};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
 use super::*;
