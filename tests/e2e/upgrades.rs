@@ -163,6 +163,7 @@ fn a_member_with_a_node_restarts_in_place_without_refusing_a_connection() {
         server.signal("HUP");
         await_lines(&server.data_dir().with_extension("log"), "resumed after a restart", 1);
     });
+    assert!(!server.log().contains("not all pods run again"));
 }
 
 #[test]

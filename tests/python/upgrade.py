@@ -166,11 +166,12 @@ def write_objects() -> None:
             continue
 
 
-def check_requests(during: str, allowed: int = 0) -> None:
+def check_requests(during: str, allowed_resets: int = 0) -> None:
     taken = [responses.pop(0) for _ in range(len(responses))]
     failures = [response for response in taken if response != "ok"]
-    print(f"   {len(failures)} of {len(taken)} requests failed during {during}", flush=True)
-    assert taken and len(failures) <= allowed, failures[:10]
+    print(f"   {len(failures)} of {len(taken)} requests failed during {during}", *failures[:3], flush=True)
+    resets = [failure for failure in failures if failure.startswith(("ConnectionReset", "RemoteDisconnected"))]
+    assert taken and failures == resets[:allowed_resets], failures[:10]
 
 
 def create_cluster() -> None:
@@ -256,7 +257,7 @@ def upgrade_nodes() -> None:
         api("m1", "PATCH", f"/api/v1/nodes/{node}", {"spec": {"unschedulable": False}})
     scale("m1", 10)
     # The nodes share the Service's address here, and one that stops resets the connections in its queue.
-    check_requests("the upgrade of the nodes", allowed=len(NODES))
+    check_requests("the upgrade of the nodes", allowed_resets=len(NODES))
     pods = ready_pods()
     for node in NODES:
         print(f"== restarting {node} in place", flush=True)
@@ -276,7 +277,7 @@ def check_nothing_is_lost() -> None:
         api(member, "GET", "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies/new")
         cli(NEW, member, "inspect", "registry.local/new:v1")
     for log in work.glob("*.log"):
-        assert not re.search("panicked|damaged", log.read_text()), f"see {log}"
+        assert not re.search("panicked|damaged|not all pods run again", log.read_text()), f"see {log}"
     print(f"== passed: all {len(acknowledged)} acknowledged writes are on every member")
 
 
