@@ -1,4 +1,4 @@
-// Saves every page of an example cluster in both themes, as DIRECTORY/VIEW-THEME.png.
+// Saves every page of an example cluster in both themes, as DIRECTORY/VIEW-THEME.png, and dashboard.png for the docs.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { launch, load, newPage, settled, visit } from "./browser";
@@ -71,7 +71,10 @@ runScript(async () => {
             });
         }
     }
-    for (const view of VIEWS) await save(view);
+    await visit(page, "map");
+  await page.getByText("24/24 ready").waitFor();
+  await page.screenshot({ path: `${process.argv[2]}/dashboard.png`, clip: { x: 0, y: 0, width: 1440, height: 700 } });
+  for (const view of VIEWS) await save(view);
     cluster.signal("member-1", "SIGKILL");
     await sleep(4000);
     cluster.signal("node-4", "SIGKILL");

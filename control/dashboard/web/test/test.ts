@@ -217,7 +217,7 @@ async function aTenantSeesOnlyItsNamespace({ cluster, browser }: Scene): Promise
 }
 
 async function aMemberTakesATokenAndPodPagesGetNoSession({ cluster, browser, page: signedIn }: Scene): Promise<void> {
-    const token = /token: "?([\w.-]+)/.exec(readFileSync(join(cluster.directory, "acme.kubeconfig"), "utf8"))?.[1];
+    const token = /(ey[\w-]+\.[\w-]+\.[\w-]+)/.exec(readFileSync(join(cluster.directory, "acme.kubeconfig"), "utf8"))?.[1];
     const page = await newPage(browser);
     await page.goto("https://127.0.0.1:6453/ui");
     await page.getByLabel("Or paste a bearer token").fill(token ?? "");
