@@ -6,6 +6,7 @@
 mod api;
 mod memory;
 mod proxy;
+mod routes;
 mod spdy;
 mod spec;
 mod store;
@@ -40,7 +41,7 @@ const TREES: Bound = Bound { factor: 256, base: 4 << 20 };
 
 /// All targets.
 pub fn targets() -> Vec<Target> {
-    [spec::TARGETS, api::TARGETS, proxy::TARGETS, spdy::TARGETS, store::TARGETS].concat()
+    [spec::TARGETS, api::TARGETS, proxy::TARGETS, routes::TARGETS, spdy::TARGETS, store::TARGETS].concat()
 }
 
 impl Target {
