@@ -142,7 +142,7 @@ impl Server {
         let mut serving =
             std::pin::pin!(self.builder.serve_connection_with_upgrades(TokioIo::new(socket), service));
         let mut timer = std::pin::pin!(tokio::time::sleep(FIRST_REQUEST));
-        let mut ending = false;
+        let (mut ending, mut is_first_period) = (false, true);
         loop {
             // All branches are polled in place and lose nothing when another comes first.
             tokio::select! {
@@ -159,6 +159,10 @@ impl Server {
                         return;
                     }
                     let was_used = connection.was_used.swap(false, Ordering::Relaxed);
+                    // A graceful shutdown would wait for the rest of a partial head.
+                    if std::mem::take(&mut is_first_period) && !was_used {
+                        return;
+                    }
                     ending = !was_used && connection.open.load(Ordering::Relaxed) == 0;
                     timer.as_mut().reset(tokio::time::Instant::now() + IDLE);
                 }
