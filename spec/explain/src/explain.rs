@@ -33,6 +33,7 @@ const ADVICE: &[(&str, &str)] = &[
 /// The explanation, most general sentence first.
 pub fn sentences(facts: &Facts, now: Timestamp) -> Vec<String> {
     let mut lines = vec![state(facts)];
+    lines.extend(scaled_to_zero(facts));
     lines.extend(ownership(facts));
     let problems = problems(facts);
     lines.extend(problems.iter().map(Problem::sentence));
@@ -108,6 +109,14 @@ fn state(facts: &Facts) -> String {
 fn count(number: impl ToString, noun: &str) -> String {
     let number = number.to_string();
     format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
+}
+
+/// For a Service without pods whose Deployment starts on demand.
+fn scaled_to_zero(facts: &Facts) -> Option<String> {
+    let label = isopod_spec::apps::scale_to_zero::WAKE_LABEL;
+    let wakes = facts.slices.iter().any(|slice| slice["metadata"]["labels"][label].is_string());
+    (wakes && facts.pods.is_empty())
+        .then(|| "Its Deployment has scaled to zero; the next request starts a pod and waits for it.".to_owned())
 }
 
 fn ownership(facts: &Facts) -> Option<String> {

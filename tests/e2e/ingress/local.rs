@@ -41,6 +41,10 @@ fn one_node_serves_what_ingresses_name_and_refuses_bad_input() {
             "a slow client is disconnected"
         );
     }
+    cluster.kubectl(&["annotate", "deployment/shop", "isopod.dev/scale-to-zero-after=1s"]).ok();
+    eventually("why says that it has scaled to zero", || {
+        containing(cluster.isopod(&["why", "http://shop.test/"]).ok(), &["has scaled to zero"])
+    });
     assert_has(&get(&cluster, "shop.test", "/"), &["200 OK"]);
 }
 
