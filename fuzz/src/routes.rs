@@ -6,8 +6,18 @@ use isopod_routes::{Id, Kind, Query, Router, host};
 use crate::{TREES, Target, text, texts};
 
 pub(crate) const TARGETS: &[Target] = &[
-    Target { name: "route-objects", seeds: || texts(&[GATEWAY, ROUTE, INGRESS]), bound: TREES, parse: objects },
-    Target { name: "route-requests", seeds: || texts(&["a.test:80/old/%61%2Fb;c?v=1"]), bound: TREES, parse: requests },
+    Target {
+        name: "route-objects",
+        seeds: || texts(&[GATEWAY, ROUTE, INGRESS]),
+        bound: TREES,
+        parse: objects,
+    },
+    Target {
+        name: "route-requests",
+        seeds: || texts(&["a.test:80/old/%61%2Fb;c?v=1"]),
+        bound: TREES,
+        parse: requests,
+    },
 ];
 
 const CLASS: &str = r#"{"metadata": {}, "spec": {"controller": "isopod.dev/ingress", "controllerName": "isopod.dev/ingress"}}"#;
@@ -62,6 +72,7 @@ fn follow(router: &Router, url: &str) -> Option<String> {
     let (authority, target) = url.split_at(url.find('/')?);
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let (host, _) = host::split(authority)?;
-    let query = Query { host: &host, https: false, method: &Method::GET, path, query, headers: &HeaderMap::new() };
+    let query =
+        Query { host: &host, https: false, method: &Method::GET, path, query, headers: &HeaderMap::new() };
     router.table().find(&query).ok()?.rule.rewritten_path(path)
 }

@@ -2,6 +2,7 @@
 
 mod error;
 mod resume;
+mod settings;
 mod tasks;
 
 use std::collections::BTreeSet;
@@ -36,7 +37,7 @@ use isopod_node_client::members::Members;
 use isopod_node_client::persist::{PersistFn, PersistedState, Persister};
 use isopod_node_client::renewal::metrics::ExpiryCollector;
 use isopod_node_client::renewal::{Authority, Renewal};
-use isopod_node_client::{ApiClient, Identity, InProcessApi, api_client};
+use isopod_node_client::{ApiClient, InProcessApi, api_client};
 use isopod_node_net::handover;
 use isopod_node_net::listener::Sharing;
 use isopod_node_net::local::LocalPods;
@@ -57,6 +58,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use self::error::Error;
+use self::settings::{client_identity, pod_range, server_identity, servers};
 use self::tasks::Tasks;
 use crate::metrics;
 use crate::server::{self, MetricSources, Server, Tunnels};
@@ -428,33 +430,6 @@ fn counters(config: &Config) -> (Registry, AgentMetrics, watch::Sender<Persisted
     let known = watch::Sender::new(PersistedState { servers: Vec::new(), client, server });
     registry.register_collector(Box::new(ExpiryCollector(known.subscribe())));
     (registry, work, known)
-}
-
-fn servers(text: &str) -> Result<Vec<Uri>, Error> {
-    let server = |text: &str| {
-        let uri =
-            text.trim().parse::<Uri>().ok().filter(|uri| uri.scheme().is_some() && uri.host().is_some());
-        uri.ok_or_else(|| Error::Server { text: text.to_owned() })
-    };
-    text.split(',').map(server).collect()
-}
-
-fn client_identity(config: &Config) -> Identity {
-    Identity {
-        certificate_pem: config.client_certificate_pem.clone(),
-        key_pem: config.client_key_pem.clone(),
-    }
-}
-
-fn server_identity(config: &Config) -> Identity {
-    Identity {
-        certificate_pem: config.server_certificate_pem.clone(),
-        key_pem: config.server_key_pem.clone(),
-    }
-}
-
-fn pod_range(text: &str) -> Result<Range, Error> {
-    text.parse().map_err(|_| Error::PodRange { text: text.to_owned() })
 }
 
 /// A node whose only member is in the same process never starts without it, and needs no cache.

@@ -115,8 +115,9 @@ fn count(number: impl ToString, noun: &str) -> String {
 fn scaled_to_zero(facts: &Facts) -> Option<String> {
     let label = isopod_spec::apps::scale_to_zero::WAKE_LABEL;
     let wakes = facts.slices.iter().any(|slice| slice["metadata"]["labels"][label].is_string());
-    (wakes && facts.pods.is_empty())
-        .then(|| "Its Deployment has scaled to zero; the next request starts a pod and waits for it.".to_owned())
+    (wakes && facts.pods.is_empty()).then(|| {
+        "Its Deployment has scaled to zero; the next request starts a pod and waits for it.".to_owned()
+    })
 }
 
 fn ownership(facts: &Facts) -> Option<String> {
