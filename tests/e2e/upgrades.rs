@@ -227,6 +227,9 @@ fn a_node_runs_as_a_service_from_a_configuration_file() {
     await_lines(&log, "this node's Node object was deleted", 1);
     plane.servers[0].kill();
     await_lines(&log, "Connection refused", 1);
+    // A start while all members are down says what it waits for.
+    signal("-USR2", 3);
+    assert!(await_lines(&log, "waiting for the API to register", 1).contains("Connection refused"));
     let text = fs::read_to_string(&log).unwrap();
     for line in text.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
         assert!(serde_json::from_str::<Value>(line).is_ok_and(|line| line.is_object()), "{line}");
