@@ -95,9 +95,10 @@ fn a_registry_that_lies_to_docker_is_found_out() {
     registry.add("v1", "amd64", &docker.busybox());
     let before = docker.disk_bytes();
     for (name, manner, words) in [
+        // First, since a manifest that is known is not fetched again.
+        ("truncated", Manner::Truncated, registry.image("v1").as_str()),
         ("forged", Manner::Forged, "verification failed for digest sha256:"),
         ("endless", Manner::Endless, "is too large: the registry sent more than"),
-        ("truncated", Manner::Truncated, registry.image("v1").as_str()),
     ] {
         registry.answer(manner);
         run_image(&cluster, name, &registry.image("v1"), "");
