@@ -10,10 +10,10 @@ mod forwarded;
 mod limits;
 mod listen;
 mod request;
+mod sockets;
 mod state;
 mod watches;
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,17 +21,17 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use isopod_node_client::cache::Cache;
-use isopod_node_net::listener::{Sharing, bind};
 use isopod_proxy::edge::Edge;
 use isopod_routes::annotations::{HTTP_LISTEN, HTTPS_LISTEN};
 use prometheus_client::registry::Registry;
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::follow::Follower;
 use self::limits::Limits;
 use self::listen::Acceptor;
+pub use self::sockets::ListenError;
+use self::sockets::Sockets;
 use self::state::{Metrics, Shared};
 
 /// How long open requests may take once the node stops.
@@ -66,20 +66,10 @@ impl Addresses {
     }
 }
 
-/// A listener could not be opened.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address} ({flag}){remedy}")]
-pub struct ListenError {
-    flag: &'static str,
-    address: SocketAddr,
-    remedy: &'static str,
-    source: io::Error,
-}
-
 /// The open listeners. Nothing is accepted before [`Listeners::run`].
 pub struct Listeners {
-    http: Option<TcpListener>,
-    https: Option<TcpListener>,
+    http: Option<Sockets>,
+    https: Option<Sockets>,
     trusted_proxies: Vec<IpNet>,
     edge: Edge,
     metrics: Metrics,
@@ -89,8 +79,8 @@ impl Listeners {
     /// Opens the configured addresses. Metrics go to `registry`, without a prefix of their own.
     pub fn bind(config: Config, edge: Edge, registry: &mut Registry) -> Result<Listeners, ListenError> {
         Ok(Listeners {
-            http: config.http.map(|address| open("--http-listen", address)).transpose()?,
-            https: config.https.map(|address| open("--https-listen", address)).transpose()?,
+            http: config.http.map(|address| Sockets::open("--http-listen", address)).transpose()?,
+            https: config.https.map(|address| Sockets::open("--https-listen", address)).transpose()?,
             trusted_proxies: config.trusted_proxies,
             edge,
             metrics: Metrics::registered(registry),
@@ -99,7 +89,7 @@ impl Listeners {
 
     /// The addresses, with the ports that the kernel chose.
     pub fn addresses(&self) -> Addresses {
-        let address = |listener: Option<&TcpListener>| listener?.local_addr().ok();
+        let address = |sockets: Option<&Sockets>| sockets.map(|sockets| sockets.address);
         Addresses { http: address(self.http.as_ref()), https: address(self.https.as_ref()) }
     }
 
@@ -135,15 +125,4 @@ impl Listeners {
             tracing::warn!(open = acceptor.tasks.len(), "public connections did not drain before shutdown");
         }
     }
-}
-
-fn open(flag: &'static str, address: SocketAddr) -> Result<TcpListener, ListenError> {
-    bind(address, Sharing::Alone).map_err(|source| {
-        let remedy = match source.kind() {
-            io::ErrorKind::PermissionDenied => "; use a port above 1023, or grant CAP_NET_BIND_SERVICE",
-            io::ErrorKind::AddrInUse => "; choose another port, or stop the program that uses it",
-            _ => "",
-        };
-        ListenError { flag, address, remedy, source }
-    })
 }

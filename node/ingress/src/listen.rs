@@ -1,10 +1,14 @@
 //! Accepts public connections and terminates TLS.
 
+use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use isopod_node_client::retry::Retry;
+use isopod_node_net::listener::{Sharing, bind};
 use rustls::ServerConfig;
 use rustls::crypto::ring;
 use socket2::{SockRef, TcpKeepalive};
@@ -17,10 +21,13 @@ use tokio_util::task::TaskTracker;
 use crate::forwarded::Client;
 use crate::limits::Limits;
 use crate::request::Connection;
+use crate::sockets::{self, Sockets};
 use crate::state::Shared;
 
 /// How long connections wait in the backlog for the first routes after a start.
 const STARTUP_WAIT: Duration = Duration::from_secs(10);
+/// How soon an address that is added to an interface is listened on.
+const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The kernel closes a connection whose client takes no data for this long.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,17 +42,47 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Accepts until it is dropped.
-    pub(crate) async fn run(&self, listener: Option<TcpListener>, is_tls: bool) {
-        let Some(listener) = listener else { return };
+    /// Accepts until it is dropped, and follows the addresses of the interfaces.
+    pub(crate) async fn run(&self, sockets: Option<Sockets>, is_tls: bool) {
+        let Some(Sockets { address, open: mut new }) = sockets else { return };
         let tls = is_tls.then(|| tls_acceptor(Arc::clone(&self.shared)));
         if timeout(STARTUP_WAIT, self.shared.loaded.cancelled()).await.is_err() {
             tracing::warn!("routes are not loaded yet; public requests get status 503");
         }
+        let (mut loops, mut open, mut retry) = (FuturesUnordered::new(), HashMap::new(), Retry::default());
+        loop {
+            for (ip, listener) in new.drain(..) {
+                let close = CancellationToken::new();
+                open.insert(ip, close.clone().drop_guard());
+                loops.push(close.run_until_cancelled_owned(self.accept(listener, tls.as_ref())));
+            }
+            let mut rescan = std::pin::pin!(tokio::time::sleep(RESCAN_INTERVAL));
+            loop {
+                // Cancel-safe: the accept loops stay in their set.
+                tokio::select! {
+                    () = &mut rescan => break,
+                    Some(_) = loops.next() => {}
+                }
+            }
+            let Ok(wanted) = sockets::expand(address.ip()) else { continue };
+            open.retain(|ip, _| wanted.contains(ip));
+            for ip in wanted.into_iter().filter(|ip| !open.contains_key(ip)) {
+                match bind(SocketAddr::new(ip, address.port()), Sharing::Alone) {
+                    Ok(listener) => new.push((ip, listener)),
+                    Err(error) if retry.should_log() => {
+                        tracing::warn!(%ip, port = address.port(), %error, "failed to listen on a new address; retrying");
+                    }
+                    Err(_) => {}
+                }
+            }
+        }
+    }
+
+    async fn accept(&self, listener: TcpListener, tls: Option<&TlsAcceptor>) {
         loop {
             isopod_node_net::handover::resumed().await;
             match listener.accept().await {
-                Ok((stream, peer)) => self.spawn(stream, peer, tls.clone()),
+                Ok((stream, peer)) => self.spawn(stream, peer, tls.cloned()),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a public connection; retrying");

@@ -8,12 +8,12 @@ use std::sync::mpsc::{TryRecvError, channel};
 use isopod_tests::command::Running;
 use isopod_tests::lan::{CLIENT, Lan};
 use isopod_tests::load::Load;
-use isopod_tests::run;
+use isopod_tests::{eventually, run};
 use serde_json::json;
 
 use super::{
-    Certificate, LISTENERS, PUBLIC_GATEWAY, await_output, await_response, deploy, echo, fetch, ingress,
-    python, route,
+    Certificate, LISTENERS, PUBLIC_GATEWAY, await_output, await_response, containing, deploy, echo, fetch,
+    ingress, python, route,
 };
 use crate::kubectl::assert_has;
 
@@ -44,6 +44,7 @@ fn public_clients_see_no_failure_while_routes_and_certificates_change() {
         );
         await_response(&lan, node, "http://app.test/", &[], &["Hello from stable"]);
     }
+    addresses(&lan);
     protocols(&lan, &ca);
     let last = changes(&lan, &ca);
 
@@ -63,6 +64,15 @@ fn shop(secret: &str) -> String {
 fn weights(stable: u32, canary: u32) -> String {
     let backends = json!([{"name": "stable", "port": 80, "weight": stable}, {"name": "canary", "port": 80, "weight": canary}]);
     route("app", &json!([{"backendRefs": backends}]))
+}
+
+/// Listening on all addresses leaves port 80 of pods and Services to them, and includes addresses that come later.
+fn addresses(lan: &Lan) {
+    let service = lan.k("get service stable -o jsonpath={.spec.clusterIP}");
+    eventually("the cluster IP responds", || containing(lan.curl(2, &[&service])?, &["Hello from stable"]));
+    assert!(!lan.log("n2").contains("failed to listen"), "{}", lan.log("n2"));
+    lan.hosts.sh(2, "ip address add 192.0.2.50/24 dev eth0");
+    await_response(lan, 50, "http://app.test/", &[], &["Hello from stable"]);
 }
 
 fn protocols(lan: &Lan, ca: &str) {
