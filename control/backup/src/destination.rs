@@ -16,6 +16,8 @@ use crate::save::Backup;
 
 /// With S3's 10,000 parts, a backup has at most 156 GiB.
 const PART_BYTES: usize = 16 << 20;
+/// One sync of a whole backup could stall the store's log on the same disk for longer than the election timeout.
+const SYNC_BYTES: usize = 8 << 20;
 
 /// A place for backups. Cloning is cheap.
 #[derive(Clone)]
@@ -92,8 +94,15 @@ async fn put_file(directory: &Path, name: &str, draft: &str, backup: Backup) -> 
     let write = async {
         let mut file =
             fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&draft).await?;
+        let mut unsynced = 0;
         while let Some(chunk) = bytes.recv().await {
             file.write_all(&chunk).await?;
+            unsynced += chunk.len();
+            if unsynced >= SYNC_BYTES {
+                file.flush().await?;
+                file.sync_data().await?;
+                unsynced = 0;
+            }
         }
         // Only `flush` reports the failure of the last write.
         file.flush().await?;
