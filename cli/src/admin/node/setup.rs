@@ -122,6 +122,7 @@ impl Setup {
 
     /// Opens the files that the flags name, as a start does.
     pub(crate) fn check_files(&self) -> anyhow::Result<()> {
+        self.flags.public.config()?;
         self.flags.telemetry.open().map(drop)
     }
 
