@@ -139,6 +139,8 @@ impl Fleet {
             ["node", "-o", "json", "--name", &name, "--server", &servers.join(","), "--pod-cidr", pod_cidr];
         let mut args = args.map(str::to_owned).to_vec();
         args.extend(["--docker", "none", "--data-dir", &self.data_dir(&name)].map(str::to_owned));
+        // As for `isopod dev`: a workstation's disk is often more than 90% full.
+        args.extend(["--eviction-hard", "memory.available<100Mi,nodefs.available<100Mi"].map(str::to_owned));
         let host = self.add_host().await?;
         let mut first = args.clone();
         first.extend(["--token".to_owned(), created.token.to_string()]);
