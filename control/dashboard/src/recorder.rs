@@ -202,7 +202,7 @@ async fn check_replacements(state: &State, displaced: &mut Vec<Displaced>) {
             return !is_unneeded && lost.since.elapsed() < REPLACEMENT_TIMEOUT;
         }
         let text = format!(
-            "{} of {}/{} replaced {:.1} s after the loss of {}",
+            "{} of {}/{} replaced {:.1} s after {} was marked as lost",
             if lost.pods == 1 { "1 pod".to_owned() } else { format!("{} pods", lost.pods) },
             lost.namespace,
             lost.workload,

@@ -43,7 +43,14 @@ export class Cluster {
         }
         for (let number = 1; number <= nodes; number++) {
             const ingress = number === 1 ? ["--ingress", `127.0.0.1:${INGRESS_PORT}`] : [];
-            const joining = ["--server", addresses.join(), "--token", await cluster.token("node")];
+            const joining = [
+                "--eviction-hard",
+                "nodefs.available<100Mi",
+                "--server",
+                addresses.join(),
+                "--token",
+                await cluster.token("node"),
+            ];
             await cluster.launch(
                 `node-${number}`,
                 "node",

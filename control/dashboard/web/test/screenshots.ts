@@ -59,6 +59,7 @@ runScript(async () => {
     await sleep(30_000);
     const page = await newPage(await launch(), 860);
     await page.goto(await cluster.dashboard("gateway", cluster.kubeconfigOf("member-3")));
+    page.on("pageerror", console.error);
     await settled(page);
     async function save(view: string): Promise<void> {
         await visit(page, view);
@@ -72,9 +73,9 @@ runScript(async () => {
         }
     }
     await visit(page, "map");
-  await page.getByText("24/24 ready").waitFor();
-  await page.screenshot({ path: `${process.argv[2]}/dashboard.png`, clip: { x: 0, y: 0, width: 1440, height: 700 } });
-  for (const view of VIEWS) await save(view);
+    await sleep(4000);
+    await page.screenshot({ path: `${process.argv[2]}/dashboard.png`, clip: { x: 0, y: 0, width: 1440, height: 700 } });
+    for (const view of VIEWS) await save(view);
     cluster.signal("member-1", "SIGKILL");
     await sleep(4000);
     cluster.signal("node-4", "SIGKILL");

@@ -217,7 +217,9 @@ async function aTenantSeesOnlyItsNamespace({ cluster, browser }: Scene): Promise
 }
 
 async function aMemberTakesATokenAndPodPagesGetNoSession({ cluster, browser, page: signedIn }: Scene): Promise<void> {
-    const token = /(ey[\w-]+\.[\w-]+\.[\w-]+)/.exec(readFileSync(join(cluster.directory, "acme.kubeconfig"), "utf8"))?.[1];
+    const token = /(ey[\w-]+\.[\w-]+\.[\w-]+)/.exec(
+        readFileSync(join(cluster.directory, "acme.kubeconfig"), "utf8"),
+    )?.[1];
     const page = await newPage(browser);
     await page.goto("https://127.0.0.1:6453/ui");
     await page.getByLabel("Or paste a bearer token").fill(token ?? "");
@@ -267,7 +269,7 @@ async function thePageSurvivesFailovers({ cluster, page }: Scene): Promise<void>
     await see(page, new RegExp(`was elected leader in term \\d+, replacing ${leader}`));
     cluster.signal("node-2", "SIGKILL");
     await see(page, "Node node-2 is not ready");
-    await see(page, /of \S+ replaced [\d.]+ s after the loss of /);
+    await see(page, /of \S+ replaced [\d.]+ s after node-2 was marked as lost/);
     await visit(page, "overview");
     await see(page, "1 member unhealthy, 1 node not ready");
     await see(page.getByRole("status"), "Live");

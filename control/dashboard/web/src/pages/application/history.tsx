@@ -31,7 +31,7 @@ export function HistoryTab({ workload }: { workload: Workload }): JSX.Element {
                         cells={(revision) => [
                             <b>{revision.number}</b>,
                             <Chips items={imagesOf(revision.template)} />,
-                            <span class="message">{cause(revision, rows[rows.indexOf(revision) + 1])}</span>,
+                            <div class="message">{cause(revision, rows[rows.indexOf(revision) + 1])}</div>,
                             age(revision.metadata.creationTimestamp),
                             revision === rows[0] ? (
                                 <Badge label="Current" tone="good" />
