@@ -211,7 +211,7 @@ impl Client {
             "spec": { "holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": format!("{:.6}", jiff::Timestamp::now()) },
         });
         if self.open(merge(&format!("{LEASES}/{name}"), lease.to_string())).await.is_err() {
-            self.open(post(LEASES, lease.to_string())).await?;
+            drop(self.open(post(LEASES, lease.to_string())).await?);
         }
         Ok(())
     }

@@ -176,7 +176,7 @@ impl EncryptedDisk {
             return Ok(());
         }
         let state = self.state();
-        if !state.open.get(name).is_some_and(|open| open.as_ptr() == Arc::as_ptr(&source)) {
+        if state.open.get(name).is_none_or(|open| open.as_ptr() != Arc::as_ptr(&source)) {
             // The store has renamed or removed it.
             return Ok(());
         }

@@ -64,10 +64,7 @@ impl Member {
         let Identity { mut directory, service_cidr, authority, began } =
             Box::pin(begin::begin(&config, options, &api.advertised, advertised.as_deref())).await?;
         let authority = Arc::new(authority);
-        let (issuer, member) = (Arc::clone(&authority), directory.member.0);
-        let peer_tls =
-            tls::peers(&authority, RenewingCertificate::new(ca::LIFE, move || issuer.issue_peer(member))?)?;
-        let peers = Peers::new(directory.member, peer_tls, advertised.clone().unwrap_or_default());
+        let peers = peers(&authority, &directory, advertised.as_deref())?;
         let encryption = secured.encryption(&config)?;
         let opening =
             open_store(&config, options.timing, &mut directory, peers.clone(), encryption.disk.clone());
@@ -85,7 +82,6 @@ impl Member {
         let (presence, disconnect_reporter) = presence::new(objects.clone(), draining.clone());
         let certificates =
             Keeper::new(store.clone(), &authority, &config.data_dir, KUBECONFIG_FILE, &api.advertised)?;
-        let (queues, tunnels) = (WorkQueues::default(), presence.tunnels());
         let parts = Parts {
             config: &config,
             secured,
@@ -96,8 +92,8 @@ impl Member {
             authority,
             peers,
             service_range,
-            queues,
-            tunnels,
+            queues: WorkQueues::default(),
+            tunnels: presence.tunnels(),
         };
         let (handlers, key_value) = parts.handlers(objects.clone(), &api, presence, draining.clone())?;
         Ok(Member {
@@ -126,6 +122,16 @@ impl Member {
             data_dir: config.data_dir,
         })
     }
+}
+
+fn peers(
+    authority: &Arc<CertificateAuthority>,
+    directory: &DataDir,
+    advertised: Option<&str>,
+) -> Result<Peers, StartError> {
+    let (issuer, member) = (Arc::clone(authority), directory.member.0);
+    let tls = tls::peers(authority, RenewingCertificate::new(ca::LIFE, move || issuer.issue_peer(member))?)?;
+    Ok(Peers::new(directory.member, tls, advertised.unwrap_or_default().to_owned()))
 }
 
 fn follower(

@@ -74,6 +74,7 @@ impl Cluster {
             nodes: NodeConfig { grace, grace_disconnected: SHORT_GRACE },
             eviction: isopod_controllers::EvictionRates::default(),
             pod_security: None,
+            acme: None,
             bootstrap: bootstrap::Config {
                 api: "0.0.0.0:6443".parse().unwrap(),
                 service_address,

@@ -30,6 +30,7 @@ pub(crate) struct Connection {
     pub(crate) server_name: Option<Box<str>>,
 }
 
+#[expect(clippy::large_enum_variant, reason = "it is matched at once and never stored")]
 enum Decision<'a> {
     Respond(Response<ResponseBody>),
     Forward(&'a Rule, &'a Target),
