@@ -1,6 +1,6 @@
 //! NetworkPolicy on every path between Wasm pods, Docker pods and external clients on two hosts (docs/network-policy.md).
 //!
-//! Each path is tried by a friend, whom the policy allows, and by a stranger, whom it does not.
+//! Each path is tried by a client that the policy allows and by one that it blocks.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -39,6 +39,7 @@ fn deploy(lan: &Lan) {
             json!({"httpGet": {"port": 80, "path": "/count"}});
         lan.apply(&server.to_string());
         lan.k(&format!("expose pod {handler} --port 80"));
+        lan.k(&format!("create ingress {handler} --rule={handler}.default.localhost/*={handler}:80"));
         let sockets = [("echo", "TCP"), ("answer", "UDP")].map(|(verb, protocol)| {
             json!({"name": verb, "image": "registry.local/tool:v1", "args": [verb, "0.0.0.0:7946"],
                 "ports": [{"containerPort": 7946, "hostPort": 7001, "protocol": protocol}]})
@@ -52,7 +53,7 @@ fn deploy(lan: &Lan) {
         service(lan, &wasm, 30010 + u16::from(host));
         service(lan, &docker, 30020 + u16::from(host));
     }
-    for role in ["friend", "stranger"] {
+    for role in ["allowed", "blocked"] {
         let mut handler: Value =
             serde_json::from_str(&wasm_pod(&format!("{role}-http"), role, 1, &http(json!([])))).unwrap();
         handler["metadata"]["annotations"] = json!({"isopod.dev/egress": "*"});
@@ -104,11 +105,11 @@ fn from_docker(lan: &Lan, role: &str, targets: &[String]) -> (usize, String) {
 }
 
 /// What the sockets of a new Wasm pod get, from its first moment. A datagram that another node denies gets no reply at all,
-/// so the stranger sends none there.
+/// so the blocked client sends none there.
 fn from_sockets(lan: &Lan, name: &str, role: &str) -> Vec<String> {
     let calls =
         ["wasm-1", "wasm-2", "docker-1", "docker-2"].into_iter().flat_map(|to| [("ask", to), ("tell", to)]);
-    let calls = calls.filter(|(verb, to)| role == "friend" || *verb == "ask" || to.ends_with('1'));
+    let calls = calls.filter(|(verb, to)| role == "allowed" || *verb == "ask" || to.ends_with('1'));
     let containers: Vec<Value> = calls
         .map(|(verb, to)| json!({"name": format!("{verb}-{to}"), "image": "registry.local/tool:v1", "args": [verb, format!("{to}:7946"), "hi"]}))
         .collect();
@@ -126,28 +127,28 @@ fn from_sockets(lan: &Lan, name: &str, role: &str) -> Vec<String> {
 
 fn check_pods(lan: &Lan, phase: &str) {
     for target in targets(lan, &["http"]) {
-        await_fetch(lan, "stranger", &target, "403");
-        await_fetch(lan, "friend", &target, "200");
+        await_fetch(lan, "blocked", &target, "403");
+        await_fetch(lan, "allowed", &target, "200");
     }
-    assert_has(&fetch(lan, "stranger", "http-2"), &[&format!("{phase} is denied by a NetworkPolicy")]);
+    assert_has(&fetch(lan, "blocked", "http-2"), &[&format!("{phase} is denied by a NetworkPolicy")]);
     let sockets = targets(lan, &["wasm", "docker"]);
-    eventually("the friend reaches every socket", || match from_docker(lan, "friend", &sockets) {
+    eventually("the allowed client reaches every socket", || match from_docker(lan, "allowed", &sockets) {
         (16, _) => Ok(()),
         (_, replies) => Err(replies),
     });
-    assert_eq!(from_docker(lan, "stranger", &sockets), (0, String::new()));
-    exec(lan, "friend", "wget -qO- http://http-1/count && wget -qO- http://http-2/count").unwrap();
-    exec(lan, "stranger", "wget -qO- http://http-1/count || wget -qO- http://http-2/count").unwrap_err();
-    let allowed = from_sockets(lan, &format!("{phase}-friend"), "friend");
+    assert_eq!(from_docker(lan, "blocked", &sockets), (0, String::new()));
+    exec(lan, "allowed", "wget -qO- http://http-1/count && wget -qO- http://http-2/count").unwrap();
+    exec(lan, "blocked", "wget -qO- http://http-1/count || wget -qO- http://http-2/count").unwrap_err();
+    let allowed = from_sockets(lan, &format!("{phase}-allowed"), "allowed");
     assert!(allowed.iter().all(|line| line == "hi, hi" || line.starts_with("docker-")), "{allowed:?}");
-    let denied = from_sockets(lan, &format!("{phase}-stranger"), "stranger");
+    let denied = from_sockets(lan, &format!("{phase}-blocked"), "blocked");
     assert!(
         denied.iter().all(|line| line.starts_with("not connected") || line.starts_with("not sent")),
         "{denied:?}"
     );
 }
 
-/// Node ports to both nodes' pods, host ports, and the ingress address.
+/// Node ports to both nodes' pods, host ports, the ingress address and the public listener.
 fn check_clients(lan: &Lan) {
     let ports = [7000, 7001, 30011, 30012, 30021, 30022];
     let lines: Vec<String> = ports
@@ -162,7 +163,9 @@ fn check_clients(lan: &Lan) {
         eventually(line, || succeeded(run(&mut peer(lan, CLIENT, line), "")));
         assert!(!outsider.wait().unwrap().success(), "{line}");
     }
-    for (host, port) in [("http-1", 8080), ("http-2", 8080), ("any", 7002)] {
+    for (host, port) in
+        [("http-1", 8080), ("http-2", 8080), ("http-1", 8081), ("http-2", 8081), ("any", 7002)]
+    {
         let args = ["-H", &format!("Host: {host}.default.localhost"), &format!("192.0.2.1:{port}/count")];
         lan.curl(CLIENT, &args).unwrap();
         assert_has(&lan.curl(OUTSIDER, &args).unwrap_err(), &["403", "ingress is denied by a NetworkPolicy"]);
@@ -185,13 +188,13 @@ fn check_reports(lan: &Lan, object: &str, node: &str, phase: &str) {
     });
 }
 
-/// A connection of the stranger to the other node, whose process ends when the connection does.
+/// A connection of the blocked client to the other node, whose process ends when the connection does.
 fn hold_connection(lan: &Lan) -> Running {
     const SCRIPT: &str = "import socket; s = socket.create_connection(('wasm-2', 7946)); s.send(b'hi\\n'); \
                           print(s.recv(9).decode(), flush=True); s.recv(9)";
-    eventually("the stranger connects", || {
+    eventually("the blocked client connects", || {
         let mut command = lan.kubectl_at(lan.api);
-        command.args(["exec", "stranger", "--", "/usr/bin/python3", "-c", SCRIPT]);
+        command.args(["exec", "blocked", "--", "/usr/bin/python3", "-c", SCRIPT]);
         let mut held = Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
         let mut reply = String::new();
         BufReader::new(held.0.stdout.as_mut().unwrap()).read_line(&mut reply).unwrap();
@@ -201,26 +204,26 @@ fn hold_connection(lan: &Lan) -> Running {
 
 fn check_egress(lan: &Lan) {
     let mut held = hold_connection(lan);
-    policy(lan, "egress", &json!({"podSelector": role("stranger"), "policyTypes": ["Egress"]}));
+    policy(lan, "egress", &json!({"podSelector": role("blocked"), "policyTypes": ["Egress"]}));
     let peers = json!([{"podSelector": role("server")}, {"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.3/32"]}}]);
     policy(
         lan,
-        "friends",
-        &json!({"podSelector": role("friend"), "policyTypes": ["Egress"], "egress": [{"to": peers}]}),
+        "allowed",
+        &json!({"podSelector": role("allowed"), "policyTypes": ["Egress"], "egress": [{"to": peers}]}),
     );
     eventually("the open connection is reset", || held.0.try_wait().unwrap().ok_or_else(String::new));
     check_pods(lan, "egress");
-    check_reports(lan, "pod/stranger-http", "n1", "egress");
+    check_reports(lan, "pod/blocked-http", "n1", "egress");
     std::fs::write(lan.path("count"), "outside\n").unwrap();
     let _servers = [CLIENT, OUTSIDER].map(|host| web_server(lan, host));
-    await_fetch(lan, "friend", "192.0.2.100:9000", "200");
-    await_fetch(lan, "friend", "192.0.2.3:9000", "no response");
-    await_fetch(lan, "stranger", "192.0.2.100:9000", "no response");
-    lan.k("label --overwrite pod stranger-http role=other");
+    await_fetch(lan, "allowed", "192.0.2.100:9000", "200");
+    await_fetch(lan, "allowed", "192.0.2.3:9000", "no response");
+    await_fetch(lan, "blocked", "192.0.2.100:9000", "no response");
+    lan.k("label --overwrite pod blocked-http role=other");
     for target in ["http-1", "http-2", "192.0.2.3:9000"] {
-        await_fetch(lan, "stranger", target, "200");
+        await_fetch(lan, "blocked", target, "200");
     }
-    lan.k("label --overwrite pod stranger-http role=stranger");
+    lan.k("label --overwrite pod blocked-http role=blocked");
     lan.k("delete networkpolicy --all");
 }
 
@@ -232,13 +235,23 @@ fn policies_hold_on_every_path_and_after_a_restart_without_the_api() {
     let mut lan = Lan::new(3);
     lan.member(1, &[]);
     let docker = lan.hosts.within(1, isopod_tests::dockerd::Dockerd::start);
-    lan.node(1, &["--docker", docker.socket().to_str().unwrap(), "--ingress", "192.0.2.1:8080"]);
+    lan.node(
+        1,
+        &[
+            "--docker",
+            docker.socket().to_str().unwrap(),
+            "--ingress",
+            "192.0.2.1:8080",
+            "--http-listen",
+            "192.0.2.1:8081",
+        ],
+    );
     daemons.extend([docker, docker_node(&mut lan, 2)]);
     deploy(&lan);
-    await_fetch(&lan, "stranger", "http-2", "200");
+    await_fetch(&lan, "blocked", "http-2", "200");
     check_egress(&lan);
 
-    let peers = json!([{"podSelector": role("friend")}, {"ipBlock": {"cidr": "192.0.2.100/32"}}]);
+    let peers = json!([{"podSelector": role("allowed")}, {"ipBlock": {"cidr": "192.0.2.100/32"}}]);
     let ports = json!([{"port": "web"}, {"port": 7946}, {"port": 7900, "endPort": 7999, "protocol": "UDP"}]);
     policy(
         &lan,
@@ -247,7 +260,7 @@ fn policies_hold_on_every_path_and_after_a_restart_without_the_api() {
     );
     for target in ["http-1", "http-2"] {
         eventually("the node has the new policy", || {
-            let response = fetch(&lan, "stranger", target);
+            let response = fetch(&lan, "blocked", target);
             if response.contains("ingress is denied") { Ok(()) } else { Err(response) }
         });
     }
@@ -258,7 +271,7 @@ fn policies_hold_on_every_path_and_after_a_restart_without_the_api() {
     // The node writes its cache every second, and the checks above have waited longer for denied datagrams.
     lan.kill("m1");
     lan.start("n2");
-    eventually("the restarted node serves the friend", || {
+    eventually("the restarted node serves the allowed client", || {
         let denied = lan.curl(OUTSIDER, &["192.0.2.2:7002/count"]).expect_err("never allowed");
         lan.curl(CLIENT, &["192.0.2.2:7002/count"])?;
         if denied.contains("denied by a NetworkPolicy") { Ok(()) } else { Err(denied) }
