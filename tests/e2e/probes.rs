@@ -179,10 +179,13 @@ impl Drop for Health {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn grpc_probes_ask_a_grpc_server_how_it_is() {
-    let cluster = Cluster::start();
+    let docker = isopod_tests::dockerd::Dockerd::start();
+    let cluster = crate::docker::cluster(&docker);
     let probe = "    readinessProbe: {grpc: {port: 50051, service: shop}, periodSeconds: 1}";
-    serve(&cluster, "health", "any", probe);
+    // Only a pod on the host's network can be answered by a program of the host.
+    crate::docker::run_script(&cluster, "health", "sleep 3600", probe, "  hostNetwork: true");
     let event = cluster.await_event("health", "Unhealthy: Readiness probe failed: error: failed to connect");
     assert!(event.ends_with(":50051\": connect: connection refused"), "{event}");
     let address = cluster.field("pod/health", "{.status.podIP}");
