@@ -1,5 +1,7 @@
 //! Authorizes the operations of the distribution API, and serves manifests and blobs.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::request::Parts;
@@ -21,6 +23,9 @@ use crate::rights::{self, Caller, DELETE, PULL, PUSH};
 use crate::route::{Operation, route};
 use crate::{Body, BoxError, MANIFEST_BYTES_MAX, Registry, catalog, listing, quota, replication, sweep};
 
+/// How long the rest of a refused upload is read and discarded.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
 type Outcome = Result<Response<Body>, Error>;
 
 /// One request, without its body.
@@ -40,7 +45,7 @@ where
     B: http_body::Body<Data = Bytes> + Unpin,
     B::Error: Into<BoxError>,
 {
-    let (head, body) = request.into_parts();
+    let (head, mut body) = request.into_parts();
     let call = Call {
         registry,
         caller,
@@ -49,7 +54,12 @@ where
         is_allowed_by_path: caller.may_request(&head.method.as_str().to_ascii_lowercase(), head.uri.path()),
         is_unrestricted: rights::is_unrestricted(caller),
     };
-    let mut response = Box::pin(call.operate(body)).await.unwrap_or_else(Error::into_response);
+    let mut response = Box::pin(call.operate(&mut body)).await.unwrap_or_else(Error::into_response);
+    if matches!(response.status(), StatusCode::FORBIDDEN | StatusCode::INSUFFICIENT_STORAGE) {
+        // Closing the connection during an upload would show the client a broken pipe instead of the reason.
+        let drain = async { while body.frame().await.is_some_and(|frame| frame.is_ok()) {} };
+        tokio::time::timeout(DRAIN_TIMEOUT, drain).await.ok();
+    }
     if head.method == Method::HEAD {
         *response.body_mut() = whole(Bytes::new());
     }
