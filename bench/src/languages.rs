@@ -36,7 +36,7 @@ pub(crate) struct Args {
     /// The component of `isopod new --template js`
     #[arg(long, value_name = "FILE")]
     javascript: Option<PathBuf>,
-    /// The component of `isopod new --template python`
+    /// A Python component for WASI 0.2, such as the `script` sample
     #[arg(long, value_name = "FILE")]
     python: Option<PathBuf>,
 }
