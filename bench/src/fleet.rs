@@ -21,6 +21,8 @@ use crate::smoke;
 use crate::workload::{deployments, namespace};
 
 const PODS_PER_NODE: usize = 30;
+/// Deployments per load.
+const BATCH: usize = 250;
 /// Longer than a new leader waits for Leases.
 const AFTER_FAILOVER: Duration = Duration::from_secs(45);
 /// One period of Lease renewals.
@@ -64,7 +66,11 @@ async fn measure(bench: &Bench, nodes: usize, fail_over: bool) -> anyhow::Result
     reach(&counters.sessions, nodes, "nodes connected").await?;
 
     let (pods, started, before) = (nodes * PODS_PER_NODE, Instant::now(), cpu(&members)?);
-    drive(&endpoints[0], 4, nodes, |index| post(&deployments(), deployment(index))).await?;
+    // In batches, because the whole takes longer than one load may.
+    for first in (0..nodes).step_by(BATCH) {
+        let create = move |index| post(&deployments(), deployment(first + index));
+        drive(&endpoints[0], 4, BATCH.min(nodes - first), create).await.context("creating Deployments")?;
+    }
     reach(&counters.running, pods, "pods running").await?;
     let (elapsed, busy) = (started.elapsed(), cpu(&members)?);
     tokio::time::sleep(smoke::time(IDLE)).await;
