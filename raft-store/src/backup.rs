@@ -15,11 +15,12 @@ use crate::command::Procedure;
 use crate::config::Config;
 use crate::disk::{Disk, LocalDisk, file_to_read};
 use crate::error::{BackupError, OpenError, ReadError};
-use crate::machine::Machine;
+use crate::machine::{Machine, size_of_pair};
 use crate::membership::{ClusterId, MemberId};
 use crate::open;
-use crate::snapshot_file::{self, Meta};
+use crate::snapshot_file::{self, Item, Items, Meta};
 use crate::state::Revision;
+use crate::state_hash;
 use crate::store::Store;
 
 /// More than a cluster writes between a backup and its loss.
@@ -75,19 +76,35 @@ fn write(mut into: impl Write, meta: &Meta, machine: &Machine) -> Result<Saved, 
 
 /// Reads and checks a whole file that [`Store::save`] wrote. Blocks.
 pub fn inspect(file: &Path) -> Result<Saved, BackupError> {
-    let (meta, machine) = snapshot_file::read_file(file_to_read(file)?, file.to_owned())?;
-    Ok(Saved::of(&meta, &machine))
+    let mut items = items_of(file)?;
+    let (cluster, revision) = (items.head.meta.cluster, items.head.revision);
+    let mut saved = Saved { cluster, revision, keys: 0, data_bytes: 0, sum: 0 };
+    while let Some(item) = items.next()? {
+        if let Item::Entry(key, entry) = item {
+            saved.keys += 1;
+            saved.data_bytes += size_of_pair(&key, &entry);
+            saved.sum = saved.sum.wrapping_add(state_hash::of_entry(&key, &entry));
+        }
+    }
+    Ok(saved)
+}
+
+fn items_of(file: &Path) -> Result<Items, OpenError> {
+    Items::open(file_to_read(file)?, file.to_owned())
 }
 
 /// Makes a directory from a file that [`Store::save`] wrote: a new cluster of this one member, which has the same entries.
 /// Returns what is in the directory then. Blocks.
 pub fn restore(dir: &Path, file: &Path, member: MemberId) -> Result<Saved, BackupError> {
-    let (_, machine) = snapshot_file::read_file(file_to_read(file)?, file.to_owned())?;
+    let saved = inspect(file)?;
     let disk = LocalDisk::open(dir)?;
     if open::holds_a_store(&disk.list()?) {
         return Err(BackupError::NotEmpty { dir: dir.to_owned() });
     }
-    found(&disk, machine, new_cluster(), member)
+    let (cluster, revision) = (new_cluster(), Revision(saved.revision.0 + REVISIONS_SKIPPED));
+    let meta = Meta { cluster, position: open::GENESIS, conf_state: only_voter(member) };
+    snapshot_file::copy(&disk, &meta, revision, items_of(file)?)?;
+    Ok(Saved { cluster, revision, ..saved })
 }
 
 /// Creates the directory of `config` as a new cluster whose only voter is `config.member`. It starts empty, or with

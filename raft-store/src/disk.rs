@@ -20,6 +20,9 @@ pub use crate::error::disk::{Action, DiskError};
 /// What a crash leaves whole or untouched.
 pub(crate) const SECTOR_BYTES: usize = 512;
 
+/// A large file is synced after every so many bytes.
+pub(crate) const SYNC_BYTES: u64 = 4 << 20;
+
 /// One directory with the files of one member, owned by this process alone.
 pub trait Disk: Send + Sync {
     /// Names of all files.
@@ -57,6 +60,13 @@ pub trait DiskFile: Send + Sync {
 /// Locks a directory of this machine's file system, and creates it if it is missing. Blocks.
 pub fn local(dir: &Path) -> Result<Arc<dyn Disk>, OpenError> {
     Ok(Arc::new(LocalDisk::open(dir)?))
+}
+
+/// Writes the next part of a large file, and syncs every [`SYNC_BYTES`]. One sync of the whole file would stall the log on the
+/// same disk, possibly for longer than the election timeout.
+pub(crate) fn write_part(file: &dyn DiskFile, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+    file.write_at(offset, bytes)?;
+    if offset / SYNC_BYTES == (offset + bytes.len() as u64) / SYNC_BYTES { Ok(()) } else { file.sync() }
 }
 
 /// Reads a whole file.

@@ -243,7 +243,7 @@ impl Machine {
     }
 }
 
-fn size_of_pair(key: &Bytes, entry: &Entry) -> u64 {
+pub(crate) fn size_of_pair(key: &Bytes, entry: &Entry) -> u64 {
     (key.len() + entry.value.len()) as u64
 }
 

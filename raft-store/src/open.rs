@@ -195,7 +195,7 @@ fn replay(
         }
         let mut commits = Vec::new();
         for entry in log.read_entries(applied.index + 1, end, REPLAY_BYTES)? {
-            let unknown = || unreadable(disk, log, entry.index);
+            let unknown = || unreadable(disk, log, &entry);
             applied = Position { index: entry.index, term: entry.term };
             if entry.entry_type == EntryType::EntryConfChangeV2 {
                 let change = change_of(&entry).ok_or_else(unknown)?;
@@ -248,8 +248,7 @@ pub(crate) fn read_all_of_it(
         for entry in log.read_entries(applied.index + 1, last + 1, REPLAY_BYTES)? {
             applied = Position { index: entry.index, term: entry.term };
             if entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty() {
-                let txns =
-                    codec::decode(&entry.data).ok_or_else(|| unreadable(&**disk, &log, entry.index))?;
+                let txns = codec::decode(&entry.data).ok_or_else(|| unreadable(&**disk, &log, &entry))?;
                 txns.into_iter().for_each(|txn| drop(machine.apply(txn, entry.term)));
             }
         }
@@ -257,11 +256,17 @@ pub(crate) fn read_all_of_it(
     Ok(Some((applied, machine)))
 }
 
-fn unreadable(disk: &dyn Disk, log: &Log, index: u64) -> OpenError {
-    OpenError::Damaged {
-        path: disk.path(&log.segment_of(index)),
-        offset: log.offset_of(index),
-        reason: "an entry cannot be applied by this release",
+/// The entry has passed its checksum, so a greater version is that of a later release.
+fn unreadable(disk: &dyn Disk, log: &Log, entry: &raft::eraftpb::Entry) -> OpenError {
+    let path = disk.path(&log.segment_of(entry.index));
+    match entry.data.first() {
+        Some(&found) if entry.entry_type == EntryType::EntryNormal && found > codec::VERSION => {
+            OpenError::TooNew { path, found: found.into(), supported: codec::VERSION.into() }
+        }
+        _ => {
+            let reason = "an entry cannot be applied by this release";
+            OpenError::Damaged { path, offset: log.offset_of(entry.index), reason }
+        }
     }
 }
 
@@ -280,4 +285,29 @@ fn remove_leftovers(disk: &dyn Disk, snapshot: u64, segments: Vec<String>) -> Re
         disk.sync_dir()?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Store, disk};
+
+    #[tokio::test]
+    async fn an_entry_of_a_later_release_is_not_called_damaged() {
+        for (version, expected) in
+            [(2, "has format 2, but this release supports formats up to 1"), (1, "is damaged")]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let config = Config::new(dir.path());
+            let (.., mut log) = create(&config, &disk::local(dir.path()).unwrap(), &[]).unwrap();
+            let (index, term) = (GENESIS.index + 1, GENESIS.term);
+            let entry =
+                raft::eraftpb::Entry { index, term, data: vec![version].into(), ..Default::default() };
+            log.append(&[entry], None).unwrap();
+            log.sync_now().unwrap();
+            drop(log);
+            let error = Store::open(config).await.err().unwrap().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
 }

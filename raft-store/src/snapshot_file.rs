@@ -9,14 +9,15 @@
 //! synced, renamed, and the directory synced: one that has its name is complete. The same state gives the same bytes.
 
 mod blocks;
+mod items;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes};
+use bytes::BufMut;
 use raft::eraftpb::{ConfState, SnapshotMetadata};
 
-use crate::disk::{Disk, DiskError, DiskFile};
+use crate::disk::{Disk, DiskError, DiskFile, write_part};
 use crate::error::OpenError;
 use crate::machine::Machine;
 use crate::membership::ClusterId;
@@ -25,6 +26,7 @@ use crate::position::Position;
 use crate::state::{Entry, Map, Revision};
 use crate::wire::{Reader, put_bytes};
 use blocks::{BlockReader, BlockWriter};
+pub(crate) use items::{Item, Items};
 
 const MAGIC: &[u8; 8] = b"ISOPDSNP";
 
@@ -62,7 +64,39 @@ pub(crate) fn index_of(name: &str) -> Option<u64> {
 
 /// Writes a snapshot; when it returns it is on the disk. Returns its length.
 pub(crate) fn write(disk: &dyn Disk, meta: &Meta, machine: &Machine) -> Result<u64, DiskError> {
-    let written = write_unfinished(disk, meta, machine);
+    write_file(disk, meta, |put| write_to(meta, machine, put))
+}
+
+/// Writes the entries of another snapshot as one of `meta` at `revision`, a block at a time. Deletions are left out.
+pub(crate) fn copy(
+    disk: &dyn Disk,
+    meta: &Meta,
+    revision: Revision,
+    mut from: Items,
+) -> Result<u64, OpenError> {
+    let head = Head { meta: meta.clone(), revision, keys: from.head.keys, deletes: 0 };
+    write_file(disk, meta, |put| {
+        let mut blocks = begin_blocks(&head, put)?;
+        while let Some(item) = from.next()? {
+            if let Item::Entry(key, entry) = item {
+                put_entry(&mut blocks.block, &key, &entry);
+                blocks.end_if_full()?;
+            }
+        }
+        blocks.end()?;
+        Ok(blocks.bytes)
+    })
+}
+
+/// Takes the next bytes of a file.
+type Put<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), DiskError>;
+
+fn write_file<E: From<DiskError>>(
+    disk: &dyn Disk,
+    meta: &Meta,
+    content: impl FnOnce(Put<'_>) -> Result<u64, E>,
+) -> Result<u64, E> {
+    let written = write_unfinished(disk, content);
     if written.is_err() {
         // It takes space that may be missing; if removing fails too, opening the directory removes it.
         drop(disk.remove(UNFINISHED_FILE));
@@ -73,11 +107,14 @@ pub(crate) fn write(disk: &dyn Disk, meta: &Meta, machine: &Machine) -> Result<u
     Ok(length)
 }
 
-fn write_unfinished(disk: &dyn Disk, meta: &Meta, machine: &Machine) -> Result<u64, DiskError> {
+fn write_unfinished<E: From<DiskError>>(
+    disk: &dyn Disk,
+    content: impl FnOnce(Put<'_>) -> Result<u64, E>,
+) -> Result<u64, E> {
     let file = disk.create(UNFINISHED_FILE)?;
     let mut offset = 0;
-    let written = write_to(meta, machine, |bytes| {
-        file.write_at(offset, bytes)?;
+    let written = content(&mut |bytes| {
+        write_part(&*file, offset, bytes)?;
         offset += bytes.len() as u64;
         Ok(())
     })?;
@@ -91,30 +128,42 @@ fn write_unfinished(disk: &dyn Disk, meta: &Meta, machine: &Machine) -> Result<u
 pub(crate) fn write_to<E>(
     meta: &Meta,
     machine: &Machine,
-    mut put: impl FnMut(&[u8]) -> Result<(), E>,
+    put: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<u64, E> {
-    let mut head = MAGIC.to_vec();
-    head.put_u32_le(FORMAT);
-    put(&head)?;
-    let chain = crc32c::crc32c(&head);
-    let mut blocks = BlockWriter { put, bytes: head.len() as u64, block: Vec::new(), chain };
-    blocks.begin();
-    put_meta(&mut blocks.block, meta, machine);
-    blocks.end()?;
+    let (keys, deletes) = (machine.entries().len() as u64, machine.deletes().len() as u64);
+    let mut blocks =
+        begin_blocks(&Head { meta: meta.clone(), revision: machine.revision(), keys, deletes }, put)?;
     for (revision, key) in machine.deletes() {
         blocks.block.put_u64_le(revision.0);
         put_bytes(&mut blocks.block, key);
         blocks.end_if_full()?;
     }
     for (key, entry) in machine.entries() {
-        put_bytes(&mut blocks.block, key);
-        put_bytes(&mut blocks.block, &entry.value);
-        blocks.block.put_u64_le(entry.created.0);
-        blocks.block.put_u64_le(entry.modified.0);
+        put_entry(&mut blocks.block, key, entry);
         blocks.end_if_full()?;
     }
     blocks.end()?;
     Ok(blocks.bytes)
+}
+
+/// Hands out everything up to the end of the first block.
+fn begin_blocks<E, P: FnMut(&[u8]) -> Result<(), E>>(head: &Head, mut put: P) -> Result<BlockWriter<P>, E> {
+    let mut prefix = MAGIC.to_vec();
+    prefix.put_u32_le(FORMAT);
+    put(&prefix)?;
+    let chain = crc32c::crc32c(&prefix);
+    let mut blocks = BlockWriter { put, bytes: prefix.len() as u64, block: Vec::new(), chain };
+    blocks.begin();
+    put_head(&mut blocks.block, head);
+    blocks.end()?;
+    Ok(blocks)
+}
+
+fn put_entry(into: &mut Vec<u8>, key: &[u8], entry: &Entry) {
+    put_bytes(into, key);
+    put_bytes(into, &entry.value);
+    into.put_u64_le(entry.created.0);
+    into.put_u64_le(entry.modified.0);
 }
 
 /// What Raft has to know of a snapshot.
@@ -151,9 +200,15 @@ pub(crate) fn read_unnamed(disk: &dyn Disk, name: &str) -> Result<(Meta, Machine
 
 /// The same, for a file that may be anywhere.
 pub(crate) fn read_file(file: Arc<dyn DiskFile>, path: PathBuf) -> Result<(Meta, Machine), OpenError> {
-    let mut blocks = begin(file, &path)?;
-    let loaded = load(&mut blocks)?;
-    loaded.map_err(|reason| OpenError::Damaged { path, offset: blocks.begin, reason })
+    let mut items = Items::open(file, path)?;
+    let (mut map, mut deletes) = (Map::new(), imbl::Vector::new());
+    while let Some(item) = items.next()? {
+        match item {
+            Item::Delete(revision, key) => deletes.push_back((revision, key)),
+            Item::Entry(key, entry) => drop(map.insert(key, Arc::new(entry))),
+        }
+    }
+    Ok((items.head.meta, Machine::restore(map, items.head.revision, deletes)))
 }
 
 /// Checks that every byte is as it was written, and makes nothing of them.
@@ -194,50 +249,15 @@ fn begin(file: Arc<dyn DiskFile>, path: &Path) -> Result<BlockReader, OpenError>
     Ok(blocks)
 }
 
-/// Reads all blocks. The outer error is the disk's, the inner one says what is wrong with the block last begun.
-fn load(blocks: &mut BlockReader) -> Result<Result<(Meta, Machine), &'static str>, DiskError> {
-    const CONTENT: &str = "a block has invalid content";
-    let first = match blocks.next()? {
-        Ok(Some(block)) => block,
-        Ok(None) => return Ok(Err("it is truncated")),
-        Err(reason) => return Ok(Err(reason)),
-    };
-    let Some(Head { meta, revision, keys, mut deletes_left }) = head(&first) else { return Ok(Err(CONTENT)) };
-    let (mut map, mut deletes) = (Map::new(), imbl::Vector::new());
-    loop {
-        let block = match blocks.next()? {
-            Ok(Some(block)) => block,
-            Ok(None) => break,
-            Err(reason) => return Ok(Err(reason)),
-        };
-        let mut reader = Reader::new(&block);
-        while !reader.is_empty() {
-            let taken = if deletes_left > 0 {
-                deletes_left -= 1;
-                delete(&mut reader).map(|delete| deletes.push_back(delete))
-            } else {
-                entry(&mut reader).map(|(key, entry)| drop(map.insert(key, Arc::new(entry))))
-            };
-            if taken.is_none() {
-                return Ok(Err(CONTENT));
-            }
-        }
-    }
-    if deletes_left > 0 || map.len() as u64 != keys {
-        return Ok(Err("it is truncated"));
-    }
-    Ok(Ok((meta, Machine::restore(map, revision, deletes))))
-}
-
 /// What the first block says.
-struct Head {
-    meta: Meta,
-    revision: Revision,
-    keys: u64,
-    deletes_left: u64,
+pub(crate) struct Head {
+    pub(crate) meta: Meta,
+    pub(crate) revision: Revision,
+    pub(crate) keys: u64,
+    deletes: u64,
 }
 
-fn put_meta(into: &mut Vec<u8>, meta: &Meta, machine: &Machine) {
+fn put_head(into: &mut Vec<u8>, Head { meta, revision, keys, deletes }: &Head) {
     into.put_u64_le(meta.cluster.0);
     into.put_u64_le(meta.position.index);
     into.put_u64_le(meta.position.term);
@@ -247,9 +267,9 @@ fn put_meta(into: &mut Vec<u8>, meta: &Meta, machine: &Machine) {
         members.iter().for_each(|member| into.put_u64_le(*member));
     }
     into.put_u8(u8::from(*auto_leave));
-    into.put_u64_le(machine.revision().0);
-    into.put_u64_le(machine.entries().len() as u64);
-    into.put_u64_le(machine.deletes().len() as u64);
+    into.put_u64_le(revision.0);
+    into.put_u64_le(*keys);
+    into.put_u64_le(*deletes);
 }
 
 fn head(block: &[u8]) -> Option<Head> {
@@ -261,25 +281,14 @@ fn head(block: &[u8]) -> Option<Head> {
     let auto_leave = reader.bool()?;
     let conf_state =
         ConfState { voters, learners, voters_outgoing, learners_next, auto_leave, ..ConfState::default() };
-    let (revision, keys, deletes_left) = (Revision(reader.u64()?), reader.u64()?, reader.u64()?);
+    let (revision, keys, deletes) = (Revision(reader.u64()?), reader.u64()?, reader.u64()?);
     let meta = Meta { cluster, position, conf_state };
-    reader.is_empty().then_some(Head { meta, revision, keys, deletes_left })
+    reader.is_empty().then_some(Head { meta, revision, keys, deletes })
 }
 
 fn members(reader: &mut Reader<'_>) -> Option<Vec<u64>> {
     let count = reader.u32()?;
     (0..count).map(|_| reader.u64()).collect()
-}
-
-fn delete(reader: &mut Reader<'_>) -> Option<(Revision, Bytes)> {
-    Some((Revision(reader.u64()?), Bytes::copy_from_slice(reader.bytes()?)))
-}
-
-fn entry(reader: &mut Reader<'_>) -> Option<(Bytes, Entry)> {
-    let key = Bytes::copy_from_slice(reader.bytes()?);
-    let value = Bytes::copy_from_slice(reader.bytes()?);
-    let (created, modified) = (Revision(reader.u64()?), Revision(reader.u64()?));
-    Some((key, Entry { value, created, modified }))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::disk::{Disk, DiskError, DiskFile};
+use crate::disk::{Disk, DiskError, DiskFile, write_part};
 use crate::error::OpenError;
 use crate::index::IndexFn;
 use crate::log::{self, segment};
@@ -86,7 +86,7 @@ impl Job {
                     0 => disk.create(RECEIVED_FILE),
                     _ => disk.open(RECEIVED_FILE),
                 };
-                Outcome::ChunkWritten(file.and_then(|file| file.write_at(offset, &bytes)))
+                Outcome::ChunkWritten(file.and_then(|file| write_part(&*file, offset, &bytes)))
             }
             Self::CheckReceived { terms } => Outcome::Received(Box::new(check_received(disk, terms))),
             Self::Remove { names } => {

@@ -7,7 +7,7 @@ use crate::state::{KeyRange, Revision};
 use crate::wire::{Reader, bytes_len, put_bytes};
 
 /// First byte of an entry's data; a member that does not know it must not apply the entry.
-const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 
 const ABSENT: u8 = 1;
 const PRESENT: u8 = 2;

@@ -1,5 +1,7 @@
 //! Writing, reading back and damaging snapshot files, on a disk in memory.
 
+use bytes::Bytes;
+
 use super::*;
 use crate::command::{Op, Txn};
 use crate::disk::memory::MemoryDisk;
@@ -53,6 +55,36 @@ fn the_same_state_gives_the_same_bytes_also_after_a_restart() {
     let (_, restored) = read(&first, &name).expect("it is whole");
     write_to(&second, &restored);
     assert!(first.content(&name) == second.content(&name));
+}
+
+#[test]
+fn a_large_snapshot_is_synced_in_parts() {
+    let syncs = |parts: u64| {
+        let (disk, mut machine) = (MemoryDisk::default(), Machine::new());
+        let value = Bytes::from(vec![1; 1 << 20]);
+        for number in 0..(parts * crate::disk::SYNC_BYTES) >> 20 {
+            machine.apply(Txn::of(vec![Op::Put(format!("/key/{number}").into(), value.clone())]), 1);
+        }
+        write_to(&disk, &machine);
+        disk.syncs()
+    };
+    assert_eq!(syncs(3), syncs(0) + 3);
+}
+
+#[test]
+fn a_streamed_copy_equals_one_from_memory() {
+    let (source, streamed, loaded) = (MemoryDisk::default(), MemoryDisk::default(), MemoryDisk::default());
+    let name = write_to(&source, &machine());
+    let items = || Items::open(source.open(&name).unwrap(), PathBuf::new()).unwrap();
+    let later = machine().moved_on(1000);
+    copy(&streamed, &meta(), later.revision(), items()).unwrap();
+    write_to(&loaded, &later);
+    assert!(streamed.content(&name) == loaded.content(&name));
+
+    source.tamper(&name, |bytes| bytes.truncate(bytes.len() - 1));
+    let target = MemoryDisk::default();
+    assert!(matches!(copy(&target, &meta(), later.revision(), items()), Err(OpenError::Damaged { .. })));
+    assert!(target.names().is_empty());
 }
 
 #[test]

@@ -64,8 +64,6 @@ pub fn restore(data_dir: &Path, file: &Path) -> Result<Saved, RestoreError> {
     if DataDir::read(data_dir)?.is_some() {
         return Err(RestoreError::NotEmpty { dir: data_dir.to_owned() });
     }
-    // A file that is none leaves no directory behind.
-    isopod_raft_store::inspect(file)?;
     let member = MemberId(1);
     let restored = isopod_raft_store::restore(&data_dir.join("store"), file, member)?;
     let directory = DataDir { cluster: Some(restored.cluster), ..DataDir::unnamed() };
