@@ -9,7 +9,7 @@ use std::pin::Pin;
 use anyhow::{Context as _, bail, ensure};
 use futures::{AsyncRead, AsyncReadExt as _};
 use http::Request;
-use isopod_control::backup::{self, Passphrase, Summary};
+use isopod_control::backup::{self, PacedFile, Passphrase, Summary};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
@@ -140,8 +140,9 @@ async fn save(
     drop(fs::remove_file(&draft));
     let into = File::options().write(true).create_new(true).mode(0o600).open(&draft).with_context(writing)?;
     let saved = block_in_place(|| {
-        let summary = backup::copy(body, &into, passphrase)?;
-        into.sync_all()?;
+        let mut into = PacedFile::new(into);
+        let summary = backup::copy(body, &mut into, passphrase)?;
+        into.finish()?;
         fs::rename(&draft, file)?;
         let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
         File::open(directory.unwrap_or(Path::new(".")))?.sync_all().map(|()| summary)

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use futures::AsyncReadExt as _;
 use http::Request;
+use isopod_control::backup::PacedFile;
 use isopod_control::membership::folder;
 use isopod_control::membership::protocol::SNAPSHOT;
 use isopod_control::run::{Saved, inspect};
@@ -132,7 +133,8 @@ async fn fetch(client: &Client, partial: &Path) -> anyhow::Result<Saved> {
     // It holds every Secret: only its owner may read it, whatever the mode of a leftover file.
     drop(std::fs::remove_file(partial));
     let mut options = std::fs::File::options();
-    let mut into = options.write(true).create_new(true).mode(0o600).open(partial).with_context(writing)?;
+    let into = options.write(true).create_new(true).mode(0o600).open(partial).with_context(writing)?;
+    let mut into = PacedFile::new(into);
     let request = Request::get(SNAPSHOT).body(Vec::new())?;
     let mut body = Box::pin(client.request_stream(request).await?);
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -143,7 +145,7 @@ async fn fetch(client: &Client, partial: &Path) -> anyhow::Result<Saved> {
         }
         into.write_all(&chunk[..read]).with_context(writing)?;
     }
-    into.sync_all().with_context(writing)?;
+    into.finish().with_context(writing)?;
     match inspect(partial) {
         Ok(saved) => Ok(saved),
         Err(error) => bail!("the member sent an invalid snapshot: {error}"),

@@ -11,13 +11,12 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::archive::Summary;
 use crate::error::{Cannot as _, Error};
+use crate::paced::SYNC_BYTES;
 use crate::s3::{self, S3Settings};
 use crate::save::Backup;
 
 /// With S3's 10,000 parts, a backup has at most 156 GiB.
 const PART_BYTES: usize = 16 << 20;
-/// One sync of a whole backup could stall the store's log on the same disk for longer than the election timeout.
-const SYNC_BYTES: usize = 8 << 20;
 
 /// A place for backups. Cloning is cheap.
 #[derive(Clone)]
