@@ -10,6 +10,7 @@ use crate::inter_pod_affinity::InterPodAffinity;
 use crate::node::NodeState;
 use crate::pod_counts::Presence;
 use crate::requirements::PodRequirements;
+use crate::sample;
 use crate::score::{self, Raw, Scale};
 use crate::topology_spread::TopologySpread;
 use crate::volumes::Needs;
@@ -37,6 +38,8 @@ pub(super) struct Class {
     seen: usize,
     /// What was told to the last pod that found no node, and after how many moves.
     refused: Option<(usize, FitError)>,
+    /// If `entries` is only a sample: how many more pods may be placed with it.
+    sample_uses: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -70,22 +73,74 @@ impl Class {
                 }
             }
         }
-        let suitable: Vec<usize> = entries.iter().map(|entry| entry.slot).collect();
         let inter_pod_affinity = InterPodAffinity::new(cache, &requirements);
-        let spreading = TopologySpread::new(cache, &requirements, &suitable);
+        let class = Class::over(cache, requirements, entries, inter_pod_affinity, needs, seen);
+        Class { unsuitable, unsuitable_count, ..class }
+    }
+
+    /// The class over a [`sample`] of the nodes that can take such a pod and have no taint that discourages it. It can place
+    /// pods, but not say why one fits nowhere. `None` if all nodes have to be scored.
+    pub(super) fn sample(
+        cache: &mut SchedulerCache,
+        requirements: &Arc<PodRequirements>,
+        seen: usize,
+        start: usize,
+    ) -> Option<Class> {
+        if cache.existing() <= sample::NODES || sample::needs_all_nodes(requirements) {
+            return None;
+        }
+        let needs = cache.needs(requirements).ok()?;
+        let inter_pod_affinity = InterPodAffinity::new(cache, requirements);
+        if inter_pod_affinity.has_wishes() {
+            return None;
+        }
+        let is_feasible = |slot: &usize| {
+            let node = &cache.nodes()[*slot];
+            node.has_room(requirements)
+                && node.suits(requirements).and_then(|()| needs.met_by(node)).is_ok()
+                && inter_pod_affinity.obstacle(*slot).or_else(|| needs.obstacle(*slot)).is_none()
+        };
+        let mut entries: Vec<Entry> = sample::order(cache.nodes().len(), start)
+            .filter(is_feasible)
+            .map(|slot| Entry::of(cache, slot, &cache.nodes()[slot], requirements))
+            .filter(|entry| entry.taints == 0)
+            .take(sample::NODES)
+            .collect();
+        entries.sort_unstable_by_key(|entry| entry.slot);
+        let class = Class::over(cache, requirements.clone(), entries, inter_pod_affinity, needs, seen);
+        Some(Class { sample_uses: Some(sample::PODS), ..class })
+    }
+
+    fn over(
+        cache: &mut SchedulerCache,
+        requirements: Arc<PodRequirements>,
+        entries: Vec<Entry>,
+        inter_pod_affinity: InterPodAffinity,
+        needs: Needs,
+        seen: usize,
+    ) -> Class {
+        let suitable: Vec<usize> = entries.iter().map(|entry| entry.slot).collect();
         let mut class = Class {
+            spreading: TopologySpread::new(cache, &requirements, &suitable),
             requirements,
             entries,
-            unsuitable,
-            unsuitable_count,
+            unsuitable: RejectionCounts::among(cache.existing()),
+            unsuitable_count: 0,
             inter_pod_affinity,
-            spreading,
             needs,
             seen,
             refused: None,
+            sample_uses: None,
         };
         class.weigh_all();
         class
+    }
+
+    /// Counts one more pod against a sample; false if that pod needs a new one. Always true of a class over all nodes.
+    pub(super) fn take_use(&mut self) -> bool {
+        let Some(uses) = self.sample_uses else { return true };
+        self.sample_uses = Some(uses.saturating_sub(1));
+        uses > 0 && self.entries.iter().any(|entry| entry.raw.is_some())
     }
 
     /// Takes the moves of the pass into account that came since the last time.

@@ -17,6 +17,7 @@ mod pod_counts;
 mod preemption;
 mod reporting;
 mod requirements;
+mod sample;
 mod score;
 mod terms;
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! One scheduling pass: finds a node for each pending pod, or the reason why none fits.
 //!
 //! Pods with equal requirements share results ([`Class`]), so a pod costs little more than one comparison of the nodes.
-//! A pass is deterministic.
+//! In a large cluster that compares only a [`crate::sample`]. A pass is deterministic.
 
 use std::sync::Arc;
 
@@ -50,7 +50,10 @@ impl Pass<'_> {
             self.classes.clear();
         }
         let find = |class: &Class| own.filter(|slot| class.allows(*slot)).or_else(|| class.best(start));
-        let mut class = self.class(pod);
+        let mut class = match own {
+            Some(_) => Class::new(self.cache, pod.requirements.clone(), self.moves.len()),
+            None => self.class(pod, start),
+        };
         let decision = if let Some(slot) = find(&class) {
             self.bind(pod, &class, slot)
         } else if let Some(fit_error) = class.cached_fit_error(self.moves.len()) {
@@ -101,19 +104,22 @@ impl Pass<'_> {
         Decision::Bind(self.cache.nodes()[slot].name.clone())
     }
 
-    /// The class of a pod, taken out of the known ones, and up to date.
-    fn class(&mut self, pod: &Candidate) -> Class {
+    /// The class of a pod, taken out of the known ones, and up to date. It is a sample only if that has a node for the pod.
+    fn class(&mut self, pod: &Candidate, start: usize) -> Class {
         let is_same = |class: &Class| {
             Arc::ptr_eq(&class.requirements, &pod.requirements) || class.requirements == pod.requirements
         };
-        match self.classes.iter().rposition(is_same) {
-            Some(position) => {
-                let mut class = self.classes.swap_remove(position);
-                class.follow(self.cache, &self.moves);
-                class
+        if let Some(position) = self.classes.iter().rposition(is_same) {
+            let mut class = self.classes.swap_remove(position);
+            class.follow(self.cache, &self.moves);
+            if class.take_use() {
+                return class;
             }
-            None => Class::new(self.cache, pod.requirements.clone(), self.moves.len()),
         }
+        let seen = self.moves.len();
+        Class::sample(self.cache, &pod.requirements, seen, start)
+            .and_then(|mut class| class.take_use().then_some(class))
+            .unwrap_or_else(|| Class::new(self.cache, pod.requirements.clone(), seen))
     }
 
     fn refuse(&mut self, pod: &Candidate, class: &mut Class, kept: Option<usize>) -> Decision {

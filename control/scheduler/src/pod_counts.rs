@@ -9,8 +9,9 @@ use crate::terms::{Namespaces, Query, Term};
 /// Numbers by the slot of a node.
 pub(super) type BySlot = Vec<u32>;
 
-/// More groups than this are thinned out: only those that were asked for lately are kept.
-const GROUPS_MAX: usize = 1024;
+/// More groups than this are thinned out: only those that were asked for lately are kept. Every pod that comes or goes is
+/// matched against each group, whereas the label index rebuilds one from its own pods.
+const GROUPS_MAX: usize = 128;
 
 /// Which pods are counted.
 #[derive(Debug, Clone, PartialEq, Eq)]

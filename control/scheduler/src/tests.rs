@@ -8,6 +8,7 @@ mod preemption;
 mod queue;
 mod reporting;
 mod rules;
+mod sample;
 mod volumes;
 mod write;
 

@@ -32,6 +32,7 @@ struct Rule {
     /// Pods by domain, on nodes that are compared.
     counts: PerDomain,
     is_compared: Vec<bool>,
+    /// Empty unless the rule must hold: a score does not depend on `least`.
     domains: BTreeSet<usize>,
     least: i64,
     /// How much a pod weighs in the score: more where there are more domains.
@@ -157,7 +158,10 @@ impl Rule {
         };
         let is_compared: Vec<bool> = cache.nodes().iter().map(compares).collect();
         let compared = is_compared.iter().enumerate().filter(|(_, is_compared)| **is_compared);
-        let domains = compared.filter_map(|(slot, _)| counts.domain(slot)).collect();
+        let domains = match spread.force {
+            Enforcement::Must => compared.filter_map(|(slot, _)| counts.domain(slot)).collect(),
+            Enforcement::Should => BTreeSet::new(),
+        };
         for (slot, count) in cache.count(&subject).iter().enumerate() {
             if *count > 0 && is_compared.get(slot) == Some(&true) {
                 counts.add(slot, i64::from(*count));
