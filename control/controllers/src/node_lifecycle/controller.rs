@@ -44,6 +44,8 @@ pub(crate) struct NodeLifecycle {
     evicting: HashMap<ObjectKey, Instant>,
     /// The last that this member saw of each node.
     heard: HashMap<ObjectKey, LastSeen>,
+    /// The last count of healthy nodes, and its time.
+    healthy: Option<(Instant, usize)>,
     /// When this controller last did anything.
     worked: Instant,
     /// Nodes that this controller has not told of yet.
@@ -93,6 +95,7 @@ impl NodeLifecycle {
             rates,
             evicting: HashMap::new(),
             heard: HashMap::new(),
+            healthy: None,
             worked: Instant::now(),
             new: HashSet::new(),
         }
@@ -143,13 +146,25 @@ impl NodeLifecycle {
         if self.evicting.contains_key(key) || view.nodes.get(key).is_some_and(|node| is_evicting(node)) {
             return true;
         }
-        let healthy = view.nodes.iter().filter(|(other, node)| self.is_refuge(other, node)).count();
+        let healthy = self.count_healthy(view);
         let since_last = self.evicting.values().max().map(Instant::elapsed);
-        let is_allowed = self.rates.allow(since_last, healthy, view.nodes.iter().count());
+        let is_allowed = self.rates.allow(since_last, healthy, view.nodes.len());
         if is_allowed {
             self.evicting.insert(key.clone(), Instant::now());
         }
         is_allowed
+    }
+
+    /// The nodes that can take over pods. Every silent node asks, so a count is reused for longer the more it costs: 100 ms with
+    /// 5,000 nodes, and not at all with fewer than 50.
+    fn count_healthy(&mut self, view: &View) -> usize {
+        let valid = Duration::from_millis(view.nodes.len() as u64 / 50);
+        if let Some((_, count)) = self.healthy.filter(|(at, _)| at.elapsed() < valid) {
+            return count.min(view.nodes.len());
+        }
+        let count = view.nodes.iter().filter(|(key, node)| self.is_refuge(key, node)).count();
+        self.healthy = Some((Instant::now(), count));
+        count
     }
 
     fn is_refuge(&self, key: &ObjectKey, node: &Node) -> bool {
@@ -280,6 +295,25 @@ mod tests {
 
     use super::*;
     use crate::tests::Fixture;
+
+    #[tokio::test(start_paused = true)]
+    async fn healthy_nodes_are_not_counted_for_every_silent_one_in_a_large_cluster() {
+        let node = json!({"metadata": {}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        let node: Arc<Node> = Arc::new(serde_json::from_value(node).unwrap());
+        for (nodes, expected) in [(3, 0), (500, 500)] {
+            let mut controller = NodeLifecycle::new(Config::default(), EvictionRates::default());
+            let mut view = View::default();
+            for key in (0..nodes).map(|number| ObjectKey::new("", &number.to_string())) {
+                view.nodes.set(&key, Some(node.clone()));
+                controller.heard.insert(key, LastSeen::Alive(Instant::now()));
+            }
+            assert_eq!(controller.count_healthy(&view), nodes);
+            controller.heard.clear();
+            assert_eq!(controller.count_healthy(&view), expected);
+            tokio::time::advance(Duration::from_millis(10)).await;
+            assert_eq!(controller.count_healthy(&view), 0);
+        }
+    }
 
     #[tokio::test]
     async fn a_new_leader_gives_a_disconnected_node_time_to_restart() {
