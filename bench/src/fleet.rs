@@ -7,18 +7,19 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use self::node::Counters;
 use crate::bench::Bench;
-use crate::connection::{Connection, merge, post};
+use crate::connection::{Connection, get, merge, post};
 use crate::endpoint::Endpoint;
 use crate::figure::{Figure, Unit, compare};
 use crate::load::drive;
 use crate::process::Server;
 use crate::smoke;
-use crate::workload::{deployments, namespace};
+use crate::watch::version_of;
+use crate::workload::{deployments, namespace, pods};
 
 const PODS_PER_NODE: usize = 30;
 /// Deployments per load.
@@ -27,6 +28,8 @@ const BATCH: usize = 250;
 const AFTER_FAILOVER: Duration = Duration::from_secs(45);
 /// One period of Lease renewals.
 const IDLE: Duration = Duration::from_secs(10);
+/// As the manual advises for a large cluster.
+const TIMERS: [&str; 4] = ["--heartbeat-interval", "100ms", "--election-timeout", "1s"];
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Options of the benchmark.
@@ -49,9 +52,8 @@ async fn measure(bench: &Bench, nodes: usize, fail_over: bool) -> anyhow::Result
     let mut members = start_members(bench).await?;
     let endpoints = members.iter().map(|member| Endpoint::read(&member.banner.kubeconfig));
     let endpoints: Arc<[Endpoint]> = endpoints.collect::<anyhow::Result<_>>()?;
-    let memory = |members: &[Server]| members[0].memory().map(|memory| memory.anonymous_mib);
     let cpu = |members: &[Server]| members.iter().map(Server::cpu_time).sum::<anyhow::Result<Duration>>();
-    let empty_mib = memory(&members)?;
+    let empty_mib = members[0].memory()?.anonymous_mib;
 
     namespace(&mut Connection::open(&endpoints[0]).await?).await?;
     drive(&endpoints[0], 16, nodes, |index| post("/api/v1/nodes", node::object(index))).await?;
@@ -65,40 +67,48 @@ async fn measure(bench: &Bench, nodes: usize, fail_over: bool) -> anyhow::Result
     }
     reach(&counters.sessions, nodes, "nodes connected").await?;
 
+    let first = Progress::read(&endpoints[0]).await?;
     let (pods, started, before) = (nodes * PODS_PER_NODE, Instant::now(), cpu(&members)?);
     // In batches, because the whole takes longer than one load may.
-    for first in (0..nodes).step_by(BATCH) {
-        let create = move |index| post(&deployments(), deployment(first + index));
-        drive(&endpoints[0], 4, BATCH.min(nodes - first), create).await.context("creating Deployments")?;
+    for offset in (0..nodes).step_by(BATCH) {
+        let create = move |index| post(&deployments(), deployment(offset + index));
+        drive(&endpoints[0], 4, BATCH.min(nodes - offset), create).await.context("creating Deployments")?;
     }
     reach(&counters.running, pods, "pods running").await?;
     let (elapsed, busy) = (started.elapsed(), cpu(&members)?);
+    let last = Progress::read(&endpoints[0]).await?;
+    let (micros, writes) =
+        (busy.saturating_sub(before).as_secs_f64() * 1e6, (last.revision - first.revision) as f64);
     tokio::time::sleep(smoke::time(IDLE)).await;
     let settled = cpu(&members)?;
     tokio::time::sleep(smoke::time(IDLE)).await;
     let idle = (cpu(&members)? - settled).div_duration_f64(smoke::time(IDLE));
+    let Progress { leader, term, .. } = Progress::read(&endpoints[0]).await?;
+    let leader_kib = (members[leader].memory()?.anonymous_mib - empty_mib) * 1024.0;
     let per_pod = |total: f64| total / pods as f64;
     let mut figures = vec![
         Figure::new("Nodes", nodes as f64, Unit::Count),
         Figure::new("Pods", pods as f64, Unit::Count),
         Figure::new("Pods created, bound and running", pods as f64 / elapsed.as_secs_f64(), Unit::PerSecond),
-        Figure::new(
-            "Members' CPU time per pod started",
-            per_pod((busy - before).as_secs_f64() * 1e6),
-            Unit::Microseconds,
-        )
-        .aim_ratio(1.3),
+        Figure::new("Members' CPU time per pod started", per_pod(micros), Unit::Microseconds).aim_ratio(1.3),
+        Figure::new("Writes per pod started", per_pod(writes), Unit::Count),
+        Figure::new("Members' CPU time per write", micros / writes, Unit::Microseconds),
         Figure::new("Members' idle CPU time per pod and second", per_pod(idle * 1e6), Unit::Microseconds)
             .aim_ratio(1.3),
-        Figure::new(
-            "Leader's memory per pod",
-            per_pod((memory(&members)? - empty_mib) * 1024.0),
-            Unit::Kibibytes,
-        )
-        .aim_ratio(1.3),
+        Figure::new("Leader's memory per pod", per_pod(leader_kib), Unit::Kibibytes).aim_ratio(1.3),
     ];
     if fail_over {
-        members.remove(0).stop().await?;
+        figures.push(Figure::new("Elections under load", (term - first.term) as f64, Unit::Count));
+        let killed = Instant::now();
+        members.remove(leader).stop().await?;
+        let other = &endpoints[(leader + 1) % endpoints.len()];
+        while Connection::open(other).await?.ensure(post(&deployments(), deployment(nodes))).await.is_err() {
+            ensure!(killed.elapsed() < TIMEOUT, "no leader accepted a Deployment");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        reach(&counters.running, pods + PODS_PER_NODE, "pods running after the failover").await?;
+        let took = killed.elapsed().as_secs_f64();
+        figures.push(Figure::new("Leader killed to a new Deployment's pods running", took, Unit::Seconds));
         tokio::time::sleep(smoke::time(AFTER_FAILOVER)).await;
         let evicted = counters.evicted.load(Relaxed) as f64;
         figures
@@ -108,9 +118,31 @@ async fn measure(bench: &Bench, nodes: usize, fail_over: bool) -> anyhow::Result
     Ok(figures)
 }
 
-/// The first member is the leader.
+/// The cluster's leader, term and revision.
+struct Progress {
+    /// Its index among the members, which get their IDs in the order of joining.
+    leader: usize,
+    term: u64,
+    revision: u64,
+}
+
+impl Progress {
+    async fn read(endpoint: &Endpoint) -> anyhow::Result<Progress> {
+        let mut connection = Connection::open(endpoint).await?;
+        let revision = version_of(&mut connection, &pods()).await?.parse()?;
+        let list: Value = serde_json::from_slice(&connection.expect(get("/isopod/v1/members")).await?)?;
+        let leader = list["members"].as_array().into_iter().flatten().find(|member| member["leader"] == true);
+        let id = leader.and_then(|leader| leader["id"].as_u64()).context("there is no leader")?;
+        Ok(Progress {
+            leader: usize::try_from(id)? - 1,
+            term: list["term"].as_u64().context("no term")?,
+            revision,
+        })
+    }
+}
+
 async fn start_members(bench: &Bench) -> anyhow::Result<Vec<Server>> {
-    let mut members = vec![Server::member(bench).await?];
+    let mut members = vec![Server::member_with(bench, &TIMERS).await?];
     let (kubeconfig, address) = {
         let path = members[0].banner.kubeconfig.clone();
         (path.clone(), Endpoint::read(&path)?.address.to_string())
@@ -128,7 +160,9 @@ async fn start_members(bench: &Bench) -> anyhow::Result<Vec<Server>> {
             String::from_utf8_lossy(&output.stderr)
         );
         let printed = String::from_utf8(output.stdout)?;
-        members.push(Server::joining(bench, &address, printed.lines().next().context("no token")?).await?);
+        members.push(
+            Server::joining(bench, &address, printed.lines().next().context("no token")?, &TIMERS).await?,
+        );
     }
     Ok(members)
 }

@@ -136,8 +136,13 @@ impl Server {
     }
 
     /// A member that joins the one at `address`.
-    pub(crate) async fn joining(bench: &Bench, address: &str, token: &str) -> anyhow::Result<Server> {
-        let args = [&["server", "--join", address, "--token", token], &MEMBER[2..]].concat();
+    pub(crate) async fn joining(
+        bench: &Bench,
+        address: &str,
+        token: &str,
+        flags: &[&str],
+    ) -> anyhow::Result<Server> {
+        let args = [&["server", "--join", address, "--token", token], &MEMBER[2..], flags].concat();
         Server::start(bench, command(&bench.isopod, Cores::All), &args).await
     }
 
