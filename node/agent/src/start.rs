@@ -47,6 +47,8 @@ use crate::workload::Workload;
 const CONCURRENT_STARTS: usize = 32;
 /// A container whose hook failed has this long to end.
 const HOOK_GRACE: std::time::Duration = std::time::Duration::from_secs(2);
+/// How long a container waits for the proxy to open its listeners.
+const PROXY_READY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// All that a container needs to be brought up. Shared by all starts.
 pub struct Starter {

@@ -14,8 +14,8 @@ use isopod_spec::core::pod::qos::{self, QosClass};
 use isopod_spec::node::runtime_class::{self, DOCKER, WASM};
 use tokio::sync::oneshot;
 
-use super::HOOK_GRACE;
 use super::resources::{Bound, amount, cpu_limit, cpu_request, memory_limit};
+use super::{HOOK_GRACE, PROXY_READY_TIMEOUT};
 use super::{Request, StartError, Started, Starter, refused_image};
 use crate::workload::Workload;
 
@@ -24,9 +24,6 @@ pub(super) enum Source {
     Wasm(Ready),
     Docker(Box<Image>),
 }
-
-/// How long a container waits for the proxy to listen in its network.
-const PROXY_READY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 impl Starter {
     /// The image, from whichever runtime's store has it or gets it.

@@ -17,7 +17,7 @@ use tokio::sync::SemaphorePermit;
 
 use super::resources::{cpu_limit, cpu_request, memory_limit};
 use super::spin::Spin;
-use super::{Request, StartError, Started, Starter, bundle};
+use super::{PROXY_READY_TIMEOUT, Request, StartError, Started, Starter, bundle};
 use crate::run_marker::RunMarker;
 use crate::workload::Workload;
 
@@ -48,6 +48,10 @@ impl Starter {
         let started = started?;
         // A hook may take as long as it likes.
         drop(turn);
+        if !started.registrations.is_empty() {
+            // Otherwise a client of the pod's address could be refused although the pod is Ready.
+            let _ = tokio::time::timeout(PROXY_READY_TIMEOUT, self.local.listeners_opened()).await;
+        }
         self.after_start(request, None).await?;
         self.tell(request, Kind::Normal, "Started", format!("Started container {}", request.declared.name));
         Ok(started)

@@ -3,6 +3,7 @@
 //! Invariant: an address is served by the handler registered last; dropping an older [`Registration`] never removes a
 //! newer one.
 
+mod changes;
 mod datagrams;
 mod port;
 
@@ -10,12 +11,13 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, PoisonError, RwLock, Weak};
 
 use arc_swap::{ArcSwapOption, Guard};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::changes::Changes;
 pub use self::datagrams::{DatagramPort, Receiving};
 pub use self::port::{Listening, Port};
 use super::{HttpHandler, PodIdentity};
@@ -47,8 +49,7 @@ struct Shared {
     traffic: RwLock<HashMap<IpAddr, Arc<Traffic>>>,
     /// Where containers take datagrams, and whether by the socket of a WebAssembly guest.
     datagrams: RwLock<HashMap<SocketAddr, bool>>,
-    changed: Mutex<HashSet<SocketAddr>>,
-    wake: Notify,
+    changes: Changes,
 }
 
 /// The lasting place of one address, held by its registrations and by whoever routes to it, so that the data
@@ -250,14 +251,12 @@ impl LocalPods {
     /// Waits for registrations or their ends, and takes the addresses concerned: look at each slot for what is
     /// true now. Cancel-safe: addresses are taken only as they are returned.
     pub async fn changed(&self) -> HashSet<SocketAddr> {
-        loop {
-            let woken = self.shared.wake.notified();
-            let changed = std::mem::take(&mut *self.shared.changes());
-            if !changed.is_empty() {
-                return changed;
-            }
-            woken.await;
-        }
+        self.shared.changes.take().await
+    }
+
+    /// Returns when the proxy has tried to listen on every address registered so far.
+    pub async fn listeners_opened(&self) {
+        self.shared.changes.handled().await;
     }
 }
 
@@ -303,13 +302,8 @@ impl Shared {
         }
     }
 
-    fn changes(&self) -> std::sync::MutexGuard<'_, HashSet<SocketAddr>> {
-        self.changed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn mark(&self, addr: SocketAddr) {
-        self.changes().insert(addr);
-        self.wake.notify_one();
+        self.changes.mark(addr);
     }
 }
 

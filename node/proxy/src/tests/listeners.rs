@@ -29,6 +29,18 @@ async fn thousand_pods_are_listened_on_and_let_go() {
 }
 
 #[tokio::test]
+async fn a_registered_address_accepts_once_listeners_are_opened() {
+    let cluster = Cluster::start().await;
+    let _first = cluster.register(1, 18_000, named("first"));
+    eventually("the proxy runs", || cluster.path.metrics.listeners.get() == 1).await;
+    for port in 18_001..18_020 {
+        let pod = cluster.register(1, port, named("web"));
+        cluster.local.listeners_opened().await;
+        std::net::TcpStream::connect(pod.addr()).unwrap();
+    }
+}
+
+#[tokio::test]
 async fn port_of_another_program_is_reported_once_and_taken_when_free() {
     let cluster = Cluster::start().await;
     let addr = cluster.service_addr(1);
