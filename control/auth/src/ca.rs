@@ -195,14 +195,14 @@ impl CertificateAuthority {
 
     /// A new authority that lives in memory only.
     pub fn generate() -> Result<CertificateAuthority, Error> {
-        let pair = KeyPair::generate()?;
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         CertificateAuthority::received(authority("isopod-ca").self_signed(&pair)?.pem(), pair.serialize_pem())
     }
 
     /// A new CA to follow this one. This one signs its cross-certificate, so clients that trust only this one accept
     /// what the new one issues.
     pub fn successor(&self) -> Result<Material, Error> {
-        let pair = KeyPair::generate()?;
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         // A name of its own keeps path building simple for every TLS library.
         let id = AuthorityHash(Sha256::digest(pair.public_key_raw()).into()).to_string();
         let mut params = authority(&format!("isopod-ca-{}", &id[..8]));
@@ -366,7 +366,7 @@ impl CertificateAuthority {
 
     fn sign(&self, mut params: CertificateParams) -> Result<IssuedCertificate, Error> {
         params.use_authority_key_identifier_extension = true;
-        let pair = KeyPair::generate()?;
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let current = self.current();
         let certificate_pem = params.signed_by(&pair, &current.issuer)?.pem() + &current.material.cross_pem;
         Ok(IssuedCertificate { certificate_pem, key_pem: pair.serialize_pem() })

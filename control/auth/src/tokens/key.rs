@@ -37,7 +37,7 @@ impl SigningKey {
 
     /// A new key that lives in memory only.
     pub fn generate() -> Result<SigningKey, Error> {
-        Ok(SigningKey::of(KeyPair::generate()?.serialize_pem())?)
+        Ok(SigningKey::of(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem())?)
     }
 
     /// Writes the key where [`SigningKey::load_or_create`] finds it.
