@@ -57,12 +57,17 @@ fn a_machine_whose_clock_is_an_hour_off_is_not_let_in() {
     let clock = Clock::new();
     let (name, library) = clock.variable();
     let (api, token, dir) = (plane.servers[0].api(), plane.servers[0].token(), plane.new_dir());
-    for (seconds, wanted) in [(3600, "3600 seconds ahead of"), (-3600, "clock")] {
+    for seconds in [3600, -3600] {
         clock.set(seconds);
         let begin = Begin::Join(api.clone(), token.clone());
         let error = Server::start_with(&dir, &begin, (name, &library)).map(|server| server.name());
         let error = error.expect_err("it is refused");
-        assert!(error.contains(wanted) && error.contains("clock"), "{seconds}: {error}");
+        assert!(error.contains("clock"), "{seconds}: {error}");
+        if seconds > 0 {
+            // The two clocks are read at different moments, so the difference may be a little less than an hour.
+            let names = |difference| error.contains(&format!("{difference} seconds ahead of"));
+            assert!((3590..=3600).any(names), "{error}");
+        }
         assert!(!dir.exists(), "a start that failed leaves nothing behind");
     }
     assert_eq!(plane.servers[0].members().len(), 1);
