@@ -169,9 +169,6 @@ pub enum StartError {
     /// Certificates cannot be read or made.
     #[error("cannot prepare the cluster's certificates")]
     Certificates(#[from] ca::Error),
-    /// A security setting cannot be used.
-    #[error(transparent)]
-    Security(#[from] SecurityError),
     /// TLS cannot be set up with them.
     #[error("cannot set up TLS")]
     Tls(#[from] tls::Error),
@@ -206,6 +203,24 @@ pub enum StartError {
         #[source]
         source: io::Error,
     },
+}
+
+/// Why [`Member::start_with`] failed. New causes go here, since callers match [`StartError`] exhaustively.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SetupError {
+    /// A cause that [`Member::start`] reports too.
+    #[error(transparent)]
+    Start(StartError),
+    /// A security setting cannot be used.
+    #[error(transparent)]
+    Security(#[from] SecurityError),
+}
+
+impl<E: Into<StartError>> From<E> for SetupError {
+    fn from(error: E) -> Self {
+        Self::Start(error.into())
+    }
 }
 
 /// Why a member stopped working.

@@ -164,3 +164,38 @@ pub mod runtime {
     pub use isopod_node_pod::mount::LazyFill as Filling;
     pub use isopod_wasm::*;
 }
+
+/// Callers match and build these exhaustively, so a new variant or field would stop them from compiling.
+#[cfg(test)]
+#[expect(dead_code, reason = "compiling is the check")]
+fn shapes(error: &crate::run::Error, container: &agent::pod::ContainerState) {
+    use crate::run::Error as E;
+
+    let (E::Server { .. }
+    | E::PodRange { .. }
+    | E::Tls(_)
+    | E::Data { .. }
+    | E::Proxy(_)
+    | E::Docker(_)
+    | E::NodeServer(_)
+    | E::Register(_)
+    | E::Ended { .. }) = error;
+    let agent::pod::ContainerState {
+        name: _,
+        role: _,
+        phase: _,
+        restarts: _,
+        last: _,
+        image_id: _,
+        started: _,
+        ready: _,
+        unhealthy: _,
+        unhealthy_grace: _,
+        prepared: _,
+        outdated: _,
+        resumes: _,
+        recalled: _,
+        crashes: _,
+        pulls: _,
+    } = container;
+}

@@ -57,7 +57,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use self::error::Error;
+pub use self::error::{Error, SetupError};
 use self::settings::{client_identity, pod_range, server_identity, servers};
 use self::tasks::Tasks;
 use crate::metrics;
@@ -236,11 +236,15 @@ impl Node {
     ///
     /// Boxed, as [`Node::run`] is, so that it is compiled here, and not again in each program that waits for it.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self, Error>> {
-        Self::start_with(config, Options::default())
+        Box::pin(Self::start_with(config, Options::default()).map(|started| match started {
+            Ok(node) => Ok(node),
+            Err(SetupError::Start(error)) => Err(error),
+            Err(SetupError::Public(_)) => unreachable!("the default options have no public listener"),
+        }))
     }
 
     /// [`Node::start`] with other than the default options.
-    pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Self, Error>> {
+    pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Self, SetupError>> {
         Box::pin(async move {
             let mut node = Box::pin(Self::open(config, options)).await?;
             // Cancel-safe: the running node completes its registration.
@@ -255,7 +259,7 @@ impl Node {
     }
 
     #[expect(clippy::too_many_lines, reason = "one statement for each part of the node")]
-    async fn open(config: Config, options: Options) -> Result<Self, Error> {
+    async fn open(config: Config, options: Options) -> Result<Self, SetupError> {
         let (range, addresses) = pod_addresses(&config)?;
         let told = servers(&config.server)?;
         let api = api_client(&told, config.beside.clone(), &config.authority_pem, &client_identity(&config))?;

@@ -80,9 +80,11 @@ impl<'a> Writer<'a> {
         match self.target {
             Target::Main | Target::Binding | Target::Finalize => "",
             Target::Status => "status",
+            Target::RESIZE if self.schema.is_some_and(|schema| schema.name() == "io.k8s.api.core.v1.Pod") => {
+                "resize"
+            }
             Target::Scale => "scale",
             Target::Approval => "approval",
-            Target::Resize => "resize",
             Target::EphemeralContainers => "ephemeralcontainers",
         }
     }

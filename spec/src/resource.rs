@@ -45,7 +45,7 @@ pub enum Target {
     Main,
     /// `/status`.
     Status,
-    /// `/scale`: the number of replicas.
+    /// `/scale`: the number of replicas. For a pod, `/resize`: its CPU and memory.
     Scale,
     /// `/binding`: the scheduler's decision.
     Binding,
@@ -55,8 +55,11 @@ pub enum Target {
     EphemeralContainers,
     /// `/approval`: the decision about a certificate signing request.
     Approval,
-    /// `/resize`: the CPU and memory of a pod.
-    Resize,
+}
+
+impl Target {
+    /// A pod's `/resize`. Pods have no `/scale`, and another variant would break callers' exhaustive matches.
+    pub const RESIZE: Target = Target::Scale;
 }
 
 /// A kind of object: the upstream type and every rule about it. All functions are pure.

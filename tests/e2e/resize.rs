@@ -47,6 +47,8 @@ fn a_component_is_resized_in_place_and_bound_by_its_pods_limit() {
     await_out_of_memory(&cluster, "whole");
 
     resize(&cluster, "own", r#"{"limits": {"memory": "64Mi"}}"#);
+    let written = r#"jsonpath={.metadata.managedFields[?(@.manager=="kubectl-patch")].subresource}"#;
+    assert_eq!(cluster.kubectl(&["get", "pod/own", "--show-managed-fields", "-o", written]).ok(), "resize");
     let patch = r#"{"spec": {"resources": {"limits": {"memory": "64Mi"}}}}"#;
     cluster.kubectl(&["patch", "pod", "whole", "--subresource=resize", "-p", patch]).ok();
     for name in ["own", "whole"] {

@@ -4,12 +4,12 @@ use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 
-use isopod_control::run::{RunError, StartError};
+use isopod_control::run::{RunError, SetupError, StartError};
 use isopod_node::proxy;
 
 /// The remedy for one cause in an error's chain, if there is a known one.
 pub(super) fn for_cause(cause: &(dyn Error + 'static)) -> Option<String> {
-    if cause.downcast_ref::<StartError>().is_some_and(StartError::is_damaged) {
+    if start_error(cause).is_some_and(StartError::is_damaged) {
         return Some("restore the file from a backup, or run `isopod backup restore` or `isopod snapshot restore` into an empty directory; no other member has this data".to_owned());
     }
     if cause.downcast_ref::<RunError>().is_some_and(RunError::wants_reseed) {
@@ -25,9 +25,16 @@ pub(super) fn for_cause(cause: &(dyn Error + 'static)) -> Option<String> {
     }
 }
 
+fn start_error<'a>(cause: &'a (dyn Error + 'static)) -> Option<&'a StartError> {
+    match cause.downcast_ref()? {
+        SetupError::Start(error) => Some(error),
+        _ => None,
+    }
+}
+
 /// The address that could not be bound, and the flag that sets it.
 fn listener(cause: &(dyn Error + 'static)) -> Option<(&'static str, SocketAddr)> {
-    if let Some(StartError::Listen { address, for_members, .. }) = cause.downcast_ref() {
+    if let Some(StartError::Listen { address, for_members, .. }) = start_error(cause) {
         return Some((if *for_members { "--peer-listen" } else { "--listen" }, *address));
     }
     let proxy::Error::Ingress { address, .. } = cause.downcast_ref()?;

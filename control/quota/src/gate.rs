@@ -76,7 +76,7 @@ impl Gate {
         let may_raise_usage = match request.old {
             None => request.kind.namespaced(),
             Some(_) => {
-                matches!(request.target, Target::Main | Target::Resize)
+                matches!(request.target, Target::Main | Target::RESIZE)
                     && [PODS, SERVICES, CLAIMS].contains(&request.kind.root())
             }
         };
@@ -165,7 +165,7 @@ impl Account {
         let (now, mut charges) = (Timestamp::now(), Vec::new());
         for limit in &self.limits {
             let enters = limit.selects(new) && !old.as_ref().is_some_and(|old| limit.selects(old));
-            let is_resized = limit.selects(new) && request.target == Target::Resize;
+            let is_resized = limit.selects(new) && request.target == Target::RESIZE;
             if let Some(pod) = request.object.get::<Pod>().filter(|_| enters || is_resized) {
                 limit.check_stated(pod)?;
             }

@@ -17,7 +17,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use super::{Config, StartError, StartMode};
+use super::{Config, SetupError, StartMode};
 
 /// How often the key file and the cluster version are read, and the pause after a failure.
 const KEY_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub struct Security {
 
 impl Security {
     /// Opens the files that the settings name, as a start does.
-    pub fn check(&self) -> Result<(), StartError> {
+    pub fn check(&self) -> Result<(), SetupError> {
         Secured::open(Some(self)).map(drop)
     }
 }
@@ -64,9 +64,9 @@ pub enum SecurityError {
     UnknownPeers(String),
 }
 
-fn encryption_failed(error: isopod_encryption::Error) -> StartError {
+fn encryption_failed(error: isopod_encryption::Error) -> SetupError {
     match error {
-        isopod_encryption::Error::Store(error) => StartError::Store(error),
+        isopod_encryption::Error::Store(error) => error.into(),
         error => SecurityError::Encryption(error).into(),
     }
 }
@@ -80,7 +80,7 @@ pub(super) struct Secured {
 
 impl Secured {
     /// Runs before the data directory is touched, so that a mistake in a setting changes nothing.
-    pub(super) fn open(settings: Option<&Security>) -> Result<Secured, StartError> {
+    pub(super) fn open(settings: Option<&Security>) -> Result<Secured, SetupError> {
         let settings = settings.cloned().unwrap_or_default();
         settings.encryption_key_file.as_deref().map(Keyring::read).transpose().map_err(encryption_failed)?;
         let oidc =
@@ -90,7 +90,7 @@ impl Secured {
     }
 
     /// Locks the store's directory. A new one is encrypted from the start, unless the cluster version is held back.
-    pub(super) fn encryption(&self, config: &Config) -> Result<Encryption, StartError> {
+    pub(super) fn encryption(&self, config: &Config) -> Result<Encryption, SetupError> {
         let (data_dir, reseed) = (&config.data_dir, config.beginning == StartMode::Reseed);
         let key_files = KeyFiles::new(data_dir, self.settings.encryption_key_file.clone());
         let disk =
@@ -108,7 +108,7 @@ impl Secured {
         peers: &Peers,
         store: &Store,
         directory: &DataDir,
-    ) -> Result<(), StartError> {
+    ) -> Result<(), SetupError> {
         if self.settings.peer_addresses.is_empty() {
             return Ok(());
         }

@@ -10,7 +10,7 @@ use isopod_auth::tls::{self, RenewingCertificate};
 use isopod_auth::tokens::Tokens;
 use isopod_auth::{Access, SigningKey};
 use isopod_certificates::Keeper;
-use isopod_cluster::membership::data_dir::DataDir;
+use isopod_cluster::membership::data_dir::{self, DataDir};
 use isopod_cluster::membership::follow::Follower;
 use isopod_cluster::membership::presence::{self, Presence};
 use isopod_cluster::membership::record::{DesiredState, MemberStore, Record};
@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 use super::begin::{self, Identity, StartMode};
 use super::listen::{self, Listening};
 use super::security::{Encryption, Secured};
-use super::{Config, KUBECONFIG_FILE, Member, Options, StartError};
+use super::{Config, KUBECONFIG_FILE, Member, Options, SetupError, StartError};
 use crate::bootstrap;
 use crate::leader::{self, Singletons};
 use crate::serve::Handlers;
@@ -44,15 +44,24 @@ impl Member {
     /// kubeconfig. Nothing is served before [`Member::run`]. The addresses are bound first, so that a taken port changes
     /// nothing on disk.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Member, StartError>> {
-        Self::start_with(config, Options::default())
+        Box::pin(async move {
+            let path = config.data_dir.clone();
+            Self::start_with(config, Options::default()).await.map_err(|error| match error {
+                SetupError::Start(error) => error,
+                // With the default options, only the key file in the data directory can be the cause.
+                SetupError::Security(error) => {
+                    data_dir::Error::Io { path, source: std::io::Error::other(error) }.into()
+                }
+            })
+        })
     }
 
     /// As [`Member::start`], with other than the default options.
-    pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Member, StartError>> {
+    pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Member, SetupError>> {
         Box::pin(Self::open(config, options))
     }
 
-    async fn open(config: Config, options: Options) -> Result<Member, StartError> {
+    async fn open(config: Config, options: Options) -> Result<Member, SetupError> {
         let asked = config.service_cidr.as_deref().map(str::parse::<ServiceRange>).transpose()?;
         let (host, secured) = (config.advertise.as_deref(), Secured::open(options.security)?);
         let api = Listening::api(config.listen, host).await?;
@@ -71,7 +80,7 @@ impl Member {
         let (store, driver) = Box::pin(opening).await?;
         secured.redirect(&peers, &store, &directory)?;
         if listening.is_none() && store.members().borrow().voters != [directory.member] {
-            return Err(StartError::NotAlone { dir: config.data_dir });
+            return Err(StartError::NotAlone { dir: config.data_dir }.into());
         }
         let service_range = service_range(&store, asked, &service_cidr)?;
         (directory.service_cidr, directory.had_store) = (Some(service_range.to_string()), true);

@@ -61,3 +61,31 @@ use crate::security::{
     Access as _, Attributes as _, CertificateAuthority as _, Decision as _, Identity as _,
     IssuedCertificate as _, ResourceAttributes as _, SigningKey as _,
 };
+
+/// Callers match these exhaustively, so a new variant would stop them from compiling.
+#[expect(dead_code, reason = "compiling is the check")]
+fn variants(error: &crate::run::StartError, target: isopod_spec::resource::Target) {
+    use isopod_spec::resource::Target as T;
+
+    use crate::run::StartError as E;
+
+    let (E::NobodyHome { .. }
+    | E::NobodyToAsk { .. }
+    | E::Recover(_)
+    | E::NotAlone { .. }
+    | E::OtherRange { .. }
+    | E::OtherFirstAddress { .. }
+    | E::StoreLost { .. }
+    | E::Folder(_)
+    | E::Join(_)
+    | E::ServiceRange(_)
+    | E::Store(_)
+    | E::Certificates(_)
+    | E::Tls(_)
+    | E::Registry(_)
+    | E::Listen { .. }
+    | E::Unspecified { .. }
+    | E::Advertise { .. }) = error;
+    let (T::Main | T::Status | T::Scale | T::Binding | T::Finalize | T::EphemeralContainers | T::Approval) =
+        target;
+}

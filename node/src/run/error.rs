@@ -13,9 +13,6 @@ use crate::server;
 /// Why a node does not start, or no longer runs.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// A public listener could not be opened.
-    #[error(transparent)]
-    Public(#[from] isopod_ingress::ListenError),
     /// The API server is not given as a URL.
     #[error("invalid API server URL {text:?}: expected a form like https://127.0.0.1:6443")]
     Server {
@@ -66,5 +63,24 @@ impl From<JoinError> for Error {
             JoinError::Tls(error) => server::Error::Tls(error),
             JoinError::Listen { address, source } => server::Error::Listen { address, source },
         })
+    }
+}
+
+/// Why [`Node::start_with`](super::Node::start_with) failed. New causes go here, since callers match [`Error`](enum@Error)
+/// exhaustively.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum SetupError {
+    /// A cause that [`Node::start`](super::Node::start) reports too.
+    #[error(transparent)]
+    Start(Error),
+    /// A public listener could not be opened.
+    #[error(transparent)]
+    Public(#[from] isopod_ingress::ListenError),
+}
+
+impl<E: Into<Error>> From<E> for SetupError {
+    fn from(error: E) -> Self {
+        Self::Start(error.into())
     }
 }

@@ -132,7 +132,7 @@ impl Resource for Pod {
             // Binding writes a node into the spec and a condition into the status.
             Target::Binding => return,
             Target::EphemeralContainers => return ephemeral::keep_all_else(self, old),
-            Target::Resize => return resize::keep_all_else(self, old),
+            Target::RESIZE => return resize::keep_all_else(self, old),
             Target::Status => {}
             _ => {
                 if let Some((spec, old)) = self.spec.as_mut().zip(old.spec.as_ref()) {
@@ -175,7 +175,7 @@ impl Resource for Pod {
         stores::validate_change(&self.metadata, &old.metadata, errors);
         match target {
             Target::Main if self.spec == old.spec => return validate_annotations(self, errors),
-            Target::Main | Target::Resize => self.validate(errors),
+            Target::Main | Target::RESIZE => self.validate(errors),
             _ => {}
         }
         update::step(self, old, target, errors);

@@ -189,7 +189,7 @@ impl Subresource {
 
     /// The CPU and memory of a running pod.
     pub const RESIZE: Subresource =
-        Subresource { name: "resize", handler: Handler::Part(Target::Resize), ..Subresource::STATUS };
+        Subresource { name: "resize", handler: Handler::Part(Target::RESIZE), ..Subresource::STATUS };
 
     /// Whether a certificate is to be signed.
     pub const APPROVAL: Subresource = Subresource {

@@ -31,15 +31,12 @@ pub struct Change<'a> {
 impl<'a> Change<'a> {
     fn attributes(&self) -> Attributes<'a> {
         let Change { kind, namespace, name, target, commit } = *self;
+        let declared = || kind.subresources.iter().find(|own| own.handler == Handler::Part(target));
         let subresource = match target {
             Target::Main => "",
-            Target::Scale => "scale",
+            Target::Scale => declared().map_or("scale", |own| own.name),
             Target::Binding => "binding",
-            _ => kind
-                .subresources
-                .iter()
-                .find(|own| own.handler == Handler::Part(target))
-                .map_or("", |own| own.name),
+            _ => declared().map_or("", |own| own.name),
         };
         Attributes { kind, subresource, operation: Operation::Update, namespace, name, commit }
     }

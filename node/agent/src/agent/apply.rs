@@ -116,8 +116,9 @@ impl Agent {
         let pod = entry.state.pod.clone();
         let once = entry.state.is_single_run(entry.state.container(slot));
         let renewals = entry.state.follows_inits(slot).then_some(entry.renewals);
+        entry.progress.remove(&slot);
         let state = entry.state.container_mut(slot);
-        (state.recalled, state.progress) = (false, None);
+        state.recalled = false;
         if let Phase::Terminated(end) = std::mem::replace(&mut state.phase, Phase::Starting { since: now }) {
             state.crashes.advance(end.finished_at, now);
             state.last = Some(end);
@@ -244,6 +245,7 @@ impl Agent {
             entry.state.containers.iter().filter_map(|container| status::next_change(container, now)).min();
         let mut status = status::pod_status(&entry.state, host, &entry.written, now);
         entry.describe_resources(&mut status, now);
+        entry.describe_progress(&mut status);
         if let Some(patch) = status::patch(&entry.written, &status, &entry.name.uid) {
             entry.writing = Writing::UnderWay { failures };
             let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));

@@ -1,6 +1,6 @@
 //! The loop's record of one pod: its state, the status that the API holds, and handles to its running containers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,6 +57,8 @@ pub(super) struct Entry {
     pub(super) resizers: Vec<Option<Arc<dyn Resizer>>>,
     /// While its resources are being changed.
     pub(super) resize: Option<Box<Resize>>,
+    /// The waiting messages of containers that are being started.
+    pub(super) progress: BTreeMap<Slot, String>,
     /// By slot: the restart whose back-off was told.
     pub(super) told: Vec<Option<u32>>,
     /// How many sandboxes it had before the one that its init containers run in.
@@ -95,6 +97,24 @@ pub(super) struct Write {
 }
 
 impl Entry {
+    /// Adds to `status` what the containers that are being started wait for.
+    pub(super) fn describe_progress(&self, status: &mut PodStatus) {
+        for (slot, message) in &self.progress {
+            let container = self.state.container(*slot);
+            let lists = [
+                &mut status.init_container_statuses,
+                &mut status.container_statuses,
+                &mut status.ephemeral_container_statuses,
+            ];
+            let own = lists.into_iter().flatten().flatten().find(|own| own.name == container.name);
+            if let Phase::Starting { .. } = container.phase
+                && let Some(waiting) = own.and_then(|own| own.state.as_mut()?.waiting.as_mut())
+            {
+                waiting.message = Some(message.clone());
+            }
+        }
+    }
+
     /// `None` for an object that is no whole pod.
     pub(super) fn new(mut pod: Pod, now: Timestamp) -> Option<(Uid, Self)> {
         pod.spec.as_ref()?;
@@ -121,6 +141,7 @@ impl Entry {
             watched: vec![None; slots],
             resizers: vec![None; slots],
             resize: None,
+            progress: BTreeMap::new(),
             told: vec![None; slots],
             renewals: 0,
             cleaned: false,

@@ -424,7 +424,10 @@ impl Agent {
         let about = Some((state.name.as_str(), state.role));
         let finding = match found {
             Observation::Progress(message) => {
-                state.progress = message.filter(|_| matches!(state.phase, Phase::Starting { .. }));
+                match message.filter(|_| matches!(state.phase, Phase::Starting { .. })) {
+                    Some(message) => entry.progress.insert(slot, message),
+                    None => entry.progress.remove(&slot),
+                };
                 return self.mark(&uid);
             }
             _ if !current => return,

@@ -95,9 +95,6 @@ fn states(pod: &PodState, container: &ContainerState, now: Timestamp) -> (State,
             Some(message) => (waiting("CrashLoopBackOff", Some(message)), terminated(end)),
             None => (terminated(end), last),
         },
-        Phase::Starting { .. } => {
-            (waiting(starting_reason(pod, container), container.progress.clone()), last)
-        }
         _ => (waiting(starting_reason(pod, container), None), last),
     }
 }

@@ -38,8 +38,6 @@ pub struct ContainerState {
     pub resumes: Option<Running>,
     /// It is known from an earlier life of the agent or an earlier sandbox, and was not tried to be started since.
     pub recalled: bool,
-    /// The waiting message while it is in [`Phase::Starting`].
-    pub progress: Option<String>,
     /// Between an exit and the next start.
     pub crashes: Backoff,
     /// Between failures to get its image.
@@ -206,7 +204,6 @@ impl ContainerState {
             outdated: false,
             resumes: None,
             recalled: known.is_some(),
-            progress: None,
             crashes: Backoff::default(),
             pulls: Backoff::default(),
         };

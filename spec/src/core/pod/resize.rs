@@ -106,7 +106,7 @@ mod tests {
     fn only_cpu_and_memory_change_and_only_through_the_subresource() {
         let old = pod("a", "{requests: {cpu: 1}, limits: {memory: 1Gi}}");
         let larger = pod("b", "{requests: {cpu: 2}, limits: {memory: 2Gi}}");
-        let resized = update::<Pod>(&old, &larger, Target::Resize).unwrap();
+        let resized = update::<Pod>(&old, &larger, Target::RESIZE).unwrap();
         let container = &resized.get::<Pod>().unwrap().spec.as_ref().unwrap().containers[0];
         assert_eq!(container.image.as_deref(), Some("a"));
         assert_eq!(container.resources.as_ref().unwrap().limits.as_ref().unwrap()["memory"].0, "2Gi");
@@ -118,7 +118,7 @@ mod tests {
             ("{requests: {cpu: 1}, limits: {memory: 1Gi, ephemeral-storage: 1Gi}}", ONLY_CPU_AND_MEMORY),
             ("{requests: {cpu: 1, memory: 2Gi}, limits: {memory: 1Gi}}", "must be less than or equal"),
         ] {
-            let error = update::<Pod>(&old, &pod("a", resources), Target::Resize).err().unwrap().message;
+            let error = update::<Pod>(&old, &pod("a", resources), Target::RESIZE).err().unwrap().message;
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -47,7 +47,7 @@ pub(super) fn step(new: &Pod, old: &Pod, target: Target, errors: &mut FieldError
     match target {
         Target::Main => main(spec, old_spec, errors),
         Target::EphemeralContainers => ephemeral::step(spec, old_spec, errors),
-        Target::Resize => resize::step(spec, old_spec, errors),
+        Target::RESIZE => resize::step(spec, old_spec, errors),
         Target::Status => {
             addresses(new, old, errors);
             let nominated = new.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
