@@ -74,6 +74,7 @@ function controllerStatus(kind: Kind, object: Controller): Status {
     if (metadata.deletionTimestamp) return { label: "Terminating", tone: "muted" };
     if (isTrue(status?.conditions, "Failed")) return { label: "Failed", tone: "bad" };
     if (isTrue(status?.conditions, "Complete")) return { label: "Completed", tone: "muted" };
+    if (isTrue(status?.conditions, "Suspended")) return { label: "Suspended", tone: "warn" };
     if (kind === "Job") return { label: "Running", tone: "info" };
     if (spec.paused) return { label: "Paused", tone: "warn" };
     if (desired === 0) {

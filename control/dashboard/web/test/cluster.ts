@@ -11,6 +11,7 @@ const BINARY = process.env.ISOPOD_BIN ?? "isopod";
 export const TIMEOUT_MS = 90_000;
 export const INGRESS_PORT = 8080;
 export const HELLO = resolve("../../../samples/hello/hello.wasm");
+export const BATCH = resolve("../../../samples/batch-core/batch-core.wasm");
 export const UNRULY = resolve("../../../tests/guests/unruly/unruly.wasm");
 
 /** Polls until `check` returns something truthy. Its errors count as "not yet". */

@@ -5,7 +5,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { Browser, Locator, Page } from "playwright-core";
 import { assertAccessible, call, launch, load, newPage, settled, visit } from "./browser";
-import { application, Cluster, HELLO, INGRESS_PORT, namespace, runScript, UNRULY, until } from "./cluster";
+import { application, BATCH, Cluster, HELLO, INGRESS_PORT, namespace, runScript, UNRULY, until } from "./cluster";
 
 const MARKUP = `<img src=x onerror="alert(1)"><script>alert(2)</script>`;
 const SECRET = "correct-horse";
@@ -189,6 +189,63 @@ async function everyPageShowsTheCluster({ page }: Scene): Promise<void> {
     await see(page, "Not found");
 }
 
+async function statefulSetsDaemonSetsAndJobs({ page, cluster }: Scene): Promise<void> {
+    await cluster.run(["push", BATCH, "batch:v1"]);
+    const set = (kind: string, name: string): object => ({
+        apiVersion: "apps/v1",
+        kind,
+        metadata: { name, namespace: "kinds" },
+        spec: {
+            selector: { matchLabels: { app: name } },
+            template: {
+                metadata: { labels: { app: name } },
+                spec: { containers: [{ name, image: "registry.local/unruly:v1" }] },
+            },
+        },
+    });
+    const job = (name: string, suspend: boolean): object => ({
+        apiVersion: "batch/v1",
+        kind: "Job",
+        metadata: { name, namespace: "kinds" },
+        spec: {
+            suspend,
+            template: { spec: { restartPolicy: "Never", containers: [{ name, image: "registry.local/batch:v1" }] } },
+        },
+    });
+    await cluster.apply(
+        namespace("kinds"),
+        set("StatefulSet", "store"),
+        set("DaemonSet", "agent"),
+        job("count", false),
+        job("later", true),
+    );
+
+    await visit(page, "applications/kinds/statefulset/store");
+    await button(page, "Scale").click();
+    await page.getByRole("spinbutton").fill("2");
+    await confirm(page, "Scale");
+    for (const view of ["statefulset/store", "daemonset/agent"]) {
+        await visit(page, `applications/kinds/${view}`);
+        await see(page.getByRole("heading", { level: 1 }), view.split("/")[1] ?? "");
+        await see(page, "2 of 2 ready");
+        await page.getByRole("link", { name: "History" }).click();
+        await button(page, "Restart").click();
+        await confirm(page, "Restart");
+        await button(page, "Roll back to revision 1").click();
+        await confirm(page, "Roll back");
+        await button(page, "Roll back to revision 2").waitFor();
+    }
+
+    await visit(page, "applications/kinds/job/later");
+    await see(page.getByRole("heading", { level: 1 }), "Suspended");
+    await visit(page, "applications/kinds/job/count");
+    await see(page, "1 of 1 completed");
+    await assertAccessible(page);
+    await page.getByRole("link", { name: "Logs" }).click();
+    await see(page.getByRole("log"), "step 3 of 3");
+    await cluster.run(["delete", "namespace/kinds"]);
+}
+
 async function aTenantSeesOnlyItsNamespace({ cluster, browser }: Scene): Promise<void> {
     const kubeconfig = join(cluster.directory, "acme.kubeconfig");
     writeFileSync(kubeconfig, await cluster.run(["tenant", "create", "acme"]));
@@ -300,6 +357,7 @@ runScript(async () => {
         deployScaleAndRollBack,
         logsTrapsAndMarkup,
         everyPageShowsTheCluster,
+        statefulSetsDaemonSetsAndJobs,
         aTenantSeesOnlyItsNamespace,
         aMemberTakesATokenAndPodPagesGetNoSession,
         thePageSurvivesFailovers,
