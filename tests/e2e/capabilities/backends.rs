@@ -125,10 +125,10 @@ impl Backends<'_> {
 
     /// Starts SeaweedFS with the bucket `archive` and the access key `app`.
     pub(super) fn s3(&self) -> Running {
-        // It creates sockets in /tmp, so it gets its own.
+        // It creates sockets in /tmp, so it gets its own. The program is opened first, since it may be under /tmp too.
         let script = format!(
-            "mount -t tmpfs tmpfs /tmp && cd /tmp && exec \"$0\" server -dir=/tmp -ip={ADDRESS} -s3 -master.telemetry=false \
-             -master.volumeSizeLimitMB=64 -volume.max=20 -master.raftHashicorp -master.electionTimeout=1s"
+            "exec 3<\"$0\" && mount -t tmpfs tmpfs /tmp && cd /tmp && exec /proc/self/fd/3 server -dir=/tmp -ip={ADDRESS} -s3 \
+             -master.telemetry=false -master.volumeSizeLimitMB=64 -volume.max=20 -master.raftHashicorp -master.electionTimeout=1s"
         );
         let mut command = self.command("unshare", "--mount sh -c");
         command
