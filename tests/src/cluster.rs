@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -210,7 +211,9 @@ pub struct Ranges {
 impl Ranges {
     /// Takes a pair that is free.
     pub fn claim() -> Ranges {
-        let folder = std::env::temp_dir().join("isopod-test-ranges");
+        // Per user, since one user cannot write to another's lock files.
+        let user = std::fs::metadata("/proc/self").expect("/proc is mounted").uid();
+        let folder = std::env::temp_dir().join(format!("isopod-test-ranges-{user}"));
         std::fs::create_dir_all(&folder).expect("a folder for locks can be made");
         for attempt in 0..PAIRS {
             let pair = (std::process::id() + attempt) % PAIRS;

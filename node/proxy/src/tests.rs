@@ -84,9 +84,10 @@ impl Cluster {
 
     async fn start_on(network: Option<Network>, configure: impl FnOnce(&mut Config)) -> Cluster {
         static NEXT: AtomicU8 = AtomicU8::new(0);
-        // Other test processes of this machine have other second bytes, most of the time.
+        // Both bytes depend on the process ID, so that test processes that run at the same time differ.
         let second = 50 + u8::try_from(std::process::id() % 200).unwrap();
-        let net = [second, NEXT.fetch_add(1, Ordering::Relaxed)];
+        let third = u8::try_from(std::process::id() / 200 % 32 * 8).unwrap();
+        let net = [second, third.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed))];
         let mut config = Config::new(NODE);
         config.pod_range = Some(format!("127.{}.{}.0/25", net[0], net[1]).parse().unwrap());
         config.ingress = Some(([127, 0, 0, 1], 0).into());

@@ -45,9 +45,9 @@ async fn port_of_another_program_is_reported_once_and_taken_when_free() {
     let cluster = Cluster::start().await;
     let addr = cluster.service_addr(1);
     let other = std::net::TcpListener::bind(addr).unwrap();
-    let _pod = cluster.register(1, 80, named("web"));
+    let _pod = cluster.register(1, 8080, named("web"));
     cluster.apply(service("web", addr));
-    cluster.endpoints(80, vec![here(cluster.pod_addr(1))]);
+    cluster.endpoints(8080, vec![here(cluster.pod_addr(1))]);
     cluster.routes_to(1).await;
     eventually("the failure is reported", || !cluster.reports.0.lock().unwrap().is_empty()).await;
 

@@ -83,10 +83,10 @@ async fn request_in_hand_is_finished_after_its_pod_left() {
     let cluster = Cluster::start().await;
     let addr = cluster.service_addr(1);
     let end = Arc::new(Notify::new());
-    let old = cluster.register(1, 80, lingering(&end));
+    let old = cluster.register(1, 8080, lingering(&end));
     let direct = old.addr();
     cluster.apply(service("web", addr));
-    cluster.endpoints(80, vec![here(cluster.pod_addr(1))]);
+    cluster.endpoints(8080, vec![here(cluster.pod_addr(1))]);
     cluster.listens(addr).await;
     cluster.listens(direct).await;
 
@@ -96,8 +96,8 @@ async fn request_in_hand_is_finished_after_its_pod_left() {
         let request = Request::get(format!("http://{addr}/")).body(Full::default()).unwrap();
         waiting.push(client.request(request).await.unwrap());
     }
-    let _new = cluster.register(2, 80, named("new"));
-    cluster.endpoints(80, vec![here(cluster.pod_addr(2))]);
+    let _new = cluster.register(2, 8080, named("new"));
+    cluster.endpoints(8080, vec![here(cluster.pod_addr(2))]);
     drop(old);
     cluster.routes_to(1).await;
     assert_eq!(get(&client, addr).await.1, "new");
