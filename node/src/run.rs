@@ -286,7 +286,7 @@ impl Node {
         let numbers = numbers(&config, registry, &machine, &work, &volumes, usage.clone(), client.clone());
         let server = server_config(&config, range, local.clone());
         let server = Server::bind(server, logs.clone(), consoles.clone(), claims.clone(), numbers).await?;
-        let server = server.with_activity(proxy.handle().activity());
+        let server = server.with_activity(proxy.handle().activity()).with_outbound(proxy.handle().outbound());
         proxy.join(network(&config, &options, &api, &server))?;
         let (events, event_writer) = Events::new(client.clone(), &config.name);
         let policy_loader =

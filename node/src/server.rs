@@ -22,7 +22,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use isopod_node_client::{CertResolver, Identity, TlsError};
-use isopod_node_net::local::LocalPods;
+use isopod_node_net::local::{LocalPods, Outbound};
 use isopod_node_net::range::Range;
 use isopod_node_pod::consoles::Consoles;
 use isopod_node_pod::logs::Logs;
@@ -112,7 +112,7 @@ impl Server {
         let tls = TlsAcceptor::from(Arc::new(tls(&config, shown.clone())?));
         let listen_error = |source| Error::Listen { address: config.listen, source };
         let listener = TcpListener::bind(config.listen).await.map_err(listen_error)?;
-        let pods = PodDialer { range: config.pods, local: config.local };
+        let pods = PodDialer { range: config.pods, local: config.local, outbound: None };
         let (tunnel_sender, tunnel_streams) = mpsc::channel(TUNNEL_BACKLOG);
         Ok(Self {
             listener,
@@ -134,6 +134,13 @@ impl Server {
     #[must_use]
     pub fn with_activity(self, activity: Activity) -> Self {
         Self { activity: Some(activity), ..self }
+    }
+
+    /// Forwards connections through `outbound` to components for which the node has no socket.
+    #[must_use]
+    pub fn with_outbound(mut self, outbound: Arc<dyn Outbound>) -> Self {
+        self.pods.outbound = Some(outbound);
+        self
     }
 
     /// What the server shows itself as, to be replaced.

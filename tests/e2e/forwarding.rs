@@ -64,6 +64,24 @@ impl Drop for Forward {
 }
 
 #[test]
+fn a_privileged_port_is_forwarded_and_proxied_by_a_node_without_root() {
+    let cluster = Cluster::with(isopod_tests::Options { unprivileged: true, ..Default::default() });
+    cluster.apply(
+        "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: closed},
+          spec: {podSelector: {}, policyTypes: [Ingress, Egress]}}",
+    );
+    cluster.push_guest("unruly");
+    cluster.kubectl(&["run", "web", "--image=registry.local/unruly:v1"]).ok();
+    cluster.await_ready("web");
+    cluster.await_event("web", "may not bind ports below 1024");
+
+    assert_eq!(Forward::start(&cluster, "pod/web", 80).answer("/large?1000000").len(), 1_000_000);
+    let proxied =
+        cluster.kubectl(&["get", "--raw", "/api/v1/namespaces/default/pods/web/proxy/request"]).ok();
+    assert!(proxied.contains(" /request\n"), "{proxied}");
+}
+
+#[test]
 fn kubectl_forwards_a_port_to_a_pod_and_to_a_service() {
     let cluster = Cluster::start();
     super::kubectl::deploy_unruly(&cluster);

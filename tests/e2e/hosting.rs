@@ -55,8 +55,8 @@ fn more_addresses_than_open_files_leave_the_api_its_connections() {
     services(&cluster, 4);
     cluster.await_event("s-3", "ListenFailed");
     cluster.kubectl(&["expose", "pod/hello", "--port=8080", "--target-port=80"]).ok();
-    let event = cluster.await_event("hello", "ListenFailed");
-    assert!(event.contains("300 files") && event.contains("ulimit -Hn"), "{event}");
+    let event = cluster.await_event("hello", "300 files");
+    assert!(event.starts_with("ListenFailed") && event.contains("ulimit -Hn"), "{event}");
     cluster.await_answer("hello", "/");
 
     cluster.kubectl(&["delete", "service", "s-0", "s-1", "s-2", "s-3"]).ok();

@@ -234,12 +234,9 @@ fn check_reasons(docker: Option<&Dockerd>) {
     cluster.apply(&json!({"apiVersion": "v1", "kind": "List", "items": pods}).to_string());
 
     cluster.await_ready("serves");
-    let address = cluster.field("pod/serves", "{.status.podIP}");
     eventually("a request meets the limit", || {
-        let mut curl = std::process::Command::new("curl");
-        let asked =
-            isopod_tests::run(curl.args(["--silent", "--include", &format!("http://{address}/hog")]), "");
-        if asked.stdout.contains(" 500 ") { Ok(()) } else { Err(asked.stdout + &asked.stderr) }
+        let response = cluster.curl_api(&["--include"], "/api/v1/namespaces/default/pods/serves/proxy/hog");
+        if response.contains(" 500 ") { Ok(()) } else { Err(response) }
     });
 
     for case in &cases {

@@ -139,6 +139,7 @@ fn a_damaged_log_names_file_and_offset_and_nothing_is_lost() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_apis_own_service_leads_to_it_after_a_restart_on_another_port() {
     let mut cluster = Cluster::start();
     let port = |cluster: &Cluster| cluster.fact("api").rsplit(':').next().expect("a port").to_owned();

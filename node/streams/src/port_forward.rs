@@ -18,9 +18,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::HeaderMap;
 use http::{Request, Response, StatusCode};
-use isopod_node_net::local::LocalPods;
+use isopod_node_net::local::{LocalPods, Outbound, PodIdentity};
 use isopod_node_net::netns::LOCALHOST;
 use isopod_node_net::range::Range;
+use isopod_node_net::traffic::Stream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -58,12 +59,14 @@ pub struct PortForwarder {
 }
 
 /// The way into this node's pods.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct PodDialer {
     /// All addresses that pods can have.
     pub range: Range,
     /// Which of them have a network of their own.
     pub local: LocalPods,
+    /// Reaches components for which the node has no socket, as on port 80 without root.
+    pub outbound: Option<Arc<dyn Outbound>>,
 }
 
 impl PodDialer {
@@ -73,23 +76,35 @@ impl PodDialer {
     }
 
     /// Connects to a pod's port, declared or not.
-    async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
+    async fn connect(&self, to: SocketAddr) -> io::Result<Stream> {
         let connecting = async {
             match self.local.network(to.ip()) {
-                Some(network) => network.connect(to, None).await,
-                None if self.local.has_socket(to) => TcpStream::connect(to).await,
-                None => Err(rustix::io::Errno::CONNREFUSED.into()),
+                Some(network) => network.connect(to, None).await.map(Stream::from),
+                None if self.local.has_socket(to) => TcpStream::connect(to).await.map(Stream::from),
+                None => self.connect_in_process(to).await,
             }
         };
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
         let stream = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
-        stream.set_nodelay(true)?;
+        stream.set_nodelay()?;
         Ok(stream)
     }
 
-    /// The same, and if nobody listens there, to the pod's localhost. Only a pod with a network of its own has one: that of any
+    /// Connects to a component as its own pod would, which network policies always allow.
+    async fn connect_in_process(&self, to: SocketAddr) -> io::Result<Stream> {
+        let pod: Option<Arc<PodIdentity>> =
+            self.local.slot(to).registered().as_ref().map(|own| own.pod.clone());
+        let (pod, outbound) = pod.zip(self.outbound.as_ref()).ok_or(rustix::io::Errno::CONNREFUSED)?;
+        let serve = outbound.connect(&pod, to).await.map_err(io::Error::other)?;
+        let (near, far) = tokio::io::duplex(PIECE_BYTES);
+        // It ends when `near` is dropped, or with the container.
+        tokio::spawn(serve(Stream::tunnel(far)));
+        Ok(Stream::tunnel(near))
+    }
+
+    /// As [`Self::connect`], and if nobody listens there, to the pod's localhost. Only a pod with a network of its own has one: that of any
     /// other is the machine's.
-    async fn connect_within(&self, to: SocketAddr) -> io::Result<TcpStream> {
+    async fn connect_within(&self, to: SocketAddr) -> io::Result<Stream> {
         let refused = match self.connect(to).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => error,
             other => return other,
@@ -98,7 +113,7 @@ impl PodDialer {
             for localhost in [LOCALHOST, Ipv6Addr::LOCALHOST.into()] {
                 let connecting = network.connect(SocketAddr::new(localhost, to.port()), None);
                 if let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
-                    return Ok(stream);
+                    return Ok(stream.into());
                 }
             }
         }
@@ -107,7 +122,7 @@ impl PodDialer {
 }
 
 /// The pod that a client wants to reach.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 struct Target {
     /// As messages name it.
     pod: String,
@@ -271,7 +286,7 @@ async fn carry(
     if target.lease.is_cancelled() {
         return Err(failed(io::Error::other(SessionError::Gone)));
     }
-    let (mut read, mut write) = stream.into_split();
+    let (mut read, mut write) = tokio::io::split(stream);
     let upward = async {
         while let Some(bytes) = up.recv().await {
             // The pod may have closed this direction; what it still says is worth having.

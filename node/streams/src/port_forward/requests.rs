@@ -133,7 +133,11 @@ mod tests {
 
     #[test]
     fn only_ports_of_pods_are_asked() {
-        let pods = PodDialer { range: "127.42.0.0/16".parse().unwrap(), local: LocalPods::default() };
+        let pods = PodDialer {
+            range: "127.42.0.0/16".parse().unwrap(),
+            local: LocalPods::default(),
+            outbound: None,
+        };
         let forwarding = PortForwarder::new(pods, CancellationToken::new());
         let asked = |path: &str| forwarding.asked(&path.parse().unwrap());
         let found = |is_tls, at: &str, path: &str| {

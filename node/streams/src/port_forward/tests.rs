@@ -27,7 +27,8 @@ async fn pod() -> (Arc<Target>, u16) {
             });
         }
     });
-    let doors = PodDialer { range: "127.0.0.0/8".parse().unwrap(), local: LocalPods::default() };
+    let doors =
+        PodDialer { range: "127.0.0.0/8".parse().unwrap(), local: LocalPods::default(), outbound: None };
     doors.local.share_host(address);
     doors.local.lease(address, "mine".into());
     let lease = doors.local.lease_of(address, "mine").unwrap();
@@ -192,7 +193,7 @@ async fn a_session_ends_with_its_pod_and_never_reaches_the_next_at_that_address(
 async fn the_machines_localhost_is_not_that_of_a_pod() {
     let (target, port) = pod().await;
     let refused = target.doors.connect_within(SocketAddr::from(([127, 42, 0, 7], port))).await;
-    assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+    assert_eq!(refused.err().unwrap().kind(), io::ErrorKind::ConnectionRefused);
 }
 
 #[test]
