@@ -25,7 +25,9 @@ use isopod_node_net::traffic::Stream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
+use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::response::{Body, text};
 use crate::spdy;
@@ -97,9 +99,11 @@ impl PodDialer {
         let (pod, outbound) = pod.zip(self.outbound.as_ref()).ok_or(rustix::io::Errno::CONNREFUSED)?;
         let serve = outbound.connect(&pod, to).await.map_err(io::Error::other)?;
         let (near, far) = tokio::io::duplex(PIECE_BYTES);
-        // It ends when `near` is dropped, or with the container.
-        tokio::spawn(serve(Stream::tunnel(far)));
-        Ok(Stream::tunnel(near))
+        let task = AbortOnDropHandle::new(tokio::spawn(serve(Stream::tunnel(far))));
+        // The closure makes the stream own the task.
+        Ok(Stream::tunnel(InspectReader::new(near, move |_| {
+            let _owned = &task;
+        })))
     }
 
     /// As [`Self::connect`], and if nobody listens there, to the pod's localhost. Only a pod with a network of its own has one: that of any
