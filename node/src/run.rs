@@ -223,7 +223,7 @@ fn pod_addresses(config: &Config) -> Result<(Range, Addresses), Error> {
 fn close_to_others(data_dir: &Path) -> Result<impl Fn(&str) -> PathBuf, Error> {
     for name in ["cache", "claims", "images", "logs", "volumes"] {
         let folder = data_dir.join(name);
-        let closed = fs::create_dir_all(&folder)
+        let closed = isopod_node_pod::dirs::create_durably(&folder)
             .and_then(|()| fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)));
         closed.map_err(|source| Error::Data { path: folder, source })?;
     }

@@ -56,6 +56,10 @@ impl LogFile {
         if count == 0 {
             return self.rotate().map(|()| 0);
         }
+        if metadata.is_file() && metadata.len() == 0 {
+            // The file is new, and its predecessor may just have been renamed.
+            File::open(self.path.with_file_name("."))?.sync_all()?;
+        }
         let written = file.write_all(lines[..count].concat().as_bytes());
         let written = written.and_then(|()| if metadata.is_file() { file.sync_data() } else { Ok(()) });
         // Removes a partial line; all of them are written again. The first error is the one to report.

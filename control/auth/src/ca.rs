@@ -438,7 +438,7 @@ pub fn read_private(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-/// Writes a file that only its owner may read, whole or not at all. One that is so already needs no space on the disk.
+/// Writes a file that only its owner may read, atomically and durably. An unchanged file needs no space on the disk.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), Error> {
     use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
     let is_private = fs::metadata(path).is_ok_and(|file| file.mode() & 0o777 == 0o600);
@@ -453,7 +453,8 @@ pub fn write_private(path: &Path, content: &[u8]) -> Result<(), Error> {
     options.write(true).create(true).truncate(true).mode(0o600);
     let mut file = options.open(&draft).map_err(failed)?;
     file.write_all(content).and_then(|()| file.sync_all()).map_err(failed)?;
-    fs::rename(&draft, path).map_err(failed)
+    fs::rename(&draft, path).map_err(failed)?;
+    fs::File::open(path.with_file_name(".")).and_then(|directory| directory.sync_all()).map_err(failed)
 }
 
 /// SHA-256 of an authority's certificate.

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use isopod_raft_store::disk::create_directory;
 use object_store::buffered::BufWriter;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use tokio::fs;
@@ -80,7 +81,8 @@ impl Destination {
 }
 
 async fn list(directory: &Path) -> io::Result<Vec<String>> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).await?;
+    let path = directory.to_owned();
+    tokio::task::spawn_blocking(move || create_directory(&path)).await??;
     let (mut entries, mut names) = (fs::read_dir(directory).await?, Vec::new());
     while let Some(entry) = entries.next_entry().await? {
         names.extend(entry.file_name().into_string());

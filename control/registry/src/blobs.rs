@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
+use isopod_raft_store::disk::create_directory;
 use sha2::{Digest as _, Sha256};
 use tokio::fs;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
@@ -74,7 +75,7 @@ impl Blobs {
             std::fs::remove_dir_all(&uploads).map_err(|source| failed(&uploads, source))?;
         }
         for path in [uploads, directory.join("blobs/sha256")] {
-            std::fs::create_dir_all(&path).map_err(|source| failed(&path, source))?;
+            create_directory(&path).map_err(|source| failed(&path, source))?;
         }
         // What the API gives only to those who may have it is not for every user of the machine.
         std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o700))
@@ -260,7 +261,8 @@ impl Blobs {
     async fn publish(&self, draft: &Path, digest: &Digest) -> io::Result<()> {
         let target = self.path(digest);
         let directory = target.parent().expect("a blob's path has a folder");
-        fs::create_dir_all(directory).await?;
+        let path = directory.to_owned();
+        tokio::task::spawn_blocking(move || create_directory(&path)).await??;
         fs::File::open(draft).await?.sync_all().await?;
         touch(draft);
         fs::rename(draft, &target).await?;

@@ -23,8 +23,10 @@ impl RunMarker {
     pub(crate) async fn set(&self) -> io::Result<()> {
         let path = self.0.clone();
         let set = move || {
-            std::fs::create_dir_all(path.parent().expect("it is in the folder of its pod"))?;
-            std::fs::write(path, "")
+            let directory = path.parent().expect("it is in the directory of its pod");
+            isopod_node_pod::dirs::create_durably(directory)?;
+            std::fs::write(&path, "")?;
+            std::fs::File::open(directory)?.sync_all()
         };
         tokio::task::spawn_blocking(set).await.map_err(io::Error::other).flatten()
     }

@@ -131,6 +131,7 @@ impl Pull<'_> {
         let bundle = Bundle { format: FORMAT, id: id.to_owned(), directory, ..fill(partial.clone()).await? };
         let description = serde_json::to_vec(&bundle).map_err(io::Error::from).map_err(disk)?;
         fs::write(partial.join(DESCRIPTION), description).map_err(disk)?;
+        crate::tree::sync(&partial).await.map_err(disk)?;
         match fs::rename(&partial, &bundle.directory) {
             // Containers may be using the one from an earlier pull, which has the same contents.
             Err(_) if bundle.directory.exists() => {}

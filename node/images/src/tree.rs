@@ -135,6 +135,7 @@ impl Images {
                         .await;
                 left = added.map_err(io::Error::other).flatten().map_err(|source| unpacked(pull, source))?;
             }
+            sync(&partial).await.map_err(disk)?;
             match fs::rename(&partial, &tree) {
                 // Somebody else made it meanwhile, by another name.
                 Err(_) if tree.exists() => {}
@@ -144,6 +145,13 @@ impl Images {
         self.inner.trees.remember(pull, &tree, &self.inner.blobs.partial()).map_err(disk)?;
         Ok(tree)
     }
+}
+
+/// Syncs an unpacked image before it gets its name. Unlike a blob it is never verified again, so files that a power loss
+/// left empty would be served. A lost rename only causes another pull.
+pub(crate) async fn sync(root: &Path) -> io::Result<()> {
+    let root = root.to_owned();
+    tokio::task::spawn_blocking(move || isopod_node_pod::dirs::sync_tree(&root)).await?
 }
 
 /// A colon would mean something to whoever mounts it.

@@ -1,4 +1,4 @@
-//! Walks and removes directory trees that containers or images have written.
+//! Creates, syncs, walks and removes directory trees that containers or images have written.
 //!
 //! Such a tree may be deeper than the limits on paths, stack and open files, and a directory may be replaced by a
 //! symlink at any time. So the walk uses descriptors, has a bounded depth, and follows no links.
@@ -33,6 +33,39 @@ pub fn names(folder: &Path) -> io::Result<Vec<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
     }
+}
+
+/// Creates a directory and its missing parents, and syncs their names, so that a power loss cannot remove them together
+/// with the synced files inside. Blocks on the disk.
+#[doc(hidden)]
+pub fn create_durably(path: &Path) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let missing = path.ancestors().take_while(|path| !path.exists()).count();
+    fs::create_dir_all(&path)?;
+    path.ancestors().skip(1).take(missing).try_for_each(|parent| fs::File::open(parent)?.sync_all())
+}
+
+/// Syncs the files and directories of a tree that no container can change yet. Blocks on the disk.
+#[doc(hidden)]
+pub fn sync_tree(root: &Path) -> io::Result<()> {
+    let mut pending = vec![root.to_owned()];
+    while let Some(path) = pending.pop() {
+        let file = match fs::File::open(&path) {
+            // An image may deny reading to the owner; the node then cannot serve the file either.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => continue,
+            file => file?,
+        };
+        file.sync_all()?;
+        if file.metadata()?.is_dir() {
+            for entry in fs::read_dir(&path)? {
+                let entry = entry?;
+                if entry.file_type().map(|kind| kind.is_dir() || kind.is_file())? {
+                    pending.push(entry.path());
+                }
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Removes a file, a link or a folder with all that is in it, if it is there. Blocks on the disk.

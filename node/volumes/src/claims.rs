@@ -134,7 +134,7 @@ fn make_open(folder: &Path) -> io::Result<()> {
     if folder.exists() {
         return Ok(());
     }
-    std::fs::create_dir_all(folder)?;
+    isopod_node_pod::dirs::create_durably(folder)?;
     std::fs::set_permissions(folder, std::fs::Permissions::from_mode(empty_dir::OPEN))
 }
 

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 
+use isopod_node_pod::dirs::create_durably;
 use k8s_openapi::api::core::v1::HostPathVolumeSource;
 
 use crate::MountSupport;
@@ -20,9 +21,9 @@ pub(crate) fn ready(source: &HostPathVolumeSource, takes: MountSupport) -> Resul
         ));
     }
     let made = match kind {
-        "DirectoryOrCreate" => fs::create_dir_all(&path),
+        "DirectoryOrCreate" => create_durably(&path),
         // Kubernetes checks nothing then, and its runtimes make a folder.
-        "" if !path.exists() => fs::create_dir_all(&path),
+        "" if !path.exists() => create_durably(&path),
         "FileOrCreate" => match fs::File::options().write(true).create_new(true).open(&path) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => Ok(()),

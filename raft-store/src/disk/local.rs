@@ -49,9 +49,9 @@ pub(crate) fn file_to_read(path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> 
     Ok(Arc::new(LocalFile { file, path: path.to_owned() }))
 }
 
-/// Makes the directory and those it is in, and makes their names durable: a directory that vanishes with a crash would take
-/// everything acknowledged with it.
-fn create_directory(dir: &Path) -> io::Result<()> {
+/// Creates the directory and its missing parents, for their owner only, and syncs their names: a directory that a power
+/// loss removes takes all acknowledged data with it.
+pub fn create_directory(dir: &Path) -> io::Result<()> {
     let missing: Vec<&Path> =
         dir.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()).collect();
     DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(dir)?;

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use isopod_raft_store::disk::create_directory;
 use serde::{Deserialize, Serialize};
 
 use super::{Error, read_private, write_private};
@@ -45,7 +46,7 @@ impl Material {
 
     pub(super) fn write(&self, data_dir: &Path) -> Result<(), Error> {
         let directory = data_dir.join("pki");
-        fs::create_dir_all(&directory).map_err(|source| Error::Io { path: directory, source })?;
+        create_directory(&directory).map_err(|source| Error::Io { path: directory, source })?;
         write_private(&data_dir.join(JOURNAL), &serde_json::to_vec(self).expect("it has only strings"))?;
         Material::finish_writing(data_dir)
     }
@@ -55,6 +56,7 @@ impl Material {
         let Some(material) = Material::journal(data_dir)? else { return Ok(()) };
         let directory = data_dir.join("pki");
         let failed = |source: io::Error| Error::Io { path: directory.clone(), source };
+        // The process that wrote the journal may have ended before it synced the directory.
         let sync = || File::open(&directory).and_then(|directory| directory.sync_all()).map_err(failed);
         sync()?;
         write_private(&data_dir.join(KEY), material.key_pem.as_bytes())?;

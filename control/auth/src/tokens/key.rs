@@ -5,6 +5,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use isopod_raft_store::disk::create_directory;
 use rcgen::{KeyPair, PublicKeyData as _};
 use ring::rand::SystemRandom;
 use ring::signature::{
@@ -43,7 +44,7 @@ impl SigningKey {
     /// Writes the key where [`SigningKey::load_or_create`] finds it.
     fn write(&self, data_dir: &Path) -> Result<(), Error> {
         let directory = data_dir.join("pki");
-        fs::create_dir_all(&directory).map_err(|source| Error::Io { path: directory.clone(), source })?;
+        create_directory(&directory).map_err(|source| Error::Io { path: directory.clone(), source })?;
         write_private(&data_dir.join(SERVICE_ACCOUNT_KEY), self.pem.as_bytes())
     }
 
