@@ -16,7 +16,7 @@ use crate::{MountSupport, empty_dir, host_path};
 
 /// Annotation of the Node: where it makes volumes.
 pub const FOLDER: &str = "isopod.dev/volumes-folder";
-/// Annotation of a volume: the uid of the Node that it was made for.
+/// Annotation of a volume: the volumes ID of the Node that it was made for.
 const MADE_FOR: &str = "isopod.dev/node-uid";
 /// The label by which volumes name the node that has them.
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -84,7 +84,7 @@ impl Claims {
         let Some(made_for) = made_for.filter(|uid| is_missing && !uid.is_empty()) else { return Ok(()) };
         let nodes: Api<Node> = Api::all(self.client.clone());
         let node = nodes.get(&self.node).await.map_err(|error| error.to_string())?;
-        if node.metadata.uid.as_ref() == Some(made_for) {
+        if isopod_spec::node::volumes_id(&node) == made_for {
             return Ok(());
         }
         Err(format!(
