@@ -3,6 +3,10 @@
 //! Cranelift derives each key from a SHA-256 of the function's IR and the compiler's settings. An artifact therefore cannot choose
 //! the key of its entries, or change what another function compiles to. Each entry is one file: a checksum of key and value, then the
 //! value. Entries are written in place, and one that is incomplete or corrupt is a miss.
+//!
+//! One function can have several keys. Wasmtime reuses a context for the next function, and `DataFlowGraph::clear` (Cranelift
+//! 0.135) keeps the exception tables, which the key covers. So the key depends on the last trampoline that the context compiled,
+//! which varies with the timing of threads. Nothing refers to those tables, so this causes extra misses but never other code.
 
 use std::borrow::Cow;
 use std::fs::{self, File};
@@ -95,6 +99,7 @@ pub(crate) fn trim(directory: &Path, capacity_bytes: u64) -> io::Result<u64> {
 mod tests {
     use wasmtime::CacheStore as _;
 
+    use super::super::compiler::compile_in_process;
     use super::super::precompile::compile_artifact;
     use super::*;
 
@@ -134,23 +139,24 @@ mod tests {
         assert!(!cache.insert(b"d", Vec::new()) && cache.get(b"d").is_none());
     }
 
+    /// Compiles 50 fixed functions and one that varies, and returns the number of entries afterwards.
+    fn compile(directory: &Path, edit: u32, threads: usize) -> usize {
+        let function =
+            |factor| format!("(func (param i32) (result i32) (i32.mul (local.get 0) (i32.const {factor})))");
+        let functions: String = (100..150).chain([edit]).map(function).collect();
+        let module = wat::parse_str(format!(r#"(module {functions} (func (export "_start")))"#)).unwrap();
+        let code = compile_in_process(&module, Some(directory), threads).unwrap().unwrap();
+        assert!(code == compile_artifact(&module, None).unwrap(), "the cache changed the code");
+        fs::read_dir(directory).unwrap().count()
+    }
+
     #[test]
     fn an_edited_build_compiles_only_what_changed_and_to_the_same_code() {
-        let module = |edit: u32| {
-            let function = |factor| {
-                format!("(func (param i32) (result i32) (i32.mul (local.get 0) (i32.const {factor})))")
-            };
-            let functions: String = (100..150).chain([edit]).map(function).collect();
-            wat::parse_str(format!(r#"(module {functions} (func (export "_start")))"#)).unwrap()
-        };
         let (directory, _) = cache();
-        let compile = |edit| {
-            let code = compile_artifact(&module(edit), Some(directory.path())).unwrap();
-            assert!(code == compile_artifact(&module(edit), None).unwrap());
-            fs::read_dir(directory.path()).unwrap().count()
-        };
-        let first = compile(7);
+        // Only on one thread are the keys the same in every run.
+        let first = compile(directory.path(), 7, 1);
         assert!(first > 50);
-        assert_eq!(compile(9), first + 1);
+        assert_eq!(compile(directory.path(), 9, 1), first + 1);
+        assert!(compile(directory.path(), 11, 4) > first + 1);
     }
 }
