@@ -75,6 +75,30 @@ async fn symbolic_links_are_not_followed() {
     assert_eq!(files(outside.path()), ["a.db", "a.db-wal"]);
 }
 
+#[test]
+fn other_processes_are_locked_out_until_the_last_connection_closes() {
+    let volume = TempDir::new().unwrap();
+    let file = volume.path().join("app.db");
+    let outside = || {
+        let script = "import sqlite3, sys\n\
+                      print(*sqlite3.connect(sys.argv[1], timeout=0).execute('SELECT count(*) FROM t').fetchone())";
+        let output = std::process::Command::new("python3").args(["-c", script]).arg(&file).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let open = || Session::open(&volume_path(volume.path(), "app.db")).unwrap();
+    let (mut first, mut second) = (open(), open());
+    first.connection_mut().execute_batch("CREATE TABLE t (a)").unwrap();
+    second.connection_mut().execute_batch("INSERT INTO t VALUES (1)").unwrap();
+    // As a guest with a mount of the volume does.
+    fs::read(&file).unwrap();
+    assert!(outside().contains("database is locked"), "after a read of the file");
+    drop(first);
+    assert!(outside().contains("database is locked"), "without the connection that took the lock");
+    open().connection_mut().execute_batch("INSERT INTO t VALUES (2)").unwrap();
+    drop(second);
+    assert_eq!(outside(), "2\n");
+}
+
 #[tokio::test]
 async fn an_endless_query_ends_when_its_caller_gives_up() {
     let volume = TempDir::new().unwrap();
