@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use http_body_util::{BodyExt as _, Limited};
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
     HttpService,
@@ -35,6 +35,8 @@ pub struct S3Settings {
     pub secret_access_key: Option<String>,
     /// Of temporary credentials.
     pub session_token: Option<String>,
+    /// Sends no checksum header, for services that refuse it. A bucket with Object Lock takes no upload without one.
+    pub disable_checksum: bool,
 }
 
 /// `location` is `BUCKET[/PREFIX]`.
@@ -54,6 +56,9 @@ pub(crate) fn open(location: &str, settings: &S3Settings) -> Result<Arc<dyn Obje
         .with_retry(RetryConfig { max_retries: 3, ..RetryConfig::default() });
     if let Some(token) = &settings.session_token {
         builder = builder.with_token(checked("session token", token, "-._+/=")?);
+    }
+    if !settings.disable_checksum {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
     if let Some(endpoint) = &settings.endpoint {
         let is_plain = |url: Url| {
@@ -120,5 +125,39 @@ impl HttpService for Http {
         let interrupted = |error| HttpError::new_boxed(HttpErrorKind::Interrupted, error);
         Ok(response
             .map(|body| HttpResponseBody::new(Limited::new(body, RESPONSE_BYTES_MAX).map_err(interrupted))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::ObjectStoreExt as _;
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn uploads_have_a_checksum_unless_it_is_disabled() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for disable_checksum in [false, true] {
+            let settings = S3Settings {
+                endpoint: Some(format!("http://{}", listener.local_addr().unwrap())),
+                access_key_id: Some("a".into()),
+                secret_access_key: Some("b".into()),
+                disable_checksum,
+                ..S3Settings::default()
+            };
+            let (store, name) = (open("archive", &settings).unwrap(), "backup".into());
+            let serve = async {
+                let (mut stream, mut head) =
+                    (BufReader::new(listener.accept().await.unwrap().0), String::new());
+                while stream.read_line(&mut head).await.unwrap() > 2 {}
+                stream.write_all(b"HTTP/1.1 200 OK\r\netag: 1\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+                head
+            };
+            let (head, written) = tokio::join!(serve, store.put(&name, "".into()));
+            written.unwrap();
+            assert_eq!(head.contains("x-amz-checksum-sha256: "), !disable_checksum, "{head}");
+        }
     }
 }

@@ -64,7 +64,7 @@ impl Stores {
     fn container(&self, name: &str, binding: &Binding) -> Result<Container, String> {
         let backend: Arc<dyn Backend> = match binding {
             Binding::Directory(path) => Arc::new(Directory::new(path.clone()?, self.context.clone())),
-            Binding::S3(bucket) => Arc::new(bucket.open(self.context.pod.clone())?),
+            Binding::S3(bucket) => Arc::new(bucket.open(self.context.clone())?),
         };
         Ok(Container { name: name.into(), backend, context: self.context.clone() })
     }
@@ -109,8 +109,7 @@ impl Container {
     }
 
     fn check(&self, name: &str) -> Result<(), String> {
-        let is_invalid = |part: &str| matches!(part, "" | "." | "..") || part.contains(char::is_control);
-        if name.len() <= MAX_NAME_BYTES && !name.split('/').any(is_invalid) {
+        if name.len() <= MAX_NAME_BYTES && backend::has_valid_parts(name) {
             return Ok(());
         }
         self.logged(Err(format!(

@@ -40,3 +40,8 @@ pub(super) trait Backend: Send + Sync {
 pub(super) fn not_found(name: &str) -> String {
     format!("object {name:?} does not exist")
 }
+
+/// Whether no part between slashes is empty, `.` or `..`, or has a control character.
+pub(super) fn has_valid_parts(name: &str) -> bool {
+    !name.split('/').any(|part| matches!(part, "" | "." | "..") || part.contains(char::is_control))
+}

@@ -2,8 +2,13 @@
 //!
 //! Credentials come from the Secret alone, never from the node's environment or its metadata service.
 
+mod listing;
+#[cfg(test)]
+mod tests;
+
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -16,7 +21,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::buffered::BufWriter;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse,
@@ -29,8 +34,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 use url::Url;
 
-use super::backend::{Backend, Chunks, ObjectInfo};
-use crate::context::{MAX_RESULT_BYTES, Pod, with_causes};
+use super::backend::{Backend, Chunks, ObjectInfo, has_valid_parts};
+use crate::context::{Context, MAX_RESULT_BYTES, Pod, with_causes};
 use crate::network::{CONNECT_TIMEOUT, Socket, Trust};
 use crate::secret::{self, SecretData};
 
@@ -38,6 +43,7 @@ use crate::secret::{self, SecretData};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// S3's smallest part. With its 10,000 parts, an object has at most 48 GiB.
 const PART_BYTES: usize = 5 << 20;
+const NO_SUCH_BUCKET: &str = "<Code>NoSuchBucket</Code>";
 
 /// Where a bucket is, and how to log in to it.
 #[derive(Clone)]
@@ -51,7 +57,7 @@ pub struct Bucket {
 
 impl Bucket {
     /// Reads a Secret with the keys `bucket`, `access-key-id` and `secret-access-key`, and optionally `endpoint`, `region`,
-    /// `prefix`, `session-token` and `ca.crt`.
+    /// `prefix`, `session-token`, `checksum` and `ca.crt`.
     pub fn from_secret(data: &SecretData) -> Result<Self, String> {
         // These become parts of URLs and headers, where `object_store` panics on other characters.
         let checked = |key: &str, value: String, extra: &str| {
@@ -83,6 +89,12 @@ impl Bucket {
         if let Some(token) = secret::optional(data, "session-token")? {
             builder = builder.with_token(checked("session-token", token, "-._+/=")?);
         }
+        // A bucket with Object Lock takes no upload without a checksum.
+        match secret::optional(data, "checksum")?.as_deref() {
+            None | Some("sha256") => builder = builder.with_checksum_algorithm(Checksum::SHA256),
+            Some("none") => {}
+            Some(_) => return Err("key \"checksum\" must be sha256 or none".to_owned()),
+        }
         let endpoint = secret::optional(data, "endpoint")?.unwrap_or_default();
         if !endpoint.is_empty() {
             let is_plain =
@@ -102,24 +114,33 @@ impl Bucket {
         })
     }
 
-    pub(super) fn open(&self, pod: Arc<dyn Pod>) -> Result<S3, String> {
+    pub(super) fn open(&self, context: Arc<Context>) -> Result<S3, String> {
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_max_idle_per_host(8)
-            .build(Dialer { pod, trust: self.trust.clone() });
-        let store = self.builder.clone().with_http_connector(Http(client)).build().map_err(describe)?;
-        Ok(S3 { store: Arc::new(PrefixStore::new(store, self.prefix.clone())), bucket: self.clone() })
+            .build(Dialer { pod: context.pod.clone(), trust: self.trust.clone() });
+        let store = self.builder.clone().with_http_connector(Http { client, context }).build();
+        let store = Arc::new(PrefixStore::new(store.map_err(describe)?, self.prefix.clone()));
+        Ok(S3 { store, bucket: self.clone(), bucket_exists: AtomicBool::new(false) })
     }
 }
 
 pub(super) struct S3 {
     store: Arc<dyn ObjectStore>,
     bucket: Bucket,
+    bucket_exists: AtomicBool,
 }
 
 impl S3 {
     async fn head(&self, name: &str) -> Result<Option<ObjectMeta>, String> {
-        if_exists(self.store.head(&path(name)?).await)
+        let path = path(name)?;
+        let found = if_exists(self.store.head(&path).await)?;
+        // The response to HEAD has no body, so only a GET shows whether it is the bucket that is missing.
+        if found.is_none() && !self.bucket_exists.load(Ordering::Relaxed) {
+            if_exists(self.store.get(&path).await)?;
+        }
+        self.bucket_exists.store(true, Ordering::Relaxed);
+        Ok(found)
     }
 }
 
@@ -186,13 +207,21 @@ impl Backend for S3 {
     }
 }
 
+/// Refuses what `Path::parse` would change: the empty name, for one, would address the key of the prefix itself.
 fn path(name: &str) -> Result<Path, String> {
+    if !has_valid_parts(name) {
+        return Err(format!("invalid object name {name:?}"));
+    }
     Path::parse(name).map_err(|error| error.to_string())
 }
 
 fn if_exists<T>(result: object_store::Result<T>) -> Result<Option<T>, String> {
     match result {
-        Err(object_store::Error::NotFound { .. }) => Ok(None),
+        Err(error @ object_store::Error::NotFound { .. })
+            if !with_causes(&error).contains(NO_SUCH_BUCKET) =>
+        {
+            Ok(None)
+        }
         result => result.map(Some).map_err(describe),
     }
 }
@@ -203,7 +232,15 @@ fn describe(error: object_store::Error) -> String {
     if ["401 Unauthorized", "403 Forbidden"].iter().any(|status| text.contains(status)) {
         return "access denied; check the keys in the store's Secret and the bucket's policy, then restart the pod".to_owned();
     }
-    text.split("</Message>").next().unwrap_or_default().to_owned()
+    if text.contains(NO_SUCH_BUCKET) {
+        return "the bucket does not exist; create it, or correct the store's Secret and restart the pod"
+            .to_owned();
+    }
+    let text = text.split("</Message>").next().unwrap_or_default();
+    if text.to_lowercase().contains("x-amz-checksum") {
+        return format!("{text}; check the key \"checksum\" (sha256 or none) of the store's Secret");
+    }
+    text.to_owned()
 }
 
 #[derive(Clone)]
@@ -239,7 +276,10 @@ impl Connection for Socket {
 }
 
 #[derive(Clone)]
-struct Http(Client<Dialer, HttpRequestBody>);
+struct Http {
+    client: Client<Dialer, HttpRequestBody>,
+    context: Arc<Context>,
+}
 
 impl fmt::Debug for Http {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -257,7 +297,9 @@ impl HttpConnector for Http {
 impl HttpService for Http {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_download = request.method() == Method::GET && request.uri().query().is_none();
-        let response = timeout(RESPONSE_TIMEOUT, self.0.request(request)).await;
+        let is_listing =
+            request.uri().query().is_some_and(|query| query.split('&').any(|pair| pair == "list-type=2"));
+        let response = timeout(RESPONSE_TIMEOUT, self.client.request(request)).await;
         let response =
             response.map_err(|error| HttpError::new(HttpErrorKind::Timeout, error))?.map_err(|error| {
                 HttpError::new(
@@ -268,6 +310,21 @@ impl HttpService for Http {
         // Every other body is read into memory.
         let limit = if is_download && response.status().is_success() { usize::MAX } else { MAX_RESULT_BYTES };
         let interrupted = |error| HttpError::new_boxed(HttpErrorKind::Interrupted, error);
-        Ok(response.map(|body| HttpResponseBody::new(Limited::new(body, limit).map_err(interrupted))))
+        let response =
+            response.map(|body| HttpResponseBody::new(Limited::new(body, limit).map_err(interrupted)));
+        if !is_listing {
+            return Ok(response);
+        }
+        let (head, body) = response.into_parts();
+        let body = timeout(RESPONSE_TIMEOUT, body.bytes()).await;
+        let body = body.map_err(|error| HttpError::new(HttpErrorKind::Timeout, error))??;
+        let (xml, invalid) = listing::without_invalid_keys(&String::from_utf8_lossy(&body));
+        if let Some(key) = invalid {
+            self.context.report(
+                "S3",
+                &format_args!("skipping keys that are not valid object names, such as {key:?}"),
+            );
+        }
+        Ok(HttpResponse::from_parts(head, xml.into()))
     }
 }
