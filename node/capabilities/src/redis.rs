@@ -130,13 +130,10 @@ impl Connection {
         })
     }
 
-    /// Runs any command. As in Spin, nested arrays are flattened, and a bare `OK` or nil is an empty list.
+    /// Runs any command. As in Spin, nested arrays are flattened.
     pub async fn execute(&self, command: &str, arguments: &[Vec<u8>]) -> Result<Vec<Reply>, Error> {
         let mut replies = Vec::new();
-        match self.call(command, arguments).await? {
-            Value::Nil | Value::Okay => {}
-            value => flatten(value, &mut replies)?,
-        }
+        flatten(self.call(command, arguments).await?, &mut replies)?;
         Ok(replies)
     }
 }

@@ -135,8 +135,10 @@ fn outbound(spin2: &App<'_>, spin3: &App<'_>) {
         ("smembers s", "a,c"),
         ("publish news hello", "ok"),
         ("execute MGET n absent", "[RedisResult::Binary([52, 50]), RedisResult::Nil]"),
+        ("execute SET lock a NX", r#"[RedisResult::Status("OK")]"#),
+        ("execute SET lock b NX", "[RedisResult::Nil]"),
         // The next connection is in database 2 again.
-        ("execute SELECT 3", "[]"),
+        ("execute SELECT 3", r#"[RedisResult::Status("OK")]"#),
         ("get n", "42"),
         ("del n absent", "1"),
     ] {
