@@ -47,3 +47,22 @@ fn pushing_again_after_a_restore_gives_the_same_digest() {
     assert_eq!(push(&restored), pushed);
     has_hello(&restored);
 }
+
+#[test]
+fn a_damaged_copy_is_replaced_for_a_backup_and_for_a_pull() {
+    let plane = ControlPlane::start(2);
+    let server = &plane.servers[0];
+    server.isopod(&["push", HELLO, "registry.local/hello:v1"]).ok();
+    let manifest = server.kubectl(&["get", "--raw", "/v2/hello/manifests/v1"]).ok();
+    let manifest: serde_json::Value = serde_json::from_str(&manifest).expect("a manifest is JSON");
+    let hex = &manifest["layers"][0]["digest"].as_str().expect("a manifest has layers")["sha256:".len()..];
+    let path = server.data_dir().join("registry/blobs/sha256").join(&hex[..2]).join(hex);
+    let file = plane.new_dir().with_extension("backup").display().to_string();
+    let uses: [&dyn Fn(); 2] =
+        [&|| drop(server.isopod(&["backup", "save", &file]).ok()), &|| has_hello(server)];
+    for read in uses {
+        fs::write(&path, "damaged").expect("it can be written");
+        read();
+        assert!(fs::read(&path).expect("it is there") == fs::read(HELLO).expect("the sample is built"));
+    }
+}

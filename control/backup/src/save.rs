@@ -206,8 +206,7 @@ impl io::Read for Verified {
             let hex: String =
                 self.hash.clone().finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
             if self.digest != format!("sha256:{hex}") {
-                let remedy =
-                    "delete that file below registry/blobs; the member then fetches it from the others";
+                let remedy = "try again, and the member uses another copy; check its disk";
                 return Err(io::Error::other(format!(
                     "the blob {} is damaged on disk: {remedy}",
                     self.digest

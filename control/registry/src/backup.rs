@@ -9,7 +9,7 @@ use isopod_raft_store::disk::create_directory;
 use sha2::{Digest as _, Sha256};
 
 use crate::reference::{Digest, RepositoryName};
-use crate::{Registry, blobs, replication};
+use crate::{Registry, blobs};
 
 /// While this exists, the member removes no unused blob.
 #[must_use]
@@ -23,9 +23,10 @@ impl Registry {
         BlobHold { _count: Arc::clone(&self.blobs.holds) }
     }
 
-    /// A blob and its length, fetched from another member if necessary. `None` if no reachable member has it.
+    /// A blob and its length, fetched from another member if it is missing or damaged. `None` if no reachable member has a
+    /// sound copy.
     pub async fn open_blob(&self, digest: &Digest) -> io::Result<Option<(File, u64)>> {
-        if !replication::ensure(&self.others, &self.blobs, &RepositoryName::of_members(), digest).await {
+        if !self.ensure_sound(&RepositoryName::of_members(), digest).await {
             return Ok(None);
         }
         let file = File::open(self.blobs.path(digest))?;

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, SeekFrom};
 use std::ops::Range;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -52,7 +52,7 @@ pub struct OpenError {
 pub(super) struct Blobs {
     directory: PathBuf,
     limits: Limits,
-    reserve: Reserve,
+    pub(super) reserve: Reserve,
     /// Each further reference is a backup in progress.
     pub(super) holds: Arc<()>,
     uploads: Mutex<HashMap<String, Upload>>,
@@ -129,7 +129,9 @@ impl Blobs {
         while let read @ 1.. = file.read(&mut buffer).await? {
             hasher.update(&buffer[..read]);
         }
-        if Digest::finish(hasher) == *digest {
+        // Another request may have found the damage first, and replaced the file.
+        let current = fs::metadata(self.path(digest)).await.map(|current| current.ino()).ok();
+        if Digest::finish(hasher) == *digest || current != Some(file.metadata().await?.ino()) {
             return Ok(());
         }
         tracing::error!(%digest, "registry: removing a damaged blob; it will be fetched from another member");

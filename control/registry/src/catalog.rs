@@ -46,7 +46,8 @@ pub(crate) struct Catalog {
 
 impl Catalog {
     pub(crate) async fn newest(&self) -> Result<Snapshot, Error> {
-        self.store.linearizable().await.map_err(|e| Error::internal("read the registry's catalog", &e))
+        let read = self.store.linearizable().await;
+        read.map_err(|error| Error::unavailable(format!("cannot read the registry's catalog: {error}")))
     }
 
     /// Whether the conditions held.
@@ -103,11 +104,12 @@ pub(crate) fn releases(manifests: &[&Manifest]) -> Vec<Op> {
 
 /// The manifests whose keys are in `range`.
 pub(crate) fn manifests_in(snapshot: &Snapshot, range: &KeyRange) -> Vec<(RepositoryName, Manifest)> {
-    let found = snapshot.range(range).filter_map(|(key, entry)| {
-        let (name, digest) = keys::parse(MANIFESTS, key)?;
-        Some((name, Manifest::decode(digest, entry)))
-    });
-    found.collect()
+    snapshot.range(range).filter_map(|(key, entry)| manifest_at(key, entry)).collect()
+}
+
+pub(crate) fn manifest_at(key: &[u8], entry: &Entry) -> Option<(RepositoryName, Manifest)> {
+    let (name, digest) = keys::parse(MANIFESTS, key)?;
+    Some((name, Manifest::decode(digest, entry)))
 }
 
 pub(crate) fn manifests(snapshot: &Snapshot, name: &RepositoryName) -> Vec<Manifest> {

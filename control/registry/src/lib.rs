@@ -100,6 +100,8 @@ pub struct Registry {
     retention: Duration,
     /// Held while the store is searched for images in use.
     scanning: Arc<tokio::sync::Mutex<()>>,
+    /// Tells the repair loop that a damaged blob was removed.
+    damaged: Arc<tokio::sync::Notify>,
 }
 
 impl Registry {
@@ -126,7 +128,7 @@ impl Registry {
         let reserve = space::Reserve { store: store.clone(), bytes: settings.disk_reserve };
         let blobs = Arc::new(blobs::Blobs::open(&data_dir.join("registry"), limits, reserve)?);
         let (catalog, retention) = (catalog::Catalog { store }, settings.retention);
-        Ok(Registry { blobs, catalog, others, retention, scanning: Arc::default() })
+        Ok(Registry { blobs, catalog, others, retention, scanning: Arc::default(), damaged: Arc::default() })
     }
 
     /// Collects unused images and removes their blobs, until `shutdown`.

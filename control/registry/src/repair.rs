@@ -1,37 +1,103 @@
-//! Repairs blob replication: each member fetches missing blobs, and a member is removed only after the others have its
-//! blobs.
+//! Repairs blob replication: each member fetches missing and damaged blobs, and a member is removed only after the others
+//! have its blobs.
 
+use std::io;
 use std::time::Duration;
 
 use futures::future::join_all;
-use isopod_raft_store::Members;
+use isopod_raft_store::{KeyRange, Members, Revision};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::blobs::touch;
+use crate::keys::MANIFESTS;
 use crate::reference::{Digest, RepositoryName};
 use crate::{Registry, catalog, replication};
 
 /// From one look for blobs that are missing to the next, unless the members change.
 const PERIOD: Duration = Duration::from_secs(600);
+/// How often new manifests are checked, and the first pause after a round that failed.
+const CHECK: Duration = Duration::from_secs(5);
 /// How often blobs are given anew because one was damaged; a disk may damage each that it is given.
 const ROUNDS_MAX: usize = 16;
 
 impl Registry {
-    /// Fetches what manifests name and this member lacks: now, whenever the members change, and from time to time; until
-    /// `shutdown`.
+    /// Fetches what manifests name and this member lacks: now, after a push that it missed, whenever the members change or
+    /// a blob is damaged, and from time to time; until `shutdown`.
     pub async fn keep_complete(self, mut members: watch::Receiver<Members>, shutdown: CancellationToken) {
         let rounds = async {
+            let mut retry = CHECK;
             loop {
-                if let Err(error) = self.gather(None).await {
-                    tracing::debug!(error, "registry: failed to fetch missing blobs; retrying later");
+                let since = self.catalog.store.snapshot().revision();
+                let pause = match self.gather(None).await {
+                    Ok((_, 0)) => {
+                        retry = CHECK;
+                        PERIOD
+                    }
+                    Ok(_) => {
+                        let doubled = PERIOD.min(retry * 2);
+                        std::mem::replace(&mut retry, doubled)
+                    }
+                    Err(error) => {
+                        tracing::debug!(error, "registry: failed to fetch missing blobs; retrying");
+                        CHECK
+                    }
+                };
+                // All are cancel-safe. The members stop changing when the store is closed.
+                tokio::select! {
+                    () = tokio::time::sleep(pause) => continue,
+                    Ok(()) = members.changed() => {}
+                    () = self.damaged.notified() => {}
+                    () = self.missed_push(since) => {}
                 }
-                if let Ok(Err(_)) = tokio::time::timeout(PERIOD, members.changed()).await {
-                    // The store is closed.
-                    return std::future::pending::<()>().await;
-                }
+                retry = CHECK;
             }
         };
         shutdown.run_until_cancelled(rounds).await;
+    }
+
+    /// Returns when a manifest that was written after `since` names a blob that is not here.
+    async fn missed_push(&self, mut since: Revision) {
+        loop {
+            tokio::time::sleep(CHECK).await;
+            let (snapshot, range) = (self.catalog.store.snapshot(), KeyRange::prefix(MANIFESTS));
+            let new = snapshot.range(&range).filter(|(_, entry)| entry.modified > since);
+            let mut named = new
+                .filter_map(|(key, entry)| catalog::manifest_at(key, entry))
+                .flat_map(|(_, it)| it.parts().blobs);
+            if named.any(|blob| !self.blobs.path(&blob.digest).exists()) {
+                return;
+            }
+            since = snapshot.revision();
+        }
+    }
+
+    /// Whether this member has a copy that matches the digest. Reads it through, and removes it if it is damaged.
+    pub(crate) async fn verify(&self, digest: &Digest) -> io::Result<bool> {
+        self.blobs.remove_if_damaged(digest).await?;
+        let is_sound = self.blobs.length(digest).await.is_some();
+        if !is_sound {
+            self.damaged.notify_one();
+        }
+        Ok(is_sound)
+    }
+
+    /// As [`replication::ensure`], and replaces a copy that is damaged or cannot be read.
+    pub(crate) async fn ensure_sound(&self, name: &RepositoryName, digest: &Digest) -> bool {
+        let Registry { others, blobs, .. } = self;
+        if touch(&blobs.path(digest)) {
+            match self.verify(digest).await {
+                Ok(true) => return true,
+                Ok(false) => {}
+                // The error may pass and this may be the only copy, so it stays until it is replaced.
+                Err(error) => {
+                    tracing::error!(%digest, %error, "registry: failed to read a blob; fetching it from another member");
+                    return replication::fetch_from(others, &mut others.addresses(), blobs, name, digest)
+                        .await;
+                }
+            }
+        }
+        replication::ensure(others, blobs, name, digest).await
     }
 
     /// Returns when a majority of those who stay has all blobs that any member could give. `leaving` is the address of the
@@ -50,7 +116,7 @@ impl Registry {
         }
         let mut rounds = 1..ROUNDS_MAX;
         let given = loop {
-            let here = self.gather(leaving.filter(|_| answers)).await?;
+            let (here, _) = self.gather(leaving.filter(|_| answers)).await?;
             let give = |address| replication::give(&self.others, address, &self.blobs, &name, &here);
             let given = join_all(staying.iter().map(String::as_str).map(give)).await;
             // One that was found damaged is gone now, and another member may have a sound copy.
@@ -83,12 +149,12 @@ impl Registry {
         Ok(())
     }
 
-    /// Fetches what is missing, and returns all that manifests name and that is here then. It is an error if the member at `needed`
-    /// fails to give something.
-    async fn gather(&self, needed: Option<&str>) -> Result<Vec<Digest>, String> {
+    /// Fetches what is missing, and returns all that manifests name and that is here then, and how many are not. It is an
+    /// error if the member at `needed` fails to give something.
+    async fn gather(&self, needed: Option<&str>) -> Result<(Vec<Digest>, usize), String> {
         let named = self.named_blobs().await?;
         let (mut here, name) = (Vec::with_capacity(named.len()), RepositoryName::of_members());
-        let mut givers = self.others.addresses();
+        let (mut givers, mut missing) = (self.others.addresses(), 0);
         for digest in named {
             if replication::ensure_from(&self.others, &mut givers, &self.blobs, &name, &digest).await {
                 here.push(digest);
@@ -98,8 +164,9 @@ impl Registry {
                 ));
             } else {
                 tracing::warn!(%digest, "registry: no reachable member has this blob");
+                missing += 1;
             }
         }
-        Ok(here)
+        Ok((here, missing))
     }
 }

@@ -150,9 +150,17 @@ pub(super) async fn ensure_from(
     name: &RepositoryName,
     digest: &Digest,
 ) -> bool {
-    if touch(&blobs.path(digest)) {
-        return true;
-    }
+    touch(&blobs.path(digest)) || fetch_from(others, addresses, blobs, name, digest).await
+}
+
+/// As [`ensure_from`], but replaces the blob if it is here.
+pub(super) async fn fetch_from(
+    others: &Arc<dyn PeerRegistries>,
+    addresses: &mut Vec<String>,
+    blobs: &Blobs,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> bool {
     for address in addresses.clone() {
         match fetch(others, &address, blobs, name, digest).await {
             Ok(true) => return true,

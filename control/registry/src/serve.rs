@@ -25,6 +25,9 @@ use crate::{Body, BoxError, MANIFEST_BYTES_MAX, Registry, catalog, listing, quot
 
 /// How long the rest of a refused upload is read and discarded.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A larger blob goes to a member unverified, so that the response begins within that member's timeout. The receiver
+/// verifies it anyway.
+const MEMBER_VERIFY_BYTES_MAX: u64 = 64 << 20;
 
 type Outcome = Result<Response<Body>, Error>;
 
@@ -243,21 +246,29 @@ impl Call<'_> {
 
     async fn get_blob(&self, name: &RepositoryName, digest: &Digest) -> Outcome {
         let (Registry { others, blobs, .. }, is_head) = (self.registry, self.head.method == Method::HEAD);
+        let range_of = |length| {
+            self.header(header::RANGE)
+                .filter(|_| !is_head)
+                .and_then(|range| response::byte_range(range, length))
+        };
+        // Verifying reads all of a blob, so a request for a part of it does not.
+        let stored = blobs.length(digest).await.unwrap_or(0);
+        let is_whole = !is_head && range_of(stored).is_none_or(|range| range == (0..stored));
         let exists = if self.is_from_member() {
-            touch(&blobs.path(digest))
+            let verifies = is_whole && stored <= MEMBER_VERIFY_BYTES_MAX;
+            touch(&blobs.path(digest)) && (!verifies || self.registry.verify(digest).await.unwrap_or(false))
         } else if !self.sees_blob(name, digest).await? {
             false
         } else if is_head {
             replication::ensure_promptly(others, blobs, name, digest).await
+        } else if is_whole {
+            self.registry.ensure_sound(name, digest).await
         } else {
             replication::ensure(others, blobs, name, digest).await
         };
         let length = if exists { blobs.length(digest).await } else { None };
         let length = length.ok_or_else(|| Error::blob_unknown(digest.as_str()))?;
-        let range = self
-            .header(header::RANGE)
-            .filter(|_| !is_head)
-            .and_then(|range| response::byte_range(range, length));
+        let range = range_of(length);
         if range.as_ref().is_some_and(|range| range.is_empty()) {
             let mut response = Error::range_invalid(length).into_response();
             response.headers_mut().insert(header::CONTENT_RANGE, text(&format!("bytes */{length}")));

@@ -1,6 +1,7 @@
 //! Tests of the distribution API: monolithic and chunked push, pull, list, delete and errors.
 
 mod collection;
+mod repair;
 mod rights;
 
 use std::sync::Arc;
