@@ -3,6 +3,7 @@
 //!
 //! [`plan`] decides. The monitor observes the machine and sends evictions to the agent.
 
+mod collect;
 mod observe;
 mod plan;
 mod thresholds;
@@ -13,7 +14,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use isopod_docker::Docker;
-use isopod_images::{Images, ImagesInUse};
+use isopod_images::Images;
 use isopod_node_client::events::{Events, Kind};
 use isopod_node_pod::logs::Logs;
 use isopod_node_volumes::Volumes;
@@ -21,8 +22,9 @@ use isopod_spec::stats::PodReference;
 use isopod_wasm::Runtime;
 use tokio_util::sync::CancellationToken;
 
+use self::collect::Goal;
 use self::observe::Machine;
-use self::plan::{Candidate, LastObserved, Share, Shortage, plan};
+use self::plan::{Candidate, LastObserved, Observed, Share, Shortage, plan};
 use self::thresholds::Signal;
 pub use self::thresholds::{ParseError, Thresholds};
 use crate::handle::{AgentHandle, PodSummary};
@@ -55,6 +57,7 @@ pub struct Monitor {
     usage: Usage,
     ask: AgentHandle,
     files: Files,
+    collected_at: Instant,
     seen: LastObserved,
     /// What was told of last, as long as it is short.
     told: Option<Signal>,
@@ -93,13 +96,6 @@ impl Files {
             Signal::Processes => 0,
         }
     }
-
-    /// Deletes images, and code compiled of them, that no container uses. Returns how many bytes that gave. Blocks on the
-    /// disk.
-    fn remove_unused(&self) -> io::Result<u64> {
-        let used = ImagesInUse { components: self.runtime.in_use(), trees: self.volumes.images_in_use() };
-        Ok(self.images.remove_unused(&used)? + self.runtime.remove_unused()?)
-    }
 }
 
 impl Monitor {
@@ -114,7 +110,21 @@ impl Monitor {
     ) -> Self {
         let (machine, node_name) = (Machine::new(data_dir.to_owned()), usage.node_name().to_owned());
         let (seen, told, ending) = Default::default();
-        Self { config, node_name, machine, health, events, usage, ask, files, seen, told, ending }
+        let collected_at = Instant::now();
+        Self {
+            config,
+            node_name,
+            machine,
+            health,
+            events,
+            usage,
+            ask,
+            files,
+            collected_at,
+            seen,
+            told,
+            ending,
+        }
     }
 
     /// Looks until `shutdown`.
@@ -134,9 +144,12 @@ impl Monitor {
 
     /// Says how the machine is. Returns what pods have to go for.
     pub async fn look(&mut self) -> Option<Shortage> {
-        let machine = self.machine.clone();
-        // A file system may be slow to answer.
-        let observed = tokio::task::spawn_blocking(move || machine.observe()).await.ok()?;
+        let mut observed = self.observe().await?;
+        // First, because a condition that is set lasts for minutes.
+        let has_collected = self.collect(&observed).await;
+        if has_collected {
+            observed = self.observe().await?;
+        }
         let Config { thresholds, transition } = &self.config;
         let plan = plan(&observed, thresholds, self.seen, *transition, Instant::now());
         self.seen = plan.seen;
@@ -153,17 +166,28 @@ impl Monitor {
             self.events.node(&self.node_name, Kind::Warning, "EvictionThresholdMet", message);
         }
         self.told = signal;
-        plan.short_of
+        // Some file systems show freed space only later.
+        plan.short_of.filter(|it| !(has_collected && matches!(it.signal, Signal::Storage | Signal::Inodes)))
     }
 
-    /// Whether there was something on the disk that nobody misses.
-    async fn clean(&self) -> bool {
-        let files = self.files.clone();
-        let removed = tokio::task::spawn_blocking(move || files.remove_unused()).await;
+    async fn observe(&self) -> Option<Observed> {
+        let machine = self.machine.clone();
+        // A file system may be slow to answer.
+        tokio::task::spawn_blocking(move || machine.observe()).await.ok()
+    }
+
+    /// Deletes unused images and code if that is due. Returns whether it deleted any.
+    async fn collect(&mut self, observed: &Observed) -> bool {
+        let (files, goal) = (self.files.clone(), Goal::of(observed, &self.config.thresholds));
+        if self.collected_at.elapsed() < goal.pause {
+            return false;
+        }
+        let removed = tokio::task::spawn_blocking(move || files.collect(goal)).await;
+        self.collected_at = Instant::now();
         match removed.map_err(io::Error::other).flatten() {
             Ok(0) => false,
             Ok(bytes) => {
-                tracing::info!(bytes, "deleted unused images to relieve disk pressure");
+                tracing::info!(bytes, "deleted unused images and compiled code");
                 true
             }
             Err(error) => {
@@ -173,11 +197,8 @@ impl Monitor {
         }
     }
 
-    /// Ends the pod whose turn it is, unless one is about to end, or something else gives room.
+    /// Ends the pod whose turn it is, unless one is about to end.
     async fn relieve(&mut self, shortage: &Shortage) {
-        if matches!(shortage.signal, Signal::Storage | Signal::Inodes) && self.clean().await {
-            return;
-        }
         if self.ending.is_some() {
             return;
         }

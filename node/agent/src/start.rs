@@ -247,6 +247,7 @@ impl Starter {
         self.work.pulled(request.uid(), request.slot);
         match source {
             Source::Wasm(ready) => {
+                self.images.hold(request.uid(), &ready.image);
                 self.tell_pulled(request, &ready);
                 let artifacts = Box::pin(request.while_wanted(self.artifacts(request, &ready.image))).await;
                 let artifacts = artifacts.ok_or_else(given_up)??;

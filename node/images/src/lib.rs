@@ -56,7 +56,8 @@ use self::rate_limits::RateLimits;
 pub use self::registries::{Registries, RegistriesError};
 pub use self::remote::Timeouts;
 use self::tree::Trees;
-pub use self::unused::ImagesInUse;
+use self::unused::Held;
+pub use self::unused::{ImagesInUse, Unused};
 
 /// Modules that pulls hold in memory at a time, each of up to [`Config::max_bytes`].
 const IN_MEMORY: usize = 2;
@@ -104,6 +105,8 @@ struct Inner {
     trees: Trees,
     /// By [`Image::id`].
     bundles: Mutex<HashMap<String, Arc<Bundle>>>,
+    /// Locked after `bundles`.
+    held: Mutex<Held>,
     unpacking: Coalesce<(String, Credentials), Result<PathBuf, Arc<ImageError>>>,
 }
 
@@ -322,6 +325,7 @@ impl Images {
             loaded_ids: Mutex::default(),
             bundles: Mutex::new(Bundle::load_all(trees.all()?)),
             trees,
+            held: Mutex::default(),
             unpacking: Coalesce::default(),
         };
         Ok(Self { inner: Arc::new(inner) })

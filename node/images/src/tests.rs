@@ -320,6 +320,28 @@ async fn images_that_nobody_uses_make_room() {
 }
 
 #[tokio::test]
+async fn the_image_of_a_pod_is_not_unused_until_it_is_released() {
+    let mut content = Content::default();
+    content.artifact("v1", (WASM_CONFIG, b"{}"), ("application/wasm", WASM));
+    let fixture = Fixture::new(content).await;
+    let image = fixture.ensure("registry.local/app:v1", PullPolicy::IfNotPresent).await.unwrap().image;
+    let (images, nothing) = (&fixture.images, ImagesInUse::default());
+    let path = images.module_path(&image.digest).unwrap();
+    age(&path);
+    let pulled_at = path.metadata().unwrap().modified().unwrap();
+    assert!(images.unused(&nothing).unwrap().is_none(), "the pods are not known yet");
+    images.set_all_held();
+    assert_eq!(images.unused(&nothing).unwrap().unwrap().len(), 1);
+    images.hold("pod", &image);
+    assert!(images.unused(&nothing).unwrap().unwrap().is_empty());
+    assert_eq!(images.delete([path.clone()].into(), &nothing).unwrap(), 0, "it was listed before the hold");
+    images.release("pod");
+    assert!(images.unused(&nothing).unwrap().unwrap()[0].used_at > pulled_at);
+    assert_eq!(images.delete([path].into(), &nothing).unwrap(), WASM.len() as u64);
+    assert!(images.all().is_empty());
+}
+
+#[tokio::test]
 async fn a_damaged_copy_is_pulled_again() {
     let mut content = Content::default();
     content.artifact("v1", (WASM_CONFIG, b"{}"), ("application/wasm", WASM));

@@ -1,14 +1,17 @@
-//! Garbage-collects images that no container uses.
+//! Finds and deletes the images that no pod needs.
+//!
+//! A file's modification time is when it was pulled or last needed by a pod.
 
-use std::collections::HashSet;
-use std::fs;
+use std::collections::{HashMap, HashSet};
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use isopod_node_pod::dirs::remove;
 
-use crate::{Images, lock};
+use crate::{Bundle, Image, Images, lock};
 
 /// What came later than this may be of a container that is about to start, as with the kubelet.
 const YOUNG: Duration = Duration::from_secs(120);
@@ -22,45 +25,153 @@ pub struct ImagesInUse {
     pub trees: HashSet<PathBuf>,
 }
 
+/// A module or an unpacked image that may be deleted.
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Unused {
+    pub path: PathBuf,
+    pub used_at: SystemTime,
+    pub bytes: u64,
+}
+
+/// The images of the node's pods, whether their containers run or wait to.
+#[derive(Default)]
+pub(crate) struct Held {
+    by_pod: HashMap<String, Vec<Arc<Image>>>,
+    is_complete: bool,
+}
+
+type Bundles = HashMap<String, Arc<Bundle>>;
+
 impl Images {
+    /// Keeps the image until [`Images::release`] is called for the pod with this uid.
+    #[doc(hidden)]
+    pub fn hold(&self, pod: &str, image: &Arc<Image>) {
+        let mut held = lock(&self.inner.held);
+        let images = held.by_pod.entry(pod.to_owned()).or_insert_with(|| Vec::with_capacity(1));
+        if !images.iter().any(|other| other.id == image.id) {
+            images.push(Arc::clone(image));
+        }
+    }
+
+    /// Ends the holds of a pod, and notes when its images were last needed. Blocks on the disk.
+    #[doc(hidden)]
+    pub fn release(&self, pod: &str) {
+        let images = lock(&self.inner.held).by_pod.remove(pod).unwrap_or_default();
+        let paths: Vec<_> = {
+            let bundles = lock(&self.inner.bundles);
+            images.iter().flat_map(|image| self.paths_of(image, &bundles)).collect()
+        };
+        for path in paths.iter().filter(|path| !is_young(path)) {
+            // Backdated, so that they can be deleted at once. A failure only changes the order of deletion.
+            File::open(path).and_then(|file| file.set_modified(SystemTime::now() - YOUNG)).ok();
+        }
+    }
+
+    /// Notes that the images of all pods are held. Until then, after a start, [`Images::unused`] is `None`.
+    #[doc(hidden)]
+    pub fn set_all_held(&self) {
+        lock(&self.inner.held).is_complete = true;
+    }
+
+    /// Where the module with this digest is, if it is on this node. Blocks on the disk.
+    #[doc(hidden)]
+    pub fn module_path(&self, digest: &str) -> Option<PathBuf> {
+        self.inner.blobs.path(digest).filter(|path| path.exists())
+    }
+
+    /// What is neither `used` nor held. Blocks on the disk.
+    #[doc(hidden)]
+    pub fn unused(&self, used: &ImagesInUse) -> io::Result<Option<Vec<Unused>>> {
+        let is_complete = lock(&self.inner.held).is_complete;
+        is_complete.then(|| self.list_unused(used)).transpose()
+    }
+
     /// Deletes the images that are not `used`. Returns how many bytes that gave. Blocks on the disk.
     pub fn remove_unused(&self, used: &ImagesInUse) -> io::Result<u64> {
-        let mut freed = 0;
-        let has_just_come = |digest: &str| self.inner.blobs.path(digest).is_some_and(|path| is_young(&path));
-        let is_needed = |digest: &String| used.components.contains(digest) || has_just_come(digest);
         // A bundle that shares a module with a running container stays too.
-        lock(&self.inner.bundles).retain(|_, it| it.digests().any(is_needed) || is_young(it.directory()));
-        let bundles = lock(&self.inner.bundles).clone();
-        let gone: Vec<_> = lock(&self.inner.known)
-            .extract_if(|_, image| !is_needed(&image.digest) && !bundles.contains_key(&image.id))
-            .map(|(_, image)| image)
+        let bundles = lock(&self.inner.bundles).clone().into_values();
+        let shared = bundles.filter(|bundle| bundle.digests().any(|digest| used.components.contains(digest)));
+        let trees = shared.map(|bundle| bundle.directory().to_owned()).chain(used.trees.clone()).collect();
+        let used = ImagesInUse { components: used.components.clone(), trees };
+        self.delete(self.list_unused(&used)?.into_iter().map(|unused| unused.path).collect(), &used)
+    }
+
+    /// Deletes these paths of [`Images::unused`] unless they are needed by now, and the images that they are part of.
+    /// Returns how many bytes that gave. Blocks on the disk.
+    #[doc(hidden)]
+    pub fn delete(&self, mut paths: HashSet<PathBuf>, used: &ImagesInUse) -> io::Result<u64> {
+        let (blobs, mut trash) = (&self.inner.blobs, Vec::new());
+        let mut bundles = lock(&self.inner.bundles);
+        let needed = self.needed(used, &bundles);
+        paths.retain(|path| !needed.contains(path) && !is_young(path));
+        let loses_module = |digest: &String| blobs.path(digest).is_some_and(|path| paths.contains(&path));
+        let broken: Bundles = bundles
+            .extract_if(|_, it| paths.contains(it.directory()) || it.digests().any(loses_module))
             .collect();
-        for image in &gone {
-            remove(&self.inner.blobs.reference(&image.reference))?;
+        let gone: Vec<_> = lock(&self.inner.known)
+            .extract_if(|_, image| loses_module(&image.digest) || broken.contains_key(&image.id))
+            .collect();
+        for (reference, _) in &gone {
+            remove(&blobs.reference(reference))?;
         }
-        // By what is on the disk, since no reference leads to what a tag meant before it was moved.
-        let named = self.all();
-        let kept = named.iter().map(|image| &image.digest).chain(&used.components);
-        let kept = kept.chain(bundles.values().flat_map(|bundle| bundle.digests()));
-        let kept: HashSet<PathBuf> = kept.filter_map(|digest| self.inner.blobs.path(digest)).collect();
-        let blobs =
-            self.inner.blobs.all()?.into_iter().filter(|blob| !kept.contains(blob) && !is_young(blob));
-        let trees = self.inner.trees.all()?;
-        let bundles: HashSet<&Path> = bundles.values().map(|bundle| bundle.directory()).collect();
-        let trees = trees.into_iter().filter(|tree| !bundles.contains(tree.as_path()));
-        let trees = trees.filter(|tree| !used.trees.contains(tree) && !is_young(tree));
-        for path in blobs.chain(trees) {
+        paths.extend(broken.values().map(|bundle| bundle.directory().to_owned()));
+        // Renamed first, so that neither a pull nor a restart finds half of a directory.
+        for path in paths {
+            let moved = blobs.partial();
+            // A full disk may have no room for the new name.
+            trash.push(if fs::rename(&path, &moved).is_ok() { moved } else { path });
+        }
+        drop(bundles);
+        let mut freed = 0;
+        for path in trash {
             freed += size(&path);
             remove(&path)?;
         }
         self.inner.trees.forget_gone()?;
         Ok(freed)
     }
+
+    /// By what is on the disk, since no reference leads to what a tag meant before it was moved.
+    fn list_unused(&self, used: &ImagesInUse) -> io::Result<Vec<Unused>> {
+        let bundles = lock(&self.inner.bundles).clone();
+        let needed = self.needed(used, &bundles);
+        let stored = self.inner.blobs.all()?.into_iter().chain(self.inner.trees.all()?);
+        let unused = stored.filter(|path| !needed.contains(path) && !is_young(path));
+        Ok(unused
+            .filter_map(|path| Some(Unused { used_at: modified(&path)?, bytes: size(&path), path }))
+            .collect())
+    }
+
+    fn needed(&self, used: &ImagesInUse, bundles: &Bundles) -> HashSet<PathBuf> {
+        let held: HashMap<_, _> = {
+            let held = lock(&self.inner.held);
+            held.by_pod.values().flatten().map(|image| (Arc::as_ptr(image), Arc::clone(image))).collect()
+        };
+        let kept =
+            bundles.values().filter(|it| used.trees.contains(it.directory()) || is_young(it.directory()));
+        let modules = kept.flat_map(|bundle| bundle.digests()).chain(&used.components);
+        let modules = modules.filter_map(|digest| self.inner.blobs.path(digest));
+        let held = held.values().flat_map(|image| self.paths_of(image, bundles));
+        modules.chain(held).chain(used.trees.iter().cloned()).collect()
+    }
+
+    /// Its modules and its bundle.
+    fn paths_of(&self, image: &Image, bundles: &Bundles) -> Vec<PathBuf> {
+        let bundle = bundles.get(&image.id);
+        let digests = bundle.into_iter().flat_map(|bundle| bundle.digests()).chain([&image.digest]);
+        let modules = digests.filter_map(|digest| self.inner.blobs.path(digest));
+        modules.chain(bundle.map(|bundle| bundle.directory().to_owned())).collect()
+    }
+}
+
+fn modified(path: &Path) -> Option<SystemTime> {
+    fs::metadata(path).and_then(|meta| meta.modified()).ok()
 }
 
 fn is_young(path: &Path) -> bool {
-    let changed = fs::metadata(path).and_then(|meta| meta.modified());
-    changed.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < YOUNG))
+    modified(path).is_some_and(|at| at.elapsed().is_ok_and(|age| age < YOUNG))
 }
 
 /// What a file, or a folder with all that is in it, takes.

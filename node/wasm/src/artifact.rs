@@ -162,11 +162,22 @@ impl Artifacts {
         drop(unloaded);
     }
 
+    /// Unloads all that no container runs, without waiting for a second check.
+    pub(crate) fn unload_idle(&self) {
+        self.unload_unused();
+        self.unload_unused();
+    }
+
+    pub(crate) fn cache(&self) -> Option<&CodeCache> {
+        self.inner.cache.as_ref()
+    }
+
     /// Deletes compiled code of others. Returns how many bytes that gave. Blocks on the disk.
     pub(crate) fn remove_unused(&self) -> std::io::Result<u64> {
         let used = self.in_use();
-        let is_used = |hex: &str| used.contains(&format!("sha256:{hex}"));
-        self.inner.cache.as_ref().map_or(Ok(0), |cache| cache.remove_unused(is_used))
+        self.cache().map_or(Ok(0), |cache| {
+            Ok(cache.clear_functions()? + cache.remove_where(|digest| !used.contains(digest))?)
+        })
     }
 
     /// The artifact from memory, else from the disk, else compiled from `bytes`, which `on_compile` announces.

@@ -81,6 +81,8 @@ pub struct Container {
     traps: watch::Receiver<Traps>,
     console: Console,
     ports: Arc<[Port]>,
+    /// Keeps them loaded, and marks them as in use.
+    _artifacts: Box<[Arc<Artifact>]>,
 }
 
 /// What runs it.
@@ -123,10 +125,11 @@ impl Container {
         state: watch::Sender<State>,
         traps: watch::Receiver<Traps>,
         grants: &Grants,
+        artifacts: Box<[Arc<Artifact>]>,
     ) -> Self {
         let console = Console { logs: grants.logs.clone(), input: grants.input.clone() };
         let (meter, ports) = (grants.meter.clone(), grants.ports.clone());
-        Self { id: new_id(), kind, meter, state, traps, console, ports }
+        Self { id: new_id(), kind, meter, state, traps, console, ports, _artifacts: artifacts }
     }
 
     /// `wasmtime://` and a random number: another one for every start.

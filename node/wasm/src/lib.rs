@@ -238,6 +238,35 @@ impl Runtime {
         self.artifacts.remove_unused()
     }
 
+    /// Unloads the artifacts that no container runs now.
+    #[doc(hidden)]
+    pub fn unload_idle(&self) {
+        self.artifacts.unload_idle();
+    }
+
+    /// The digests that have compiled code on the disk and are not in use, each with its file. Blocks on the disk.
+    #[doc(hidden)]
+    pub fn stored_code(&self) -> io::Result<Vec<(String, std::fs::Metadata)>> {
+        let (used, mut stored) =
+            (self.in_use(), self.artifacts.cache().map_or(Ok(Vec::new()), |it| it.stored())?);
+        stored.retain(|(digest, _)| !used.contains(digest));
+        Ok(stored)
+    }
+
+    /// Deletes the compiled code of these digests, unless they are in use. Returns how many bytes that gave. Blocks on the disk.
+    #[doc(hidden)]
+    pub fn remove_code(&self, digests: &HashSet<String>) -> io::Result<u64> {
+        let used = self.in_use();
+        let is_chosen = |digest: &str| digests.contains(digest) && !used.contains(digest);
+        self.artifacts.cache().map_or(Ok(0), |cache| cache.remove_where(is_chosen))
+    }
+
+    /// Empties the cache of compiled functions. Returns how many bytes that gave. Blocks on the disk.
+    #[doc(hidden)]
+    pub fn clear_function_cache(&self) -> io::Result<u64> {
+        self.artifacts.cache().map_or(Ok(0), |cache| cache.clear_functions())
+    }
+
     /// Starts a container. One that serves is ready at once; a command begins to run.
     pub fn start(&self, spec: ContainerSpec, outbound: Arc<dyn Outbound>) -> Result<Container, StartError> {
         self.start_with_options(spec, ContainerOptions::default(), outbound)

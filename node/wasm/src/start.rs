@@ -92,6 +92,7 @@ impl Runtime {
         let log = TrapLog::new(spec.logs.clone());
         let traps = log.subscribe();
         let artifact = first.artifact.clone();
+        let artifacts = others.iter().flatten().chain([&first]).map(|it| it.artifact.clone()).collect();
         let mut grants = self.grants(&spec, &shared, first);
         grants.ports = std::mem::take(&mut spec.ports).into();
         grants.datagram_ports = std::mem::take(&mut spec.datagram_ports).into();
@@ -138,7 +139,7 @@ impl Runtime {
                 None => Kind::Http(first),
             }
         };
-        Ok(Container::new(kind, state, traps, &grants))
+        Ok(Container::new(kind, state, traps, &grants, artifacts))
     }
 
     fn grants(&self, spec: &ContainerSpec, shared: &Shared, component: ComponentSpec) -> Grants {

@@ -74,7 +74,11 @@ impl Agent {
             if let Err(error) = &removed {
                 tracing::warn!(%error, "failed to remove containers of terminated pod; retrying");
             }
-            let cleaned = tokio::task::spawn_blocking(move || starter.volumes.remove_pod(&uid)).await;
+            let cleaned = move || {
+                starter.images.release(&uid);
+                starter.volumes.remove_pod(&uid)
+            };
+            let cleaned = tokio::task::spawn_blocking(cleaned).await;
             if let Err(error) = cleaned.map_err(io::Error::other).flatten() {
                 tracing::warn!(%error, "failed to remove volumes of terminated pod");
             }
@@ -104,8 +108,10 @@ impl Agent {
                 tracing::warn!(pod = pod.name, namespace = pod.namespace, %error, "failed to remove containers of deleted pod; retrying");
             }
             let of = pod.clone();
-            let cleaned =
-                move || starter.logs.remove_pod(&of).and_then(|()| starter.volumes.remove_pod(&of.uid));
+            let cleaned = move || {
+                starter.images.release(&of.uid);
+                starter.logs.remove_pod(&of).and_then(|()| starter.volumes.remove_pod(&of.uid))
+            };
             let cleaned = tokio::task::spawn_blocking(cleaned).await.map_err(io::Error::other).flatten();
             if let Err(error) = cleaned {
                 tracing::warn!(pod = pod.name, namespace = pod.namespace, %error, "failed to remove files of deleted pod");

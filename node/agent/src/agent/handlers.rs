@@ -9,7 +9,7 @@ use isopod_node_pod::consoles::Console;
 use isopod_node_pod::identity;
 use isopod_node_pod::state::{
     Blocked, Cause, ContainerState, Failure, Phase, PodState, Role, Running, Slot, Termination,
-    WaitingReason, spec,
+    WaitingReason, each_container, spec,
 };
 use isopod_node_volumes::LimitExceeded;
 use jiff::Timestamp;
@@ -123,6 +123,12 @@ impl Agent {
         entry.state.lose_untold(|name| RunMarker::new(&self.starter.volumes, &uid, name).is_set());
         self.starter.logs.add_pod(identity::pod_ref(&entry.state.pod));
         self.starter.volumes.mind_limits(&entry.state.pod);
+        for (container, _) in each_container(spec(&entry.state.pod)) {
+            if let Some(image) = container.image.as_deref().and_then(|name| self.starter.images.present(name))
+            {
+                self.starter.images.hold(&uid, &image);
+            }
+        }
         let refusal = self.refusal(&entry);
         if refusal.is_none() {
             self.admission.receive(&uid, &mut entry);
@@ -163,6 +169,7 @@ impl Agent {
             self.gone(&uid);
         }
         self.listed = true;
+        self.starter.images.set_all_held();
         // The cache may lack pods, so only a list from the API shows what is left over.
         if !self.cache.is_restored() && !std::mem::replace(&mut self.listed_by_api, true) {
             self.clean_up_after_earlier_runs();

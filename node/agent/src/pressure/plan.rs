@@ -66,7 +66,7 @@ impl Signal {
         }
     }
 
-    fn level(self, observed: &Observed) -> Level {
+    pub(super) fn level(self, observed: &Observed) -> Level {
         match self {
             Self::Memory => observed.memory,
             Self::Storage => observed.storage,

@@ -86,19 +86,38 @@ impl CodeCache {
         self.write(&self.path(digest, "sum"), checksum(code).as_bytes())
     }
 
-    /// Deletes the code of all components but those in use, and the function cache. Returns how many bytes that gave. Blocks on the disk.
-    pub(crate) fn remove_unused(&self, is_used: impl Fn(&str) -> bool) -> io::Result<u64> {
-        let mut freed = function_cache::trim(&self.functions(), 0)?;
+    /// The digests that have code, each with its file. Blocks on the disk.
+    pub(crate) fn stored(&self) -> io::Result<Vec<(String, fs::Metadata)>> {
+        let files = fs::read_dir(&self.directory)?.flatten().filter_map(|file| {
+            Some((
+                format!("sha256:{}", file.file_name().to_str()?.strip_suffix(".cwasm")?),
+                file.metadata().ok()?,
+            ))
+        });
+        Ok(files.collect())
+    }
+
+    /// Deletes the code of the digests that are chosen. Returns how many bytes that gave. Blocks on the disk.
+    pub(crate) fn remove_where(&self, is_chosen: impl Fn(&str) -> bool) -> io::Result<u64> {
+        let mut freed = 0;
         for file in fs::read_dir(&self.directory)? {
             let file = file?;
             let (path, size) = (file.path(), file.metadata().map_or(0, |meta| meta.len()));
             let hex = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-            if path.extension().is_some() && !is_used(hex) {
-                fs::remove_file(&path)?;
-                freed += size;
+            if path.extension().is_some() && is_chosen(&format!("sha256:{hex}")) {
+                match fs::remove_file(&path) {
+                    // The nodes of one process share the directory.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    removed => freed += removed.map(|()| size)?,
+                }
             }
         }
         Ok(freed)
+    }
+
+    /// Empties the function cache. Returns how many bytes that gave. Blocks on the disk.
+    pub(crate) fn clear_functions(&self) -> io::Result<u64> {
+        function_cache::trim(&self.functions(), 0)
     }
 
     fn write(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -195,7 +214,8 @@ mod tests {
         let other = Digest::of(b"other");
         cache.store(&digest(), b"used").unwrap();
         cache.store(&other, b"unused").unwrap();
-        let freed = cache.remove_unused(|hex| hex == digest().hex()).unwrap();
+        assert_eq!(cache.stored().unwrap().len(), 2);
+        let freed = cache.remove_where(|stored| stored == other.as_str()).unwrap();
         assert_eq!(freed, 6 + 64, "the code and its checksum");
         assert!(cache.path(&digest(), "cwasm").exists() && !cache.path(&other, "cwasm").exists());
     }

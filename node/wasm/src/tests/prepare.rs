@@ -165,6 +165,17 @@ async fn an_unused_artifact_is_unloaded_and_loads_again_without_compiling() {
 }
 
 #[tokio::test]
+async fn an_artifact_is_in_use_for_as_long_as_its_container_exists() {
+    let node = Node::new();
+    let container = node.start("hello", |_| ()).await;
+    node.runtime.unload_idle();
+    assert_eq!((node.runtime.in_use().len(), node.runtime.remove_unused().unwrap()), (1, 0));
+    drop(container);
+    node.runtime.unload_idle();
+    assert_eq!((node.runtime.in_use().len(), node.runtime.stored_code().unwrap().len()), (0, 1));
+}
+
+#[tokio::test]
 async fn a_runtime_started_again_finds_the_compiled_code() {
     let node = Node::new();
     let artifact = node.artifact("hello").await;
