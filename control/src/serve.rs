@@ -20,7 +20,7 @@ use axum::Router;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use isopod_apiserver::api::{self, Api};
 use isopod_auth::attributes::of_isopod_path;
@@ -32,6 +32,7 @@ use isopod_dashboard::Dashboard;
 use isopod_kubelet_client::body::{BoxError, ResponseBody};
 use isopod_kubelet_client::tunnels::Tunnels;
 use isopod_registry::Registry;
+use isopod_spec::status::Status;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustls::ServerConfig;
 use tokio::net::TcpListener;
@@ -168,6 +169,11 @@ where
     let path = request.uri().path();
     let is_registry = path == "/v2" || path.starts_with("/v2/");
     let is_membership = path.starts_with("/isopod/");
+    if !handlers.access.is_synchronized() && needs_state(&request) {
+        let message =
+            "this member is receiving the cluster's state from the others; retry, or use another member";
+        return std::future::ready(unavailable(message)).boxed();
+    }
     // Without this, a node's watches would resume here and miss what the majority writes.
     if identity.node().is_some()
         && handlers.membership.presence.is_isolated()
@@ -197,30 +203,59 @@ where
         }
         return api::handle(Arc::clone(&handlers.api), identity, request).boxed();
     }
-    let (access, method) = (handlers.access.clone(), request.method().clone());
-    let is_open = membership::serve::is_open(&method, path);
-    let routes = handlers.routes.clone();
-    async move {
-        let mut is_known = false;
-        let decision = match access.identify(&identity, request.headers()).await {
-            Ok(caller) => {
-                let path = request.uri().path();
-                is_known = caller.user != ANONYMOUS;
-                let attributes = Attributes::Resource(of_isopod_path(&method, path));
-                access.authorize(&caller, &attributes).await
-            }
-            Err(status) => Decision::Deny(status.message),
-        };
-        let mut response = match decision {
-            Decision::Deny(reason) if !is_open => membership::serve::denied(&reason),
-            _ => membership::serve::handle(routes, identity, request).await,
-        };
-        if is_known {
-            response.extensions_mut().insert(api::Authenticated);
+    administer(handlers.access.clone(), handlers.routes.clone(), identity, request).boxed()
+}
+
+/// False for requests about the member itself.
+fn needs_state<B>(request: &Request<B>) -> bool {
+    let uri = request.uri();
+    let is_probe =
+        matches!(uri.path().split('/').nth(1), Some("healthz" | "livez" | "readyz" | "version" | "metrics"));
+    let is_own_status = uri.path() == membership::upgrade::STATUS && uri.query() == Some("from=here");
+    let is_tunnel =
+        uri.path().starts_with(membership::protocol::NODES) && Tunnels::is_requested(request.headers());
+    !(is_probe || is_own_status || is_tunnel)
+}
+
+fn unavailable(message: &str) -> Response<ResponseBody> {
+    let mut response = membership::serve::error(Status::unavailable(message));
+    response.headers_mut().insert(http::header::RETRY_AFTER, 1.into());
+    response
+}
+
+/// Authorizes and routes a request below `/isopod/`.
+async fn administer<B>(
+    access: Access,
+    routes: Router,
+    identity: Arc<Identity>,
+    request: Request<B>,
+) -> Response<ResponseBody>
+where
+    B: http_body::Body<Data = Bytes> + Send + Sync + 'static,
+    B::Error: Into<BoxError>,
+{
+    let method = request.method().clone();
+    let is_open = membership::serve::is_open(&method, request.uri().path());
+    let mut is_known = false;
+    let decision = match access.identify(&identity, request.headers()).await {
+        Ok(caller) => {
+            let path = request.uri().path();
+            is_known = caller.user != ANONYMOUS;
+            let attributes = Attributes::Resource(of_isopod_path(&method, path));
+            access.try_authorize(&caller, &attributes).await
         }
-        response
+        Err(status) if status.code == StatusCode::SERVICE_UNAVAILABLE.as_u16() => Err(status),
+        Err(status) => Ok(Decision::Deny(status.message)),
+    };
+    let mut response = match decision {
+        Err(status) => unavailable(&status.message),
+        Ok(Decision::Deny(reason)) if !is_open => membership::serve::denied(&reason),
+        _ => membership::serve::handle(routes, identity, request).await,
+    };
+    if is_known {
+        response.extensions_mut().insert(api::Authenticated);
     }
-    .boxed()
+    response
 }
 
 #[cfg(test)]

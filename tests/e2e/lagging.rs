@@ -4,6 +4,8 @@
 
 use isopod_tests::client::client;
 use isopod_tests::control_plane::ControlPlane;
+use isopod_tests::lan::{CLIENT, Lan, succeeded};
+use isopod_tests::{eventually, run};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use k8s_openapi::serde::de::DeserializeOwned;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
@@ -136,4 +138,64 @@ fn a_dry_run_at_a_lagging_member_knows_what_exists() {
         });
         assert!(matches!(&tried, Err(kube::Error::Api(status)) if status.code == 409), "{tried:?}");
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_member_without_current_state_responds_with_503_and_denies_nothing() {
+    let mut lan = Lan::new(3);
+    (1..=3).for_each(|host| lan.member(host, &[]));
+    eventually("all members vote", || {
+        let list = succeeded(lan.isopod(&["member", "list"]))?;
+        if list.matches("voter").count() == 3 { Ok(()) } else { Err(list) }
+    });
+    lan.k("create serviceaccount early");
+    let early = lan.k("create token early");
+    let code = |lan: &Lan, token: &str, path: &str| {
+        let (header, url) =
+            (format!("Authorization: Bearer {}", token.trim()), format!("https://192.0.2.3:6443{path}"));
+        let curl = ["-sk", "-m", "20", "-o", "/dev/null", "-w", "%{http_code}", "-H", &header, &url];
+        run(lan.hosts.command(CLIENT, "curl").args(curl), "").stdout
+    };
+    let await_code = |lan: &Lan, token: &str, path: &str, expected: &str| {
+        eventually(expected, || {
+            Some(code(lan, token, path)).filter(|code| code != expected).map_or(Ok(()), Err)
+        });
+    };
+    let (list, key_value) =
+        ("/api/v1/namespaces?resourceVersion=0", "/isopod/v1/namespaces/default/keyvaluestores");
+    await_code(&lan, &early, list, "403");
+
+    // It has a state, but misses a grant and an account.
+    lan.hosts.partition(3, &[1, 2]);
+    eventually("the others take writes", || {
+        let grant =
+            "create clusterrolebinding all --clusterrole cluster-admin --group system:serviceaccounts";
+        let outcome = succeeded(lan.kubectl(&grant.split(' ').collect::<Vec<_>>()));
+        outcome.or_else(|error| if error.contains("already exists") { Ok(error) } else { Err(error) })
+    });
+    lan.k("create serviceaccount late");
+    let late = lan.k("create token late");
+    std::thread::scope(|scope| {
+        for (token, path) in
+            [(&early, list), (&early, key_value), (&early, "/v2/default/app/tags/list"), (&late, list)]
+        {
+            let lan = &lan;
+            scope.spawn(move || assert_eq!(code(lan, token, path), "503", "{path}"));
+        }
+    });
+    assert!(run(lan.kubectl_at(3).args(["get", "--raw", list]), "").ok().contains("kube-system"));
+
+    // It has no state.
+    lan.kill("m3");
+    std::fs::remove_dir_all(lan.path("m3/store")).expect("it has a store");
+    lan.start("m3");
+    await_code(&lan, "", "/livez", "200");
+    for path in [list, "/api/v1/nodes?watch=true", key_value, "/v2/_catalog", "/isopod/v1/members"] {
+        assert_eq!(code(&lan, &early, path), "503", "{path}");
+    }
+    let as_admin = run(lan.kubectl_at(3).args(["get", "--raw", list, "--request-timeout=2s"]), "");
+    assert!(!as_admin.success, "{}", as_admin.stdout);
+    lan.hosts.heal();
+    await_code(&lan, &late, list, "200");
 }

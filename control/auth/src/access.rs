@@ -12,14 +12,15 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use isopod_raft_store::{Revision, Store};
+use isopod_raft_store::{ReadError, Revision, Store};
+use isopod_spec::status::Status;
 use k8s_openapi::api::rbac::v1::{PolicyRule, RoleRef};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::attributes::Attributes;
 use crate::authorize::{self, Decision};
-use crate::identity::{Identity, MASTERS};
+use crate::identity::{ANONYMOUS, Identity, MASTERS};
 use crate::node::Pods;
 use crate::oidc;
 use crate::rbac::{Policy, escalation};
@@ -28,6 +29,8 @@ use crate::tokens::{SigningKey, Tokens};
 /// How long a refused caller waits for the index to reach the state that this member has: what was granted before the
 /// request counts.
 const CATCH_UP: Duration = Duration::from_secs(1);
+/// How long a denial waits for a quorum to confirm this member's state.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Who may do what. Cloning costs a pointer.
 #[derive(Clone)]
@@ -44,11 +47,14 @@ struct Shared {
     pods: RwLock<Pods>,
     /// The revision that policy and pods are of.
     seen: watch::Sender<Revision>,
+    /// See [`Access::is_synchronized`].
+    synchronized: watch::Sender<bool>,
 }
 
 impl Access {
     /// Decides by what is in the store now; [`Access::run`] keeps it up to date. Tokens are signed with `key`.
     pub fn new(store: Store, key: SigningKey) -> Access {
+        let is_voter = store.members().borrow().voters.contains(&store.id());
         let access = Access {
             shared: Arc::new(Shared {
                 tokens: Tokens::new(key),
@@ -56,6 +62,7 @@ impl Access {
                 policy: ArcSwap::default(),
                 pods: RwLock::default(),
                 seen: watch::Sender::new(Revision::default()),
+                synchronized: watch::Sender::new(is_voter),
                 store,
             }),
         };
@@ -70,7 +77,43 @@ impl Access {
 
     /// Follows the store until `shutdown`, or until it is closed.
     pub async fn run(self, shutdown: CancellationToken) {
-        shutdown.run_until_cancelled(self.shared.follow()).await;
+        shutdown.run_until_cancelled(async { tokio::join!(self.shared.follow(), self.synchronize()) }).await;
+    }
+
+    async fn synchronize(&self) {
+        while !self.is_synchronized() {
+            match self.shared.store.linearizable().await {
+                Err(ReadError::Closed) => return,
+                Ok(_) if self.caught_up().await => _ = self.shared.synchronized.send_replace(true),
+                _ => {}
+            }
+        }
+    }
+
+    /// False from a start without a voter's state, as after a join or the loss of the store, until the member has caught up
+    /// with the leader. Its state is empty or partial meanwhile, and must not be served.
+    #[doc(hidden)]
+    pub fn is_synchronized(&self) -> bool {
+        *self.shared.synchronized.borrow()
+    }
+
+    /// Returns once [`Access::is_synchronized`] holds.
+    #[doc(hidden)]
+    pub async fn synchronized(&self) {
+        // The sender is in `self`, so this cannot fail.
+        drop(self.shared.synchronized.subscribe().wait_for(|is_synchronized| *is_synchronized).await);
+    }
+
+    /// Waits until decisions reflect every write that any member has acknowledged. Fails with 503 if that cannot be confirmed.
+    #[doc(hidden)]
+    pub async fn confirm(&self) -> Result<(), Status> {
+        let read = tokio::time::timeout(CONFIRM_TIMEOUT, self.shared.store.linearizable()).await;
+        if matches!(read, Ok(Ok(_))) && self.caught_up().await {
+            return Ok(());
+        }
+        Err(Status::unavailable(
+            "cannot check access: this member has no quorum or is behind the others; retry, or use another member",
+        ))
     }
 
     /// This member's current state.
@@ -83,27 +126,40 @@ impl Access {
         &self.shared.tokens
     }
 
-    /// May the caller do this?
+    /// May the caller do this? Denies also where this member cannot tell.
     pub async fn authorize(&self, identity: &Identity, attributes: &Attributes<'_>) -> Decision {
-        let decision = self.decide_when_current(identity, attributes).await;
-        audit::decided(attributes, &decision);
-        decision
+        let decision = self.try_authorize(identity, attributes).await;
+        decision.unwrap_or_else(|status| Decision::Deny(status.message))
     }
 
-    async fn decide_when_current(&self, identity: &Identity, attributes: &Attributes<'_>) -> Decision {
-        if attributes.hands_on_rights() {
-            // What its rules give is decided later, where nothing can be waited for.
+    /// May the caller do this? Clients take a denial as final, so one that an outdated state may have caused is a 503.
+    #[doc(hidden)]
+    pub async fn try_authorize(
+        &self,
+        identity: &Identity,
+        attributes: &Attributes<'_>,
+    ) -> Result<Decision, Status> {
+        let decision = self.decide_when_current(identity, attributes).await?;
+        audit::decided(attributes, &decision);
+        Ok(decision)
+    }
+
+    async fn decide_when_current(
+        &self,
+        identity: &Identity,
+        attributes: &Attributes<'_>,
+    ) -> Result<Decision, Status> {
+        // The rules that a request hands on are checked later, where nothing can be waited for.
+        if !attributes.hands_on_rights() && self.allows(identity, attributes) {
+            return Ok(Decision::Allow);
+        }
+        if identity.user == ANONYMOUS {
+            // Anonymous callers must not be able to load the leader.
             self.caught_up().await;
+        } else {
+            Box::pin(self.confirm()).await?;
         }
-        let seen = *self.shared.seen.borrow();
-        let decision = self.shared.decide(identity, attributes);
-        if decision == Decision::Allow {
-            return decision;
-        }
-        self.caught_up().await;
-        // The index may also have moved on before there was anything to wait for.
-        let is_outdated = *self.shared.seen.borrow() != seen;
-        if is_outdated { self.shared.decide(identity, attributes) } else { decision }
+        Ok(self.shared.decide(identity, attributes))
     }
 
     /// The same, with the reason why when it may.

@@ -100,8 +100,8 @@ impl Call {
         match state
             .config
             .access
-            .authorize(&self.viewer, &listing(resource, &self.parameters.namespace))
-            .await
+            .try_authorize(&self.viewer, &listing(resource, &self.parameters.namespace))
+            .await?
         {
             Decision::Allow => Ok(()),
             Decision::Deny(reason) => {

@@ -61,9 +61,10 @@ async fn authorize(
         name: &route.store,
         ..ResourceAttributes::default()
     });
-    let verdict = match access.authorize(&caller, &attributes).await {
-        Decision::Allow => Ok(()),
-        Decision::Deny(reason) => {
+    let verdict = match access.try_authorize(&caller, &attributes).await {
+        Err(status) => Err(status),
+        Ok(Decision::Allow) => Ok(()),
+        Ok(Decision::Deny(reason)) => {
             Err(Status::forbidden(GroupResource { group: GROUP, resource: RESOURCE }, &route.store, &reason))
         }
     };

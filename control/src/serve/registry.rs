@@ -10,6 +10,7 @@ use isopod_apiserver::api;
 use isopod_auth::attributes::{GROUP, ResourceAttributes};
 use isopod_auth::identity::ANONYMOUS;
 use isopod_auth::{Access, Attributes, Identity};
+use isopod_cluster::membership::serve::error;
 use isopod_registry::{Body, BoxError, Caller, RESOURCE, Registry, Right};
 
 /// A user, and the policy that decides for them.
@@ -57,6 +58,7 @@ where
     }
     let identity = match access.identify(&connection, request.headers()).await {
         Ok(identity) => identity,
+        Err(status) if status.code == StatusCode::SERVICE_UNAVAILABLE.as_u16() => return error(status),
         Err(status) if status.code != StatusCode::UNAUTHORIZED.as_u16() => {
             return isopod_registry::denied(&status.message);
         }
@@ -72,11 +74,18 @@ where
         }
     };
     let user = User { access: &access, identity: &identity };
+    let mut confirmed = Ok(());
     if !user.may_request(&request.method().as_str().to_ascii_lowercase(), request.uri().path()) {
         // What was granted before this request counts.
-        access.caught_up().await;
+        match user.user() {
+            Some(_) => confirmed = access.confirm().await,
+            None => _ = access.caught_up().await,
+        }
     }
     let mut response = registry.handle_as(&user, request).await;
+    if let (StatusCode::FORBIDDEN | StatusCode::NOT_FOUND, Err(status)) = (response.status(), confirmed) {
+        response = error(status);
+    }
     if user.user().is_some() {
         response.extensions_mut().insert(api::Authenticated);
     }

@@ -126,7 +126,7 @@ pub(super) async fn may_create(api: &Api, on: &ObjectRef<'_>, call: &Call) -> Re
         name: on.name,
         ..ResourceAttributes::default()
     });
-    match api.access.authorize(&call.identity, &attributes).await {
+    match api.access.try_authorize(&call.identity, &attributes).await? {
         Decision::Allow => Ok(()),
         Decision::Deny(why) => Err(Status::forbidden(&**on.kind, on.name, &why)),
     }

@@ -167,7 +167,7 @@ async fn may_create(
         of_node: "",
         metadata_only: false,
     });
-    match api.access.authorize(&call.identity, &attributes).await {
+    match api.access.try_authorize(&call.identity, &attributes).await? {
         Decision::Allow => Ok(()),
         Decision::Deny(why) => {
             let resource = format!("{}/{subresource}", on.kind.plural);

@@ -152,7 +152,7 @@ async fn allow_resource(api: &Api, call: &Call, path: &ResourcePath, verb: Verb)
         of_node: selected("spec.nodeName"),
         metadata_only: matches!(call.form(), Ok((Form::Names(_), _))),
     });
-    match api.access.authorize(&call.identity, &attributes).await {
+    match api.access.try_authorize(&call.identity, &attributes).await? {
         Decision::Allow => Ok(()),
         Decision::Deny(why) => Err(Status::forbidden(group_resource(path), name, &why)),
     }
@@ -161,7 +161,7 @@ async fn allow_resource(api: &Api, call: &Call, path: &ResourcePath, verb: Verb)
 async fn allow_path(api: &Api, call: &Call) -> Result<(), Status> {
     let verb = call.method.as_str().to_ascii_lowercase();
     let attributes = Attributes::Path { verb: &verb, path: &call.path };
-    match api.access.authorize(&call.identity, &attributes).await {
+    match api.access.try_authorize(&call.identity, &attributes).await? {
         Decision::Allow => Ok(()),
         Decision::Deny(why) => Err(Status::forbidden(GroupResource { group: "", resource: "" }, "", &why)),
     }

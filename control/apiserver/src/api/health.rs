@@ -96,7 +96,7 @@ impl Check {
             Check::Quorum => has_leader(),
             Check::Applied => has_leader() && api.lag_check.ask(store).await,
             Check::Storage => !store.status().disk_full,
-            Check::Informers => api.access.caught_up().await,
+            Check::Informers => api.access.is_synchronized() && api.access.caught_up().await,
             Check::Bootstrap => has_default_namespace(api),
             Check::Shutdown => !api.shutdown.is_cancelled(),
         }

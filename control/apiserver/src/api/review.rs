@@ -46,7 +46,7 @@ pub(crate) async fn answer(
             if review.spec.token.is_empty() {
                 return Err(Status::bad_request("token is required for TokenReview in authentication"));
             }
-            review.status = Some(of_token(api, &review.spec).await);
+            review.status = Some(of_token(api, &review.spec).await?);
             reply(&review)
         }
         Question::OwnAccess => {
@@ -54,7 +54,7 @@ pub(crate) async fn answer(
             let spec = &review.spec;
             let asked = asked(spec.resource_attributes.as_ref(), spec.non_resource_attributes.as_ref());
             let asked = asked.map_err(|errors| Status::invalid(kind, "", &errors))?;
-            review.status = Some(status(api, &call.identity, &asked).await);
+            review.status = Some(status(api, &call.identity, &asked).await?);
             reply(&review)
         }
         Question::Access => {
@@ -75,6 +75,7 @@ pub(crate) async fn answer(
             if namespace.is_empty() {
                 return Err(Status::bad_request("no namespace on request"));
             }
+            api.access.confirm().await?;
             review.status = Some(rules(api, &call.identity, namespace).await);
             reply(&review)
         }
@@ -102,10 +103,10 @@ pub(crate) fn user_info(identity: &Identity) -> UserInfo {
     }
 }
 
-async fn of_token(api: &Api, spec: &TokenReviewSpec) -> TokenReviewStatus {
+async fn of_token(api: &Api, spec: &TokenReviewSpec) -> Result<TokenReviewStatus, Status> {
     let given: Vec<&str> = spec.audiences.iter().flatten().map(String::as_str).collect();
     let audiences = if given.is_empty() { vec![ISSUER] } else { given };
-    match api.access.check_token(&spec.token, &audiences).await {
+    Ok(match api.access.try_check_token(&spec.token, &audiences).await? {
         Ok(accepted) => TokenReviewStatus {
             authenticated: Some(true),
             user: Some(user_info(&accepted.identity)),
@@ -113,7 +114,7 @@ async fn of_token(api: &Api, spec: &TokenReviewSpec) -> TokenReviewStatus {
             error: None,
         },
         Err(why) => TokenReviewStatus { error: Some(why.to_string()), ..TokenReviewStatus::default() },
-    }
+    })
 }
 
 /// What a review asks about.
@@ -176,12 +177,24 @@ async fn of_subject(
         errors.invalid(&path.child("user"), "", "at least one of user or group must be specified");
         return Err(invalid(errors));
     }
-    Ok(status(api, &identity, &asked).await)
+    status(api, &identity, &asked).await
 }
 
-async fn status(api: &Api, identity: &Identity, asked: &Attributes<'_>) -> SubjectAccessReviewStatus {
-    let reason = api.access.grant(identity, asked).await;
-    SubjectAccessReviewStatus { allowed: reason.is_some(), reason, ..SubjectAccessReviewStatus::default() }
+async fn status(
+    api: &Api,
+    identity: &Identity,
+    asked: &Attributes<'_>,
+) -> Result<SubjectAccessReviewStatus, Status> {
+    let mut reason = api.access.grant(identity, asked).await;
+    if reason.is_none() {
+        api.access.confirm().await?;
+        reason = api.access.grant(identity, asked).await;
+    }
+    Ok(SubjectAccessReviewStatus {
+        allowed: reason.is_some(),
+        reason,
+        ..SubjectAccessReviewStatus::default()
+    })
 }
 
 async fn rules(api: &Api, identity: &Identity, namespace: &str) -> SubjectRulesReviewStatus {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use http::HeaderMap;
 use isopod_audit::current;
-use isopod_raft_store::Snapshot;
 use isopod_spec::status::{GroupResource, Status};
 use jiff::Timestamp;
 
@@ -42,7 +41,7 @@ impl Access {
         let Some(token) = bearer(headers).filter(|_| **connection == Identity::anonymous()) else {
             return Ok(Arc::clone(connection));
         };
-        let checked = self.check_token(token, &[ISSUER]).await;
+        let checked = self.try_check_token(token, &[ISSUER]).await?;
         checked.map(|accepted| Arc::new(accepted.identity)).map_err(|why| {
             tracing::debug!(%why, "rejected a bearer token");
             Status::unauthorized()
@@ -51,6 +50,30 @@ impl Access {
 
     /// Who the bearer of `token` is. What it is bound to may have been made a moment ago, at another member.
     pub async fn check_token(&self, token: &str, audiences: &[&str]) -> Result<Accepted, Refused> {
+        match self.check_token_here(token, audiences).await {
+            Err(Refused::Gone(_)) if self.confirm().await.is_ok() => {
+                self.check_token_here(token, audiences).await
+            }
+            checked => checked,
+        }
+    }
+
+    /// As [`Access::check_token`], but fails with 503 where only an outdated state may lack what the token is bound to.
+    #[doc(hidden)]
+    pub async fn try_check_token(
+        &self,
+        token: &str,
+        audiences: &[&str],
+    ) -> Result<Result<Accepted, Refused>, Status> {
+        let checked = self.check_token_here(token, audiences).await;
+        if !matches!(checked, Err(Refused::Gone(_))) {
+            return Ok(checked);
+        }
+        Box::pin(self.confirm()).await?;
+        Ok(self.check_token_here(token, audiences).await)
+    }
+
+    async fn check_token_here(&self, token: &str, audiences: &[&str]) -> Result<Accepted, Refused> {
         if let Some(oidc) = self.shared.oidc.get()
             && let Some(token) = oidc.recognize(token)
         {
@@ -63,11 +86,7 @@ impl Access {
                 Err(Refused::Audience(own))
             };
         }
-        let check = |state: Snapshot| self.shared.tokens.check(token, audiences, &state, Timestamp::now());
-        match check(self.shared.store.snapshot()) {
-            Err(gone @ Refused::Gone(_)) => check(self.shared.store.linearizable().await.map_err(|_| gone)?),
-            checked => checked,
-        }
+        self.shared.tokens.check(token, audiences, &self.shared.store.snapshot(), Timestamp::now())
     }
 
     async fn impersonate(&self, caller: &Identity, mut wanted: Identity) -> Result<Identity, Status> {
@@ -102,7 +121,7 @@ impl Access {
     }
 
     async fn may_take(&self, caller: &Identity, on: ResourceAttributes<'_>) -> Result<(), Status> {
-        match self.authorize(caller, &Attributes::Resource(on)).await {
+        match self.try_authorize(caller, &Attributes::Resource(on)).await? {
             Decision::Allow => Ok(()),
             Decision::Deny(why) => {
                 let what = GroupResource { group: on.group, resource: on.resource };
