@@ -13,7 +13,7 @@ use crate::requirements::PodRequirements;
 use crate::sample;
 use crate::score::{self, Raw, Scale};
 use crate::topology_spread::TopologySpread;
-use crate::volumes::Needs;
+use crate::volumes::{HOSTNAME, Needs};
 
 /// A pod that a pass has placed, which changes what other pods find.
 #[derive(Debug, Clone)]
@@ -238,6 +238,18 @@ impl Class {
             all.add(&self.obstacles(cache, entry.slot));
         }
         all
+    }
+
+    /// A sentence that names the node of such a pod's volume, if that node is down or deleted. `isopod why` looks for its start.
+    pub(super) fn lost_volume(&self, cache: &SchedulerCache) -> Option<String> {
+        let home = self.needs.home()?;
+        let is_home =
+            |node: &&NodeState| node.exists() && (*node.name == *home || node.label(HOSTNAME) == Some(home));
+        let state = match cache.nodes().iter().find(is_home) {
+            Some(node) => node.is_down().then_some("is not available")?,
+            None => "does not exist",
+        };
+        Some(format!("The pod's volume is on node {home}, which {state}."))
     }
 
     /// What the last pod was told, if nothing has moved since.

@@ -170,6 +170,14 @@ impl NodeState {
         repelling.all(|taint| taints::is_tolerated(taint, &requirements.tolerations))
     }
 
+    /// Whether its taints say that it is not ready or unreachable.
+    pub(super) fn is_down(&self) -> bool {
+        let mut taints = self.facts.iter().flat_map(|facts| &facts.taints);
+        taints.any(|taint| {
+            matches!(&*taint.key, "node.kubernetes.io/not-ready" | "node.kubernetes.io/unreachable")
+        })
+    }
+
     /// True when it is one of the nodes that such pods insist on.
     pub(super) fn is_selected(&self, requirements: &PodRequirements) -> bool {
         let (selector, wanted) = (&requirements.node_selector, requirements.node_affinity.as_ref());

@@ -169,6 +169,9 @@ impl Pass<'_> {
             message.push_str(" preemption: ");
             message.push_str(preemption);
         }
+        if let Some(sentence) = class.lost_volume(self.cache) {
+            message = format!("{message} {sentence}");
+        }
         FitError { message: message.into(), retry_on: obstacles.retry_on() }
     }
 }

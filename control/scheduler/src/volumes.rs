@@ -23,6 +23,7 @@ use crate::requirements::PodRequirements;
 const EXCLUSIVE: &str = "ReadWriteOncePod";
 /// The mode of a claim that one node at a time may use.
 const SINGLE_NODE: &str = "ReadWriteOnce";
+pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
 const DELAYED: &str = "WaitForFirstConsumer";
 
 /// Claims, volumes and classes, kept up to date change by change.
@@ -183,6 +184,25 @@ impl Needs {
             }
         }
         if offered.len() < wanted { Err(Rejection::NoVolume) } else { Ok(()) }
+    }
+
+    /// The node that the first volume with a single host is on.
+    pub(super) fn home(&self) -> Option<&str> {
+        self.all.iter().find_map(|need| match need {
+            Need::Near(volume) => {
+                let required = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
+                let [term] = &*required.node_selector_terms else { return None };
+                let hosts = term
+                    .match_expressions
+                    .iter()
+                    .flatten()
+                    .find(|own| own.key == HOSTNAME && own.operator == "In")?;
+                let [host] = hosts.values.as_deref()? else { return None };
+                Some(host.as_str())
+            }
+            Need::On(node) => Some(node.as_str()),
+            Need::AnyOf { .. } => None,
+        })
     }
 
     /// Whether other pods' use of the claims restricts the choice of a node.

@@ -42,9 +42,7 @@ pub fn sentences(facts: &Facts, now: Timestamp) -> Vec<String> {
     lines.extend(nodes(facts));
     lines.extend(links(facts));
     lines.extend(warning(facts, now));
-    let reasons = problems.iter().map(|problem| problem.reason.as_str());
-    let advice = reasons.filter_map(|reason| ADVICE.iter().find(|(known, _)| *known == reason));
-    lines.extend(advice.take(1).map(|(_, advice)| format!("Try: {advice}.")));
+    lines.extend(problems.iter().find_map(Problem::advice).map(|advice| format!("Try: {advice}.")));
     lines
 }
 
@@ -137,6 +135,21 @@ struct Problem {
 }
 
 impl Problem {
+    fn advice(&self) -> Option<String> {
+        // The scheduler's words for a volume whose node is down or deleted.
+        let lost = self
+            .message
+            .split_once("The pod's volume is on node ")
+            .and_then(|(_, rest)| rest.split_once(','));
+        if let Some((node, _)) = lost {
+            return Some(format!(
+                "bring node {node} back, since only it has the volume's data; if it is lost for good, delete the claim and \
+                 create it again for an empty volume"
+            ));
+        }
+        ADVICE.iter().find(|(reason, _)| *reason == self.reason).map(|(_, advice)| (*advice).to_owned())
+    }
+
     fn sentence(&self) -> String {
         let (first, rest) = self.pods.split_first().expect("a problem comes from a pod");
         let others = match rest.len() {
@@ -338,6 +351,15 @@ mod tests {
              pod/web-1: Unschedulable: 0/1 nodes are available: 1 Insufficient cpu.\n\
              Try: add capacity, or change the pod's requests, selectors or tolerations."
         );
+    }
+
+    #[test]
+    fn a_pod_whose_volume_is_on_a_lost_node() {
+        let message = "0/2 nodes are available. The pod's volume is on node n2, which is not available.";
+        let condition = json!({ "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message });
+        let object = pod("db-0", json!({ "conditions": [condition] }));
+        let text = explained(&Facts { pods: vec![object.clone()], object, ..Facts::default() });
+        assert!(text.contains("Try: bring node n2 back") && !text.contains("capacity"), "{text}");
     }
 
     #[test]

@@ -170,3 +170,17 @@ fn pods_that_share_a_read_write_once_claim_share_a_node() {
         assert_eq!(found[0] == found[1], is_same, "{mode}: {found:?}");
     }
 }
+
+#[test]
+fn a_pod_is_told_that_the_node_of_its_volume_is_lost() {
+    for (host, expected) in
+        [("n2", "node n2, which is not available."), ("n3", "node n3, which does not exist.")]
+    {
+        let bound = claim("data", json!({"volumeName": "v"}), json!({BIND_COMPLETED: "yes"}));
+        let mut cache = world(vec![bound, volume("v", host)]);
+        let lost = tainted(node("n2", "8", "8Gi", "110"), "node.kubernetes.io/unreachable", "NoSchedule");
+        cache.observe_node(&created(&lost.metadata, &lost));
+        let found = one(&mut cache, using("web", "data"));
+        assert!(found.ends_with(&format!(". The pod's volume is on {expected}")), "{found}");
+    }
+}
