@@ -208,3 +208,48 @@ fn no_request_fails_while_it_races_the_scale_down_or_a_leader_change() {
     await_zero(&lan);
     request(&lan, 5).unwrap();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn applications_wake_while_the_leaders_machine_is_frozen_or_another_is_dead() {
+    let mut lan = Lan::new(3);
+    for host in 1..=3 {
+        // With this grace period, every node stays Ready.
+        let flags = format!(
+            "--with-node --docker=none --name=m{host} --ingress=192.0.2.{host}:8080 --node-monitor-grace-period=1h \
+             --node-disconnect-grace-period=1h"
+        );
+        lan.member(host, &flags.split(' ').collect::<Vec<_>>());
+        lan.await_condition(&format!("node/m{host}"), "Ready", "True");
+    }
+    lan.push("greeter");
+    // Every application prefers the machine that fails.
+    let wake_beside = |lan: &Lan, name: &str, failed: &str, fail: &dyn Fn()| {
+        let mut list: Value =
+            serde_json::from_str(&application(name, &json!({AFTER: "1h"}), greeter(None))).unwrap();
+        let wish = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [failed]}]});
+        let spec = &mut list["items"][0]["spec"];
+        spec["replicas"] = json!(0);
+        spec["template"]["spec"]["affinity"] = json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": wish}]}});
+        lan.apply(&list.to_string());
+        lan.k(&format!("wait --for=create endpointslice -l kubernetes.io/service-name={name},isopod.dev/wake-timeout-seconds"));
+        fail();
+        let host = format!("Host: {name}.default.localhost");
+        lan.curl(CLIENT, &["-m", "60", "-H", &host, "192.0.2.1:8080"]).unwrap();
+    };
+    let await_taint = |lan: &Lan, node: &str, expected: &str| {
+        eventually("the taint follows the node", || {
+            let taints =
+                succeeded(lan.kubectl(&["get", "node", node, "-o", "jsonpath={.spec.taints[*].value}"]))?;
+            if taints == expected { Ok(()) } else { Err(taints) }
+        });
+    };
+    eventually("m3 leads", || succeeded(lan.isopod(&["member", "transfer-leader", "m3"])));
+    wake_beside(&lan, "first", "m3", &|| lan.signal("m3", "STOP"));
+    await_taint(&lan, "m3", "unresponsive");
+    lan.signal("m3", "CONT");
+    await_taint(&lan, "m3", "");
+    lan.await_member(3);
+    wake_beside(&lan, "second", "m2", &|| lan.signal("m2", "KILL"));
+    await_taint(&lan, "m2", "unresponsive");
+}

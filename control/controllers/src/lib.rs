@@ -34,6 +34,7 @@ mod taint_eviction;
 #[cfg(test)]
 mod tests;
 mod token_secrets;
+mod unresponsive_nodes;
 pub(crate) mod volumes;
 
 use std::sync::Arc;
@@ -103,6 +104,11 @@ pub fn spawn_all(tasks: &mut JoinSet<&'static str>, context: &Context, feed: &mu
     tasks.spawn(async {
         scaling.await;
         scale_to_zero::NAME
+    });
+    let probing = unresponsive_nodes::run(context.clone(), feed.subscribe());
+    tasks.spawn(async {
+        probing.await;
+        unresponsive_nodes::NAME
     });
 }
 

@@ -37,7 +37,9 @@ impl Default for Config {
 }
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+pub(crate) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+/// The value of that taint where [`crate::unresponsive_nodes`] has set it.
+pub(crate) const UNRESPONSIVE: &str = "unresponsive";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 /// Conditions that, being true, keep new pods away, and the taint for each.
 const PRESSURES: [(&str, &str); 4] = [
@@ -166,7 +168,10 @@ fn taints(node: &Node, status: &NodeStatus, heartbeat: Heartbeat, now: Timestamp
         wanted.push((UNSCHEDULABLE, "NoSchedule"));
     }
     let mut taints = given.to_vec();
-    taints.retain(|taint| !is_ours(taint) || wanted.contains(&(taint.key.as_str(), taint.effect.as_str())));
+    taints.retain(|taint| match is_unresponsive(taint) {
+        true => condition("Ready") != Some("Unknown"),
+        false => !is_ours(taint) || wanted.contains(&(taint.key.as_str(), taint.effect.as_str())),
+    });
     for (key, effect) in wanted {
         if !taints.iter().any(|taint| taint.key == key && taint.effect == effect) {
             let time_added = Some(helpers::stamp(now));
@@ -180,6 +185,16 @@ fn taints(node: &Node, status: &NodeStatus, heartbeat: Heartbeat, now: Timestamp
 fn is_evicting(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     taints.any(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")
+}
+
+/// Whether a taint keeps new pods off a node that is unresponsive or silent.
+pub(crate) fn is_unreachable(taint: &Taint) -> bool {
+    taint.key == UNREACHABLE && taint.effect == "NoSchedule"
+}
+
+/// Whether it is the one for a node whose grace period has not ended.
+pub(crate) fn is_unresponsive(taint: &Taint) -> bool {
+    is_unreachable(taint) && taint.value.as_deref() == Some(UNRESPONSIVE)
 }
 
 /// True for a taint that only conditions give and take.

@@ -190,7 +190,7 @@ impl Controller {
         }
         for service in &demand.timed_out {
             for deployment in self.behind(service) {
-                let reason = failure::reason(&deployment, &pods_of(&deployment, &self.view));
+                let reason = failure::reason(&deployment, &pods_of(&deployment, &self.view), &self.view);
                 let message =
                     format!("Requests to Service {} timed out waiting for a pod: {reason}", service.name);
                 write::event(&self.context, &deployment, Level::Warning, "WakeFailed", message);

@@ -19,7 +19,7 @@ use super::rate::EvictionRates;
 use super::{Config, Fallback, Heartbeat, Plan, is_evicting, plan};
 
 /// The namespace of the Leases that nodes renew.
-const LEASES: &str = "kube-node-lease";
+pub(crate) const LEASES: &str = "kube-node-lease";
 
 /// Reason of the events about a silent node.
 const NOT_READY: &str = "NodeNotReady";

@@ -123,3 +123,12 @@ fn pods_stay_on_silent_nodes_while_no_other_node_is_heard() {
     let taints: Vec<_> = alone.taints.unwrap().into_iter().map(|taint| taint.effect).collect();
     assert_eq!((taints, alone.again_after), (vec!["NoSchedule".to_owned()], Some(FALLBACK_RECHECK)));
 }
+
+#[test]
+fn the_taint_of_an_unresponsive_node_stays_until_the_node_is_silent() {
+    let mut node = node(&[("Ready", "True")], &[(super::UNREACHABLE, "NoSchedule")], false);
+    node.spec.as_mut().unwrap().taints.as_mut().unwrap()[0].value = Some(super::UNRESPONSIVE.to_owned());
+    assert_eq!(taints_after(&node), None);
+    let taints = plan(&node, SILENT, &[], now()).taints.unwrap();
+    assert_eq!(taints.iter().map(|taint| taint.value.as_deref()).collect::<Vec<_>>(), [None, None]);
+}
