@@ -240,6 +240,7 @@ impl Member {
                 Input::Propose(proposal) => self.proposals.accept(proposal, now),
                 Input::Read(request) => self.read(request),
                 Input::Copy(reply) => self.copy_out(reply),
+                Input::Compact => self.compaction.request(),
                 Input::Task(task) => self.forwards.accept(task, now),
                 Input::Envelope { envelope, bytes } => {
                     self.shared.letter_taken(bytes);

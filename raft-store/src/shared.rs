@@ -84,6 +84,8 @@ pub(crate) enum Input {
     Read(ReadRequest),
     Task(Task),
     Copy(oneshot::Sender<(Meta, Machine)>),
+    /// Write a snapshot, and cut the log.
+    Compact,
     /// From another member.
     Envelope {
         envelope: Envelope,
@@ -341,7 +343,11 @@ impl Shared {
                 Input::Propose(proposal) => proposal.answer(Err(ProposeError::Closed)),
                 Input::Read(request) => request.answer(Err(ReadError::Closed)),
                 Input::Task(task) => task.answer(Err(NoReply::Closed)),
-                Input::Copy(_) | Input::Envelope { .. } | Input::Done(_) | Input::Shutdown => {}
+                Input::Copy(_)
+                | Input::Compact
+                | Input::Envelope { .. }
+                | Input::Done(_)
+                | Input::Shutdown => {}
             }
         }
         self.leadership.send_if_modified(|leadership| {

@@ -17,7 +17,7 @@ use crate::history::NoState;
 use crate::machine::Machine;
 use crate::membership::{ClusterId, Leadership, MemberId, Members, MembershipChange, Progress};
 use crate::open;
-use crate::shared::{NoReply, Shared};
+use crate::shared::{Input, NoReply, Shared};
 use crate::snapshot_file::Meta;
 use crate::state::{KeyRange, Revision, Snapshot};
 use crate::timing::Timing;
@@ -277,6 +277,13 @@ impl Store {
             Err(NoReply::NoLeader | NoReply::Unknown) => Err(TransferError::NoLeader),
             Err(NoReply::Closed) => Err(TransferError::Closed),
         }
+    }
+
+    /// Has this member write a snapshot and cut its log, which frees the disk space of deleted values. Returns at once.
+    #[doc(hidden)]
+    pub fn compact(&self) {
+        // A closed store writes nothing.
+        drop(self.shared.inbox.push(Input::Compact));
     }
 
     /// All that makes up the state, from the driver.

@@ -31,6 +31,8 @@ pub(super) struct Compaction {
     snapshot_after_bytes: u64,
     /// Bytes ever written to the log when the newest snapshot was begun.
     snapshot_at: u64,
+    /// The next snapshot is due however little the log has grown.
+    is_requested: bool,
 }
 
 impl Compaction {
@@ -43,11 +45,16 @@ impl Compaction {
             snapshot_index,
             snapshot_after_bytes,
             snapshot_at: 0,
+            is_requested: false,
         }
     }
 
     pub(super) fn add(&mut self, job: Job) {
         self.jobs.push(job);
+    }
+
+    pub(super) fn request(&mut self) {
+        self.is_requested = true;
     }
 
     pub(super) fn snapshot_index(&self) -> u64 {
@@ -118,10 +125,10 @@ impl Member {
         }
         let after = compaction.snapshot_after_bytes.max(self.machine.data_bytes());
         let grown = log.bytes_written() - compaction.snapshot_at;
-        let due = grown > after || log.wants_snapshot();
+        let due = grown > after || log.wants_snapshot() || compaction.is_requested;
         let needed = self.applied.index > compaction.snapshot_index || !log.has_snapshot();
         if due && !compaction.writing && needed {
-            compaction.writing = true;
+            (compaction.writing, compaction.is_requested) = (true, false);
             compaction.snapshot_at = log.bytes_written();
             let meta =
                 Meta { cluster: self.cluster, position: self.applied, conf_state: self.conf_state.clone() };
