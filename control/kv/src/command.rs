@@ -122,6 +122,21 @@ impl Session {
     }
 }
 
+impl Request {
+    /// Makes every operation but the deletes fail with [`Refusal::ClusterFull`], and keeps their values out of the log: each
+    /// instead adds a random key under a total quota of zero. The request still goes through the log, so that a retry of one
+    /// that was applied gets its first outcome.
+    pub(crate) fn allow_only_deletes(&mut self) {
+        (self.quota, self.total_quota) = (u64::MAX, 0);
+        let adds = |change: &Change| change.value.is_some() || change.delta.is_some();
+        let key = format!("{:032x}", rand::random::<u128>());
+        for operation in self.operations.iter_mut().filter(|operation| operation.changes.iter().any(adds)) {
+            operation.changes =
+                vec![Change { key: key.clone(), value: Some(Vec::new()), ..Change::default() }];
+        }
+    }
+}
+
 impl From<Write> for Operation {
     fn from(write: Write) -> Operation {
         let on = |key| Change { key, ..Change::default() };

@@ -5,6 +5,7 @@
 //! | `routes`, `budget`, `service` | a request: its rights, its share of the member, its read or write |
 //! | `command`, `data` | the stored formats, and what a write does to the data |
 //! | `descriptor`, `supervisor` | which group exists, and running it on this member |
+//! | `space` | the disk space that data must leave to the API |
 //! | `members`, `sweeper` | the leader's duties: following the control plane's members and namespaces |
 //!
 //! The wire types are in [`isopod_spec::key_value`].
@@ -19,6 +20,7 @@ mod metrics;
 mod namespace;
 mod routes;
 mod service;
+mod space;
 mod supervisor;
 mod sweeper;
 #[cfg(test)]
@@ -65,7 +67,9 @@ pub fn new(config: Config, registry: &mut Registry) -> (KeyValue, Supervisor) {
     let (state, observed) = watch::channel(State::Stopped("the key-value group is starting".into()));
     let (wanted, (orders, recoveries)) = (Arc::new(Notify::new()), mpsc::channel(1));
     registry.register_collector(Box::new(metrics::GroupMetrics(observed.clone())));
+    let space = Arc::new(space::Space::default());
     let service = service::Service {
+        space: Arc::clone(&space),
         control: control.clone(),
         state: observed,
         wanted: Arc::clone(&wanted),
@@ -76,8 +80,9 @@ pub fn new(config: Config, registry: &mut Registry) -> (KeyValue, Supervisor) {
         budget: budget::Budget::new(),
         requests: metrics::Requests::register(registry),
     };
-    let group = Group { control, peers, directory: data_dir.join(DIRECTORY), timing, reseed, state, wanted };
-    (KeyValue(Arc::new(handler)), Supervisor { group, recoveries })
+    let group =
+        Group { control, peers, directory: data_dir.join(DIRECTORY), timing, reseed, state, wanted, space };
+    (KeyValue(Arc::new(handler)), Supervisor { group, recoveries, members: None })
 }
 
 impl KeyValue {

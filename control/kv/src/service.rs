@@ -3,9 +3,11 @@
 //! Each takes a linearizable state of the control plane, so it never uses the UID of a deleted namespace or a group
 //! that has been replaced.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::maybe_done;
 use isopod_raft_store::{ProposeError, Snapshot, Store};
 use isopod_spec::key_value::{
     Invalid, Read, ReadRequest, ReadResponse, RecoverRequest, RecoverResponse, RequestId, Size, StoreList,
@@ -19,6 +21,7 @@ use crate::command::{Action, Outcome, Refusal, Request, Session};
 use crate::data::{self, Usage};
 use crate::descriptor::Descriptor;
 use crate::namespace::{self, Metadata, Quota};
+use crate::space::Space;
 use crate::supervisor::{Recovery, State};
 
 /// How long a request waits for the group to start, or for enough members to join it.
@@ -30,6 +33,7 @@ pub(crate) struct Service {
     pub(crate) state: watch::Receiver<State>,
     pub(crate) wanted: Arc<Notify>,
     pub(crate) recoveries: mpsc::Sender<Recovery>,
+    pub(crate) space: Arc<Space>,
 }
 
 /// A namespace in a linearizable state of the control plane.
@@ -46,15 +50,15 @@ impl Service {
         request: ReadRequest,
     ) -> Result<ReadResponse, Status> {
         check(request.reads.iter().map(Read::size))?;
-        let scope = self.scope(namespace).await?;
-        let (state, prefix) = (self.data(&scope).await?, data::store_prefix(&scope.namespace.uid, store));
+        let (scope, state) = self.data(namespace).await?;
+        let prefix = data::store_prefix(&scope.namespace.uid, store);
         Ok(ReadResponse { results: data::read(state.as_ref(), &prefix, &request.reads) })
     }
 
     pub(crate) async fn list(&self, namespace: &str, after: Option<String>) -> Result<StoreList, Status> {
-        let scope = self.scope(namespace).await?;
+        let (scope, state) = self.data(namespace).await?;
         let quota_bytes = Quota::of(namespace, &scope.namespace).bytes;
-        let Some(state) = self.data(&scope).await? else {
+        let Some(state) = state else {
             return Ok(StoreList { quota_bytes, ..StoreList::default() });
         };
         let uid = scope.namespace.uid;
@@ -81,7 +85,7 @@ impl Service {
             }
         };
         let session = id.session.map(u64::to_be_bytes).concat();
-        let command = Request {
+        let mut command = Request {
             session: session.clone(),
             sequence: id.sequence,
             since: id.since,
@@ -92,6 +96,10 @@ impl Service {
             total_quota: total.bytes,
             operations: request.writes.into_iter().map(Into::into).collect(),
         };
+        let no_space = self.space.refusal(&group);
+        if no_space.is_some() {
+            command.allow_only_deletes();
+        }
         let response =
             group.propose(Action::Write(command).into_txn()).await.map_err(|error| match error {
                 ProposeError::Unknown => Status::outcome_unknown(error.to_string()),
@@ -103,7 +111,9 @@ impl Service {
                 Some(Refusal::Conflict) => WriteResult::Conflict,
                 Some(Refusal::NotACounter) => WriteResult::NotACounter,
                 Some(Refusal::NamespaceFull) => WriteResult::Full(quota.exceeded()),
-                Some(Refusal::ClusterFull) => WriteResult::Full(total.exceeded()),
+                Some(Refusal::ClusterFull) => {
+                    WriteResult::Full(no_space.clone().unwrap_or_else(|| total.exceeded()))
+                }
             };
         let state = group.snapshot();
         match Session::read(&state, &session).filter(|session| session.sequence == id.sequence) {
@@ -158,12 +168,29 @@ impl Service {
         Ok(Scope { namespace: namespace::find(&control, name)?.ok_or_else(missing)?, control })
     }
 
-    /// The data with every acknowledged write; `None` if there has been none in this cluster.
-    async fn data(&self, scope: &Scope) -> Result<Option<Snapshot>, Status> {
-        if descriptor(&scope.control)?.is_none() {
-            return Ok(None);
+    /// The namespace, and the data with every acknowledged write; `None` if there has been none in this cluster.
+    ///
+    /// Both groups confirm their states at the same time. Each state is at least as new as the request, so their order does
+    /// not matter, provided that the control plane still names the group that was read.
+    async fn data(&self, namespace: &str) -> Result<(Scope, Option<Snapshot>), Status> {
+        let known = descriptor(&self.control.snapshot()).ok().flatten();
+        let running = self.ready(known, false).ok();
+        let mut early = pin!(maybe_done(async { Some(newest(running.as_ref()?).await) }));
+        let mut scope = pin!(self.scope(namespace));
+        // Cancel-safe: both are pinned outside.
+        let scope = tokio::select! {
+            scope = &mut scope => scope?,
+            () = &mut early => scope.await?,
+        };
+        let Some(current) = descriptor(&scope.control)? else { return Ok((scope, None)) };
+        if known == Some(current) {
+            early.as_mut().await;
+            if let Some(state) = early.take_output().flatten() {
+                return Ok((scope, Some(state?)));
+            }
         }
-        Ok(Some(newest(&self.group(scope.control.clone(), false).await?).await?))
+        let state = newest(&self.group(scope.control.clone(), false).await?).await?;
+        Ok((scope, Some(state)))
     }
 
     /// The running group that the descriptor names. The first write has it founded.

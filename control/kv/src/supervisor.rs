@@ -12,6 +12,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use isopod_cluster::membership::holds;
 use isopod_cluster::membership::record::{DesiredState, MemberStore};
+use isopod_cluster::membership::upgrade::{KeyValueStatus, Upgrades};
 use isopod_cluster::peers::{Peers, StoreInbound};
 use isopod_raft_store::{
     BackupError, ClusterId, Compare, Driver, DriverError, Founding, KeyRange, OpenError, ProposeError,
@@ -22,6 +23,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::descriptor::{self, Descriptor};
+use crate::space::Space;
 use crate::{changes, command, members, sweeper};
 
 const MIN_RETRY: Duration = Duration::from_millis(250);
@@ -72,6 +74,8 @@ enum Error {
 pub struct Supervisor {
     pub(crate) group: Group,
     pub(crate) recoveries: mpsc::Receiver<Recovery>,
+    /// Reaches the other members' status.
+    pub(crate) members: Option<Upgrades>,
 }
 
 pub(crate) struct Group {
@@ -85,12 +89,35 @@ pub(crate) struct Group {
     pub(crate) state: watch::Sender<State>,
     /// A write waits for the group to be founded.
     pub(crate) wanted: Arc<Notify>,
+    pub(crate) space: Arc<Space>,
 }
 
 impl Supervisor {
+    /// Adds the group to the member's status, and makes writes respect the members' disk reserves.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_members(self, members: &Upgrades) -> Supervisor {
+        let Group { control, state, space, .. } = &self.group;
+        space.measure.get_or_init(|| Box::new(members.disk_space()));
+        let (control, state, space) = (control.clone(), state.subscribe(), Arc::clone(space));
+        members.report_key_value(Box::new(move || {
+            let state = state.borrow().clone();
+            status(&control, &state, &space)
+        }));
+        Supervisor { members: Some(members.clone()), ..self }
+    }
+
     /// Runs until `shutdown`.
-    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-        Box::pin(self.supervise(shutdown))
+    pub fn run(mut self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+        let Some(members) = self.members.take() else { return Box::pin(self.supervise(shutdown)) };
+        let (own, space) = (self.group.control.id(), Arc::clone(&self.group.space));
+        Box::pin(async move {
+            // Cancel-safe: `follow` only reads, and never ends.
+            tokio::select! {
+                () = Box::pin(self.supervise(shutdown)) => {}
+                never = space.follow(own, &members) => match never {},
+            }
+        })
     }
 
     async fn supervise(mut self, shutdown: CancellationToken) {
@@ -116,6 +143,23 @@ impl Supervisor {
         }
         self.group.stopped("this member is shutting down");
     }
+}
+
+fn status(control: &Store, state: &State, space: &Space) -> KeyValueStatus {
+    let (mut status, mut data_bytes) = (KeyValueStatus::default(), 0);
+    status.in_use = control.snapshot().get(descriptor::KEY).is_some();
+    match state {
+        State::Stopped(reason) => status.error = status.in_use.then(|| reason.to_string()),
+        State::Running(group) => {
+            let now = group.status();
+            status.is_voter = group.members().borrow().voters.contains(&group.id());
+            (status.has_leader, status.is_leader) =
+                (now.leadership.leader.is_some(), now.leadership.is_leader);
+            (status.revision, data_bytes) = (now.revision.0, now.data_bytes);
+        }
+    }
+    status.lacks_space = space.lacks(data_bytes);
+    status
 }
 
 /// A watch also ends when it falls behind the history, which is no reason to restart the group.
@@ -187,6 +231,7 @@ impl Group {
             outcome = driver.run(stop.clone()) => outcome,
             never = members::follow_addresses(&self.control, &self.peers) => match never {},
             never = members::reconcile(&self.control, &store, descriptor) => match never {},
+            never = self.space.reclaim(&store) => match never {},
             never = sweeper::run(&self.control, &store) => match never {},
         };
         self.stopped("the key-value group is restarting");

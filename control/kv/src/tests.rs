@@ -159,3 +159,23 @@ async fn a_namespace_of_the_same_name_starts_empty_and_the_old_data_is_deleted()
     assert_eq!(total, member.stores("other", "").await.used_bytes);
     assert!(member.get("gone", "k").await.unwrap_err().starts_with("404"));
 }
+
+#[tokio::test]
+async fn without_disk_space_only_deletes_apply_and_a_retry_keeps_its_outcome() {
+    let member = Member::found().await;
+    let id = RequestId { session: [0, 1], sequence: 1, since: 0 };
+    assert_eq!(member.increment_as(id).await.results, Some(vec![WriteResult::Counter(1)]));
+    member.write("shop", vec![set("a", "old"), set("b", "old")]).await;
+    member.fill_disk();
+    let delete = Write::Delete(vec!["b".into()]);
+    let writes = vec![set("a", "new"), delete, increment("n", 1), swap("a", Some("old"), "")];
+    let results = member.write("shop", writes).await;
+    let is_refused =
+        |result: &WriteResult| matches!(result, WriteResult::Full(why) if why.contains("disk space"));
+    assert_eq!(results.iter().map(is_refused).collect::<Vec<_>>(), [true, false, true, true], "{results:?}");
+    assert_eq!(member.increment_as(id).await.results, Some(vec![WriteResult::Counter(1)]));
+    for (key, value) in [("a", Some("old")), ("b", None), ("n", Some("1"))] {
+        assert_eq!(member.get("shop", key).await.unwrap().as_deref(), value, "{key}");
+    }
+    assert_eq!(member.stores("shop", "").await.stores[0].keys, 2);
+}

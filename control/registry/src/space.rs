@@ -4,6 +4,7 @@ use std::path::Path;
 
 use isopod_raft_store::Store;
 
+use crate::Registry;
 use crate::error::Error;
 
 /// Bounds of the default reserve, which is a tenth of the file system.
@@ -16,18 +17,31 @@ pub(crate) struct Reserve {
     pub(crate) bytes: Option<u64>,
 }
 
+impl Registry {
+    /// The free bytes of the directory's disk, and how many of them the store needs. `None` if the disk does not tell.
+    #[doc(hidden)]
+    pub fn disk_space(&self, directory: &Path) -> Option<(u64, u64)> {
+        self.blobs.reserve.measure(directory).ok().flatten()
+    }
+}
+
 impl Reserve {
-    /// Refuses to write `more` bytes if the disk would then lack the reserve plus room for two snapshots of the store.
-    pub(crate) fn check(&self, directory: &Path, more: u64) -> Result<(), Error> {
-        let disk =
-            rustix::fs::statvfs(directory).map_err(|e| Error::internal("read the free disk space", &e))?;
+    /// The free bytes, and the reserve plus room for two snapshots of the store.
+    fn measure(&self, directory: &Path) -> rustix::io::Result<Option<(u64, u64)>> {
+        let disk = rustix::fs::statvfs(directory)?;
         let [free, total] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
         let reserve = self.bytes.unwrap_or((total / 10).clamp(RESERVE_MIN, RESERVE_MAX));
-        let reserve = reserve.saturating_add(2 * self.store.status().data_bytes);
         // Some network file systems report no size at all.
-        if total == 0 || free >= reserve.saturating_add(more) {
+        Ok((total > 0).then(|| (free, reserve.saturating_add(2 * self.store.status().data_bytes))))
+    }
+
+    /// Refuses to write `more` bytes if they would take space that the store needs.
+    pub(crate) fn check(&self, directory: &Path, more: u64) -> Result<(), Error> {
+        let space = self.measure(directory).map_err(|e| Error::internal("read the free disk space", &e))?;
+        let Some((free, reserve)) = space.filter(|(free, reserve)| *free < reserve.saturating_add(more))
+        else {
             return Ok(());
-        }
+        };
         Err(Error::no_space(format!(
             "cannot store the blob: {} MiB of the disk are free and {} MiB are reserved for the cluster's store. Run \
              `isopod image prune`, delete images, or enlarge the disk",

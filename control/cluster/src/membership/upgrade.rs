@@ -3,7 +3,7 @@
 //! The leader asks each running member. A stored announcement would not do: an earlier release, to which a member was
 //! rolled back, would leave it in place.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -48,7 +48,32 @@ pub struct MemberStatus {
     pub open_files_max: Option<u64>,
     /// IDs of the members to which it has no Raft connection.
     pub disconnected: Vec<u64>,
+    /// Its part in the key-value group; `None` from a release that does not report it.
+    pub key_value: Option<KeyValueStatus>,
 }
+
+/// What a member reports about its part in the key-value group.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct KeyValueStatus {
+    /// Whether the group exists, which it does from the cluster's first write.
+    pub in_use: bool,
+    /// Why the member does not run the group.
+    pub error: Option<String>,
+    /// Whether it has the data and votes.
+    pub is_voter: bool,
+    /// Whether it knows a leader of the group.
+    pub has_leader: bool,
+    /// Whether it is that leader.
+    pub is_leader: bool,
+    /// The revision of its copy.
+    pub revision: u64,
+    /// Whether more data would take the disk space that is reserved for the API.
+    pub lacks_space: bool,
+}
+
+type KeyValueSource = Box<dyn Fn() -> KeyValueStatus + Send + Sync>;
 
 /// One member in the response of [`STATUS`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -68,12 +93,32 @@ pub struct Upgrades {
     membership: Arc<Membership>,
     max: ClusterVersion,
     commit: &'static str,
+    key_value: Arc<OnceLock<KeyValueSource>>,
 }
 
 impl Upgrades {
     /// The member agrees to cluster versions up to `max`. `commit` is the one that it was built from.
     pub fn new(membership: Arc<Membership>, max: ClusterVersion, commit: &'static str) -> Upgrades {
-        Upgrades { membership, max, commit }
+        Upgrades { membership, max, commit, key_value: Arc::default() }
+    }
+
+    /// Adds the key-value group to this member's status. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn report_key_value(&self, source: KeyValueSource) {
+        self.key_value.get_or_init(|| source);
+    }
+
+    /// Asks every member for its status.
+    #[doc(hidden)]
+    pub async fn members(&self) -> Vec<MemberReport> {
+        self.reports(&self.membership.store.snapshot()).await
+    }
+
+    /// Returns a function that measures the free bytes of the data directory's disk, and how many of them the API needs.
+    #[doc(hidden)]
+    pub fn disk_space(&self) -> impl Fn() -> Option<(u64, u64)> + Send + Sync + use<> {
+        let (registry, data_dir) = (self.membership.registry.clone(), self.membership.data_dir.clone());
+        move || registry.disk_space(&data_dir)
     }
 
     /// The route [`STATUS`].
@@ -159,6 +204,7 @@ impl Upgrades {
             }),
             open_files_max: getrlimit(Resource::Nofile).maximum,
             disconnected: disconnected.map(|peer| peer.member.0).collect(),
+            key_value: self.key_value.get().map(|source| source()),
         }
     }
 }
@@ -172,8 +218,7 @@ async fn status(State(upgrades): State<Upgrades>, RawQuery(query): RawQuery) -> 
     if query.as_deref() == Some("from=here") {
         return serve::respond(Ok(upgrades.status()));
     }
-    let state = upgrades.membership.store.snapshot();
-    serve::respond(Ok(upgrades.reports(&state).await))
+    serve::respond(Ok(upgrades.members().await))
 }
 
 #[cfg(test)]

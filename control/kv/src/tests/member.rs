@@ -104,6 +104,11 @@ impl Member {
         self.directory.path().join(crate::DIRECTORY)
     }
 
+    /// From now on its disk has no free space.
+    pub(super) fn fill_disk(&self) {
+        assert!(self.api.0.service.space.measure.set(Box::new(|| Some((0, 1)))).is_ok());
+    }
+
     pub(super) fn group(&self) -> Store {
         match self.api.0.service.state.borrow().clone() {
             State::Running(store) => store,
