@@ -3,10 +3,12 @@
 //! They have connections of their own and do not count in the [`ServerList`], so neither application data nor a failure of
 //! key-value affects the node's use of the API.
 
+use std::net::IpAddr;
+
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::{Request, Response};
+use http::{Request, Response, Uri};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::client::legacy::Client as HttpClient;
 use isopod_node_pod::errors::chain;
@@ -20,6 +22,10 @@ pub struct DirectClient {
     servers: ServerList,
     http: HttpClient<TimeoutConnector, Full<Bytes>>,
     in_process: Option<InProcessApi>,
+    /// The host of the member that has index 0, if a member is there.
+    preferred: Option<String>,
+    /// Otherwise a random member has it, so that the nodes' requests spread.
+    offset: usize,
 }
 
 impl DirectClient {
@@ -30,7 +36,15 @@ impl DirectClient {
         authority_pem: &str,
     ) -> Result<Self, TlsError> {
         let http = http_client(authority_pem, api.shown.clone())?;
-        Ok(DirectClient { servers: api.servers.clone(), http, in_process })
+        let offset = rand::random::<u16>().into();
+        Ok(DirectClient { servers: api.servers.clone(), http, in_process, preferred: None, offset })
+    }
+
+    /// Gives index 0 to the member at this address, if there is one. A node saves a round trip with a member on its machine.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn preferring(self, address: IpAddr) -> Self {
+        DirectClient { preferred: Some(address.to_string()), ..self }
     }
 
     /// Sends a request to the member at this index, modulo their number, and reads the whole response.
@@ -44,7 +58,11 @@ impl DirectClient {
             let response = in_process(request);
             return async { collect(response.await).await.map_err(|error| chain(&*error)) }.boxed();
         }
-        let server = self.servers.nth(member);
+        let is_preferred = |server: &Uri| {
+            server.host().map(|host| host.trim_matches(['[', ']'])) == self.preferred.as_deref()
+        };
+        let first = self.servers.subscribe().borrow().all.iter().position(is_preferred);
+        let server = self.servers.nth(first.unwrap_or(self.offset).wrapping_add(member));
         *request.uri_mut() = at(&server, request.uri());
         let response = self.http.request(request);
         let response =

@@ -26,7 +26,8 @@ const MAX_BACKOFF: Duration = Duration::from_millis(500);
 /// Sessions that are kept for reuse.
 const MAX_IDLE_SESSIONS: usize = 64;
 
-/// Sends a request to the member at this index, modulo their number. The error describes what failed.
+/// Sends a request to the member at this index, modulo their number. The client begins with index 0. The error describes
+/// what failed.
 pub type Transport =
     Box<dyn Fn(usize, Request<Bytes>) -> BoxFuture<'static, Result<Response<Bytes>, String>> + Send + Sync>;
 
@@ -74,7 +75,7 @@ impl Attempts {
 
 impl Members {
     pub(crate) fn new(transport: Transport) -> Members {
-        let current = AtomicUsize::new(rand::random::<u16>().into());
+        let current = AtomicUsize::new(0);
         Members { transport, current, idle_sessions: Mutex::default(), revision: AtomicU64::new(0) }
     }
 
