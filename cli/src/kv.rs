@@ -24,6 +24,8 @@ use crate::target::Scope;
 /// How long a request is repeated while the member refuses it as unavailable or overloaded.
 const RETRY_FOR: Duration = Duration::from_secs(6);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+const RECOVERY_HINT: &str =
+    "; run `isopod doctor`, and `isopod kv recover` if a majority of the copies is lost for good";
 
 /// Arguments of `kv`.
 #[derive(clap::Args)]
@@ -292,10 +294,11 @@ async fn send<T: DeserializeOwned>(
         let status: Status = serde_json::from_slice(&response).unwrap_or_default();
         let may_retry = status.details.is_some_and(|details| details.retry_after_seconds.is_some());
         if !may_retry || Instant::now() >= deadline {
-            bail!(
-                "{}",
-                printable(status.message.unwrap_or_else(|| head.status.to_string()).as_bytes(), false)
-            );
+            let message =
+                printable(status.message.unwrap_or_else(|| head.status.to_string()).as_bytes(), false);
+            let needs_hint =
+                message.starts_with("key-value is unavailable") && !message.contains("kv recover");
+            bail!("{message}{}", if needs_hint { RECOVERY_HINT } else { "" });
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use isopod_tests::ask::guest;
 use isopod_tests::command::isopod;
-use isopod_tests::control_plane::{ControlPlane, Server};
+use isopod_tests::control_plane::{Begin, ControlPlane, Server};
+use isopod_tests::disk::SmallDisk;
 use isopod_tests::lan::succeeded;
 use isopod_tests::wait::PATIENCE;
 use isopod_tests::{Cluster, Outcome, eventually, run};
@@ -162,7 +163,15 @@ fn key_value_data_follows_members_that_join_lose_it_and_leave() {
     eventually("the API takes writes", || {
         succeeded(plane.servers[0].kubectl(&words("create configmap alive")))
     });
-    assert_has(&kv(&plane.servers[0], "get s first").err(), &["key-value is unavailable"]);
+    assert_has(
+        &kv(&plane.servers[0], "get s first").err(),
+        &["key-value is unavailable", "isopod kv recover"],
+    );
+    let advice = format!("`isopod kv recover` against member {}", plane.servers[2].name());
+    let doctor = plane.servers[0].isopod(&["doctor"]);
+    assert!(!doctor.success, "{}", doctor.stdout);
+    assert_has(&doctor.stdout, &["the group: has no leader", &advice]);
+    assert_has(&plane.servers[0].isopod(&["member", "list"]).ok(), &["no-leader"]);
     kv(&plane.servers[2], "recover").ok();
     await_value(&plane.servers[0], "second", "2");
     await_voters(&plane.servers);
@@ -185,6 +194,29 @@ fn key_value_data_follows_members_that_join_lose_it_and_leave() {
         await_value(&plane.servers[1], key, value);
     }
     set(&plane.servers[1], "fourth", "4");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn key_value_writes_leave_the_api_its_disk_space_and_resume_after_deletes() {
+    let disk = SmallDisk::mount("200m");
+    let small = Server::start(&disk.folder().join("data"), &Begin::Init).expect("it starts");
+    small.await_voters(1);
+    // The writes go through a member with a large disk.
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let large = Server::start(&directory.path().join("data"), &Begin::Join(small.api(), small.token()))
+        .expect("it joins");
+    large.await_voters(2);
+    set(&large, "first", "1");
+    let value = directory.path().join("value");
+    std::fs::write(&value, vec![b'x'; 1 << 20]).expect("the file can be written");
+    let write =
+        |number: usize| succeeded(kv(&large, &format!("set s k{} -f {}", number % 59, value.display())));
+    let refusal = (0..200).find_map(|number| write(number).err()).expect("a write is refused");
+    assert_has(&refusal, &["reserved for the API", &small.name()]);
+    small.kubectl(&words("create configmap alive")).ok();
+    kv(&large, "delete s --all").ok();
+    set(&large, "second", "2");
 }
 
 /// One increment through the guest; returns the sum.

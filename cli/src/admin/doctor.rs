@@ -1,6 +1,7 @@
 //! `isopod doctor`: gathers facts about a cluster or this machine, and prints what [`checks`] makes of them.
 
 mod checks;
+mod key_value;
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -42,7 +43,7 @@ pub(crate) struct Args {
     )]
     port: Vec<u16>,
     /// The future data directory
-    #[arg(long, value_name = "DIR", default_value = "/var/lib/isopod", requires = "local")]
+    #[arg(long, value_name = "DIR", default_value = crate::paths::SERVICE_DATA_DIR, requires = "local")]
     data_dir: PathBuf,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Text)]
@@ -100,13 +101,17 @@ fn local(ports: &[u16], data_dir: &Path) -> anyhow::Result<Vec<Finding>> {
 }
 
 async fn cluster(connection: &Connection) -> anyhow::Result<Vec<Finding>> {
-    let (config, client) = (connection.config().await?, connection.client().await?);
+    let mut config = connection.config().await?;
+    // A 503 says what is wrong; the library would repeat the request until it times out.
+    config.default_retry = false;
+    let client = client::connect(config.clone())?;
     // First, because an expired certificate explains why nothing else works.
     let mut findings = certificates(&config);
     let (reports, window) =
         timed(member::call::<Vec<MemberReport>>(&client, Method::GET, STATUS, Vec::new())).await;
     match reports {
-        Ok(reports) => findings.extend(checks::members(&reports, window)),
+        Ok(reports) => findings
+            .extend(checks::members(&reports, window).into_iter().chain(key_value::findings(&reports))),
         Err(error) => findings.push(checks::unreachable(&config.cluster_url.to_string(), &error)),
     }
     let (ready, _) = timed(text(&client, "/readyz")).await;

@@ -41,7 +41,13 @@ pub(super) struct Window {
     pub(super) ended: i64,
 }
 
-fn finding(level: Level, check: &'static str, subject: &str, message: impl Display, remedy: &str) -> Finding {
+pub(super) fn finding(
+    level: Level,
+    check: &'static str,
+    subject: &str,
+    message: impl Display,
+    remedy: &str,
+) -> Finding {
     let remedy = if level == Level::Ok { "" } else { remedy }.to_owned();
     Finding { level, check, subject: subject.to_owned(), message: message.to_string(), remedy }
 }

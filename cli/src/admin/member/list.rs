@@ -1,20 +1,44 @@
 //! `isopod member list`.
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use http::Method;
 use isopod_control::membership::protocol::{MEMBERS, MemberList, MemberRole, MemberState, MemberView};
+use isopod_control::membership::upgrade::{KeyValueStatus, MemberReport, STATUS};
 use kube::Client;
 
 use super::call;
 use crate::output::{self, Format, Stdout};
 
+/// Each responding member's part in the key-value group, by its ID.
+type Groups = BTreeMap<u64, KeyValueStatus>;
+
 pub(super) async fn run(client: &Client, output: Format) -> anyhow::Result<()> {
-    let list: MemberList = call(client, Method::GET, MEMBERS, Vec::new()).await?;
+    let (list, reports) = tokio::join!(
+        Box::pin(call::<MemberList>(client, Method::GET, MEMBERS, Vec::new())),
+        Box::pin(call::<Vec<MemberReport>>(client, Method::GET, STATUS, Vec::new())),
+    );
+    let list = list?;
+    let reports = reports.unwrap_or_else(|error| {
+        output::note(format_args!("warning: the state of the key-value group is unknown: {error}"));
+        Vec::new()
+    });
+    let groups = reports.into_iter().filter_map(|report| Some((report.id, report.status.ok()?.key_value?)));
+    let groups: Groups = groups.collect();
     let mut out = Stdout;
     match output {
-        Format::Json => writeln!(out, "{}", serde_json::to_string(&list)?)?,
-        Format::Text => write!(out, "{}", table(&list))?,
+        Format::Json => {
+            let mut json = serde_json::to_value(&list)?;
+            for (index, member) in list.members.iter().enumerate() {
+                json["members"][index]["keyValue"] = serde_json::to_value(groups.get(&member.id))?;
+            }
+            writeln!(out, "{json}")?;
+        }
+        Format::Text => write!(out, "{}", table(&list, &groups))?,
+    }
+    if groups.values().any(|group| group.in_use) && !groups.values().any(|group| group.has_leader) {
+        output::note(format_args!("warning: the key-value group has no leader: run `isopod doctor`"));
     }
     if let Some(warning) = &list.warning {
         output::note(format_args!("warning: {warning}"));
@@ -22,15 +46,29 @@ pub(super) async fn run(client: &Client, output: Format) -> anyhow::Result<()> {
     Ok(())
 }
 
-const HEADER: [&str; 9] = ["ID", "NAME", "ROLE", "LEADER", "STATE", "REVISION", "BEHIND", "PEERS", "API"];
+const HEADER: [&str; 10] =
+    ["ID", "NAME", "ROLE", "LEADER", "STATE", "REVISION", "BEHIND", "PEERS", "API", "KEY-VALUE"];
 
-fn table(list: &MemberList) -> String {
-    let rows = std::iter::once(HEADER.map(str::to_owned)).chain(list.members.iter().map(row));
+fn table(list: &MemberList, groups: &Groups) -> String {
+    let members = list.members.iter().map(|member| row(member, groups.get(&member.id)));
+    let rows = std::iter::once(HEADER.map(str::to_owned)).chain(members);
     let rows: Vec<Vec<String>> = rows.map(Vec::from).collect();
     output::align(&rows, &mut Vec::new()).join("\n") + "\n"
 }
 
-fn row(member: &MemberView) -> [String; 9] {
+fn key_value_state(group: Option<&KeyValueStatus>) -> &'static str {
+    match group {
+        None => "unknown",
+        Some(group) if !group.in_use => "unused",
+        Some(group) if group.error.is_some() => "stopped",
+        Some(group) if !group.has_leader => "no-leader",
+        Some(group) if !group.is_voter => "syncing",
+        Some(group) if group.lacks_space => "disk-low",
+        Some(_) => "healthy",
+    }
+}
+
+fn row(member: &MemberView, group: Option<&KeyValueStatus>) -> [String; 10] {
     let role = match member.role {
         MemberRole::Voter => "voter",
         MemberRole::Learner => "learner",
@@ -54,6 +92,7 @@ fn row(member: &MemberView) -> [String; 9] {
         member.behind.map_or_else(|| "-".to_owned(), |entries| entries.to_string()),
         member.peer_address.clone(),
         member.api_address.clone(),
+        key_value_state(group).to_owned(),
     ]
 }
 
@@ -76,12 +115,14 @@ mod tests {
             link: None,
         };
         let list = MemberList { members: vec![member(1, true), member(2, false)], ..MemberList::default() };
+        let mut group = KeyValueStatus::default();
+        group.in_use = true;
         assert_eq!(
-            table(&list),
+            table(&list, &[(1, group)].into()),
             "\
-ID   NAME       ROLE    LEADER   STATE     REVISION   BEHIND   PEERS            API
-1    member-1   voter   yes      healthy   4711       -        127.0.0.1:6444   127.0.0.1:6443
-2    member-2   voter            silent    -          12       127.0.0.1:6444   127.0.0.1:6443
+ID   NAME       ROLE    LEADER   STATE     REVISION   BEHIND   PEERS            API              KEY-VALUE
+1    member-1   voter   yes      healthy   4711       -        127.0.0.1:6444   127.0.0.1:6443   no-leader
+2    member-2   voter            silent    -          12       127.0.0.1:6444   127.0.0.1:6443   unknown
 "
         );
     }

@@ -15,9 +15,9 @@ use isopod_kubelet_client::body::BoxError;
 use isopod_raft_store::{Contact, Leadership, MemberId, Members, Progress};
 use serde::de::DeserializeOwned;
 
+use super::Membership;
 use super::protocol::{self, Link, MEMBERS, MemberList, MemberRole, MemberState, MemberView};
 use super::record::{DesiredState, MemberStore, Record};
-use super::{Membership, admit};
 use crate::peers::PeerStatus;
 
 /// How long the leader may take before a member answers with what it knows itself.
@@ -111,7 +111,7 @@ impl Membership {
             cluster: self.store.cluster().to_string(),
             term: leadership.term,
             members: views.collect(),
-            warning: warning(&records),
+            warning: warning(&records, &members),
         }
     }
 
@@ -165,6 +165,8 @@ impl Membership {
     }
 }
 
-fn warning(records: &BTreeMap<MemberId, Record>) -> Option<String> {
-    protocol::advice(admit::staying(records))
+fn warning(records: &BTreeMap<MemberId, Record>, members: &Members) -> Option<String> {
+    let stays =
+        |voter: &&MemberId| records.get(*voter).is_some_and(|record| record.standing == DesiredState::Stays);
+    protocol::advice(members.voters.iter().filter(stays).count())
 }
