@@ -14,6 +14,17 @@ pub const LINK_PORT_ANNOTATION: &str = "isopod.dev/link-port";
 /// The Node annotation that publishes the address of its `--ingress` listener, if it has one.
 pub const INGRESS_ADDRESS_ANNOTATION: &str = "isopod.dev/ingress-address";
 
+/// The Node annotation that changes whenever a machine without the node's former directory takes the Node over.
+#[doc(hidden)]
+pub const VOLUMES_ID_ANNOTATION: &str = "isopod.dev/volumes-id";
+
+/// Identifies the directory in which a Node makes volumes now. A volume that was made under another ID is not created anew.
+#[doc(hidden)]
+pub fn volumes_id(node: &k8s_openapi::api::core::v1::Node) -> &str {
+    let annotated = node.metadata.annotations.as_ref().and_then(|all| all.get(VOLUMES_ID_ANNOTATION));
+    annotated.or(node.metadata.uid.as_ref()).map_or("", String::as_str)
+}
+
 /// The Node condition that says whether the node can reach the other nodes.
 pub const PEERS_REACHABLE: &str = "PeersReachable";
 

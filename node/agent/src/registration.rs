@@ -2,10 +2,11 @@
 //!
 //! The status is written at start, on a change, and every five minutes. Between writes only the Lease is renewed, and
 //! an open request lets the control plane notice at once when this process exits. The node also watches its own
-//! object, and corrects a not-ready condition immediately. A graceful stop changes nothing, so a quick restart causes
-//! no disruption.
+//! object, and corrects a not-ready condition or a wrong address immediately. A graceful stop changes nothing, so a
+//! quick restart causes no disruption.
 
 mod connection;
+mod duplicate;
 mod lease;
 mod object;
 
@@ -23,7 +24,7 @@ use isopod_node_client::retry::Retry;
 use isopod_node_client::watches;
 use isopod_node_pod::errors::chain;
 use isopod_node_pod::machine::Machine;
-use isopod_spec::node::INGRESS_ADDRESS_ANNOTATION;
+use isopod_spec::node::{INGRESS_ADDRESS_ANNOTATION, VOLUMES_ID_ANNOTATION};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerImage, Node, NodeCondition, Taint};
 use kube::Api;
@@ -54,6 +55,9 @@ pub struct Settings {
     pub labels: BTreeMap<String, String>,
     /// Set when the object is created; a node may not change them later.
     pub taints: Vec<Taint>,
+    /// The node's directory lacks the volumes that an existing Node of its name may have.
+    #[doc(hidden)]
+    pub has_new_directory: bool,
 }
 
 /// What this node says of itself.
@@ -187,28 +191,43 @@ impl Registration {
         Ok(())
     }
 
+    /// The patch that gives an existing Node this process's labels and annotations.
+    fn metadata(&self) -> Value {
+        let mut patch = object::labels(&self.facts, self.link_port);
+        for (key, value) in &self.settings.labels {
+            patch["metadata"]["labels"][key] = value.as_str().into();
+        }
+        // Null removes the address of an earlier start.
+        let ingress = self.ingress.map(|address| address.to_string());
+        patch["metadata"]["annotations"][INGRESS_ADDRESS_ANNOTATION] = ingress.into();
+        for (key, value) in &self.annotations {
+            patch["metadata"]["annotations"][*key] = value.clone().into();
+        }
+        patch
+    }
+
+    fn endpoint(&self) -> (IpAddr, u16) {
+        (self.facts.address, self.facts.server.port())
+    }
+
     async fn introduce(&mut self) -> Result<(), kube::Error> {
         let Self { facts, client, .. } = &*self;
         let api: Api<Node> = Api::all(client.clone());
-        let ingress = self.ingress.map(|address| address.to_string());
         let known = match api.get_opt(&facts.name).await? {
             Some(known) => {
-                let mut labels = object::labels(facts, self.link_port);
-                for (key, value) in &self.settings.labels {
-                    labels["metadata"]["labels"][key] = value.as_str().into();
-                }
+                Box::pin(duplicate::check(client, facts, &known)).await?;
                 report_missing_taints(&known, &self.settings.taints);
-                // Null removes the address of an earlier start.
-                labels["metadata"]["annotations"][INGRESS_ADDRESS_ANNOTATION] = ingress.into();
-                for (key, value) in &self.annotations {
-                    labels["metadata"]["annotations"][*key] = value.clone().into();
+                let mut metadata = self.metadata();
+                if self.settings.has_new_directory {
+                    metadata["metadata"]["annotations"][VOLUMES_ID_ANNOTATION] =
+                        Timestamp::now().to_string().into();
                 }
-                patch(client, &facts.name, "", "application/merge-patch+json", &labels).await?;
+                patch(client, &facts.name, "", "application/merge-patch+json", &metadata).await?;
                 known
             }
             None => {
                 let mut node = object::node(facts, self.link_port);
-                let ingress = ingress.map(|address| (INGRESS_ADDRESS_ANNOTATION.to_owned(), address));
+                let ingress = self.ingress.map(|at| (INGRESS_ADDRESS_ANNOTATION.to_owned(), at.to_string()));
                 let more = self
                     .annotations
                     .iter()
@@ -231,9 +250,12 @@ impl Registration {
         self.report(&known).await
     }
 
-    /// Keeps Lease and object up to date, and a connection, until `shutdown`.
+    /// Keeps Lease and object up to date, and a connection, until `shutdown`. Ends at once if another process runs as this Node.
     pub async fn run(mut self, shutdown: CancellationToken) {
         while let Some(Err(error)) = shutdown.run_until_cancelled(self.complete()).await {
+            if duplicate::is_found(&error) {
+                return tracing::error!(error = chain(&*error), "cannot register the node");
+            }
             tracing::error!(error = chain(&*error), "the API rejected the node's registration; retrying");
             shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await;
         }
@@ -244,7 +266,7 @@ impl Registration {
         let all = futures::future::join4(
             connection::keep(client.clone(), name.clone(), told, shutdown.clone()),
             keep_lease(&client, &name, &uid, connection),
-            watch_readiness(&client, &name, &not_ready),
+            watch_readiness(&client, &name, self.endpoint(), &not_ready),
             self.keep_status(&not_ready),
         );
         shutdown.run_until_cancelled(Box::pin(all)).await;
@@ -304,6 +326,17 @@ impl Registration {
     async fn report_again(&mut self) -> Result<(), kube::Error> {
         let api: Api<Node> = Api::all(self.client.clone());
         let known = api.get(&self.facts.name).await?;
+        if object::leads_elsewhere(&known, self.endpoint()) {
+            let message = "Another process or client changed this Node's address; the node has restored it.";
+            tracing::error!(found = ?object::address(&known), "restoring this Node's address, which something else changed");
+            patch(&self.client, &self.facts.name, "", "application/merge-patch+json", &self.metadata())
+                .await?;
+            self.report(&known).await?;
+            self.events.node(&self.facts.name, Kind::Warning, "AddressRestored", message.to_owned());
+            // Two live processes would otherwise overwrite each other without pause.
+            tokio::time::sleep(LOOK).await;
+            return Ok(());
+        }
         // Every node watches every Node, so a write that only renews the heartbeat would cost the square of their number.
         if self.is_current(&known) { Ok(()) } else { self.report(&known).await }
     }
@@ -387,8 +420,8 @@ async fn keep_lease(
     }
 }
 
-/// Notifies whenever the cluster considers the node not ready.
-async fn watch_readiness(client: &kube::Client, name: &str, not_ready: &Notify) {
+/// Notifies whenever the cluster considers the node not ready, or has another address for it.
+async fn watch_readiness(client: &kube::Client, name: &str, endpoint: (IpAddr, u16), not_ready: &Notify) {
     let own = watcher::Config::default().fields(&format!("metadata.name={name}"));
     let mut changes = watches::watch(Api::<Node>::all(client.clone()), own);
     while let Some(change) = changes.next().await {
@@ -397,7 +430,8 @@ async fn watch_readiness(client: &kube::Client, name: &str, not_ready: &Notify) 
                 "this node's Node object was deleted, so it gets no pods; restart it to register again"
             );
         }
-        if matches!(change, Event::Apply(node) | Event::InitApply(node) if !object::is_ready(&node)) {
+        if matches!(change, Event::Apply(node) | Event::InitApply(node) if !object::is_ready(&node) || object::leads_elsewhere(&node, endpoint))
+        {
             not_ready.notify_one();
         }
     }

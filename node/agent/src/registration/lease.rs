@@ -2,6 +2,8 @@
 
 use http::{Request, StatusCode, header};
 use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use kube::ResourceExt as _;
 use kube::client::Body;
 use serde_json::{Value, json};
 
@@ -11,6 +13,20 @@ const SECONDS: i32 = 40;
 
 /// The annotation that names the node's connection: who sees that end replaces it by a word that says so.
 const CONNECTION: &str = "isopod.dev/connection";
+
+/// The value of that annotation once the connection has ended.
+const OVER: &str = "over";
+
+/// When the Lease was renewed, unless it has expired or its holder has disconnected.
+pub(super) async fn last_renewal(
+    client: &kube::Client,
+    node: &str,
+) -> Result<Option<Timestamp>, kube::Error> {
+    let lease = kube::Api::<Lease>::namespaced(client.clone(), NAMESPACE).get_opt(node).await?;
+    let is_over = |lease: &Lease| lease.annotations().get(CONNECTION).is_some_and(|value| value == OVER);
+    let renewed = lease.filter(|lease| !is_over(lease)).and_then(|lease| Some(lease.spec?.renew_time?.0));
+    Ok(renewed.filter(|at| Timestamp::now().as_second() - at.as_second() < i64::from(SECONDS)))
+}
 
 /// Renews the Lease, or creates it.
 pub(super) async fn renew(
@@ -65,8 +81,6 @@ fn lease(node: &str, uid: &str, connection: Option<&str>, now: Timestamp) -> Val
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::api::coordination::v1::Lease;
-
     use super::*;
 
     #[test]

@@ -1,5 +1,6 @@
 //! Builds the Node object, its status and its conditions, as pure functions.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use isopod_images::Image;
@@ -183,6 +184,18 @@ pub(super) fn changed(known: &Node, conditions: &[NodeCondition]) -> Vec<&'stati
 pub(super) fn was_rebooted(known: &Node, machine: &Machine) -> bool {
     let before = known.status.as_ref().and_then(|status| status.node_info.as_ref());
     before.is_some_and(|before| !before.boot_id.is_empty() && before.boot_id != machine.boot_id)
+}
+
+/// The address that the Node reports.
+pub(super) fn address(node: &Node) -> Option<IpAddr> {
+    let mut all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    all.find(|address| address.type_ == "InternalIP")?.address.parse().ok()
+}
+
+/// Whether the Node leads to another process than the one at this address and server port.
+pub(super) fn leads_elsewhere(node: &Node, (own, server_port): (IpAddr, u16)) -> bool {
+    let port = || Some(node.status.as_ref()?.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port);
+    address(node).is_some_and(|address| address != own || port() != Some(server_port.into()))
 }
 
 /// Whether the API holds the node for ready.

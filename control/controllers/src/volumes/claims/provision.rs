@@ -129,7 +129,10 @@ fn volume(
     let term = NodeSelectorTerm { match_expressions: Some(vec![requirement]), match_fields: None };
     let wanted = spec_of(claim);
     let mut metadata = ObjectMeta { name: Some(name.clone()), ..ObjectMeta::default() };
-    annotate(&mut metadata, &[(PROVISIONED_BY, PROVISIONER), (MADE_FOR, helpers::uid(&node.metadata))]);
+    annotate(
+        &mut metadata,
+        &[(PROVISIONED_BY, PROVISIONER), (MADE_FOR, isopod_spec::node::volumes_id(node))],
+    );
     PersistentVolume {
         metadata,
         spec: Some(PersistentVolumeSpec {
