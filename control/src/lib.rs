@@ -19,6 +19,8 @@ pub use isopod_controllers as controllers;
 pub use isopod_dashboard as dashboard;
 pub use isopod_encryption as encryption;
 pub use isopod_ingress_controller as ingress;
+#[doc(hidden)]
+pub use isopod_raft_store::disk::create_directory;
 pub use isopod_registry as registry;
 pub use isopod_scheduler as scheduler;
 pub use isopod_storage::{admission, objects};

@@ -92,6 +92,9 @@ pub struct Options {
     pub registry: isopod_registry::Settings,
     /// Keeps the cluster version from rising above this one. `None` allows the newest.
     pub max_cluster_version: Option<ClusterVersion>,
+    /// What the cluster checks before it lets this member join.
+    #[doc(hidden)]
+    pub intent: Option<&'static join::Intent>,
 }
 
 impl Options {
@@ -147,7 +150,7 @@ pub enum StartError {
     },
     /// Its state is gone, and nobody else has it.
     #[error(
-        "{} has lost its store, and there is no other member to fetch it from: restore a snapshot into an empty directory (isopod snapshot restore), or delete this one to start a new cluster",
+        "{} has lost its store, and there is no other member to fetch it from: run `isopod member reset`, and then `isopod backup restore` or start a new cluster",
         dir.display()
     )]
     StoreLost {
@@ -215,6 +218,9 @@ pub enum SetupError {
     /// A security setting cannot be used.
     #[error(transparent)]
     Security(#[from] SecurityError),
+    /// The start would split the cluster, because other members are running.
+    #[error("{0}")]
+    Conflict(String),
 }
 
 impl<E: Into<StartError>> From<E> for SetupError {
@@ -231,7 +237,7 @@ pub enum RunError {
     Store(#[source] DriverError),
     /// The other members took it out.
     #[error(
-        "member {member} was removed from the cluster: delete its data directory {}; the machine can then join again with a new token",
+        "member {member} was removed from the cluster: stop the service and run `isopod member reset --data-dir {}`; the machine can then join again with a new token",
         dir.display()
     )]
     Removed {
@@ -389,7 +395,9 @@ impl Member {
     pub fn has_state(&self) -> impl Future<Output = ()> + Send + use<> {
         let store = self.store.clone();
         let sign = bootstrap::last_key();
+        let access = self.handlers.access.clone();
         async move {
+            access.synchronized().await;
             loop {
                 let state = store.snapshot();
                 if state.get(&sign).is_some() {

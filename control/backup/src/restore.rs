@@ -3,13 +3,13 @@
 //! A restore builds the directory's content in a subdirectory and moves it into place, the store last. Until then the
 //! directory holds no member, and an interrupted restore can be repeated.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use isopod_cluster::membership::data_dir;
 use isopod_cluster::membership::version::{self, ClusterVersion};
+use isopod_cluster::membership::{data_dir, reset};
 use isopod_raft_store::MemberId;
 
 use crate::archive::{BLOBS, KEY_VALUE, PKI, Reader, STORE, SUMMARY, Summary, Writer};
@@ -57,10 +57,11 @@ pub fn copy(from: impl Read, into: impl Write, passphrase: Option<&Passphrase>) 
 /// part of a member; a node's subdirectory may stay.
 pub fn restore(from: impl Read, passphrase: Option<&Passphrase>, directory: &Path) -> Result<Summary, Error> {
     let (staging, existed) = (directory.join(STAGING), directory.exists());
+    reset::check_finished(directory).cannot(format_args!("use {}", directory.display()))?;
     undo_interrupted(directory, &staging).cannot(format_args!("clean up {}", staging.display()))?;
     if let Some(part) = PARTS.iter().rev().find(|part| directory.join(part).exists()) {
         return Err(Error::Invalid(format!(
-            "{} already holds a member's data ({part}): restore into an empty directory",
+            "{} already holds a member's data ({part}): stop that member, and set its state aside with `isopod member reset`",
             directory.display()
         )));
     }
@@ -91,7 +92,7 @@ fn undo_interrupted(directory: &Path, staging: &Path) -> io::Result<()> {
 }
 
 fn stage(from: impl Read, passphrase: Option<&Passphrase>, staging: &Path) -> Result<Summary, Error> {
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(staging.join(PKI));
+    let created = isopod_raft_store::disk::create_directory(&staging.join(PKI));
     created.cannot(format_args!("create {}", staging.display()))?;
     let is_name = |name: &str| !name.is_empty() && !name.starts_with('.') && !name.contains('/');
     let mut group = None;

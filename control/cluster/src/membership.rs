@@ -15,11 +15,15 @@ mod join_checks;
 pub mod local;
 mod nodes;
 pub mod presence;
+#[doc(hidden)]
+pub mod probe;
 pub mod protocol;
 pub mod ranges;
 pub mod reconciler;
 pub mod record;
 mod report;
+#[doc(hidden)]
+pub mod reset;
 pub mod serve;
 mod snapshot;
 pub mod token;

@@ -1,16 +1,17 @@
 //! Determines a member's identity at start: resume from the data directory, create a cluster, or join one.
 //!
-//! Nothing is written until that is decided, so a failed start can be retried.
+//! A failed start can be retried: until the identity is decided, only the key of a join in progress is written.
 
 use std::fs;
 
 use isopod_auth::CertificateAuthority;
 use isopod_auth::ca::{self, AuthorityHash};
 use isopod_auth::tokens::SERVICE_ACCOUNT_KEY;
-use isopod_cluster::membership::data_dir::DataDir;
+use isopod_cluster::membership::data_dir::{self, DataDir};
 use isopod_cluster::membership::join;
 use isopod_cluster::membership::protocol::{self, JoinRequest, JoinResponse};
 use isopod_cluster::membership::ranges::DEFAULT_SERVICE_CIDR;
+use isopod_cluster::membership::reset::JOIN_KEY;
 use isopod_cluster::membership::token::JoinToken;
 use isopod_cluster::membership::version::{self, ClusterVersion};
 use isopod_raft_store::{ClusterId, Founding, MemberId};
@@ -84,15 +85,40 @@ pub(super) async fn begin(
                 api_address: api.to_owned(),
                 time: Timestamp::now().as_second(),
                 service_cidr: config.service_cidr.clone(),
-                key: format!("{:032x}", rand::random::<u128>()),
+                key: String::new(),
             };
-            let (answer, cluster_version) =
-                join::join_with_version(server, token.authority, &request).await?;
-            let identity = take_in(config, server, token.authority, answer)?;
-            version::record(&config.data_dir, cluster_version)?;
-            Ok(identity)
+            join_once(config, options, server, token.authority, request).await
         }
     }
+}
+
+/// Keeps the request's key on disk until the outcome is known, so that a later start can repeat it with the same token.
+async fn join_once(
+    config: &Config,
+    options: Options,
+    server: &str,
+    authority: AuthorityHash,
+    mut request: JoinRequest,
+) -> Result<Identity, StartError> {
+    let (data_dir, key_file) = (&config.data_dir, config.data_dir.join(JOIN_KEY));
+    let failed = |source| data_dir::Error::Io { path: data_dir.clone(), source };
+    let (existed, earlier) = (data_dir.exists(), ca::read_private(&key_file)?);
+    request.key = earlier.clone().unwrap_or_else(|| format!("{:032x}", rand::random::<u128>()));
+    isopod_raft_store::disk::create_directory(data_dir).map_err(failed)?;
+    ca::write_private(&key_file, request.key.as_bytes())?;
+    let intent = options.intent.cloned().unwrap_or_default();
+    let joined = join::join_with_intent(server, authority, &request, intent).await;
+    if earlier.is_none() && joined.as_ref().is_err_and(|error| !error.may_pass()) {
+        // The error to report is the refusal.
+        drop(
+            fs::remove_file(&key_file).and_then(|()| if existed { Ok(()) } else { fs::remove_dir(data_dir) }),
+        );
+    }
+    let (response, cluster_version) = joined?;
+    let identity = take_in(config, server, authority, response)?;
+    version::record(data_dir, cluster_version)?;
+    fs::remove_file(&key_file).map_err(failed)?;
+    Ok(identity)
 }
 
 fn go_on(config: &Config, mut directory: DataDir) -> Result<Identity, StartError> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use isopod_aggregation::Aggregator;
 use isopod_apiserver::api::{self, Api};
 use isopod_auth::ca::{self, CertificateAuthority, Subject};
@@ -15,7 +15,7 @@ use isopod_cluster::membership::follow::Follower;
 use isopod_cluster::membership::presence::{self, Presence};
 use isopod_cluster::membership::record::{DesiredState, MemberStore, Record};
 use isopod_cluster::membership::upgrade::Upgrades;
-use isopod_cluster::membership::{LeaderClient, Membership, version};
+use isopod_cluster::membership::{LeaderClient, Membership, probe, version};
 use isopod_cluster::peers::{PeerMetrics, Peers};
 use isopod_dashboard::Dashboard;
 use isopod_kubelet_client::client::NodeClient;
@@ -48,10 +48,8 @@ impl Member {
             let path = config.data_dir.clone();
             Self::start_with(config, Options::default()).await.map_err(|error| match error {
                 SetupError::Start(error) => error,
-                // With the default options, only the key file in the data directory can be the cause.
-                SetupError::Security(error) => {
-                    data_dir::Error::Io { path, source: std::io::Error::other(error) }.into()
-                }
+                // With the default options, these are about the data directory: its key file, or its member.
+                error => data_dir::Error::Io { path, source: std::io::Error::other(error) }.into(),
             })
         })
     }
@@ -65,19 +63,18 @@ impl Member {
         let asked = config.service_cidr.as_deref().map(str::parse::<ServiceRange>).transpose()?;
         let (host, secured) = (config.advertise.as_deref(), Secured::open(options.security)?);
         let api = Listening::api(config.listen, host).await?;
-        let listening = match config.listen_peers {
-            Some(address) => Some(Listening::peers(address, host).await?),
-            None => None,
-        };
+        let listening = OptionFuture::from(config.listen_peers.map(|at| Listening::peers(at, host)));
+        let listening = listening.await.transpose()?;
         let advertised = listening.as_ref().map(|listening| listening.advertised.clone());
         let Identity { mut directory, service_cidr, authority, began } =
             Box::pin(begin::begin(&config, options, &api.advertised, advertised.as_deref())).await?;
         let authority = Arc::new(authority);
         let peers = peers(&authority, &directory, advertised.as_deref())?;
         let encryption = secured.encryption(&config)?;
-        let opening =
-            open_store(&config, options.timing, &mut directory, peers.clone(), encryption.disk.clone());
+        let (others, disk) = (LeaderClient::new(member_tls(&authority)?), encryption.disk.clone());
+        let opening = open_store(&config, options.timing, &mut directory, (peers.clone(), &others), disk);
         let (store, driver) = Box::pin(opening).await?;
+        probe::check_is_no_copy(&others, &store, &api.advertised).await.map_err(SetupError::Conflict)?;
         secured.redirect(&peers, &store, &directory)?;
         if listening.is_none() && store.members().borrow().voters != [directory.member] {
             return Err(StartError::NotAlone { dir: config.data_dir }.into());
@@ -141,6 +138,13 @@ fn peers(
     let (issuer, member) = (Arc::clone(authority), directory.member.0);
     let tls = tls::peers(authority, RenewingCertificate::new(ca::LIFE, move || issuer.issue_peer(member))?)?;
     Ok(Peers::new(directory.member, tls, advertised.unwrap_or_default().to_owned()))
+}
+
+/// For requests to the API of other members.
+fn member_tls(authority: &Arc<CertificateAuthority>) -> Result<rustls::ClientConfig, StartError> {
+    let issuer = Arc::clone(authority);
+    let own = RenewingCertificate::new(ca::LIFE, move || issuer.issue_client(&Subject::member()))?;
+    Ok(tls::member_client(authority, own)?)
 }
 
 fn follower(
@@ -296,9 +300,7 @@ impl Parts<'_> {
         presence: Presence,
         draining: CancellationToken,
     ) -> Result<(Arc<Handlers>, isopod_kv::Supervisor), StartError> {
-        let issuer = Arc::clone(&self.authority);
-        let own = RenewingCertificate::new(ca::LIFE, move || issuer.issue_client(&Subject::member()))?;
-        let tls = tls::member_client(&self.authority, own)?;
+        let tls = member_tls(&self.authority)?;
         let registry = self.registry(tls.clone())?;
         let membership = Membership {
             own: self.store.id(),
@@ -327,6 +329,7 @@ impl Parts<'_> {
             reseed: self.config.beginning == StartMode::Reseed,
         };
         let (key_value, supervisor) = isopod_kv::new(key_value, &mut metrics);
+        let supervisor = supervisor.with_members(&upgrades);
         let backups = self.backups(&key_value, &registry, &mut metrics);
         let config = api::Config {
             objects: objects.clone(),
@@ -392,9 +395,9 @@ async fn open_store(
     config: &Config,
     timing: Timing,
     directory: &mut DataDir,
-    peers: Peers,
+    (peers, others): (Peers, &LeaderClient),
     disk: Arc<dyn Disk>,
-) -> Result<(Store, Driver), StartError> {
+) -> Result<(Store, Driver), SetupError> {
     let options = isopod_raft_store::Config {
         member: directory.member,
         cluster: directory.cluster,
@@ -420,6 +423,7 @@ async fn open_store(
     if config.beginning != StartMode::ForceNewCluster || is_alone {
         return Ok(opened);
     }
+    probe::check_quorum_is_lost(others, &opened.0).await.map_err(SetupError::Conflict)?;
     drop(opened);
     let (recovering, on) = (options.clone(), Arc::clone(&disk));
     let recovered =

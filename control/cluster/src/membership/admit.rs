@@ -12,12 +12,14 @@ use isopod_raft_store::{Compare, MemberId, Op, Snapshot, Txn};
 use isopod_spec::status::Status;
 use tokio::net::TcpStream;
 
+use super::join::Intent;
 use super::join_checks::{self, Entry};
 use super::protocol::{self, JoinRequest, JoinResponse, MemberState};
+use super::ranges::{self, Owner};
 use super::record::{self, DesiredState, MemberStore, Record};
 use super::token::{self, Role};
 use super::version::{self, ClusterVersion};
-use super::{Membership, data_dir};
+use super::{Membership, allocations, data_dir};
 
 /// How long the joining machine's listener may take to answer.
 const REACH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,6 +34,7 @@ impl Membership {
         &self,
         request: JoinRequest,
         supported: ClusterVersion,
+        intent: &Intent,
     ) -> Result<JoinResponse, Status> {
         let entry = Entry::read(request.version, &request.token, Role::Server)?;
         let proof = (!request.key.is_empty()).then(|| token::proof(entry.shown(), &request.key));
@@ -52,6 +55,11 @@ impl Membership {
             resolved.try_for_each(|address| plan.check_address(address.ip()))?;
         }
         reach(&request.peer_address).await.map_err(Status::bad_request)?;
+        let mut staying = records;
+        staying.retain(|_, record| record.peer_address != request.peer_address);
+        let name = request.name.as_deref().map(|name| check_name(name, &staying));
+        name.transpose().map_err(Status::bad_request)?;
+        self.check_intent(&state, intent).await?;
         self.take_out_the_lost(&request.peer_address).await?;
         for _ in 0..TRIES_MAX {
             let state = self.newest().await?;
@@ -67,6 +75,18 @@ impl Membership {
             }
         }
         Err(Status::unavailable("too many concurrent joins: try again"))
+    }
+
+    async fn check_intent(&self, state: &Snapshot, intent: &Intent) -> Result<(), Status> {
+        let parse = |range: &Option<String>| range.as_deref().map(ranges::parse).transpose();
+        let current = allocations::pod_range(state)?.cidr();
+        if let Some(range) = parse(&intent.pod_range)?.filter(|range| *range != current) {
+            self.address_plan(state, "").check_range(&Owner::Pods, range)?;
+        }
+        match &intent.node_name {
+            Some(name) => self.check_own_node(name, intent.node_address, parse(&intent.node_pod_cidr)?).await,
+            None => Ok(()),
+        }
     }
 
     /// A machine that lost its whole directory comes back at its old address. The member that was there never will, and is taken
@@ -165,9 +185,9 @@ fn check_name(name: &str, records: &BTreeMap<MemberId, Record>) -> Result<(), St
         return Err(format!("invalid member name {name:?}: it could be mistaken for a member ID"));
     }
     match records.iter().find(|(_, record)| record.name == name) {
-        Some((member, _)) => {
-            Err(format!("member {member} already has the name {name:?}: choose another with --name"))
-        }
+        Some((member, _)) => Err(format!(
+            "member {member} already has the name {name:?}: choose another with --name, or run `isopod member remove {name}` if this machine replaces it"
+        )),
         None => Ok(()),
     }
 }

@@ -49,6 +49,12 @@ pub(super) fn assigned(state: &Snapshot, node: &str) -> Option<Ipv4Net> {
     serde_json::from_slice::<Record>(&state.get(&key(node))?.value).ok()?.pod_cidr.parse().ok()
 }
 
+/// The range in the Node with this name.
+pub(super) fn registered(state: &Snapshot, node: &str) -> Option<Ipv4Net> {
+    let entry = state.get(&registry::kind_of::<Node>().key("", node))?;
+    pod_cidr(&isopod_storage::stored::try_decode(entry).ok()?)
+}
+
 /// The transaction that assigns `range` to a node, taking it from deleted nodes.
 pub(super) fn assign(state: &Snapshot, plan: &AddressPlan, node: &str, range: Ipv4Net) -> Txn {
     let record = Record { pod_cidr: range.to_string(), joined: Timestamp::now().as_second() };
@@ -115,7 +121,7 @@ pub(super) fn plan(state: &Snapshot, except: &str) -> AddressPlan {
     plan
 }
 
-pub(super) fn pod_cidr(node: &Node) -> Option<Ipv4Net> {
+fn pod_cidr(node: &Node) -> Option<Ipv4Net> {
     node.spec.as_ref()?.pod_cidr.as_ref()?.parse().ok()
 }
 

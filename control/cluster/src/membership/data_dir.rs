@@ -9,9 +9,10 @@ use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use isopod_auth::ca;
-use isopod_raft_store::{BackupError, ClusterId, Founding, MemberId, Saved};
+use isopod_raft_store::{BackupError, ClusterId, Founding, MemberId, Saved, disk};
 use serde::{Deserialize, Serialize};
 
+use super::reset;
 use super::version::ClusterVersion;
 
 /// The file.
@@ -45,7 +46,7 @@ pub struct DataDir {
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// There is a member in the directory already.
-    #[error("{} already belongs to a member: use an empty directory", dir.display())]
+    #[error("{} already belongs to a member: stop it, and set its state aside with `isopod member reset`", dir.display())]
     NotEmpty {
         /// The directory.
         dir: PathBuf,
@@ -64,8 +65,14 @@ pub fn restore(data_dir: &Path, file: &Path) -> Result<Saved, RestoreError> {
     if DataDir::read(data_dir)?.is_some() {
         return Err(RestoreError::NotEmpty { dir: data_dir.to_owned() });
     }
-    let member = MemberId(1);
-    let restored = isopod_raft_store::restore(&data_dir.join("store"), file, member)?;
+    // An interrupted restore must leave no store, which would start as an empty cluster.
+    let staging = data_dir.join("restore.tmp");
+    let failed = |source| Error::Io { path: staging.clone(), source };
+    if staging.exists() {
+        fs::remove_dir_all(&staging).map_err(failed)?;
+    }
+    let restored = isopod_raft_store::restore(&staging, file, MemberId(1))?;
+    fs::rename(&staging, data_dir.join("store")).map_err(failed)?;
     let directory = DataDir { cluster: Some(restored.cluster), ..DataDir::unnamed() };
     directory.write(data_dir)?;
     Ok(restored)
@@ -142,6 +149,7 @@ impl DataDir {
 
     /// Who lives in `data_dir`; `None` when nobody does.
     pub fn read(data_dir: &Path) -> Result<Option<DataDir>, Error> {
+        reset::check_finished(data_dir).map_err(|source| Error::Io { path: data_dir.to_owned(), source })?;
         let path = data_dir.join(FILE);
         let text = match fs::read(&path) {
             Ok(text) => text,
@@ -187,7 +195,7 @@ impl DataDir {
     }
 
     fn write_at(&self, data_dir: &Path, version: ClusterVersion) -> Result<(), Error> {
-        fs::create_dir_all(data_dir).map_err(|source| Error::Io { path: data_dir.to_owned(), source })?;
+        disk::create_directory(data_dir).map_err(|source| Error::Io { path: data_dir.to_owned(), source })?;
         let stored = Stored {
             version: version.0,
             member: self.member.0,

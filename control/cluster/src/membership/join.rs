@@ -1,6 +1,7 @@
 //! The client side of joining: sends the request over TLS pinned to the CA hash in the token.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -108,9 +109,34 @@ pub enum Error {
 
 impl Error {
     /// Whether the answer is lost, or may be another one soon.
-    fn may_pass(&self) -> bool {
+    #[doc(hidden)]
+    pub fn may_pass(&self) -> bool {
         matches!(self, Error::Http { .. } | Error::TimedOut { .. } | Error::Busy { .. })
     }
+}
+
+/// What a member does right after it has joined. The cluster checks it before the quorum changes; earlier releases ignore it.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Intent {
+    /// The cluster's pod range that it sets.
+    pub pod_range: Option<String>,
+    /// The name of the node in its process.
+    pub node_name: Option<String>,
+    /// That node's address, if it is not the member's.
+    pub node_address: Option<IpAddr>,
+    /// The range that the node must get.
+    pub node_pod_cidr: Option<String>,
+}
+
+/// The body of a member's request.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Body {
+    #[serde(flatten)]
+    pub(super) versioned: VersionedJoinRequest,
+    #[serde(default)]
+    pub(super) intent: Intent,
 }
 
 #[derive(Deserialize)]
@@ -134,7 +160,20 @@ pub async fn join_with_version(
     authority: AuthorityHash,
     request: &JoinRequest,
 ) -> Result<(JoinResponse, ClusterVersion), Error> {
-    let body = join_with_retries(server, authority, request).await?;
+    join_with_intent(server, authority, request, Intent::default()).await
+}
+
+/// As [`join_with_version`], for a member that has more to do.
+#[doc(hidden)]
+pub async fn join_with_intent(
+    server: &str,
+    authority: AuthorityHash,
+    request: &JoinRequest,
+    intent: Intent,
+) -> Result<(JoinResponse, ClusterVersion), Error> {
+    let versioned =
+        VersionedJoinRequest { request: request.clone(), max_cluster_version: ClusterVersion::NEWEST };
+    let body = join_with_retries(server, authority, &Body { versioned, intent }).await?;
     let version = ClusterVersion::deserialize(&body[CLUSTER_VERSION]).unwrap_or_default();
     let response = serde_json::from_value(body).map_err(|_| Error::Answer { server: server.to_owned() })?;
     Ok((response, version))
@@ -143,20 +182,21 @@ pub async fn join_with_version(
 async fn join_with_retries(
     server: &str,
     authority: AuthorityHash,
-    request: &JoinRequest,
+    body: &Body,
 ) -> Result<serde_json::Value, Error> {
-    let request =
-        VersionedJoinRequest { request: request.clone(), max_cluster_version: ClusterVersion::NEWEST };
-    let mut tries = 1;
+    let (mut tries, mut undecided) = (1, None);
     loop {
-        match ask(server, authority, JOIN, &request).await {
-            Err(error) if error.may_pass() && tries < TRIES_MAX => {
-                tracing::warn!(error = &error as &dyn std::error::Error, "join request failed; retrying");
-            }
-            Err(Error::Connect { .. }) if (2..TRIES_MAX).contains(&tries) => {}
-            answer => return answer,
+        let error = match (ask(server, authority, JOIN, body).await, undecided) {
+            (Err(error), _) if error.may_pass() => error,
+            // The earlier request may have been granted.
+            (Err(Error::Connect { .. }), Some(earlier)) => earlier,
+            (response, _) => return response,
+        };
+        if tries == TRIES_MAX {
+            return Err(error);
         }
-        tries += 1;
+        tracing::warn!(error = &error as &dyn std::error::Error, "join request failed; retrying");
+        (tries, undecided) = (tries + 1, Some(error));
         tokio::time::sleep(RETRY).await;
     }
 }

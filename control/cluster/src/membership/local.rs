@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use ipnet::Ipv4Net;
-use isopod_spec::registry;
 use isopod_spec::status::Status;
-use k8s_openapi::api::core::v1::Node;
+use isopod_storage::admission::ServiceRange;
 
 use super::protocol::NodeResponse;
-use super::ranges::AddressPlan;
+use super::ranges::{AddressPlan, Owner};
 use super::{Membership, allocations};
 
 const RETRY: Duration = Duration::from_secs(1);
@@ -49,14 +48,48 @@ impl LocalNodes {
     /// The range of the Node with this name, for a node that keeps no identity on disk. `None` if there is no such Node.
     pub async fn adopt(&self, name: &str) -> Result<Option<Ipv4Net>, Status> {
         let state = self.0.newest().await?;
-        let node = state.get(&registry::kind_of::<Node>().key("", name));
-        let range =
-            node.and_then(|entry| allocations::pod_cidr(&isopod_storage::stored::try_decode(entry).ok()?));
+        let range = allocations::registered(&state, name);
         // Earlier releases kept no record of such nodes.
         if let Some(range) = range.filter(|_| allocations::assigned(&state, name).is_none()) {
             self.0.propose(allocations::assign(&state, &AddressPlan::default(), name, range)).await?;
         }
         Ok(range)
+    }
+
+    /// As [`enroll`](Self::enroll), but takes over a Node of this name that is not running. Without one, the node keeps its
+    /// `previous` range if that is free.
+    #[doc(hidden)]
+    pub fn enroll_or_take_over<'a>(
+        &'a self,
+        name: &'a str,
+        address: IpAddr,
+        wanted: Option<Ipv4Net>,
+        previous: Option<Ipv4Net>,
+    ) -> BoxFuture<'a, Result<Ipv4Net, Status>> {
+        Box::pin(with_quorum("enrol the node", move || async move {
+            self.0.store_pod_range().await?;
+            self.0.check_own_node(name, Some(address), wanted).await?;
+            if let Some(range) = self.adopt(name).await? {
+                return Ok(range);
+            }
+            let plan = self.0.address_plan(&self.0.store.snapshot(), name);
+            let free =
+                previous.filter(|range| plan.check_range(&Owner::Node(name.to_owned()), *range).is_ok());
+            self.0.assign(name, address, wanted.or(free), None).await
+        }))
+    }
+
+    /// Whether this member has the cluster's state, and that does not give the node this range. Needs no quorum.
+    #[doc(hidden)]
+    pub fn lacks(&self, name: &str, range: Ipv4Net) -> bool {
+        let state = self.0.store.snapshot();
+        ServiceRange::stored(&state).is_some() && allocations::assigned(&state, name) != Some(range)
+    }
+
+    /// Whether this member is the only voter.
+    #[doc(hidden)]
+    pub fn is_alone(&self) -> bool {
+        self.0.store.members().borrow().voters == [self.0.own]
     }
 
     /// New certificates for an enrolled node, and what it needs to know of the cluster. Needs no quorum.

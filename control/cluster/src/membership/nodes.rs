@@ -1,8 +1,9 @@
 //! Handles a machine's request to join as a node, and issues its identity.
 //!
-//! A name can be reused only after its Node object is deleted, so a token cannot be used to take over an existing node.
+//! A token cannot take over an existing Node. A member can, for the node in its process, unless that Node is running elsewhere.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use isopod_raft_store::{Compare, Snapshot, Txn};
@@ -19,6 +20,8 @@ use super::{Membership, allocations};
 
 /// Tries of the transaction: each means that another node joined at the same moment.
 const TRIES_MAX: usize = 16;
+/// A node that takes longer to respond through its tunnel counts as stopped.
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Membership {
     /// Lets a machine in as a node, and gives it its identity.
@@ -72,6 +75,32 @@ impl Membership {
             }
         }
         Err(Status::unavailable("too many concurrent node joins: try again"))
+    }
+
+    /// Checks that a member may register or take over the Node `name`.
+    pub(super) async fn check_own_node(
+        &self,
+        name: &str,
+        address: Option<IpAddr>,
+        wanted: Option<Ipv4Net>,
+    ) -> Result<(), Status> {
+        join_checks::check_name(name, "node").map_err(Status::bad_request)?;
+        let (state, tunnels) = (self.newest().await?, self.presence.tunnels());
+        if matches!(tokio::time::timeout(TUNNEL_TIMEOUT, tunnels.connect(name)).await, Ok(Ok(_))) {
+            return Err(Status::bad_request(format!(
+                "node {name} is running in another process: stop that one, or choose another name with --node-name"
+            )));
+        }
+        let plan = self.address_plan(&state, name);
+        address.map(|address| plan.check_address(address)).transpose()?;
+        match (allocations::registered(&state, name), wanted) {
+            (Some(own), Some(wanted)) if own != wanted => Err(Status::bad_request(format!(
+                "node {name} has the pod range {own}: omit --node-pod-cidr, or delete the Node first (kubectl delete node {name})"
+            ))),
+            (Some(_), _) => Ok(()),
+            (None, Some(wanted)) => Ok(plan.check_range(&Owner::Node(name.to_owned()), wanted)?),
+            (None, None) => Ok(plan.allocate(allocations::pod_range(&state)?, None).map(drop)?),
+        }
     }
 
     /// What is in use, other than by the node `except`.

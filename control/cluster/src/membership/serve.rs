@@ -23,9 +23,8 @@ use tower::ServiceExt as _;
 
 use super::protocol::{
     CLUSTER_VERSION, HandOver, JOIN, LEADER, MEMBERS, NODES, NodeRequest, RenewalRequest, SNAPSHOT,
-    VersionedJoinRequest,
 };
-use super::{Membership, snapshot, version};
+use super::{Membership, join, snapshot, version};
 
 /// A join request has a token, a name and two addresses.
 const BODY_BYTES_MAX: usize = 16 << 10;
@@ -71,8 +70,9 @@ where
     response.map(|body| body.map_err(axum::Error::into_inner).boxed_unsync())
 }
 
-async fn join(State(membership): Shared, Json(body): Json<VersionedJoinRequest>) -> Response<ResponseBody> {
-    let response = membership.admit(body.request, body.max_cluster_version).await;
+async fn join(State(membership): Shared, Json(body): Json<join::Body>) -> Response<ResponseBody> {
+    let response =
+        membership.admit(body.versioned.request, body.versioned.max_cluster_version, &body.intent).await;
     respond(response.map(|response| {
         let mut body = serde_json::json!(response);
         body[CLUSTER_VERSION] = version::current(&membership.store.snapshot()).0.into();
