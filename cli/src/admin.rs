@@ -17,6 +17,7 @@ mod kubelet;
 mod local_cluster;
 mod logging;
 mod member;
+mod member_dir;
 mod node;
 mod pod_security;
 mod progress;
@@ -49,7 +50,7 @@ pub(crate) enum Command {
     Server(Box<server::Args>),
     /// Run a node
     Node(node::Args),
-    /// List, add and remove control-plane members
+    /// List, add, remove and reset control-plane members
     Member(member::Args),
     /// Manage join tokens
     Token(token::Args),

@@ -10,7 +10,7 @@ use http::{Request, StatusCode, request};
 use http_body_util::BodyExt as _;
 use isopod_http_proxy::Proxies;
 use kube::client::ClientBuilder;
-use kube::config::Kubeconfig;
+use kube::config::{Kubeconfig, KubeconfigError};
 use kube::core::Status;
 use kube::{Client, Config};
 use serde_json::Value;
@@ -22,7 +22,8 @@ use crate::{output, paths};
 /// Which cluster a command talks to.
 #[derive(clap::Args, Clone, Default)]
 pub(crate) struct Connection {
-    /// Kubeconfig file [default: $KUBECONFIG, else that of `isopod dev` on this machine, else ~/.kube/config]
+    /// Kubeconfig file [default: $KUBECONFIG, else that of `isopod dev` on this machine, else ~/.kube/config, else that of
+    /// the isopod-server service]
     #[arg(long, value_name = "FILE", global = true)]
     pub(crate) kubeconfig: Option<PathBuf>,
     /// Kubeconfig context to use
@@ -64,9 +65,17 @@ impl Connection {
                 Kubeconfig::read_from(&own).with_context(|| format!("cannot read {}", own.display()))?;
             return Ok((read, own.display().to_string()));
         }
-        let read = Kubeconfig::read()
-            .context("no cluster found: start one with `isopod dev`, or pass --kubeconfig")?;
-        Ok((read, "~/.kube/config".into()))
+        let service = std::path::Path::new(paths::SERVICE_DATA_DIR).join(paths::KUBECONFIG_FILE);
+        let read =
+            Kubeconfig::read().map(|read| (read, "~/.kube/config".into())).or_else(|error| match &error {
+                KubeconfigError::ReadConfig(cause, _) if cause.kind() == std::io::ErrorKind::NotFound => {
+                    Kubeconfig::read_from(&service)
+                        .map(|read| (read, service.display().to_string()))
+                        .or(Err(error))
+                }
+                _ => Err(error),
+            });
+        read.context("no cluster found: start one with `isopod dev`, or pass --kubeconfig")
     }
 }
 

@@ -10,7 +10,7 @@ use isopod_node::proxy;
 /// The remedy for one cause in an error's chain, if there is a known one.
 pub(super) fn for_cause(cause: &(dyn Error + 'static)) -> Option<String> {
     if start_error(cause).is_some_and(StartError::is_damaged) {
-        return Some("restore the file from a backup, or run `isopod backup restore` or `isopod snapshot restore` into an empty directory; no other member has this data".to_owned());
+        return Some("restore the file from a backup, or run `isopod member reset` and then `isopod backup restore` or `isopod snapshot restore`; no other member has this data".to_owned());
     }
     if cause.downcast_ref::<RunError>().is_some_and(RunError::wants_reseed) {
         return Some("replace or repair this machine, then run `isopod server` with --reseed to fetch the data from the other members".to_owned());

@@ -13,6 +13,7 @@ use isopod_control::backup::{self, PacedFile, Passphrase, Summary};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
+use super::member_dir::{self, MemberDir};
 use crate::client::Connection;
 use crate::output::{self, Format};
 
@@ -50,9 +51,8 @@ enum Command {
     Restore {
         /// File written by `backup save` or by a schedule
         file: PathBuf,
-        /// Data directory of the new member; it must not hold a member
-        #[arg(long, value_name = "DIR")]
-        data_dir: PathBuf,
+        #[command(flatten)]
+        member: MemberDir,
     },
 }
 
@@ -88,7 +88,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             })?;
             check_blobs(&summary)
         }
-        Command::Restore { file, data_dir } => {
+        Command::Restore { file, member } => {
+            let data_dir = member.path()?;
             let summary = backup::restore(open(&file)?, passphrase, &data_dir);
             let summary = summary.with_context(|| format!("cannot restore {}", file.display()))?;
             output::line(format_args!("restored the state of {}: {}", summary.created, contents(&summary)))?;
@@ -97,8 +98,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
                 output::note(format_args!("warning: {error}"));
             }
             output::line(format_args!(
-                "Stop all former members, then start this one at the address of one of them:\n  isopod server --data-dir {} --listen ADDRESS:6443 --peer-listen ADDRESS:6444",
-                data_dir.display()
+                "Stop all former members, then start this one at the address of one of them:\n  {}",
+                member_dir::start_command(&data_dir)
             ))
         }
     }

@@ -47,7 +47,8 @@ pub(crate) fn matches(command: Command) -> ArgMatches {
     })
 }
 
-fn read(path: &Path) -> anyhow::Result<Table> {
+/// Reads the file without checking its keys.
+pub(super) fn read(path: &Path) -> anyhow::Result<Table> {
     let text = std::io::read_to_string(std::fs::File::open(path)?.take(FILE_BYTES_MAX + 1))?;
     ensure!(text.len() as u64 <= FILE_BYTES_MAX, "it is larger than {FILE_BYTES_MAX} bytes");
     // The parser's own rendering quotes the line, which may hold a token.

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use isopod_control::encryption::{self, KeyFiles};
 
-use crate::{duration, output, paths};
+use super::member_dir::MemberDir;
+use crate::{duration, output};
 
 /// Arguments of `encryption`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
-    /// Data directory of the member [default: that of `isopod dev`]
-    #[arg(long, env = "ISOPOD_DATA_DIR", value_name = "DIR", global = true)]
-    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    member: MemberDir,
 }
 
 #[derive(clap::Subcommand)]
@@ -23,7 +23,7 @@ enum Command {
     Status,
     /// Re-encrypt the store with a new key and discard the old one; the member may be running
     Rotate {
-        /// The member's key file [default: encryption.key in the data directory]
+        /// The member's key file [default: that of its configuration file, or encryption.key in the data directory]
         #[arg(long, env = "ISOPOD_ENCRYPTION_KEY_FILE", value_name = "FILE")]
         encryption_key_file: Option<PathBuf>,
         /// How long to wait for a running member
@@ -34,7 +34,8 @@ enum Command {
 
 /// Runs the subcommand. Blocks.
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
-    let data_dir = args.data_dir.unwrap_or_else(paths::data_dir);
+    let member = args.member.or_dev();
+    let data_dir = member.path()?;
     let store = data_dir.join("store");
     anyhow::ensure!(
         store.is_dir(),
@@ -53,7 +54,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
             output::align(&rows, &mut Vec::new()).iter().try_for_each(output::line)
         }
         Command::Rotate { encryption_key_file, timeout } => {
-            let key_files = KeyFiles::new(&data_dir, encryption_key_file);
+            let key_files =
+                KeyFiles::new(&data_dir, encryption_key_file.or(member.setting("encryption-key-file")?));
             let key = encryption::rotate(&store, &key_files, timeout)?;
             output::line(format_args!(
                 "the store is encrypted with the new key {key} in {}",

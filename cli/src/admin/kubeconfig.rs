@@ -9,14 +9,14 @@ use isopod_control::security::CertificateAuthority;
 use isopod_control::security::ca::{self, Subject};
 use isopod_control::security::kubeconfig::CONTEXT;
 
+use super::member_dir::MemberDir;
 use crate::{duration, output, paths};
 
 /// Arguments of `kubeconfig`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Data directory of a member [default: that of `isopod dev`]
-    #[arg(long, env = "ISOPOD_DATA_DIR", value_name = "DIR")]
-    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    member: MemberDir,
     /// URL of the API, such as a load balancer's [default: that of this member]
     #[arg(long, value_name = "URL", value_parser = server)]
     server: Option<String>,
@@ -40,7 +40,7 @@ pub(crate) struct Args {
 /// Runs the command. Blocks.
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     ensure!(args.ttl <= 10 * ca::LIFE, "--ttl must be at most 3650d");
-    let data_dir = args.data_dir.unwrap_or_else(paths::data_dir);
+    let data_dir = args.member.or_dev().path()?;
     let authority = CertificateAuthority::load(&data_dir)?.with_context(|| {
         format!("{} is not the data directory of a member: set --data-dir", data_dir.display())
     })?;

@@ -57,7 +57,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let started = Instant::now();
     args.service.start_logging();
     let data_dir = std::path::absolute(&args.data_dir)?;
-    let setup = Setup::new(args.flags, data_dir, args.name, args.pod_cidr)?;
+    let mut setup = Setup::new(args.flags, data_dir, args.name, args.pod_cidr)?;
+    setup.check_address()?;
     if args.service.check_config {
         setup.check_files()?;
         args.service.finish_check();

@@ -3,30 +3,33 @@
 //! The node starts after the member and stops before it, so that it can report that its pods have terminated.
 
 mod backups;
+mod banner;
 mod first_start;
 mod options;
 mod security;
 mod with_node;
 
-use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use isopod_control::backup::Schedule;
+use isopod_control::membership::data_dir::DataDir;
+use isopod_control::membership::join::Intent;
 use isopod_control::membership::local::LocalNodes;
 use isopod_control::membership::ranges::{Owner, PodRange};
 use isopod_control::membership::token::JoinToken;
-use isopod_control::run::{Began, Beginning, Config, Limits, Member, Options, RunError};
-use serde_json::json;
+use isopod_control::run::{Began, Beginning, Config, Limits, Member, Options, RunError, SetupError};
 use tokio_util::sync::CancellationToken;
 
+use self::banner::Banner;
+use self::with_node::Running;
 pub(crate) use self::with_node::check_node_flags;
 use super::node::setup::Setup;
-use super::{node, ranges, service};
+use super::{ranges, service};
 use crate::duration;
-use crate::output::{self, Format, Stdout};
+use crate::output::{self, Format};
 
 /// Arguments of `server`.
 #[derive(clap::Args)]
@@ -43,10 +46,10 @@ pub(crate) struct Args {
     /// Join token from `isopod token create --role server`
     #[arg(long, env = "ISOPOD_TOKEN", value_name = "TOKEN", hide_env_values = true)]
     token: Option<String>,
-    /// Continue as a single-member cluster after quorum is permanently lost (docs/operations.md)
+    /// Continue as a single-member cluster after quorum is permanently lost (docs/operations.md); acts once
     #[arg(long, conflicts_with_all = ["init", "join", "reseed"])]
     force_new_cluster: bool,
-    /// Move this member's damaged store aside and fetch the state from the other members
+    /// Move this member's damaged store aside and fetch the state from the other members; acts once
     #[arg(long, conflicts_with_all = ["init", "join"])]
     reseed: bool,
     /// Listen address of the Kubernetes API; port 0 picks a free port
@@ -125,14 +128,13 @@ const RECOVERY_INTERVAL: Duration = Duration::from_secs(600);
 /// Runs until Ctrl-C, SIGTERM or a restart, or until the member is removed from its cluster.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let started = Instant::now();
-    let beginning = args.beginning()?;
+    let requested = args.beginning()?;
     let mut options = args.cluster.options()?;
     options.security = Some(args.security.settings());
     args.service.start_logging();
     let schedule = args.backups.schedule()?;
-    args.first_start.check(&args.data_dir, args.init)?;
     let mut config = Config {
-        beginning: beginning.clone(),
+        beginning: args.first_start.check(&args.data_dir, &requested)?,
         data_dir: std::path::absolute(&args.data_dir)?,
         listen: args.listen,
         listen_peers: Some(args.peer_listen),
@@ -151,25 +153,30 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         args.service.finish_check();
         return Ok(());
     }
-    let member = Member::start_with(config.clone(), options).await?;
-    args.first_start.done()?;
-    report(&member, &beginning);
+    options.intent = Some(Box::leak(Box::new(intent(&config, pods, setup.as_ref()).await?)));
+    let member = Member::start_with(config.clone(), options).await;
+    if matches!(member, Err(SetupError::Conflict(_))) {
+        args.first_start.refused(&config.data_dir, &requested)?;
+    }
+    let member = member?;
+    args.first_start.done(&config.data_dir, &requested)?;
+    report(&member, &requested);
     (config.listen, config.listen_peers) = (member.api_address(), member.peer_address());
     check_addresses(&member.local_nodes(), &config, pods).await?;
-    let [has_state, stopping, stop_member] = [(); 3].map(|()| CancellationToken::new());
-    let banner = Banner::of(&member, args.output, started);
-    let node = setup.map(|setup| (setup, member.local_nodes(), own_api(&config)));
-    // When the member or the node stops for any reason, so does the other.
+    let [stopping, stop_member] = [(); 2].map(|()| CancellationToken::new());
+    let (banner, running) = (Banner::of(&member, args.output, started), Running::default());
+    let node = setup.map(|setup| (setup, own_api(&config), *member.began() != Began::Continued));
+    // When the member or a running node stops for any reason, so does the other.
     let member = async {
         let _guard = stopping.drop_guard_ref();
-        Box::pin(supervise(member, (config, options), schedule.as_ref(), &has_state, &stop_member)).await
+        Box::pin(supervise(member, (config, options), schedule.as_ref(), &running, &stop_member)).await
     };
     let foreground = async {
         let _guard = stop_member.drop_guard_ref();
         if let Some(node) = node {
-            return Box::pin(run_node(node, banner, &has_state, &stopping)).await;
+            return Box::pin(with_node::run(node, banner, &running, &stopping)).await;
         }
-        if stopping.run_until_cancelled(has_state.cancelled()).await.is_some() {
+        if stopping.run_until_cancelled(running.has_state.cancelled()).await.is_some() {
             banner.print().context("cannot write to standard output")?;
         }
         stopping.cancelled().await;
@@ -181,6 +188,22 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     };
     let ((), member, foreground) = tokio::join!(signal, Box::pin(member), foreground);
     member.and(foreground)
+}
+
+/// Before a join, checks what this machine can check, and returns what the cluster must check.
+async fn intent(
+    config: &Config,
+    pods: Option<ipnet::Ipv4Net>,
+    node: Option<&Setup>,
+) -> anyhow::Result<Intent> {
+    let intent = match (&config.beginning, node) {
+        (Beginning::Join { server, .. }, Some(node)) if DataDir::read(&config.data_dir)?.is_none() => node
+            .prepare_join(server)
+            .await
+            .context("cannot join the cluster, because the node would not start")?,
+        _ => Intent::default(),
+    };
+    Ok(Intent { pod_range: pods.map(|range| range.to_string()), ..intent })
 }
 
 /// Checks the member's addresses and `--pod-cidr` against what the cluster uses.
@@ -208,39 +231,15 @@ fn own_api(config: &Config) -> String {
     host.parse().map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string())
 }
 
-/// Starts the member's node and runs it until `stopping`.
-async fn run_node(
-    (setup, member, api): (Setup, LocalNodes, String),
-    mut banner: Banner,
-    has_state: &CancellationToken,
-    stopping: &CancellationToken,
-) -> anyhow::Result<()> {
-    let (name, drains) = (setup.name.clone(), setup.drains());
-    let start = async {
-        if setup.is_new() {
-            has_state.cancelled().await;
-        }
-        setup.start_with_member(member, api).await
-    };
-    let Some(node) = stopping.run_until_cancelled(Box::pin(start)).await.transpose()? else { return Ok(()) };
-    (banner.node, banner.ingress) = (Some(name.clone()), node.ingress());
-    banner.public = node.public_addresses();
-    banner.print().context("cannot write to standard output")?;
-    if !node.is_registered() {
-        output::note(format_args!("note: node {name} {}", node::OFFLINE));
-    }
-    node::run_until(node.run(stopping.clone()), &name, drains, stopping.cancelled()).await
-}
-
 /// Runs a member until `stop`, and restarts it if it finds its state damaged.
 async fn supervise(
     member: Member,
     (mut config, options): (Config, Options),
     schedule: Option<&Schedule>,
-    has_state: &CancellationToken,
+    running: &Running,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let mut outcome = run_member(member, schedule, stop, || has_state.cancel()).await;
+    let mut outcome = run_member(member, schedule, stop, running, || ()).await;
     let mut restarted: Option<Instant> = None;
     while let Err(error) = &outcome {
         let remedy = error.downcast_ref::<RunError>().and_then(RunError::remedy);
@@ -256,11 +255,8 @@ async fn supervise(
         restarted = Some(Instant::now());
         config.beginning = remedy;
         let member = Member::start_with(config.clone(), options).await?;
-        let on_ready = || {
-            tracing::info!("member state recovered");
-            has_state.cancel();
-        };
-        outcome = run_member(member, schedule, stop, on_ready).await;
+        outcome =
+            run_member(member, schedule, stop, running, || tracing::info!("member state recovered")).await;
     }
     outcome
 }
@@ -270,6 +266,7 @@ async fn run_member(
     member: Member,
     schedule: Option<&Schedule>,
     stop: &CancellationToken,
+    running: &Running,
     on_ready: impl FnOnce(),
 ) -> anyhow::Result<()> {
     let (has_state, nodes, stop) = (member.has_state(), member.local_nodes(), stop.child_token());
@@ -277,17 +274,20 @@ async fn run_member(
     let prepare = stop.run_until_cancelled(async {
         has_state.await;
         on_ready();
+        running.has_state.cancel();
         let stored = nodes.store_pod_range().await.inspect_err(|_| stop.cancel());
         match backups {
             Some(backups) if stored.is_ok() => match backups.await {},
             _ => stored,
         }
     });
-    let running = async {
+    running.member.send_replace(Some(nodes.clone()));
+    let run = async {
         let _guard = stop.drop_guard_ref();
         member.run(stop.clone()).await
     };
-    let (ran, prepared) = tokio::join!(running, prepare);
+    let (ran, prepared) = tokio::join!(run, prepare);
+    running.member.send_replace(None);
     ran?;
     prepared.unwrap_or(Ok(())).context("cannot set the cluster's pod range")
 }
@@ -303,78 +303,5 @@ fn report(member: &Member, requested: &Beginning) {
         }
         (Began::Joined { warning: Some(warning) }, _) => output::note(format_args!("warning: {warning}")),
         _ => {}
-    }
-}
-
-/// The startup banner.
-struct Banner {
-    name: String,
-    number: u64,
-    status: &'static str,
-    api: String,
-    peers: Option<String>,
-    kubeconfig: PathBuf,
-    node: Option<String>,
-    ingress: Option<SocketAddr>,
-    public: isopod_node::ingress::Addresses,
-    output: Format,
-    started: Instant,
-}
-
-impl Banner {
-    fn of(member: &Member, output: Format, started: Instant) -> Banner {
-        Banner {
-            name: member.name().to_owned(),
-            number: member.id().0,
-            status: match member.began() {
-                Began::Continued => "is ready",
-                Began::Founded => "has created a cluster and is ready",
-                Began::Joined { .. } => "has joined the cluster and is ready",
-            },
-            api: format!("https://{}", member.api_address()),
-            peers: member.peer_address().map(|address| address.to_string()),
-            kubeconfig: member.kubeconfig().to_owned(),
-            node: None,
-            ingress: None,
-            public: isopod_node::ingress::Addresses::default(),
-            output,
-            started,
-        }
-    }
-
-    fn print(self) -> anyhow::Result<()> {
-        let Banner { name, number, status, api, peers, kubeconfig, node, ingress, public, output, started } =
-            self;
-        let ms = started.elapsed().as_millis();
-        let mut out = Stdout;
-        match output {
-            Format::Text => {
-                writeln!(out, "member {name} {status} in {ms} ms\n  API      {api}")?;
-                writeln!(out, "  members  {}", peers.unwrap_or_default())?;
-                if let Some(node) = node {
-                    writeln!(out, "  node     {node}")?;
-                }
-                write!(out, "{}", super::public::banner(public))?;
-                if let Some(ingress) = ingress {
-                    writeln!(out, "  services http://<service>.<namespace>.localhost:{}", ingress.port())?;
-                }
-                writeln!(
-                    out,
-                    "Next steps:\n  export KUBECONFIG={}\n  isopod member list",
-                    kubeconfig.display()
-                )?;
-            }
-            Format::Json => {
-                let facts = json!({
-                    "readyMs": ms, "api": api, "peers": peers, "kubeconfig": kubeconfig, "member": number,
-                    "name": name, "pid": std::process::id(), "node": node,
-                    "ingress": ingress.map(|ingress| format!("http://{ingress}")),
-                    "httpListen": public.http, "httpsListen": public.https,
-                });
-                writeln!(out, "{facts}")?;
-            }
-        }
-        service::ready();
-        Ok(out.flush()?)
     }
 }

@@ -11,9 +11,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use futures::FutureExt as _;
 use isopod_node::handover::{self, Listeners};
 use sd_notify::NotifyState;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::logging;
 use crate::output::{self, Format};
@@ -30,12 +31,39 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lets connections that were just accepted send their first request, before idle ones are closed.
 const SETTLE: Duration = Duration::from_millis(200);
 
+/// Lets the runtime pass on a signal that its handler has just caught.
+const SIGNAL_DELIVERY: Duration = Duration::from_millis(10);
+
 /// What to do once the command has stopped.
 static RESTART: Mutex<Option<Restart>> = Mutex::new(None);
 
-enum Restart {
-    Exec(Listeners),
-    BySystemd(Listeners),
+struct Restart {
+    listeners: Listeners,
+    by_systemd: bool,
+    /// SIGTERM, SIGINT and SIGUSR2, which may arrive while the command stops.
+    signals: [Signal; 3],
+}
+
+impl Restart {
+    /// Applies the signals that came since the restart began. From here on they end the process, so that none is lost.
+    async fn confirm(mut self) -> Option<Restart> {
+        for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGUSR2] {
+            #[expect(unsafe_code, reason = "tokio never uninstalls a handler")]
+            // SAFETY: the default action runs no code in this process.
+            unsafe {
+                libc::signal(signal, libc::SIG_DFL)
+            };
+        }
+        tokio::time::sleep(SIGNAL_DELIVERY).await;
+        let [terminate, interrupt, user] =
+            self.signals.each_mut().map(|signal| signal.recv().now_or_never().is_some());
+        self.by_systemd |= user && is_under_systemd();
+        (!terminate && !interrupt).then_some(self)
+    }
+}
+
+fn is_under_systemd() -> bool {
+    std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
 /// Flags of both commands.
@@ -66,23 +94,29 @@ impl ServiceFlags {
 
 /// Runs `server` or `node`, and then the restart that was requested, if any.
 pub(super) fn run(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    hide_token()?;
     if handover::adopt().context("cannot take over the listeners of the previous process")? {
         // Otherwise systemd's copies would keep closed ports open.
         notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(STORE_NAME)]);
     }
+    let mut restart = None;
     block_on(async {
         // From here on SIGHUP does not end the process.
         drop(signal(SignalKind::hangup())?);
-        command.await
+        command.await?;
+        let requested = RESTART.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(requested) = requested {
+            restart = requested.confirm().await;
+        }
+        Ok(())
     })?;
-    let restart = RESTART.lock().unwrap_or_else(PoisonError::into_inner).take();
     match restart {
         None => Ok(()),
-        Some(Restart::Exec(listeners)) => {
+        Some(Restart { listeners, by_systemd: false, .. }) => {
             listeners.keep_across_exec()?;
             Err(next_command().exec()).context("cannot execute the binary again")
         }
-        Some(Restart::BySystemd(listeners)) => {
+        Some(Restart { listeners, .. }) => {
             let state = [NotifyState::FdStore, NotifyState::FdName(STORE_NAME)];
             let descriptors = listeners.descriptors();
             let mut messages = descriptors.chunks(DESCRIPTORS_PER_MESSAGE);
@@ -90,6 +124,23 @@ pub(super) fn run(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::
             sent.context("cannot pass the listeners to systemd")
         }
     }
+}
+
+/// Executes the binary again with `--token` in its environment instead, since every user can read a process's arguments.
+fn hide_token() -> anyhow::Result<()> {
+    let (mut given, mut kept, mut token) = (std::env::args_os(), Vec::new(), None);
+    let name = given.next().unwrap_or_default();
+    while let Some(argument) = given.next() {
+        match argument.to_str().and_then(|text| text.strip_prefix("--token")) {
+            Some("") => token = given.next(),
+            Some(value) if value.starts_with('=') => token = Some(value[1..].into()),
+            _ => kept.push(argument),
+        }
+    }
+    let Some(token) = token else { return Ok(()) };
+    let error =
+        Command::new(std::env::current_exe()?).arg0(name).args(kept).env("ISOPOD_TOKEN", token).exec();
+    Err(error).context("cannot hide --token from the process list: set ISOPOD_TOKEN instead")
 }
 
 /// Tells systemd that the process is ready.
@@ -116,13 +167,14 @@ pub(super) async fn stop_requested() {
 }
 
 async fn restart_requested() {
-    let [mut hangup, mut user] = [SignalKind::hangup(), SignalKind::user_defined2()]
-        .map(|kind| signal(kind).expect("these signals can be handled on Linux"));
+    let [mut hangup, terminate, interrupt, mut user] =
+        [SignalKind::hangup(), SignalKind::terminate(), SignalKind::interrupt(), SignalKind::user_defined2()]
+            .map(|kind| signal(kind).expect("these signals can be handled on Linux"));
     loop {
         // Cancel-safe: a signal that loses stays pending.
         let by_systemd = tokio::select! {
             _ = hangup.recv() => false,
-            _ = user.recv() => std::env::var_os("NOTIFY_SOCKET").is_some(),
+            _ = user.recv() => is_under_systemd(),
         };
         let begun = check_next_command()
             .await
@@ -131,8 +183,7 @@ async fn restart_requested() {
             Ok(listeners) => {
                 tracing::info!("restarting; pods stay assigned and ports stay open");
                 notify(&[if by_systemd { NotifyState::Stopping } else { NotifyState::Reloading }]);
-                let restart =
-                    if by_systemd { Restart::BySystemd(listeners) } else { Restart::Exec(listeners) };
+                let restart = Restart { listeners, by_systemd, signals: [terminate, interrupt, user] };
                 *RESTART.lock().unwrap_or_else(PoisonError::into_inner) = Some(restart);
                 return tokio::time::sleep(SETTLE).await;
             }
@@ -141,7 +192,11 @@ async fn restart_requested() {
                 tracing::error!(error = format!("{error:#}"), "cannot hand over; shutting down normally");
                 return notify(&[NotifyState::Stopping]);
             }
-            Err(error) => tracing::error!(error = format!("{error:#}"), "not restarting"),
+            Err(error) => {
+                tracing::error!(error = format!("{error:#}"), "not restarting");
+                // `systemctl reload` waits for it.
+                ready();
+            }
         }
     }
 }

@@ -15,6 +15,7 @@ use isopod_control::run::{Saved, inspect};
 use kube::Client;
 use serde_json::json;
 
+use super::member_dir::{self, MemberDir};
 use crate::client::Connection;
 use crate::output::{self, Format, Stdout};
 
@@ -37,13 +38,12 @@ enum Command {
         /// Output file, readable only by its owner; an existing file is replaced
         file: PathBuf,
     },
-    /// Create the data directory of a new single-member cluster from a snapshot
+    /// Create the data directory of a new single-member cluster from a snapshot; an existing pki subdirectory is kept
     Restore {
         /// File written by `snapshot save`
         file: PathBuf,
-        /// Data directory of the new member; an existing pki subdirectory is kept
-        #[arg(long, value_name = "DIR")]
-        data_dir: PathBuf,
+        #[command(flatten)]
+        member: MemberDir,
     },
     /// Verify a snapshot and print a summary
     Status {
@@ -69,7 +69,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             );
             Ok(())
         }
-        Command::Restore { file, data_dir } => {
+        Command::Restore { file, member } => {
+            let data_dir = member.path()?;
             let restored = tokio::task::spawn_blocking({
                 let data_dir = data_dir.clone();
                 move || folder::restore(&data_dir, &file)
@@ -81,7 +82,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
                 restored.keys, restored.cluster
             ))?;
             note_missing(&data_dir)?;
-            output::line(format_args!("Next steps:\n  isopod server --data-dir {dir}"))?;
+            output::line(format_args!("Next steps:\n  {}", member_dir::start_command(&data_dir)))?;
             Ok(())
         }
         Command::Status { file, output } => {
@@ -124,7 +125,9 @@ async fn save(client: &Client, file: &Path) -> anyhow::Result<Saved> {
         drop(std::fs::remove_file(&partial));
     }
     let saved = outcome?;
-    std::fs::rename(&partial, file).with_context(|| format!("cannot write {}", file.display()))?;
+    let synced = std::fs::rename(&partial, file)
+        .and_then(|()| std::fs::File::open(file.with_file_name("."))?.sync_all());
+    synced.with_context(|| format!("cannot write {}", file.display()))?;
     Ok(saved)
 }
 

@@ -1,5 +1,6 @@
 //! Reads and writes `node.json`: the node's name, address, certificates and known members.
 
+use std::fs::{File, TryLockError};
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -36,9 +37,23 @@ impl Identity {
     }
 }
 
+/// Creates the directory if it is missing, and keeps other processes out of it until the file is closed.
+pub(super) fn lock(data_dir: &Path) -> anyhow::Result<File> {
+    let directory = isopod_control::create_directory(data_dir).and_then(|()| File::open(data_dir));
+    let directory =
+        directory.with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
+    match directory.try_lock() {
+        Ok(()) => Ok(directory),
+        Err(TryLockError::WouldBlock) => {
+            bail!("{} is in use by another process: stop that node first", data_dir.display())
+        }
+        Err(TryLockError::Error(error)) => {
+            Err(error).with_context(|| format!("cannot lock {}", data_dir.display()))
+        }
+    }
+}
+
 pub(super) fn write(data_dir: &Path, joined: &Identity) -> anyhow::Result<()> {
-    std::fs::create_dir_all(data_dir)
-        .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
     Ok(write_private(&data_dir.join(FILE), &serde_json::to_vec_pretty(joined)?)?)
 }
 

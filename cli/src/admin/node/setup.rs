@@ -1,13 +1,15 @@
 //! Starts a node from its flags and data directory, for `isopod node` and `isopod server --with-node`.
 
-use std::net::{IpAddr, SocketAddr};
+use std::fs::File;
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use ipnet::Ipv4Net;
 use isopod_control::encryption::{DEFAULT_KEY_FILE, Keyring};
-use isopod_control::membership::join;
+use isopod_control::membership::join::{self, Intent};
 use isopod_control::membership::local::LocalNodes;
 use isopod_control::membership::protocol::{self, NodeRequest};
 use isopod_control::membership::ranges::{AddressPlan, Owner};
@@ -16,7 +18,8 @@ use isopod_node::docker::Choice;
 use isopod_node::known::Known;
 use isopod_node::pressure::Thresholds;
 use isopod_node::proxy::Sharing;
-use isopod_node::run::{CacheKeys, Config, Node, Options};
+use isopod_node::run::{CacheKeys, Config, LocalIssuer, Node, Options};
+use isopod_node::runtime::Runtime;
 use jiff::Timestamp;
 
 use super::address;
@@ -68,6 +71,10 @@ pub(crate) struct Setup {
     pub(crate) name: String,
     pod_cidr: Option<Ipv4Net>,
     joined: Option<Identity>,
+    /// Held from the first start on.
+    lock: Option<File>,
+    /// Kept between attempts to start, because it reserves much address space.
+    runtime: Option<Runtime>,
 }
 
 impl Setup {
@@ -90,6 +97,8 @@ impl Setup {
                 name: name.map_or_else(host_name, Ok)?,
                 pod_cidr,
                 joined: None,
+                lock: None,
+                runtime: None,
             });
         };
         let range = pod_cidr.map(|range| range.to_string());
@@ -109,7 +118,7 @@ impl Setup {
             plan.check_address(address)?;
             joined.address = address;
         }
-        address::check_local(joined.address)?;
+        flags.address.map(address::check_local).transpose()?;
         let mut members = joined.grant.servers.iter().filter_map(|server| server.parse().ok());
         if joined.address.is_loopback() && members.any(address::is_remote) {
             output::note(format_args!(
@@ -117,13 +126,41 @@ impl Setup {
                 joined.address
             ));
         }
-        Ok(Setup { flags, data_dir, name: joined.name.clone(), pod_cidr, joined: Some(joined) })
+        let name = joined.name.clone();
+        Ok(Setup { flags, data_dir, name, pod_cidr: None, joined: Some(joined), lock: None, runtime: None })
     }
 
     /// Opens the files that the flags name, as a start does.
     pub(crate) fn check_files(&self) -> anyhow::Result<()> {
         self.flags.public.config()?;
         self.flags.telemetry.open().map(drop)
+    }
+
+    /// Checks that the stored address still belongs to this machine.
+    pub(super) fn check_address(&self) -> anyhow::Result<()> {
+        self.joined.as_ref().map_or(Ok(()), |joined| address::check_local(joined.address))
+    }
+
+    /// Checks that the node of a member that joins through `server` could start on this machine, and says what it would register.
+    pub(crate) async fn prepare_join(&self, server: &str) -> anyhow::Result<Intent> {
+        self.check_files()?;
+        let (flags, public) = (&self.flags, self.flags.public.config()?);
+        let address = address::for_joining(flags.address, server).await?;
+        let link_port = flags.link_port.or((!address.is_loopback()).then_some(isopod_spec::node::LINK_PORT));
+        let link = link_port.map(|port| SocketAddr::new(address, port));
+        for listener in [public.http, public.https, flags.ingress, link].into_iter().flatten() {
+            TcpListener::bind(listener).with_context(|| format!("cannot listen on {listener}"))?;
+        }
+        if let Choice::At(socket) = Choice::of(flags.docker.as_deref()) {
+            UnixStream::connect(&socket)
+                .with_context(|| format!("cannot connect to Docker at {}", socket.display()))?;
+        }
+        Ok(Intent {
+            node_name: Some(self.name.clone()),
+            node_address: flags.address,
+            node_pod_cidr: self.pod_cidr.map(|range| range.to_string()),
+            ..Intent::default()
+        })
     }
 
     /// Whether the node has yet to join.
@@ -138,7 +175,7 @@ impl Setup {
 
     /// Starts a node in a process of its own. A new one first joins through one of `servers`.
     pub(super) async fn start_alone(
-        mut self,
+        &mut self,
         servers: &[String],
         token: Option<&str>,
     ) -> anyhow::Result<Node> {
@@ -160,29 +197,51 @@ impl Setup {
                 self.data_dir.display()
             ),
         };
-        self.start(joined, servers).await
+        self.store(&joined)?;
+        self.start(joined, servers, Options::default()).await
     }
 
     /// Starts the node of the member whose API is at `api`. Only its first start needs a quorum.
     ///
     /// It uses the API over the network like any node, so that it can switch to another member.
-    pub(crate) async fn start_with_member(mut self, member: LocalNodes, api: String) -> anyhow::Result<Node> {
-        let (address, range, known) = match self.joined.take() {
-            Some(joined) => (joined.address, stored_range(&joined.grant.pod_cidr)?, joined.grant.servers),
-            None => {
-                let address = address::for_joining(self.flags.address, &api).await?;
-                let range = member.enroll(&self.name, address, self.pod_cidr).await;
-                (address, range.context("cannot register the node")?, Vec::new())
+    pub(crate) async fn start_with_member(
+        &mut self,
+        member: LocalNodes,
+        api: String,
+        enrol: bool,
+    ) -> anyhow::Result<Node> {
+        let stored = self.joined.as_ref();
+        // Like its member, the node follows the machine to a new address.
+        let address = match stored.map(|joined| joined.address).filter(|at| address::check_local(*at).is_ok())
+        {
+            Some(address) => address,
+            None => address::for_joining(self.flags.address, &api).await?,
+        };
+        let range = match stored.map(|joined| stored_range(&joined.grant.pod_cidr)).transpose()? {
+            Some(range) if !enrol && !member.lacks(&self.name, range) => range,
+            previous => {
+                let range = member.enroll_or_take_over(&self.name, address, self.pod_cidr, previous).await;
+                range.context("cannot register the node")?
             }
         };
         let mut grant = member.identity(&self.name, range)?;
+        let issuer = issuer(&member, self.name.clone());
         drop(member);
         // A member that is fetching its state again knows no others yet.
-        if grant.servers.is_empty() {
-            grant.servers = known;
+        if let Some(stored) = stored.filter(|_| grant.servers.is_empty()) {
+            grant.servers.clone_from(&stored.grant.servers);
         }
-        let joined = Identity::new(self.name.clone(), address, grant);
-        self.start(joined, &[api]).await
+        let (joined, mut options) = (Identity::new(self.name.clone(), address, grant), Options::default());
+        options.issuer = Some(issuer);
+        options.registration.has_new_directory = self.is_new();
+        if !self.is_new() {
+            self.store(&joined)?;
+        }
+        let node = self.start(joined.clone(), &[api], options).await?;
+        // A new node is stored once it has registered, so that a refused name can still be changed.
+        self.store(&joined)?;
+        self.joined = Some(joined);
+        Ok(node)
     }
 
     async fn join(&self, servers: &[String], token: &JoinToken) -> anyhow::Result<Identity> {
@@ -212,16 +271,37 @@ impl Setup {
         Ok(Identity::new(request.name, request.address, grant))
     }
 
-    async fn start(self, joined: Identity, preferred: &[String]) -> anyhow::Result<Node> {
-        let Setup { flags, data_dir, name, .. } = self;
-        if let Err(error) = identity::write(&data_dir, &joined) {
+    fn lock(&mut self) -> anyhow::Result<()> {
+        if self.lock.is_none() {
+            self.lock = Some(identity::lock(&self.data_dir)?);
+        }
+        Ok(())
+    }
+
+    fn store(&mut self, joined: &Identity) -> anyhow::Result<()> {
+        self.lock()?;
+        if let Err(error) = identity::write(&self.data_dir, joined) {
             // A full disk does not keep a node from restarting.
-            if identity::read(&data_dir)?.is_none_or(|stored| stored.address != joined.address) {
+            if identity::read(&self.data_dir)?.is_none_or(|stored| stored.address != joined.address) {
                 return Err(error.context("cannot store the node's identity"));
             }
             tracing::warn!(error = &*error as &dyn std::error::Error, "failed to update node.json");
         }
-        let mut options = Options::default();
+        Ok(())
+    }
+
+    async fn start(
+        &mut self,
+        joined: Identity,
+        preferred: &[String],
+        mut options: Options,
+    ) -> anyhow::Result<Node> {
+        self.lock()?;
+        let Setup { flags, data_dir, name, runtime, .. } = self;
+        let runtime = match runtime {
+            Some(runtime) => runtime.clone(),
+            None => runtime.insert(compile::runtime(data_dir.join("code"), &flags.wasm)?).clone(),
+        };
         options.link_port = flags.link_port;
         options.public = flags.public.config()?;
         options.registration.labels = flags.labels.node_label.iter().cloned().collect();
@@ -234,9 +314,22 @@ impl Setup {
         options.cache_keys = CacheKeys(keys.secrets());
         options.telemetry = flags.telemetry.open()?;
         options.service_cidr = Some(joined.grant.service_cidr.parse()?);
-        let node = Node::start_with(config(&flags, data_dir, joined, preferred)?, options).await;
+        let node =
+            Node::start_with(config(flags, data_dir.clone(), runtime, joined, preferred), options).await;
         node.with_context(|| format!("cannot start node {name}"))
     }
+}
+
+/// Holds only the CA, so that the member can close its store while the node runs.
+fn issuer(member: &LocalNodes, name: String) -> LocalIssuer {
+    let (authority, life) = (member.0.authority.clone(), member.0.node_certificate_life);
+    LocalIssuer(Arc::new(move || {
+        let (client, server) = authority.issue_node_by_name(&name, life)?;
+        Ok([client, server].map(|it| isopod_node::client::Identity {
+            certificate_pem: it.certificate_pem,
+            key_pem: it.key_pem,
+        }))
+    }))
 }
 
 fn stored_range(text: &str) -> anyhow::Result<Ipv4Net> {
@@ -246,10 +339,10 @@ fn stored_range(text: &str) -> anyhow::Result<Ipv4Net> {
 fn config(
     flags: &Flags,
     data_dir: PathBuf,
+    runtime: Runtime,
     joined: Identity,
     preferred: &[String],
-) -> anyhow::Result<Config> {
-    let runtime = compile::runtime(data_dir.join("code"), &flags.wasm)?;
+) -> Config {
     let (directory, known_before) = (data_dir.clone(), joined.clone());
     let keep = move |known: &Known| {
         identity::update(&directory, known_before.clone(), known)
@@ -259,7 +352,7 @@ fn config(
     let mut servers = preferred.to_vec();
     servers.extend(grant.servers.into_iter().filter(|server| !preferred.contains(server)));
     let servers: Vec<String> = servers.iter().map(|server| format!("https://{server}")).collect();
-    Ok(Config {
+    Config {
         name,
         data_dir,
         server: servers.join(","),
@@ -280,7 +373,7 @@ fn config(
         eviction: flags.eviction.config(Thresholds::of_kubelet),
         leave: flags.kubelet.leave(),
         keep: Some(Arc::new(keep)),
-    })
+    }
 }
 
 fn host_name() -> anyhow::Result<String> {

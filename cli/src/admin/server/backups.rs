@@ -29,6 +29,9 @@ pub(super) struct BackupFlags {
     /// Region of the bucket [default: us-east-1]
     #[arg(long, env = "ISOPOD_BACKUP_S3_REGION", value_name = "REGION", requires = "backup_to")]
     backup_s3_region: Option<String>,
+    /// Send no checksum header, for S3 services that refuse it; buckets with Object Lock need it
+    #[arg(long, env = "ISOPOD_BACKUP_S3_DISABLE_CHECKSUM", requires = "backup_to")]
+    backup_s3_disable_checksum: bool,
 }
 
 fn interval(text: &str) -> Result<Duration, String> {
@@ -41,9 +44,10 @@ impl BackupFlags {
         let Some(to) = &self.backup_to else { return Ok(None) };
         let mut s3 = S3Settings::default();
         (s3.endpoint, s3.region) = (self.backup_s3_endpoint.clone(), self.backup_s3_region.clone());
+        s3.disable_checksum = self.backup_s3_disable_checksum;
         anyhow::ensure!(
-            to.starts_with("s3://") || (s3.endpoint.is_none() && s3.region.is_none()),
-            "--backup-s3-endpoint and --backup-s3-region need --backup-to s3://BUCKET/PREFIX"
+            to.starts_with("s3://") || (s3.endpoint.is_none() && s3.region.is_none() && !s3.disable_checksum),
+            "the --backup-s3-* flags need --backup-to s3://BUCKET/PREFIX"
         );
         [s3.access_key_id, s3.secret_access_key, s3.session_token] =
             ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"]

@@ -1,14 +1,27 @@
-//! The flags of `server --with-node`.
+//! `server --with-node`: its flags, and the loop that starts the node without endangering the member.
 
 use std::path::Path;
+use std::time::Duration;
 
+use anyhow::Context as _;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args as _, Command};
 use ipnet::Ipv4Net;
+use isopod_control::membership::local::LocalNodes;
 use isopod_control::membership::ranges;
+use isopod_node::run::{Error, SetupError};
+use isopod_spec::backoff;
+use isopod_spec::status::Status;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
+use super::banner::Banner;
+use crate::admin::node;
 use crate::admin::node::setup::{Flags, Setup};
 use crate::output;
+
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]
 #[command(next_help_heading = "Node")]
@@ -42,6 +55,80 @@ impl WithNode {
         }
         Ok(None)
     }
+}
+
+/// The member in this process, which restarts when it finds its state damaged.
+#[derive(Default)]
+pub(super) struct Running {
+    /// Cancelled once it has the cluster's state.
+    pub(super) has_state: CancellationToken,
+    pub(super) member: watch::Sender<Option<LocalNodes>>,
+}
+
+/// Starts the node, whose member's API is at `api`, and runs it until `stopping`. `enrol` is set for a member that is new to its cluster.
+///
+/// A failed start is retried while the member serves: its exit could cost the quorum, and the remedy may need the API. Only the
+/// single member of a cluster exits for a fault of its machine, such as a taken port.
+pub(super) async fn run(
+    (mut setup, api, mut enrol): (Setup, String, bool),
+    banner: Banner,
+    running: &Running,
+    stopping: &CancellationToken,
+) -> anyhow::Result<()> {
+    let (name, drains, mut banner, mut failures) = (setup.name.clone(), setup.drains(), Some(banner), 0);
+    let mut members = running.member.subscribe();
+    loop {
+        let start = async {
+            if enrol || setup.is_new() {
+                running.has_state.cancelled().await;
+            }
+            let member = members.wait_for(Option::is_some).await?.clone().expect("it was waited for");
+            // Cancel-safe: a start can be repeated, and must be when the member restarts.
+            tokio::select! {
+                started = setup.start_with_member(member, api.clone(), enrol) => started,
+                _ = members.changed() => Err(Status::unavailable("the member is restarting").into()),
+            }
+        };
+        let Some(started) = stopping.run_until_cancelled(Box::pin(start)).await else { return Ok(()) };
+        let is_alone = running.member.borrow().as_ref().is_some_and(LocalNodes::is_alone);
+        let error = match started {
+            Ok(node) => {
+                if let Some(mut banner) = banner.take() {
+                    (banner.node, banner.ingress) = (Some(name.clone()), node.ingress());
+                    banner.public = node.public_addresses();
+                    banner.print().context("cannot write to standard output")?;
+                }
+                if !node.is_registered() {
+                    output::note(format_args!("note: node {name} {}", node::OFFLINE));
+                }
+                match node::run_until(node.run(stopping.clone()), &name, drains, stopping.cancelled()).await {
+                    Err(error) if is_about_registration(&error) => error,
+                    outcome => return outcome,
+                }
+            }
+            Err(error) if is_alone && banner.is_some() && !is_about_registration(&error) => {
+                return Err(error);
+            }
+            Err(error) => error,
+        };
+        let causes = crate::error::causes(&error).join(": ");
+        tracing::error!(
+            node = name,
+            error = causes,
+            "the node is not running; the member continues, and retries"
+        );
+        (enrol, failures) = (is_about_registration(&error), failures + 1);
+        banner.take().map(Banner::print).transpose().context("cannot write to standard output")?;
+        stopping
+            .run_until_cancelled(tokio::time::sleep(backoff::exponential(RETRY_MIN, RETRY_MAX, failures)))
+            .await;
+    }
+}
+
+fn is_about_registration(error: &anyhow::Error) -> bool {
+    error.is::<Status>()
+        || matches!(error.downcast_ref(), Some(SetupError::Start(Error::Register(_))))
+        || matches!(error.downcast_ref(), Some(Error::Ended { part: "registration" }))
 }
 
 /// Refuses node flags without `--with-node`. clap's `requires` would also refuse variables such as `DOCKER_HOST`.
