@@ -2,9 +2,11 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use isopod_tests::command::{Running, isopod};
 use isopod_tests::control_plane::{Begin, ControlPlane, Server};
 use isopod_tests::node::{Node, await_ready, token};
 use isopod_tests::{Ranges, eventually, run};
@@ -71,13 +73,13 @@ fn a_node_that_may_not_join_is_told_why() {
     assert!(!data_dir.join("node.json").exists());
 }
 
-/// Passes two connections on to `target`. Of the first, only the greeting comes back: what is answered is read and thrown
+/// Passes so many connections on to `target`. Of the first, only the greeting comes back: what is answered is read and thrown
 /// away, and then the connection is cut.
-fn forgetful(target: String) -> (String, std::thread::JoinHandle<()>) {
+fn forgetful(target: String, connections: usize) -> (String, std::thread::JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound").to_string();
     let passing = std::thread::spawn(move || {
-        for turn in 0..2 {
+        for turn in 0..connections {
             let (client, _) = listener.accept().expect("a connection");
             let server = TcpStream::connect(&target).expect("the member listens");
             pass(&client, &server, turn == 0);
@@ -127,10 +129,27 @@ fn pass(client: &TcpStream, server: &TcpStream, forgets: bool) {
 fn a_member_whose_answer_was_lost_asks_again_and_has_its_token_not_wasted() {
     let plane = ControlPlane::start(1);
     let founder = &plane.servers[0];
-    let (address, passing) = forgetful(founder.api());
+    let (address, passing) = forgetful(founder.api(), 2);
     let joined = Server::start(&plane.new_dir(), &Begin::Join(address, founder.token())).expect("it joins");
     founder.await_voters(2);
     assert!(joined.log().contains("join request failed; retrying"), "{}", joined.log());
     assert!(founder.log().contains("repeated its join request"), "{}", founder.log());
     passing.join().expect("nothing panics");
+}
+
+#[test]
+fn a_join_that_was_killed_is_repeated_with_the_same_token() {
+    let plane = ControlPlane::start(1);
+    let (founder, directory) = (&plane.servers[0], plane.new_dir());
+    let ((address, passing), token) = (forgetful(founder.api(), 1), founder.token());
+    let mut command = Command::new(isopod());
+    command.args(["server", "--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0", "--join", &address]);
+    let first =
+        Running(command.env("ISOPOD_TOKEN", &token).arg("--data-dir").arg(&directory).spawn().unwrap());
+    passing.join().expect("nothing panics");
+    drop(first);
+    assert!(!directory.join("member.json").exists() && founder.members().len() == 2);
+    let _joined = Server::start(&directory, &Begin::Join(founder.api(), token)).expect("it joins");
+    founder.await_voters(2);
+    assert_eq!(founder.members().len(), 2);
 }

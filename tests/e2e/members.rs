@@ -403,7 +403,11 @@ fn a_snapshot_makes_a_cluster_of_another_size_with_the_same_objects() {
 
     let dir = plane.new_dir();
     let text = dir.display().to_string();
+    // What an interrupted restore leaves.
+    fs::create_dir_all(dir.join("restore.tmp")).expect("it can be created");
+    fs::write(dir.join("restore.tmp/partial.snap"), "").expect("it can be written");
     server.isopod(&["snapshot", "restore", &path, "--data-dir", &text]).ok();
+    assert!(!dir.join("restore.tmp").exists() && !dir.join("store/partial.snap").exists());
     let store = fs::read_dir(dir.join("store")).expect("a store was made");
     let mut files = store.map(|file| file.expect("it can be read").path().display().to_string());
     let begins_with = files.find(|file| file.ends_with(".snap")).expect("a store begins with a snapshot");

@@ -216,8 +216,9 @@ fn a_node_runs_as_a_service_from_a_configuration_file() {
         signal("-HUP", 2);
         assert!(await_lines(&log, "not restarting", 1).contains(r#"the nearest is \"node-label\""#));
         fs::write(&config, format!("{settings}node-label = 'rack=2'")).unwrap();
-        signal("-HUP", 2);
-        assert_eq!(ready(3), ready(2));
+        // A reload that is declined reports readiness too.
+        signal("-HUP", 3);
+        assert_eq!(ready(4), ready(2));
     });
     assert_eq!(marks(), "2 web");
     let report = eventually("the cluster is healthy", || succeeded(server.isopod(&["doctor", "-o", "json"])));
@@ -228,7 +229,7 @@ fn a_node_runs_as_a_service_from_a_configuration_file() {
     plane.servers[0].kill();
     await_lines(&log, "Connection refused", 1);
     // A start while all members are down says what it waits for.
-    signal("-USR2", 3);
+    signal("-USR2", 4);
     assert!(await_lines(&log, "waiting for the API to register", 1).contains("Connection refused"));
     let text = fs::read_to_string(&log).unwrap();
     for line in text.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
