@@ -3,11 +3,9 @@
 //! `follow` compiles the watched objects into a `Snapshot` that is replaced atomically. `listen` accepts connections and
 //! terminates TLS, the proxy speaks HTTP on them, and `request` matches each request and hands it to the proxy.
 
-mod body;
 mod certificates;
 mod follow;
 mod forwarded;
-mod limits;
 mod listen;
 mod request;
 mod sockets;
@@ -21,6 +19,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use isopod_node_client::cache::Cache;
+use isopod_node_net::limits::{Limits, connections_max};
 use isopod_proxy::edge::Edge;
 use isopod_routes::annotations::{HTTP_LISTEN, HTTPS_LISTEN};
 use prometheus_client::registry::Registry;
@@ -28,7 +27,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::follow::Follower;
-use self::limits::Limits;
 use self::listen::Acceptor;
 pub use self::sockets::ListenError;
 use self::sockets::Sockets;
@@ -113,7 +111,7 @@ impl Listeners {
         let follower = Follower::new(Arc::clone(&shared), client, cache);
         let acceptor = Acceptor {
             shared,
-            limits: Limits::of_process(),
+            limits: Limits::new(connections_max()),
             tasks: TaskTracker::new(),
             stop: shutdown.clone(),
         };

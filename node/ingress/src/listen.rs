@@ -2,16 +2,16 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use isopod_node_client::retry::Retry;
+use isopod_node_net::limits::{Limits, Share, client_key, configure};
 use isopod_node_net::listener::{Sharing, bind};
 use rustls::ServerConfig;
 use rustls::crypto::ring;
-use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -19,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::forwarded::Client;
-use crate::limits::Limits;
 use crate::request::Connection;
 use crate::sockets::{self, Sockets};
 use crate::state::Shared;
@@ -29,14 +28,12 @@ const STARTUP_WAIT: Duration = Duration::from_secs(10);
 /// How soon an address that is added to an interface is listened on.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The kernel closes a connection whose client takes no data for this long.
-const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after an error such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Acceptor {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) limits: Arc<Limits>,
+    pub(crate) limits: Arc<Limits<IpAddr>>,
     pub(crate) tasks: TaskTracker,
     pub(crate) stop: CancellationToken,
 }
@@ -95,7 +92,8 @@ impl Acceptor {
     fn spawn(&self, stream: TcpStream, peer: SocketAddr, tls: Option<TlsAcceptor>) {
         let (shared, stop) = (Arc::clone(&self.shared), self.stop.child_token());
         let client = Client::new(peer.ip().to_canonical(), &shared.trusted_proxies);
-        let Some(permit) = self.limits.admit(client.address, client.is_trusted) else {
+        let share = Share::Fraction(if client.is_trusted { 1 } else { 2 });
+        let Some(permit) = self.limits.admit(client_key(client.address), share) else {
             shared.metrics.refused.inc();
             return;
         };
@@ -127,14 +125,6 @@ impl Acceptor {
             drop(permit);
         });
     }
-}
-
-fn configure(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    let socket = SockRef::from(stream);
-    // Probes find a client that has vanished from an idle WebSocket.
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SEND_TIMEOUT))?;
-    socket.set_tcp_user_timeout(Some(SEND_TIMEOUT))
 }
 
 fn tls_acceptor(shared: Arc<Shared>) -> TlsAcceptor {

@@ -7,11 +7,15 @@ pub mod body;
 pub mod handover;
 pub mod hop_headers;
 pub mod insecure_tls;
+#[doc(hidden)]
+pub mod limits;
 pub mod listener;
 pub mod local;
 pub mod netns;
 pub mod port_relay;
 pub mod range;
 pub mod tcp_relay;
+#[doc(hidden)]
+pub mod timed_body;
 pub mod traffic;
 pub mod udp_relay;

@@ -166,7 +166,7 @@ async fn accept(listener: TcpListener, admit: Admit, to: SocketAddr, way: PodNet
 async fn carry(client: TcpStream, from: IpAddr, to: SocketAddr, way: PodNetwork, traffic: Arc<Traffic>) {
     let carried = async {
         let pod = Stream::new(way.connect(to, from, client.local_addr()?.ip()).await?, Some(traffic));
-        client.set_nodelay(true)?;
+        crate::limits::configure(&client)?;
         tcp_relay::pass(client.into(), pod).await
     };
     if let Err(error) = carried.await {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use http::{Request, Response, StatusCode};
 use isopod_node_net::body::Body;
 use isopod_node_net::tcp_relay;
+use isopod_node_net::timed_body::limit_stalls;
 use isopod_node_net::traffic::{Stream, Traffic};
 use tokio_util::sync::CancellationToken;
 
@@ -100,7 +101,7 @@ pub(crate) fn passes_bytes(route: &Route) -> bool {
     let endpoints = &route.backends().endpoints;
     match route.port.protocol {
         AppProtocol::Http | AppProtocol::Http2 => false,
-        AppProtocol::Opaque => true,
+        AppProtocol::Opaque | AppProtocol::Tls => true,
         // The pod that starts decides. Without any, HTTP can at least say so.
         AppProtocol::Unsaid if endpoints.is_empty() => route.port.wake_timeout.is_some(),
         // HTTP if any pod answers in process, or may do so in a moment.
@@ -118,6 +119,8 @@ impl Handler for Dispatcher {
             response.headers_mut().insert(http::header::CONNECTION, http::HeaderValue::from_static("close"));
             return response;
         }
+        // A pod's requests end with the pod, so only other callers can leave one open forever.
+        let request = if self.traffic.is_none() { limit_stalls(request) } else { request };
         match &self.target {
             Target::Service(addr) => {
                 let route = path.routes().by_addr(*addr).cloned();

@@ -19,6 +19,7 @@ pub(crate) mod headers;
 mod host_access;
 mod ingress;
 mod interim;
+mod limits;
 mod listen;
 mod listener_permit;
 mod metrics;
@@ -84,7 +85,7 @@ pub struct Config {
     pub node_addr: IpAddr,
     /// Whether other nodes in this host listen on the same Service addresses.
     pub sharing: Sharing,
-    /// The most client connections at once, of all listeners; more wait in the kernel.
+    /// The most client connections at once, of all listeners. They are shared between Services, and more are closed.
     pub max_connections: usize,
     /// Which hosts outside the cluster pods may reach.
     pub egress: Egress,
@@ -92,7 +93,7 @@ pub struct Config {
 
 impl Config {
     /// The configuration of loopback mode for this node: no ingress, no egress, node ports on 127.0.0.1, and
-    /// half of a common limit of 20,000 open files for connections.
+    /// a quarter of the limit on open files for connections.
     pub fn new(node_name: impl Into<String>) -> Config {
         Config {
             node_name: node_name.into(),
@@ -100,7 +101,7 @@ impl Config {
             pod_range: None,
             node_addr: IpAddr::V4(Ipv4Addr::LOCALHOST),
             sharing: Sharing::Alone,
-            max_connections: 8_000,
+            max_connections: isopod_node_net::limits::connections_max(),
             egress: Egress::default(),
         }
     }

@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_node_net::limits::configure;
 use isopod_node_net::listener::{Sharing, bind};
 use isopod_node_net::local::ListenerGuard;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +21,7 @@ use crate::connection::{Server, Target, serve};
 use crate::data_path::DataPath;
 use crate::data_path::routes::{Route, Routes, Side};
 use crate::facts::Locality;
+use crate::limits::{Connections, Owner};
 use crate::listener_permit::{ListenerPermit, limit_at_zero};
 use crate::report::{Report, Reporter, Subject};
 
@@ -44,7 +45,7 @@ pub(crate) struct Listeners {
     reporter: Arc<dyn Reporter>,
     sharing: Sharing,
     /// Limits the connections of all listeners.
-    connections: Arc<Semaphore>,
+    connections: Arc<Connections>,
     stop: CancellationToken,
     pods: Table,
     services: Table,
@@ -100,7 +101,7 @@ impl Listeners {
             path,
             reporter,
             sharing,
-            connections: Arc::new(Semaphore::new(max_connections)),
+            connections: Arc::new(Connections::new(max_connections)),
             stop,
             pods: Table::default(),
             services: Table::default(),
@@ -322,7 +323,7 @@ pub(crate) fn explain(addr: SocketAddr, error: &io::Error) -> String {
 struct Accept {
     path: Arc<DataPath>,
     server: Arc<Server>,
-    connections: Arc<Semaphore>,
+    connections: Arc<Connections>,
     listener: TcpListener,
     target: Target,
     stop: CancellationToken,
@@ -354,8 +355,14 @@ impl Accept {
                     continue;
                 }
             };
-            // At the limit, this listener waits with one connection in hand, and the rest in its backlog.
-            let Ok(permit) = Arc::clone(&self.connections).acquire_owned().await else { return };
+            let owner = Owner::of(&self.target, &self.path);
+            let Some(permit) = self.connections.admit(owner, peer.ip().to_canonical()) else {
+                self.path.metrics.refused.inc();
+                continue;
+            };
+            if let Err(error) = configure(&stream) {
+                tracing::debug!(%peer, %error, "failed to set socket options");
+            }
             let path = Arc::clone(&self.path);
             let server = Arc::clone(&self.server);
             let target = self.target.clone();

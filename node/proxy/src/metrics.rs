@@ -30,6 +30,8 @@ pub(crate) struct Metrics {
     pub(crate) ejections: Counter,
     /// Connections that clients have to the proxy.
     pub(crate) connections: Gauge,
+    /// Connections that were closed because of a limit.
+    pub(crate) refused: Counter,
     /// Addresses that are listened on.
     pub(crate) listeners: Gauge,
     /// Addresses that should be listened on and cannot be.
@@ -109,6 +111,7 @@ impl Metrics {
         registry.register_collector(Box::new(exposition::Exposition(Arc::clone(&all.tables))));
         for (name, help, counter) in [
             ("retries", "Requests and connections retried on another endpoint", &all.retries),
+            ("refused_connections", "Client connections closed because of a limit", &all.refused),
             ("ejections", "Endpoints temporarily ejected after a failure", &all.ejections),
             (
                 "wake_failures",

@@ -80,20 +80,44 @@ async fn http2_without_tls_is_served_on_the_same_port() {
     assert_eq!(send(&client, request).await, (StatusCode::OK, "hello".to_owned()));
 }
 
+/// A connection on which a request was answered; `None` if the proxy closed it.
+async fn keep_alive(addr: SocketAddr) -> Option<TcpStream> {
+    let mut stream = TcpStream::connect(addr).await.unwrap();
+    stream.write_all(b"GET / HTTP/1.1\r\nhost: web\r\n\r\n").await.ok()?;
+    let read = tokio::time::timeout(PATIENCE, stream.read(&mut [0; 4096])).await;
+    read.expect("it is answered or closed").is_ok_and(|bytes| bytes > 0).then_some(stream)
+}
+
 #[tokio::test]
-async fn connections_over_the_limit_wait_for_others_to_end() {
-    let cluster = Cluster::start_with(|config| config.max_connections = 1).await;
-    let addr = cluster.handle.ingress_addr().unwrap();
-    let mut first = TcpStream::connect(addr).await.unwrap();
-    eventually("the first is served", || cluster.path.metrics.connections.get() == 1).await;
-    let second = tokio::spawn(exchange(addr, "GET / HTTP/1.0\r\n\r\n"));
-    // The second is in the queue of the kernel by then, or later; the first is answered all the while.
-    for _ in 0..20 {
-        first.write_all(b"GET / HTTP/1.1\r\nhost: nobody\r\n\r\n").await.unwrap();
-        assert!(first.read(&mut [0; 4096]).await.unwrap() > 0);
-        assert_eq!(cluster.path.metrics.connections.get(), 1);
-    }
-    assert!(!second.is_finished());
-    drop(first);
-    assert!(second.await.unwrap().starts_with("HTTP/1.0 404"));
+async fn a_service_over_its_share_of_connections_is_refused_and_others_are_served() {
+    let cluster = Cluster::start_with(|config| config.max_connections = 4).await;
+    let (busy, other) = (cluster.service_addr(1), cluster.service_addr(2));
+    let second_port = SocketAddr::new(busy.ip(), busy.port() + 1);
+    let ports = json!([{"name": "a", "port": busy.port()}, {"name": "b", "port": second_port.port()}]);
+    cluster.apply(service_of_spec(
+        "busy",
+        json!({"clusterIP": busy.ip(), "clusterIPs": [busy.ip()], "ports": ports}),
+    ));
+    cluster.apply(service("other", other));
+    eventually("all listen", || cluster.path.metrics.listeners.get() == 3).await;
+    let held = [keep_alive(busy).await.unwrap(), keep_alive(busy).await.unwrap()];
+    assert!(keep_alive(busy).await.is_none() && keep_alive(second_port).await.is_none());
+    assert_eq!(cluster.path.metrics.refused.get(), 2);
+    assert!(keep_alive(other).await.is_some());
+    drop(held);
+    eventually("they have ended", || cluster.path.metrics.connections.get() == 0).await;
+    assert!(keep_alive(busy).await.is_some());
+}
+
+#[tokio::test]
+async fn a_request_whose_body_stalls_is_ended() {
+    let (_cluster, addr, _pod) = echo().await;
+    let mut stream = TcpStream::connect(addr).await.unwrap();
+    stream.write_all(b"POST / HTTP/1.1\r\nhost: web\r\ncontent-length: 9\r\n\r\npart").await.unwrap();
+    assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(61)).await;
+    tokio::time::resume();
+    let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
+    assert!(read.is_ok(), "the connection is still open");
 }

@@ -6,10 +6,16 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{Request, Version};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt as _;
-use isopod_node_net::body::{Body, BoxError};
 use tokio::time::{Instant, Sleep, sleep_until};
+
+use crate::body::{Body, BoxError};
+
+/// A client's request body that sends nothing for this long fails.
+const REQUEST_STALL: Duration = Duration::from_secs(60);
 
 struct Timed<B> {
     body: B,
@@ -20,14 +26,28 @@ struct Timed<B> {
     is_waiting: bool,
 }
 
+/// Makes the body of a client's request fail when it stalls. gRPC streams are exempt.
+pub fn limit_stalls(request: Request<Body>) -> Request<Body> {
+    if request.body().is_end_stream() || is_grpc(&request) {
+        return request;
+    }
+    request.map(|body| with_stall_timeout(body, REQUEST_STALL))
+}
+
+fn is_grpc(request: &Request<Body>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    request.version() == Version::HTTP_2
+        && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
 /// Fails if the reader has to wait for `stall` at a time.
-pub(crate) fn with_stall_timeout(body: Body, stall: Duration) -> Body {
+pub fn with_stall_timeout(body: Body, stall: Duration) -> Body {
     let timer = Box::pin(sleep_until(Instant::now() + stall));
     Timed { body, timer, stall: Some(stall), is_waiting: false }.boxed_unsync()
 }
 
 /// Fails if the reader has to wait at or after `deadline`.
-pub(crate) fn with_deadline<B>(body: B, deadline: Instant) -> Body
+pub fn with_deadline<B>(body: B, deadline: Instant) -> Body
 where
     B: HttpBody<Data = Bytes, Error = BoxError> + Send + Unpin + 'static,
 {
