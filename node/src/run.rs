@@ -35,6 +35,8 @@ use isopod_node_client::direct::DirectClient;
 use isopod_node_client::events::{EventWriter, Events};
 use isopod_node_client::members::Members;
 use isopod_node_client::persist::{PersistFn, PersistedState, Persister};
+#[doc(hidden)]
+pub use isopod_node_client::renewal::LocalIssuer;
 use isopod_node_client::renewal::metrics::ExpiryCollector;
 use isopod_node_client::renewal::{Authority, Renewal};
 use isopod_node_client::{ApiClient, InProcessApi, api_client};
@@ -141,6 +143,9 @@ pub struct Options {
     pub public: isopod_ingress::Config,
     /// The access log and the export of spans.
     pub telemetry: isopod_telemetry::Telemetry,
+    /// Replaces certificates that are not valid, if the process holds the CA key.
+    #[doc(hidden)]
+    pub issuer: Option<LocalIssuer>,
 }
 
 /// A node that has registered, or that starts from its cache. Nothing runs before [`Node::run`].
@@ -163,6 +168,7 @@ pub struct Node {
     health: health::Shared,
     leave: ShutdownMode,
     ties: ClusterTasks,
+    issuer: Option<LocalIssuer>,
     cache: Cache,
 }
 
@@ -325,6 +331,7 @@ impl Node {
             .with_leave(config.leave);
         Ok(Self {
             ties: ClusterTasks::new(&config, told, api, &server, known, work)?,
+            issuer: options.issuer,
             cache,
             agent,
             health,
@@ -398,7 +405,8 @@ impl Node {
         parts.spawn("volume refresher", self.refresher.run(work.clone()));
         parts.spawn("registration", self.registration.run(work.clone()));
         parts.spawn("member watch", self.ties.members.run(work.clone()));
-        parts.spawn("certificate renewal", self.ties.renewal.run_with(self.ties.authority, work.clone()));
+        let renewal = self.ties.renewal.run_with_issuer(self.ties.authority, self.issuer, work.clone());
+        parts.spawn("certificate renewal", renewal);
         parts.spawn("state persister", self.ties.keeper.run(work.clone()));
         parts.spawn("cache writer", self.cache.run(rest.clone()));
         parts.spawn("log writer", self.flusher.run(rest.clone()));
@@ -454,7 +462,8 @@ async fn open_cache(
 }
 
 fn key_value_client(config: &Config, api: &ApiClient) -> Result<isopod_kv_client::Client, Error> {
-    let members = DirectClient::new(api, config.beside.clone(), &config.authority_pem)?;
+    let members =
+        DirectClient::new(api, config.beside.clone(), &config.authority_pem)?.preferring(config.address);
     Ok(isopod_kv_client::Client::new(Box::new(move |member, request| members.send(member, request))))
 }
 

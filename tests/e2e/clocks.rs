@@ -1,6 +1,8 @@
 //! Somebody sets the machine's clock while a cluster runs: pods start, restart and end as if nothing had happened.
 
 use isopod_tests::clock::Clock;
+use isopod_tests::command::isopod;
+use isopod_tests::lan::{CLIENT, Lan};
 use isopod_tests::{Cluster, Options, eventually};
 
 const RESTARTS: &str = "{.status.containerStatuses[0].restartCount}";
@@ -53,4 +55,37 @@ spec: {selector: {app: serves}, ports: [{port: 80}]}
         assert_eq!(cluster.field("node/isopod", ready), "True", "{seconds} seconds off");
     }
     assert_eq!(cluster.field("pod/serves", RESTARTS), "0");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn nodes_that_start_with_a_wrong_clock_recover_when_it_is_corrected() {
+    let (mut lan, clocks) = (Lan::new(2), [Clock::new(), Clock::new()]);
+    let program = |clock: &Clock| {
+        let (name, library) = clock.variable();
+        vec!["env".into(), format!("{name}={}", library.display()).into(), isopod()]
+    };
+    lan.program = program(&clocks[0]);
+    lan.member(1, &["--with-node", "--docker=none", "--name=n1"]);
+    lan.program = program(&clocks[1]);
+    lan.node(2, &[]);
+    lan.push("hello");
+    lan.k(r#"run hello --image registry.local/hello:v1 --labels app=hello --overrides {"spec":{"nodeName":"n1","tolerations":[{"operator":"Exists"}]}}"#);
+    lan.k("create service nodeport hello --tcp 80:80 --node-port 30080");
+    lan.k(r#"patch service hello -p {"spec":{"ports":[{"port":80,"appProtocol":"http"}]}}"#);
+    let through_the_link = |lan: &Lan| lan.curl(CLIENT, &["192.0.2.2:30080"]);
+    eventually("hello responds", || through_the_link(&lan));
+    // The member issues its node postdated certificates. The other node takes all certificates for expired.
+    for (process, clock, seconds) in [("m1", &clocks[0], 7200), ("n2", &clocks[1], 400 * 86_400)] {
+        lan.kill(process);
+        clock.set(seconds);
+        lan.start(process);
+        eventually("the link's error names the clock", || {
+            let body = through_the_link(&lan).unwrap_or_else(|error| error);
+            if body.contains("check the clocks") { Ok(()) } else { Err(body) }
+        });
+        clock.set(0);
+        eventually("hello responds again", || through_the_link(&lan));
+        lan.await_condition("node/n2", "Ready", "True");
+    }
 }

@@ -45,7 +45,7 @@ pub use self::trust::Trust;
 
 const CLIENT_CERTIFICATE: &str = "the node's client certificate";
 /// A connection on which nothing moves is asked for a sign of life this often ...
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
+const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// ... and given up when none comes: a member that was stopped keeps its connections.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member that does not take a connection in this time, TLS included, is passed over.
@@ -128,6 +128,15 @@ pub fn roots(authority_pem: &str) -> Result<RootCertStore, TlsError> {
         roots.add(certificate).map_err(|source| TlsError::Unusable { what: WHAT, source })?;
     }
     Ok(roots)
+}
+
+/// The remedy for a TLS error about a certificate's dates, found by either side. It takes text, because HTTP/2 keeps no more
+/// of an error's cause.
+#[doc(hidden)]
+pub fn clock_remedy(error: &str) -> Option<&'static str> {
+    let signs = ["certificate not valid yet", "certificate expired", "CertificateExpired"];
+    let remedy = "check the clocks of both machines, and synchronize them";
+    signs.iter().any(|sign| error.contains(sign)).then_some(remedy)
 }
 
 /// Answers as the API does: that of a member in this process.
@@ -229,6 +238,20 @@ impl Service<Uri> for TimeoutConnector {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn errors_about_dates_name_the_clock() {
+        use rustls::CertificateError::{ExpiredContext, NotValidYetContext, UnknownIssuer};
+        let time = rustls_pki_types::UnixTime::now();
+        for cause in [NotValidYetContext { time, not_before: time }, ExpiredContext { time, not_after: time }]
+        {
+            let alert = rustls::Error::AlertReceived(cause.clone().into());
+            for error in [cause.into(), alert] {
+                assert!(clock_remedy(&error.to_string()).is_some(), "{error}");
+            }
+        }
+        assert_eq!(clock_remedy(&rustls::Error::from(UnknownIssuer).to_string()), None);
+    }
 
     #[test]
     fn what_is_no_certificate_is_named() {

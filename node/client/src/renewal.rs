@@ -1,5 +1,6 @@
 //! Renews the node's certificates after two thirds of their lifetime, authenticating with the current ones. A server
-//! certificate that lacks the node's DNS name is renewed at start.
+//! certificate that lacks the node's DNS name is renewed at start, and certificates that a wrong clock has dated are replaced
+//! once it is corrected.
 
 mod authority;
 pub mod metrics;
@@ -15,7 +16,9 @@ use jiff::Timestamp;
 use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tower::BoxError;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 pub use self::authority::Authority;
@@ -24,10 +27,15 @@ use crate::retry::Retry;
 use crate::{CertResolver, Identity, TlsError};
 
 /// A machine may sleep, and its clock be set: the time is looked at this often.
-const LOOK: Duration = Duration::from_secs(600);
+const LOOK: Duration = Duration::from_secs(5);
 /// A renewal that failed is tried again after this share of the time that is left, and not sooner than the other.
 const RETRY_SHARE: i64 = 20;
 const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(600);
+/// The same while the certificates are not valid by this machine's clock.
+const RETRY_INVALID: Duration = Duration::from_secs(10);
+/// Seconds by which the clocks of a cluster may differ.
+const SKEW: i64 = 60;
 /// How often to ask again a member that issues certificates without the node's name.
 const NAME_RETRY: Duration = Duration::from_secs(30);
 
@@ -47,6 +55,18 @@ pub struct Renewal {
     pub known: watch::Sender<PersistedState>,
     /// Counts failed attempts.
     pub failures: Gauge,
+}
+
+/// Issues the node's client and server certificates in this process. Unlike the API, it works when the current ones are
+/// not valid.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct LocalIssuer(pub Arc<dyn Fn() -> Result<[Identity; 2], BoxError> + Send + Sync>);
+
+impl std::fmt::Debug for LocalIssuer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LocalIssuer").finish_non_exhaustive()
+    }
 }
 
 #[derive(Serialize)]
@@ -69,46 +89,78 @@ enum Error {
     Asked(#[source] kube::Error),
     #[error("the certificates that the API issued are unusable")]
     Unusable(#[from] TlsError),
+    #[error("the member of this process did not issue new certificates")]
+    Local(#[source] BoxError),
+    #[error(
+        "the new certificates become valid only in {0} seconds: synchronize the clocks of this machine and the members"
+    )]
+    Postdated(i64),
 }
 
 impl Renewal {
     /// Works until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
-        self.renew_when_due(&shutdown).await;
+        shutdown.run_until_cancelled(Box::pin(self.renew_when_due(None))).await;
     }
 
     /// As [`Self::run`], and also follows rotations of the CA.
     pub async fn run_with(self, authority: Authority, shutdown: CancellationToken) {
-        let following = shutdown.run_until_cancelled(Box::pin(authority.follow(&self)));
-        tokio::join!(Box::pin(self.renew_when_due(&shutdown)), following);
+        self.run_with_issuer(authority, None, shutdown).await;
     }
 
-    async fn renew_when_due(&self, shutdown: &CancellationToken) {
-        shutdown.run_until_cancelled(self.obtain_name()).await;
-        let mut wait = Duration::ZERO;
-        while shutdown.run_until_cancelled(tokio::time::sleep(wait)).await.is_some() {
+    /// As [`Self::run_with`], for a node that may share its process with a member.
+    #[doc(hidden)]
+    pub async fn run_with_issuer(
+        self,
+        authority: Authority,
+        issuer: Option<LocalIssuer>,
+        shutdown: CancellationToken,
+    ) {
+        let both = futures::future::join(self.renew_when_due(issuer.as_ref()), authority.follow(&self));
+        shutdown.run_until_cancelled(Box::pin(both)).await;
+    }
+
+    /// Never returns.
+    async fn renew_when_due(&self, issuer: Option<&LocalIssuer>) {
+        self.obtain_name().await;
+        let (mut was_valid, mut not_before) = (true, Instant::now());
+        loop {
             let life = Validity::of(&self.known.borrow().client);
-            let now = Timestamp::now().as_second();
-            wait = match life {
-                Some(life) if life.wait(now).is_zero() => {
-                    match shutdown.run_until_cancelled(self.renew()).await {
-                        None => return,
-                        Some(Ok(())) => RETRY_MIN,
-                        Some(Err(error)) => {
-                            self.failures.inc();
-                            let error = &error as &dyn std::error::Error;
-                            tracing::warn!(
-                                error,
-                                left_seconds = life.end - now,
-                                "failed to renew the node's certificates"
-                            );
-                            life.retry(now)
-                        }
-                    }
-                }
-                Some(life) => life.wait(now),
-                None => LOOK,
+            let Some(life) = life else {
+                tokio::time::sleep(LOOK).await;
+                continue;
             };
+            let now = Timestamp::now().as_second();
+            let is_valid = life.contains(now);
+            if std::mem::replace(&mut was_valid, is_valid) && !is_valid {
+                tracing::warn!(
+                    begins_in_seconds = life.begin - now,
+                    left_seconds = life.end - now,
+                    "the node's certificates are not valid by this machine's clock: synchronize the clocks; if they \
+                     are right and the renewal keeps failing, join the node again"
+                );
+                not_before = Instant::now();
+            }
+            let wait = life.wait(now).max(not_before.saturating_duration_since(Instant::now()));
+            if !wait.is_zero() {
+                tokio::time::sleep(wait.min(LOOK)).await;
+                continue;
+            }
+            let pause = match self.renew(issuer.filter(|_| !is_valid)).await {
+                Ok(()) if is_valid => RETRY_MIN,
+                Ok(()) => RETRY_INVALID,
+                Err(error) => {
+                    self.failures.inc();
+                    let error = &error as &dyn std::error::Error;
+                    tracing::warn!(
+                        error,
+                        left_seconds = life.end - now,
+                        "failed to renew the node's certificates"
+                    );
+                    life.retry(now)
+                }
+            };
+            not_before = Instant::now() + pause;
         }
     }
 
@@ -118,7 +170,7 @@ impl Renewal {
         let is_named = || has_name(&self.known.borrow().server, &name);
         let mut retry = Retry::default();
         while !is_named() {
-            match self.renew().await {
+            match self.renew(None).await {
                 Ok(()) if is_named() => return,
                 Ok(()) => {
                     tracing::warn!(
@@ -140,7 +192,27 @@ impl Renewal {
         }
     }
 
-    async fn renew(&self) -> Result<(), Error> {
+    /// Replaces the certificates by those of `issuer`, or without one by those of the API.
+    async fn renew(&self, issuer: Option<&LocalIssuer>) -> Result<(), Error> {
+        let [client, server] = match issuer {
+            Some(LocalIssuer(issue)) => issue().map_err(Error::Local)?,
+            None => self.request().await?,
+        };
+        let (old, now) = (Validity::of(&self.known.borrow().client), Timestamp::now().as_second());
+        // A member whose clock is ahead must not replace certificates that work by some that no other member accepts.
+        if let Some((old, new)) = old.zip(Validity::of(&client))
+            && new.begin > old.begin.max(now + SKEW)
+        {
+            return Err(Error::Postdated(new.begin - now));
+        }
+        self.to_members.set(&server)?;
+        self.to_api.set(&client)?;
+        self.known.send_modify(|known| (known.client, known.server) = (client, server));
+        tracing::info!("renewed the node's certificates");
+        Ok(())
+    }
+
+    async fn request(&self) -> Result<[Identity; 2], Error> {
         let body = serde_json::to_vec(&RenewalRequest { address: self.address }).expect("an address is text");
         let request = Request::post(format!("/isopod/v1/nodes/{}/certificates", self.name))
             .header(header::CONTENT_TYPE, "application/json")
@@ -151,11 +223,7 @@ impl Renewal {
             Identity { certificate_pem: given.client_certificate_pem, key_pem: given.client_key_pem };
         let server =
             Identity { certificate_pem: given.server_certificate_pem, key_pem: given.server_key_pem };
-        self.to_members.set(&server)?;
-        self.to_api.set(&client)?;
-        self.known.send_modify(|known| (known.client, known.server) = (client, server));
-        tracing::info!("renewed the node's certificates");
-        Ok(())
+        Ok([client, server])
     }
 }
 
@@ -188,15 +256,22 @@ impl Validity {
         Some(Validity { begin: validity.not_before.timestamp(), end: validity.not_after.timestamp() })
     }
 
-    /// How long it is until it is to be renewed, or looked at again.
+    fn contains(self, now: i64) -> bool {
+        (self.begin - SKEW..=self.end).contains(&now)
+    }
+
+    /// How long it is until it is to be renewed.
     fn wait(self, now: i64) -> Duration {
-        let due = self.begin + (self.end - self.begin) / 3 * 2;
-        Duration::from_secs(u64::try_from(due - now).unwrap_or(0)).min(LOOK)
+        let due = if self.contains(now) { self.begin + (self.end - self.begin) / 3 * 2 } else { now };
+        Duration::from_secs(u64::try_from(due - now).unwrap_or(0))
     }
 
     fn retry(self, now: i64) -> Duration {
+        if !self.contains(now) {
+            return RETRY_INVALID;
+        }
         let share = u64::try_from((self.end - now) / RETRY_SHARE).unwrap_or(0);
-        Duration::from_secs(share).clamp(RETRY_MIN, LOOK)
+        Duration::from_secs(share).clamp(RETRY_MIN, RETRY_MAX)
     }
 }
 
@@ -209,8 +284,41 @@ mod tests {
         let life = Validity { begin: 1000, end: 1300 };
         let seconds = Duration::from_secs;
         assert_eq!([1000, 1150, 1199, 1200, 1400].map(|now| life.wait(now)), [200, 50, 1, 0, 0].map(seconds));
-        assert_eq!(Validity { begin: 0, end: 31_536_000 }.wait(0), LOOK);
-        assert_eq!([1200, 1290, 1400].map(|now| life.retry(now)), [5, 1, 1].map(seconds));
+        assert_eq!(
+            [939, 940].map(|now| life.wait(now)),
+            [0, 260].map(seconds),
+            "at once if they are postdated"
+        );
+        assert_eq!([0, 1200, 1290, 1400].map(|now| life.retry(now)), [10, 5, 1, 10].map(seconds));
+    }
+
+    fn identity(begin_year: i32) -> Identity {
+        let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+        params.not_before = rcgen::date_time_ymd(begin_year, 1, 1);
+        Identity { certificate_pem: params.self_signed(&key).unwrap().pem(), key_pem: key.serialize_pem() }
+    }
+
+    #[tokio::test]
+    async fn postdated_certificates_do_not_replace_valid_ones() {
+        for (old, new, is_replaced) in [(2020, 2021, true), (2020, 3000, false), (3000, 2020, true)] {
+            let (old, new) = (identity(old), identity(new));
+            let api = crate::api_client(&["https://127.0.0.1:1".parse().unwrap()], None, "", &old).unwrap();
+            let state = PersistedState { servers: Vec::new(), client: old.clone(), server: old };
+            let renewal = Renewal {
+                client: api.client,
+                name: "n".into(),
+                address: [127, 0, 0, 1].into(),
+                to_api: api.shown.clone(),
+                to_members: api.shown,
+                known: watch::Sender::new(state),
+                failures: Gauge::default(),
+            };
+            let issued = new.clone();
+            let issuer = LocalIssuer(Arc::new(move || Ok([issued.clone(), issued.clone()])));
+            let error = renewal.renew(Some(&issuer)).await.err().map(|error| error.to_string());
+            assert_eq!(renewal.known.borrow().client == new, is_replaced);
+            assert_eq!(error.is_some_and(|error| error.contains("clocks")), !is_replaced);
+        }
     }
 
     #[test]

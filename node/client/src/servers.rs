@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::{BoxError, Service};
 
 use crate::deadline::{Deadline, is_registry};
-use crate::{InProcessApi, ResponseBody, TimeoutConnector};
+use crate::{InProcessApi, ResponseBody, TimeoutConnector, clock_remedy};
 
 /// Failures count as an outage after this long: members that start together with the node need a moment.
 const OUTAGE_AFTER: Duration = Duration::from_secs(5);
@@ -140,12 +140,16 @@ impl Service<Request<Body>> for Servers {
             .map_ok(|response| response.map(|body| body.map_err(BoxError::from).boxed_unsync()));
         let response = deadline.apply(response.err_into().boxed()).boxed().map(move |response| {
             match &response {
-                // The registry's responses say nothing about the member's quorum.
-                Ok(_) if is_registry => {}
+                // The registry serves blobs without a quorum, so only its refusal says something about the member.
+                Ok(response) if is_registry && response.status() != StatusCode::SERVICE_UNAVAILABLE => {}
                 Ok(response) => list.report(place, response.status() != StatusCode::SERVICE_UNAVAILABLE),
                 Err(_) => list.report(place, false),
             }
-            response.map_err(|error| BoxError::from(format!("{server}: {}", chain(&*error))))
+            response.map_err(|error| {
+                let cause = chain(&*error);
+                let remedy = clock_remedy(&cause).map(|remedy| format!("; {remedy}")).unwrap_or_default();
+                BoxError::from(format!("{server}: {cause}{remedy}"))
+            })
         });
         // All requests wait for the one that is connecting, so it must progress even if its caller stops polling.
         AbortOnDropHandle::new(tokio::spawn(response)).map(|joined| joined?).boxed()

@@ -90,7 +90,7 @@ impl Authority {
             self.pem = pem;
         }
         if certificates(&self.pem).count() > 1 && self.issuer_of(renewal).is_none() {
-            renewal.renew().await?;
+            renewal.renew(None).await?;
         }
         Ok(())
     }
@@ -118,5 +118,6 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
     let mut file = File::create(&draft)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(draft, path)
+    fs::rename(draft, path)?;
+    File::open(path.with_file_name("."))?.sync_all()
 }

@@ -199,6 +199,9 @@ impl Peer {
         let is_tls = error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>());
         let cause =
             if error.kind() == io::ErrorKind::TimedOut { "timed out".to_owned() } else { error.to_string() };
+        if let Some(remedy) = isopod_node_client::clock_remedy(&cause) {
+            return format!("{cause}; {remedy}");
+        }
         let remedy = match self.port {
             None => "upgrade it".to_owned(),
             Some(_) if self.address.is_loopback() && !self.dialer.address.is_loopback() => {
