@@ -1,6 +1,7 @@
 //! A node that is short of memory or disk space says so, takes no new pods, and ends some of those that it has. The
 //! thresholds are set so that this machine's own figures cross them.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -80,6 +81,8 @@ fn a_node_short_of_memory_ends_pods_that_use_more_than_they_asked_for() {
     cluster.apply(&pod("sent", "nodeName: isopod", ""));
     cluster.await_field("pod/sent", "{.status.phase} {.status.reason}", "Failed Evicted");
     assert_eq!(cluster.field("pod/sent", "{.status.message}"), "The node had condition: [MemoryPressure]. ");
+    let row = cluster.kubectl(&["get", "pod", "sent", "--no-headers"]).ok();
+    assert_eq!(row.split_whitespace().nth(2), Some("Evicted"), "{row}");
 
     // Who asked for something may come, but is not sure to stay; whom the system needs is.
     let asks = "resources: {requests: {memory: 1Ki}}, ports: [{containerPort: 80}], \
@@ -165,6 +168,40 @@ fn a_node_short_of_disk_space_ends_the_pod_that_took_it() {
     cluster.apply(&pod("next", "", ""));
     cluster.await_ready("next");
     assert_eq!(cluster.field("pod/small", "{.status.phase}"), "Running");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn unused_images_and_code_go_before_disk_pressure_and_those_of_pods_stay() {
+    let disk = SmallDisk::mount("400m");
+    let cluster = Cluster::with(Options {
+        data_dir: Some(disk.folder().join("data")),
+        args: vec!["--eviction-hard=nodefs.available<200Mi".to_owned()],
+        ..Options::default()
+    });
+    cluster.push_guest("unruly");
+    crashing(&cluster, "crashes");
+    let hello = concat!(env!("CARGO_MANIFEST_DIR"), "/../samples/hello/hello.wasm");
+    cluster.isopod(&["push", hello, "registry.local/hello:v1"]).ok();
+    cluster.apply(&pod("runs", "", ""));
+    cluster.await_ready("runs");
+    let find = |action: &[&str]| {
+        let patterns = ["(", "-path", "*/images/blobs/*", "-o", "-name", "*.cwasm", ")"];
+        let found = run(Command::new("find").arg(cluster.data_dir()).args(patterns).args(action), "").ok();
+        found.lines().map(str::to_owned).collect::<BTreeSet<_>>()
+    };
+    let needed = find(&[]);
+    cluster.apply(&pod("former", "", "").replace("unruly", "hello"));
+    cluster.await_ready("former");
+    cluster.kubectl(&["delete", "pod", "former"]).ok();
+    assert_eq!((needed.len(), find(&[]).len()), (4, 6), "a module and its code for each image");
+    find(&["-exec", "touch", "-d", "1 hour ago", "{}", "+"]);
+    fs::write(disk.folder().join("ballast"), vec![1; 120 << 20]).expect("there is space for it");
+    eventually("only the former pod's files are gone", || match find(&[]) {
+        found if found == needed => Ok(()),
+        found => Err(format!("{found:?}")),
+    });
+    assert!(condition(&cluster, "DiskPressure").starts_with("False"));
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn waiting(status: &PodStatus) -> String {
 #[test]
 fn a_running_pod_is_ready() {
     let mut pod = single("Always");
-    pod.containers[0] = isopod_node_pod::state::ContainerState {
+    pod.containers[0] = ContainerState {
         phase: running(),
         started: true,
         ready: true,
@@ -227,6 +227,20 @@ fn a_failed_pod_says_why() {
     pod.containers[0].phase = ended(137, "Error");
     let status = status_at(&pod, 3);
     assert_eq!(told(&status), ["Failed", "Evicted", "too much"].map(|text| Some(text.to_owned())));
+}
+
+#[test]
+fn a_pod_that_failed_before_it_ran_does_not_look_as_if_it_were_starting() {
+    let mut pod = single("Always");
+    let pending = status_at(&pod, 1);
+    pod.failure = Some(Failure { cause: Cause::Evicted, message: "full".into(), grace: None });
+    let rejected = status_at(&pod, 3);
+    assert_eq!((rejected.reason.as_deref(), &rejected.container_statuses), (Some("Evicted"), &None));
+    let after = |pod: &PodState, previous| pod_status(pod, "127.0.0.1".parse().unwrap(), previous, at(3));
+    assert_eq!(waiting(&after(&pod, &pending)), "Evicted: ");
+    // After a restart of the node, only the status knows the cause.
+    pod.failure = None;
+    assert_eq!(after(&pod, &rejected).container_statuses, None);
 }
 
 #[test]
