@@ -175,6 +175,13 @@ fn spinkube_manifests_run_and_unsupported_applications_are_refused() {
             "unsupported Spin triggers {\"redis\"}",
         ),
         (MANIFEST.replace("component = \"users\"", "component = \"nobody\""), "no component \"nobody\""),
+        (
+            MANIFEST.replace(
+                "component = \"users\"",
+                "component = \"users\"\ndependencies.middleware = [{ component = \"hidden\" }]",
+            ),
+            "middleware",
+        ),
         (MANIFEST.replace("[component.users]", "[component.users"), "line "),
     ] {
         fs::write(&manifest, text).unwrap();

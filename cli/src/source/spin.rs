@@ -36,6 +36,7 @@ impl SpinProject {
         let project = SpinProject { directory: path.with_file_name("").canonicalize()?, path, manifest };
         // Before any build, which may take minutes.
         project.application().validate().with_context(invalid)?;
+        project.manifest.check_keys().with_context(invalid)?;
         Ok(project)
     }
 
@@ -68,7 +69,7 @@ impl SpinProject {
     }
 
     pub(super) async fn build(&self) -> anyhow::Result<Artifact> {
-        for key in self.manifest.unknown_keys() {
+        for key in self.manifest.unused_keys() {
             output::note(format_args!("warning: {key:?} in {} has no effect", self.path.display()));
         }
         let (mut application, mut layers, mut contents) = (self.application(), Vec::new(), BTreeMap::new());

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use flate2::write::GzEncoder;
-use globset::{GlobBuilder, GlobMatcher};
+use globset::{GlobBuilder, GlobMatcher, GlobSet, GlobSetBuilder};
 use isopod_spin::{ARCHIVE_LAYER, Content, FILE_LAYER, File};
 
 use super::manifest::{Component, Files};
@@ -32,8 +32,7 @@ pub(super) fn collect(
     component: &Component,
     contents: &mut BTreeMap<String, Blob>,
 ) -> anyhow::Result<Vec<File>> {
-    let excluded =
-        component.exclude_files.iter().map(|it| matcher(it)).collect::<anyhow::Result<Vec<_>>>()?;
+    let excluded = exclusions(&component.exclude_files).context("invalid `exclude_files`")?;
     let mut sources = BTreeMap::new();
     for entry in &component.files {
         let source = entry.source().trim_start_matches("./");
@@ -43,7 +42,9 @@ pub(super) fn collect(
         let mut found = Vec::new();
         walk(directory, prefix.clone(), &mut found)?;
         found.retain(|path| {
-            (is_literal || pattern.is_match(path)) && !excluded.iter().any(|it| it.is_match(path))
+            // Exclusions see a path from the application's directory, however `files` spells it.
+            let parts = path.strip_prefix(directory).unwrap_or(path).iter().filter(|part| *part != ".");
+            (is_literal || pattern.is_match(path)) && !excluded.is_match(parts.collect::<PathBuf>())
         });
         for path in found {
             let target = match entry {
@@ -76,6 +77,23 @@ pub(super) fn collect(
 
 fn matcher(pattern: &str) -> anyhow::Result<GlobMatcher> {
     Ok(GlobBuilder::new(pattern.trim_start_matches("./")).literal_separator(true).build()?.compile_matcher())
+}
+
+/// In Spin's exclusions `*` and `?` also match `/`, and braces and backslashes are ordinary characters. A pattern with
+/// braces also excludes its alternatives, which is what its author most likely meant.
+fn exclusions(patterns: &[String]) -> anyhow::Result<GlobSet> {
+    let mut set = GlobSetBuilder::new();
+    for pattern in patterns {
+        // Spin would take the `^` for a member of the class.
+        ensure!(!pattern.contains("[^"), "{pattern:?} is ambiguous: negate a class with `[!`");
+        let pattern = pattern.trim_start_matches("./");
+        let literal = pattern.replace('\\', r"\\").replace('{', r"\{").replace('}', r"\}");
+        set.add(GlobBuilder::new(&literal).backslash_escape(true).build()?);
+        if let Ok(alternatives) = GlobBuilder::new(pattern).build() {
+            set.add(alternatives);
+        }
+    }
+    Ok(set.build()?)
 }
 
 /// Adds the files at or below `path`, which is relative to `directory`.
@@ -117,4 +135,40 @@ pub(super) fn layers(contents: BTreeMap<String, Blob>) -> anyhow::Result<Vec<Blo
         archive.append_data(&mut header, digest.replace(':', "-"), &blob.content[..])?;
     }
     Ok(vec![Blob::new(ARCHIVE_LAYER, archive.into_inner()?.finish()?)])
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn what_spin_excludes_is_not_packed() {
+        let directory = tempfile::tempdir().unwrap();
+        let names =
+            ["index.html", "prod.env", "a/b/prod.env", "private/old/key", "{id}.txt", "x.map", "a/secret"];
+        for name in names {
+            let path = directory.path().join("site").join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, name).unwrap();
+        }
+        let excluded = ["*.env", "site/private/*", "site/{id}.txt", "*.{map,bak}", "./site/a/secret"];
+        for (files, expected) in [
+            (json!("site/**/*"), "site/index.html"),
+            (json!({"source": "site", "destination": "/"}), "index.html"),
+            (json!({"source": "site/.", "destination": "/"}), "index.html"),
+            (json!({"source": ".", "destination": "/"}), "site/index.html"),
+            (json!({"source": directory.path().join("site"), "destination": "/"}), "index.html"),
+        ] {
+            let component = json!({"source": "a.wasm", "files": [files], "exclude_files": excluded});
+            let found =
+                collect(directory.path(), &serde_json::from_value(component).unwrap(), &mut BTreeMap::new());
+            assert_eq!(
+                Vec::from_iter(found.unwrap().into_iter().map(|file| file.path)),
+                [expected],
+                "{files}"
+            );
+        }
+    }
 }

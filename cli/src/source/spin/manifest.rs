@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use isopod_spin::{TriggerConfig, Variable};
 use serde::Deserialize;
 use serde_json::Value;
@@ -13,6 +13,8 @@ type Table = BTreeMap<String, Value>;
 /// Keys that describe, or that are for other tools.
 const DESCRIPTIVE: [&str; 7] =
     ["spin_manifest_version", "$schema", "version", "description", "authors", "tool", "targets"];
+/// Keys of a component that grant more, or select another build. Dropping them exposes nothing.
+const UNUSED: [&str; 3] = ["ai_models", "dependencies_inherit_configuration", "profile"];
 
 #[derive(Deserialize)]
 pub(super) struct Manifest {
@@ -81,7 +83,7 @@ pub(super) enum Source {
 }
 
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "a pattern, or a table with source and destination")]
+#[serde(untagged, deny_unknown_fields, expecting = "a pattern, or a table with source and destination")]
 pub(super) enum Files {
     Pattern(String),
     Placed { source: String, destination: String },
@@ -119,8 +121,32 @@ impl Manifest {
         Ok(toml::from_str(text)?)
     }
 
+    /// Refuses the keys that are not known to be harmless: any of them may guard a route or hide a file.
+    pub(super) fn check_keys(&self) -> anyhow::Result<()> {
+        for trigger in self.trigger.values().flatten() {
+            ensure!(
+                !trigger.other.contains_key("dependencies"),
+                "middleware (`dependencies` of a trigger) is not supported, and the route would be served without it: \
+                 compose it into the component with `wac plug`"
+            );
+        }
+        let unused = self.unused_keys();
+        match self.other_keys().iter().find(|key| !unused.contains(key)) {
+            Some(key) => bail!("the key {key:?} is not supported: correct or remove it"),
+            None => Ok(()),
+        }
+    }
+
     /// The keys that have no effect here, with their paths.
-    pub(super) fn unknown_keys(&self) -> Vec<String> {
+    pub(super) fn unused_keys(&self) -> Vec<String> {
+        let keys = self.component.iter().flat_map(|(id, it)| it.other.keys().map(move |key| (id, key)));
+        keys.filter(|(_, key)| UNUSED.contains(&key.as_str()))
+            .map(|(id, key)| format!("component.{id}.{key}"))
+            .collect()
+    }
+
+    /// The keys that are not read and do more than describe, with their paths.
+    fn other_keys(&self) -> Vec<String> {
         let mut tables =
             vec![(String::new(), &self.other), ("application.".to_owned(), &self.application.other)];
         tables.extend(self.component.iter().map(|(id, it)| (format!("component.{id}."), &it.other)));
@@ -184,21 +210,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inline_components_are_hoisted_and_unknown_keys_reported() {
+    fn inline_components_are_hoisted_and_unused_keys_reported() {
         let manifest = Manifest::parse(
             r#"spin_manifest_version = 2
             application = { name = "a", version = "1.0.0" }
             [[trigger.http]]
             route = "/..."
-            rout = "/"
             component = { source = "a.wasm", ai_models = ["m"], allowed_http_hosts = ["example.com"] }"#,
         );
         let manifest = manifest.unwrap();
-        assert_eq!(manifest.unknown_keys(), ["component.inline-component1.ai_models", "trigger.http.rout"]);
+        manifest.check_keys().unwrap();
+        assert_eq!(manifest.unused_keys(), ["component.inline-component1.ai_models"]);
         assert_eq!(
             manifest.component["inline-component1"].allowed_hosts(),
             ["http://example.com", "https://example.com"]
         );
+    }
+
+    #[test]
+    fn keys_that_may_protect_something_are_refused() {
+        for (trigger, component, expected) in [
+            ("dependencies.middleware = [{ component = 'gate' }]", "", "middleware"),
+            ("components.middleware = ['gate']", "", "trigger.http.components"),
+            ("", "exclude_file = ['*.env']", "component.a.exclude_file"),
+            ("", "files = [{ source = 'a', destination = '/', exclude = 'b' }]", "source and destination"),
+        ] {
+            let text = format!(
+                "spin_manifest_version = 2\napplication.name = 'a'\n[[trigger.http]]\nroute = '/'\ncomponent = 'a'\n{trigger}\n\
+                 [component.a]\nsource = 'a.wasm'\n{component}"
+            );
+            let error = Manifest::parse(&text).and_then(|manifest| manifest.check_keys()).unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+        }
     }
 
     #[test]
