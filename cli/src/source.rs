@@ -86,7 +86,8 @@ fn manifest_in(directory: &Path) -> Option<PathBuf> {
 
 /// Whether an argument that could be a path or an image reference is a path.
 ///
-/// A bare word such as `nginx` is an image, unless a project or a WebAssembly file of that name exists.
+/// A bare word such as `nginx` is an image, unless a project or a WebAssembly file of that name exists. Anything else that
+/// exists is a path: as an image, `services/web` would belong to whoever has the account `services` on Docker Hub.
 pub(crate) fn is_path(argument: &str) -> bool {
     let path = Path::new(argument);
     let is_wasm = || {
@@ -100,7 +101,8 @@ pub(crate) fn is_path(argument: &str) -> bool {
     path.is_absolute()
         || argument.starts_with('.')
         || argument.ends_with('/')
-        || (has_extension && (!has_host || path.exists()))
+        || (has_extension && !has_host)
+        || (argument.contains('/') && path.exists())
         || manifest_in(path).is_some()
         || (path.is_file() && is_wasm())
 }
@@ -149,7 +151,18 @@ mod tests {
 
     #[test]
     fn paths_are_distinguished_from_images() {
-        for path in [".", "./app", "../app", "/app", "app/", "app.wasm", "out/app.wasm", "spin.toml"] {
+        for path in [
+            ".",
+            "./app",
+            "../app",
+            "/app",
+            "app/",
+            "app.wasm",
+            "out/app.wasm",
+            "spin.toml",
+            "src/source",
+            "src/main.rs",
+        ] {
             assert!(is_path(path), "{path}");
         }
         for image in ["nginx", "src", "team/app:v1", "registry.local/app", "example.com/app.wasm"] {
