@@ -138,7 +138,11 @@ fn obstacle(service: &Service, holders: &Holders) -> Option<String> {
             "the {kind} {holder} already uses port {number}/{protocol} on the nodes; choose another port"
         ))
     };
-    let why = if balancer::of(service) == Balancer::Restricted {
+    let why = if let Some(key) = balancer::internal_annotation(service) {
+        format!(
+            "nodes have no separate internal address, so the ports stay closed; remove the annotation {key}"
+        )
+    } else if balancer::of(service) == Balancer::Restricted {
         "nodes cannot enforce loadBalancerSourceRanges, so the ports stay closed; remove the ranges"
             .to_owned()
     } else {

@@ -23,6 +23,14 @@ mod table;
 mod update;
 mod validate;
 
+/// Whether a port with this `appProtocol` expects TLS.
+#[doc(hidden)]
+pub fn expects_tls(app_protocol: &str) -> bool {
+    ["https", "tls", "grpcs", "wss", "kubernetes.io/wss"]
+        .iter()
+        .any(|name| app_protocol.eq_ignore_ascii_case(name))
+}
+
 /// The `clusterIP` of a Service without an address of its own.
 pub const HEADLESS: &str = "None";
 
@@ -162,12 +170,17 @@ impl Resource for Service {
         }
     }
 
-    /// What a Service without an address cannot do.
+    /// The fields that have no effect.
     fn warnings(&self) -> Vec<String> {
-        let Some(spec) = self.spec.as_ref().filter(|spec| is_headless(spec)) else { return Vec::new() };
+        let Some(spec) = self.spec.as_ref() else { return Vec::new() };
+        let has_external_ips = spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty());
+        if !is_headless(spec) {
+            let warning = "spec.externalIPs has no effect: use a Service of type LoadBalancer or NodePort";
+            return Vec::from_iter(has_external_ips.then(|| warning.to_owned()));
+        }
         let ignored = [
             ("loadBalancerIP", spec.load_balancer_ip.as_ref().is_some_and(|ip| !ip.is_empty())),
-            ("externalIPs", spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty())),
+            ("externalIPs", has_external_ips),
             ("sessionAffinity", spec.session_affinity.as_deref() == Some("ClientIP")),
         ];
         let ignored = ignored.into_iter().filter(|(_, is_set)| *is_set);

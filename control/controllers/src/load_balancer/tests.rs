@@ -133,3 +133,19 @@ fn real_addresses_replace_loopback_and_the_link_keeps_its_port() {
     assert_eq!(written, ["a=192.0.2.2"]);
     assert!(said.contains("the link of node"), "{said}");
 }
+
+#[test]
+fn a_service_that_asks_for_an_internal_load_balancer_gets_no_address() {
+    for (key, value, is_closed) in [
+        ("service.beta.kubernetes.io/azure-load-balancer-internal", "true", true),
+        ("service.beta.kubernetes.io/azure-load-balancer-internal", "false", false),
+        ("service.beta.kubernetes.io/aws-load-balancer-scheme", "internal", true),
+        ("service.beta.kubernetes.io/aws-load-balancer-scheme", "internet-facing", false),
+        ("networking.gke.io/load-balancer-type", "Internal", true),
+    ] {
+        let mut services = [service("a", 1, &json!({"ports": [{"port": 80, "nodePort": 30001}]}))];
+        services[0].metadata.annotations = Some([(key.to_owned(), value.to_owned())].into());
+        let found = settle(&mut services, &[node("127.0.0.1", "True")]);
+        assert_eq!((found.0.is_empty(), found.1.contains(key)), (is_closed, is_closed), "{key}={value}");
+    }
+}

@@ -32,7 +32,23 @@ pub fn of(service: &Service) -> Balancer {
         ranges.extend(annotated.into_iter().flat_map(|text| text.split_terminator(',')));
     }
     let is_open = ranges.is_empty() || ranges.iter().any(|range| range.trim() == "0.0.0.0/0");
-    if is_open { Balancer::Open } else { Balancer::Restricted }
+    if is_open && internal_annotation(service).is_none() { Balancer::Open } else { Balancer::Restricted }
+}
+
+/// The annotation with which a Service asks a cloud for a load balancer without a public address.
+#[doc(hidden)]
+pub fn internal_annotation(service: &Service) -> Option<&str> {
+    let mut annotations = service.metadata.annotations.iter().flatten();
+    annotations.find(|(key, value)| asks_for_internal(key, value)).map(|(key, _)| key.as_str())
+}
+
+/// Whether an annotation asks a cloud for a load balancer without a public address.
+#[doc(hidden)]
+pub fn asks_for_internal(key: &str, value: &str) -> bool {
+    let (key, value) = (key.to_ascii_lowercase(), value.to_ascii_lowercase());
+    (key.contains("load-balancer") || key.contains("loadbalancer"))
+        && (matches!(value.as_str(), "internal" | "intranet" | "private")
+            || (key.contains("internal") && !matches!(value.as_str(), "" | "false")))
 }
 
 /// The addresses that its status names.

@@ -253,6 +253,8 @@ fn what_the_server_must_give_is_known() {
 fn headless_services_are_warned_of_what_they_cannot_do() {
     let warnings = |yaml: &str| create::<Service>(yaml).unwrap().warnings().join("\n");
     assert_eq!(warnings(PLACED), "");
+    let external = warnings("{metadata: {name: web}, spec: {ports: [{port: 80}], externalIPs: [192.0.2.1]}}");
+    assert!(external.starts_with("spec.externalIPs has no effect"), "{external}");
     expect![[r#"
         spec.externalIPs is ignored for headless services
         spec.sessionAffinity is ignored for headless services"#]].assert_eq(&warnings(
