@@ -4,7 +4,10 @@ use anyhow::Context as _;
 use http::{HeaderMap, Method, Uri};
 use isopod_routes::annotations::{HTTP_LISTEN, HTTPS_LISTEN};
 use isopod_routes::rule::{Backend, Port, Rule};
-use isopod_routes::{CLASS, CONTROLLER, Document, Id, Kind, Miss, Query, Router, certificate, host};
+use isopod_routes::{
+    CLASS, CONTROLLER, Compiled, Document, Id, Kind, Miss, Query, Router, certificate, host,
+};
+use isopod_spec::core::service::expects_tls;
 use isopod_spec::networking::ingress_class::DEFAULT_CLASS;
 use kube::Client;
 use serde::Deserialize as _;
@@ -54,7 +57,8 @@ pub(super) async fn sentences(client: &Client, namespace: &str, url: &str) -> an
             lines.extend(
                 found.requires_https.then(|| "Nodes with an HTTPS listener redirect it to HTTPS.".to_owned()),
             );
-            lines.extend(Box::pin(action(client, found.rule, uri.path())).await?);
+            let compiled = router.compiled(&found.rule.source).expect("a rule has a compiled source");
+            lines.extend(Box::pin(action(client, compiled, found.rule, uri.path())).await?);
             served = Some(found.rule.source.clone()).filter(|source| !named.contains(source));
         }
     }
@@ -159,7 +163,15 @@ async fn tls(client: &Client, secrets: &[Id], host: &str) -> String {
     verdict
 }
 
-async fn action(client: &Client, rule: &Rule, path: &str) -> anyhow::Result<Vec<String>> {
+async fn action(
+    client: &Client,
+    compiled: &Compiled,
+    rule: &Rule,
+    path: &str,
+) -> anyhow::Result<Vec<String>> {
+    if compiled.refusal.is_some() {
+        return Ok(vec!["It stops here with status 503: the route is closed.".to_owned()]);
+    }
     if let Some(redirect) = rule.action.redirect {
         return Ok(vec![format!("The rule responds with a redirect, status {}.", redirect.status.as_u16())]);
     }
@@ -174,7 +186,7 @@ async fn action(client: &Client, rule: &Rule, path: &str) -> anyhow::Result<Vec<
             weight if weight == total => "It".to_owned(),
             weight => format!("A share of {weight} in {total}"),
         };
-        match &weighted.backend {
+        match weighted.backend.as_ref().filter(|backend| compiled.backends.contains(backend)) {
             None => lines.push(format!("{share} stops here with status 500: the backend is invalid.")),
             Some(Backend { service: id, port }) => {
                 lines.push(format!("{share} goes to port {port} of {id}."));
@@ -192,14 +204,18 @@ async fn service(client: &Client, id: &Id, port: Option<&Port>) -> anyhow::Resul
         Err(error) if is_forbidden(&error) => return Ok(vec![format!("You may not read {id}.")]),
         Err(error) => return Err(error),
     };
-    let has_port = |port: &Port| {
-        isopod_explain::items(&service["spec"]["ports"]).iter().any(|own| match port {
+    if let Some(port) = port {
+        let found = isopod_explain::items(&service["spec"]["ports"]).iter().find(|own| match port {
             Port::Number(number) => own["port"] == *number,
             Port::Name(name) => own["name"] == **name,
-        })
-    };
-    if let Some(port) = port.filter(|port| !has_port(port)) {
-        return Ok(vec![format!("It stops here: {id} has no port {port}.")]);
+        });
+        let Some(found) = found else { return Ok(vec![format!("It stops here: {id} has no port {port}.")]) };
+        if let Some(protocol) = found["appProtocol"].as_str().filter(|protocol| expects_tls(protocol)) {
+            let why = "and TLS to backends is not supported";
+            return Ok(vec![format!(
+                "It stops here with status 503: the port has appProtocol {protocol}, {why}."
+            )]);
+        }
     }
     super::sentences(client, id.namespace(), &format!("service/{}", id.name())).await
 }

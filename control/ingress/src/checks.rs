@@ -1,9 +1,10 @@
 //! Checks the Services and Secrets that a route names.
 
-use isopod_raft_store::Snapshot;
+use isopod_raft_store::{KeyRange, Snapshot};
 use isopod_reconcile::cache::{ObjectKey, View};
 use isopod_routes::rule::{Backend, Port};
-use isopod_routes::{Id, Problem, certificate};
+use isopod_routes::{Document, Id, Problem, backend_tls, certificate};
+use isopod_spec::core::service::expects_tls;
 use isopod_spec::registry;
 use isopod_storage::stored::try_decode;
 use jiff::Timestamp;
@@ -23,10 +24,27 @@ pub(crate) fn backend(view: &View, backend: &Backend) -> Option<Problem> {
         Some(spec) if spec.type_.as_deref() == Some("ExternalName") => {
             "is of type ExternalName, which is not supported".to_owned()
         }
-        Some(spec) if spec.ports.iter().flatten().filter(is_tcp).any(is_named) => return None,
-        Some(_) => format!("has no TCP port {port}"),
+        Some(spec) => match spec.ports.iter().flatten().filter(is_tcp).find(|own| is_named(own)) {
+            None => format!("has no TCP port {port}"),
+            Some(found) => {
+                let protocol = found.app_protocol.as_deref().filter(|protocol| expects_tls(protocol))?;
+                let message = format!(
+                    "{id} gets no requests: port {port} has appProtocol {protocol}, and TLS to backends is not supported. \
+                     Use a port for plain HTTP"
+                );
+                return Some(Problem::new("UnsupportedProtocol", message));
+            }
+        },
     };
     Some(Problem::new("BackendNotFound", format!("{id} {why}")))
+}
+
+/// The value that [`backend_tls::ANNOTATION`] of a Namespace must have.
+pub(crate) fn tls_services(snapshot: &Snapshot, namespace: &str) -> Option<String> {
+    let range = KeyRange::prefix(format!("{}{namespace}/", backend_tls::STORE_PREFIX).into_bytes());
+    let policies =
+        snapshot.range(&range).filter_map(|(_, entry)| serde_json::from_slice::<Document>(&entry.value).ok());
+    backend_tls::annotation(&policies.map(|policy| policy.spec).collect::<Vec<_>>())
 }
 
 pub(crate) fn stored_secret(snapshot: &Snapshot, id: &Id) -> Option<Secret> {

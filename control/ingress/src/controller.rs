@@ -8,14 +8,15 @@ use isopod_raft_store::{KeyRange, Snapshot, Store};
 use isopod_reconcile::cache::{Batch, Change, ObjectKey, Raw, View};
 use isopod_reconcile::events::{Level, Occurrence};
 use isopod_reconcile::runner::{Context, Controller, Planned};
-use isopod_routes::{CONTROLLER, Compiled, Document, Id, Kind, Problem, Router};
+use isopod_routes::{CONTROLLER, Compiled, Document, GATEWAY_GROUP, Id, Kind, Problem, Router, backend_tls};
+use isopod_spec::helpers;
 use isopod_spec::resource::Target;
 use isopod_spec::status::Status;
 use isopod_storage::objects::{self, Commit};
 use isopod_storage::outcome;
 use isopod_storage::stored::MetadataView;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::api::core::v1::{Namespace, ObjectReference};
 use serde_json::Value;
 
 use crate::acme::{self, Acme, AcmeConfig, Order};
@@ -46,8 +47,18 @@ pub struct IngressController {
 pub struct Plan(Work);
 
 enum Work {
-    Report { id: Id, uid: String, status: Option<Value>, events: Vec<Problem> },
+    Report {
+        id: Id,
+        uid: String,
+        status: Option<Value>,
+        events: Vec<Problem>,
+    },
     Order(Order, Vec<ObjectReference>),
+    /// Sets or removes [`backend_tls::ANNOTATION`].
+    Annotate {
+        namespace: String,
+        services: Option<String>,
+    },
 }
 
 impl IngressController {
@@ -193,6 +204,16 @@ impl IngressController {
         Planned { plan, again_after }
     }
 
+    fn plan_annotation(&self, id: &Id) -> Planned<Plan> {
+        let snapshot = self.store.snapshot();
+        let Some((document, _)) = stored(&snapshot, id) else { return Planned::nothing() };
+        let services = checks::tls_services(&snapshot, id.name());
+        let is_current =
+            helpers::annotation(&document.metadata, backend_tls::ANNOTATION) == services.as_deref();
+        let plan = (!is_current).then(|| Plan(Work::Annotate { namespace: id.name().to_owned(), services }));
+        Planned { plan, again_after: None }
+    }
+
     fn plan_order(&self, secret: &Id, now: Timestamp) -> Planned<Plan> {
         let Some(acme) = &self.acme else { return Planned::nothing() };
         let snapshot = self.store.snapshot();
@@ -221,6 +242,9 @@ impl Controller for IngressController {
             Raw::Whole(snapshot) => touched = self.read_all(snapshot),
             Raw::Events(events) => {
                 for event in events {
+                    if event.kind.group == GATEWAY_GROUP && event.kind.kind == backend_tls::KIND {
+                        touched.push(Id::new(Kind::Namespace, "", event.key.namespace()));
+                    }
                     let Some(kind) = Kind::find(&event.kind.group, &event.kind.kind) else { continue };
                     let id = Id::new(kind, event.key.namespace(), event.key.name());
                     if Kind::WATCHED.contains(&kind) {
@@ -244,12 +268,8 @@ impl Controller for IngressController {
                 touched.extend(self.router.ids(Kind::Ingress).chain(self.router.ids(Kind::Gateway)).cloned());
             }
         }
-        let has_plan = |id: &&Id| {
-            matches!(
-                id.kind(),
-                Kind::Ingress | Kind::Gateway | Kind::HttpRoute | Kind::GatewayClass | Kind::Secret
-            )
-        };
+        let has_plan =
+            |id: &&Id| !matches!(id.kind(), Kind::IngressClass | Kind::ReferenceGrant | Kind::Service);
         touched
             .iter()
             .filter(has_plan)
@@ -260,6 +280,7 @@ impl Controller for IngressController {
     fn plan(&mut self, key: &ObjectKey, view: &View, now: Timestamp) -> Planned<Plan> {
         match Id::parse(&key.to_string()) {
             Some(id) if id.kind() == Kind::Secret => self.plan_order(&id, now),
+            Some(id) if id.kind() == Kind::Namespace => self.plan_annotation(&id),
             Some(id) => self.plan_report(id, view, now),
             None => Planned::nothing(),
         }
@@ -278,6 +299,15 @@ impl Controller for IngressController {
                 }
                 let Some(status) = status else { return Ok(()) };
                 write_status(&context, &id, &uid, &status).await
+            }
+            Work::Annotate { namespace, services } => {
+                let Some(mut namespace) = context.objects.get::<Namespace>("", &namespace).await? else {
+                    return Ok(());
+                };
+                let annotations = namespace.metadata.annotations.get_or_insert_default();
+                annotations.remove(backend_tls::ANNOTATION);
+                annotations.extend(services.map(|services| (backend_tls::ANNOTATION.to_owned(), services)));
+                context.objects.update(&namespace).await.map(drop)
             }
             Work::Order(order, readers) => {
                 let (level, outcome) = match Box::pin(order.run(&context.objects)).await {

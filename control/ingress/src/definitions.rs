@@ -80,6 +80,8 @@ fn gateway_spec() -> Value {
         ("mode", one_of(&["Terminate", "Passthrough"])),
         ("certificateRefs", list(object(reference()), 64)),
         ("options", any()),
+        // Pruning it would serve the listener without client certificates.
+        ("frontendValidation", any()),
     ]);
     let namespaces = object([("from", one_of(&["Same", "All", "Selector"])), ("selector", selector())]);
     let kinds = list(object([("group", text()), ("kind!", text())]), 8);

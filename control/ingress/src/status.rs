@@ -83,15 +83,24 @@ impl Writer<'_> {
             let pending = unassigned.clone().map(|problem| Problem { reason: "Pending", ..problem });
             let kind =
                 state.takes_routes.then(|| json!({ "group": GATEWAY_GROUP, "kind": Kind::HttpRoute.name() }));
+            let mut conditions = vec![
+                self.condition(old, "Accepted", state.refusal.as_ref()),
+                self.condition(old, "ResolvedRefs", unresolved.as_ref()),
+                self.condition(old, "Programmed", invalid.or(pending).as_ref()),
+            ];
+            if let Some(conflict) =
+                state.refusal.as_ref().filter(|problem| problem.reason == "HostnameConflict")
+            {
+                let mut condition = self.condition(old, "Conflicted", None);
+                (condition["reason"], condition["message"]) =
+                    (json!(conflict.reason), json!(conflict.message));
+                conditions.push(condition);
+            }
             json!({
                 "name": &*state.name,
                 "attachedRoutes": router.attached_routes(id, &state.name),
                 "supportedKinds": kind.as_slice(),
-                "conditions": [
-                    self.condition(old, "Accepted", state.refusal.as_ref()),
-                    self.condition(old, "ResolvedRefs", unresolved.as_ref()),
-                    self.condition(old, "Programmed", invalid.or(pending).as_ref()),
-                ],
+                "conditions": conditions,
             })
         };
         let is_useless = compiled.listeners.iter().all(|listener| listener.refusal.is_some());
@@ -103,8 +112,8 @@ impl Writer<'_> {
         if refusal.is_none() && compiled.listeners.iter().any(|listener| listener.refusal.is_some()) {
             accepted["reason"] = json!("ListenersNotValid");
         }
-        let points =
-            addresses.keys().map(|address| json!({ "type": "IPAddress", "value": address.to_string() }));
+        let served = addresses.keys().filter(|_| refusal.is_none());
+        let points = served.map(|address| json!({ "type": "IPAddress", "value": address.to_string() }));
         json!({
             "addresses": points.collect::<Vec<_>>(),
             "conditions": [accepted, self.condition(self.old, "Programmed", invalid.as_ref().or(unassigned.as_ref()))],

@@ -105,8 +105,7 @@ impl Follower {
         for id in &changes.compiled {
             let previous = self.targets.remove(id);
             if let Some(compiled) = self.router.compiled(id) {
-                self.targets
-                    .insert(id.clone(), Arc::new(Target::new(&compiled.backends, previous.as_deref())));
+                self.targets.insert(id.clone(), Arc::new(Target::new(compiled, previous.as_deref())));
             }
         }
         for secret in &changes.secrets {

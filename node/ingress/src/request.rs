@@ -2,24 +2,20 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::header::{CONTENT_TYPE, HOST, LOCATION};
 use http::uri::Authority;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use isopod_node_net::body::{Body, empty_body, full_body};
+use isopod_node_net::timed_body as body;
 use isopod_proxy::edge::{self, Edge, Handler, ResponseBody, RouteLabel};
 use isopod_routes::rule::{Redirect, Rule};
 use isopod_routes::{CHALLENGE_PREFIX, Kind, Miss, Query, host};
 use tokio::time::{Instant, timeout_at};
 
-use crate::body;
 use crate::forwarded::Client;
 use crate::state::{Shared, Snapshot, Target};
-
-/// A request body that sends nothing for this long fails. gRPC streams are exempt.
-const BODY_STALL: Duration = Duration::from_secs(60);
 
 /// What the requests of one connection have in common.
 pub(crate) struct Connection {
@@ -102,6 +98,12 @@ impl Connection {
         let rule = found.rule;
         let target = snapshot.targets.get(&rule.source).expect("a snapshot has a target for each route");
         *label = Some(target.label(&self.shared.edge, &rule.source));
+        if target.is_closed {
+            return refuse(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the route is closed: see the events of its Ingress",
+            );
+        }
         let origin = Origin { is_secure, host: &host, port };
         // Without a TLS listener or a proxy in front there is nothing to redirect to.
         if found.requires_https && !is_secure && (self.shared.https_port.is_some() || self.client.is_trusted)
@@ -223,9 +225,7 @@ async fn forward(
     };
     action.edits.apply_to_request(request.headers_mut());
     picked.edits.apply_to_request(request.headers_mut());
-    if !request.body().is_end_stream() && !is_grpc(&request) {
-        request = request.map(|inner| body::with_stall_timeout(inner, BODY_STALL));
-    }
+    let request = body::limit_stalls(request);
     let mut response = match action.timeout {
         None => edge.send(backend, client, request).await,
         Some(limit) => {
@@ -250,10 +250,4 @@ async fn forward(
     action.edits.apply_to_response(response.headers_mut());
     picked.edits.apply_to_response(response.headers_mut());
     response
-}
-
-fn is_grpc(request: &Request<Body>) -> bool {
-    let content_type = request.headers().get(CONTENT_TYPE);
-    request.version() == Version::HTTP_2
-        && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }

@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use isopod_proxy::edge::{self, Edge, RouteLabel};
 use isopod_routes::rule::{Backend, Port};
-use isopod_routes::{Id, Table, certificate};
+use isopod_routes::{Compiled, Id, Table, certificate};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -43,10 +43,12 @@ pub(crate) struct Target {
     /// Created by the first request, and kept when the route changes.
     label: Arc<OnceLock<RouteLabel>>,
     backends: Box<[(Backend, edge::Backend)]>,
+    /// It asks for a protection that nodes do not provide.
+    pub(crate) is_closed: bool,
 }
 
 impl Target {
-    pub(crate) fn new(backends: &[Backend], previous: Option<&Target>) -> Target {
+    pub(crate) fn new(compiled: &Compiled, previous: Option<&Target>) -> Target {
         let convert = |backend: &Backend| {
             let port = match &backend.port {
                 Port::Number(number) => edge::Port::Number(*number),
@@ -57,7 +59,8 @@ impl Target {
             (backend.clone(), edge::Backend { namespace, service, port })
         };
         let label = previous.map(|previous| Arc::clone(&previous.label)).unwrap_or_default();
-        Target { label, backends: backends.iter().map(convert).collect() }
+        let backends = compiled.backends.iter().map(convert).collect();
+        Target { label, backends, is_closed: compiled.refusal.is_some() }
     }
 
     pub(crate) fn label(&self, edge: &Edge, route: &Id) -> &RouteLabel {

@@ -17,6 +17,7 @@ use crate::data_path::response::attach;
 pub use crate::data_path::response::{ResponseBody, text};
 use crate::data_path::routes::{Route, Side};
 use crate::data_path::{DataPath, Source};
+use crate::ingress::refuse_tls_port;
 use crate::metrics::RouteStats;
 
 /// The proxy as a public listener uses it. A cheap clone.
@@ -102,6 +103,9 @@ impl Edge {
             let line = format!("service {namespace}/{service} does not exist or has no TCP port {port}");
             return text(StatusCode::SERVICE_UNAVAILABLE, line);
         };
+        if let Some(refusal) = refuse_tls_port(&route) {
+            return refusal;
+        }
         self.path.forward(route, Source { addr: client, is_ingress: true }, &Client::Ingress, request).await
     }
 

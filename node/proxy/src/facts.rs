@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use isopod_spec::apps::scale_to_zero::{WAKE_LABEL, WAKE_SECONDS};
 use isopod_spec::core::service::balancer::{self, Balancer};
+use isopod_spec::core::service::expects_tls;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
@@ -97,6 +98,8 @@ pub(crate) enum AppProtocol {
     Http2,
     /// Bytes, balanced per connection.
     Opaque,
+    /// TLS, balanced per connection. Listeners that speak HTTP to pods do not use such a port.
+    Tls,
 }
 
 /// Whether a client keeps its endpoint.
@@ -303,6 +306,7 @@ impl AppProtocol {
             None | Some("") => AppProtocol::Unsaid,
             Some("http" | "HTTP") => AppProtocol::Http,
             Some("kubernetes.io/h2c" | "h2c" | "http2" | "grpc") => AppProtocol::Http2,
+            Some(name) if expects_tls(name) => AppProtocol::Tls,
             Some(_) => AppProtocol::Opaque,
         }
     }

@@ -1,9 +1,15 @@
 //! The annotations that affect routing, and warnings for those of other ingress controllers.
 
+pub(crate) mod protections;
+
+use std::collections::BTreeMap;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 /// On an Ingress: `false` serves its TLS hosts over plain HTTP too, instead of redirecting.
 pub const SSL_REDIRECT: &str = "isopod.dev/ssl-redirect";
+/// On an Ingress: annotations of other controllers, separated by commas, without whose protection it may be served.
+const IGNORE: &str = "isopod.dev/ignore-annotations";
 /// On an Ingress or a Gateway: `true` has its TLS Secrets issued by ACME.
 pub const ACME: &str = "kubernetes.io/tls-acme";
 /// On an Ingress: its class, from before `spec.ingressClassName`.
@@ -23,6 +29,11 @@ const FOREIGN_DOMAINS: &[&str] = &[
     "nginx.org",
     "nginx.com",
     "haproxy.org",
+    "haproxy.com",
+    "router.openshift.io",
+    "ingress.pomerium.io",
+    "higress.io",
+    "zalando.org",
     "haproxy-ingress.github.io",
     "konghq.com",
     "projectcontour.io",
@@ -31,30 +42,39 @@ const FOREIGN_DOMAINS: &[&str] = &[
     "k8s.apisix.apache.org",
 ];
 
-/// One warning for each annotation of an Ingress that has no effect.
+/// The name of an annotation of another ingress controller, without its domain.
+fn foreign_name(key: &str) -> Option<&str> {
+    let (domain, name) = key.split_once('/')?;
+    let is_within =
+        |known: &&str| domain.strip_suffix(*known).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
+    let is_foreign = FOREIGN_DOMAINS.iter().any(is_within)
+        || (domain == "kubernetes.io" && name.starts_with("ingress.") && key != LEGACY_CLASS);
+    is_foreign.then_some(name)
+}
+
+/// One warning for each annotation of an Ingress that has no effect, or that closes its routes.
 pub fn warnings(metadata: &ObjectMeta) -> Vec<String> {
+    let closing: BTreeMap<_, _> = protections::of(metadata).map(|own| (own.key, own)).collect();
     let warning = |(key, value): (&String, &String)| {
         if [SSL_REDIRECT, ACME].contains(&key.as_str()) {
             let is_valid = matches!(value.as_str(), "true" | "false");
             return (!is_valid)
                 .then(|| format!("annotation {key} has no effect: it must be \"true\" or \"false\""));
         }
-        let (domain, name) = key.split_once('/')?;
-        let is_within = |known: &&str| {
-            domain.strip_suffix(*known).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-        };
-        let is_foreign = FOREIGN_DOMAINS.iter().any(is_within)
-            || (domain == "kubernetes.io" && name.starts_with("ingress.") && key != LEGACY_CLASS);
-        let remedy = match name {
+        if let Some(protection) = closing.get(key.as_str()) {
+            return Some(protection.problem().message);
+        }
+        let remedy = match foreign_name(key).filter(|_| !protections::forbids_http(key, value))? {
             "ssl-redirect" | "force-ssl-redirect" => format!("; use {SSL_REDIRECT}"),
-            "backend-protocol" => "; set appProtocol on the Service's port".to_owned(),
+            "backend-protocol" if value.eq_ignore_ascii_case("grpc") => {
+                "; set appProtocol on the Service's port".to_owned()
+            }
             "rewrite-target" | "permanent-redirect" | "canary" | "canary-weight" | "proxy-read-timeout" => {
                 "; use an HTTPRoute".to_owned()
             }
             _ => String::new(),
         };
-        is_foreign
-            .then(|| format!("annotation {key} has no effect: it is for another ingress controller{remedy}"))
+        Some(format!("annotation {key} has no effect: it is for another ingress controller{remedy}"))
     };
     metadata.annotations.iter().flatten().filter_map(warning).collect()
 }

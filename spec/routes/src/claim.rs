@@ -24,6 +24,12 @@ pub(crate) struct Claim {
     pub(crate) any_depth: bool,
     /// Whether plain HTTP is redirected if the host has a certificate.
     pub(crate) redirects: bool,
+    /// Whether plain HTTP is redirected even if it has none.
+    pub(crate) forbids_http: bool,
+    /// Whether its rules come before all others of its owner.
+    pub(crate) closes_host: bool,
+    /// The keys of the hosts that belong to more specific listeners of its Gateway.
+    pub(crate) excluded: Vec<Box<str>>,
     /// TLS Secrets.
     pub(crate) certificates: Vec<Id>,
     /// Whether the first of them is issued by ACME.
@@ -54,11 +60,11 @@ pub struct Compiled {
     pub backends: Vec<Backend>,
     /// The TLS Secrets that it names and may use.
     pub secrets: Vec<Id>,
-    /// Of a Gateway: why it is not accepted.
+    /// Of a Gateway: why it is not accepted. Of an Ingress: why its rules respond with status 503.
     pub refusal: Option<Problem>,
     /// Its parts that have no effect.
     pub problems: Vec<Problem>,
-    /// Of an HTTPRoute: backends and filters that cannot be used.
+    /// Backends and filters that cannot be used.
     pub unresolved: Vec<Problem>,
     /// Of a Gateway.
     pub listeners: Vec<ListenerState>,

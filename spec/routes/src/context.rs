@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::claim::Problem;
 use crate::object::{Document, Id, Kind, items};
-use crate::{CONTROLLER, annotations, host};
+use crate::{CONTROLLER, annotations, backend_tls, host};
 
 #[derive(Default)]
 pub(crate) struct Context {
@@ -27,6 +27,8 @@ struct Namespace {
     labels: Vec<(String, String)>,
     /// The keys of its reserved hosts.
     hosts: Option<Vec<String>>,
+    /// The value of [`backend_tls::ANNOTATION`].
+    tls_services: Option<String>,
 }
 
 /// Stands for all ReferenceGrants of a namespace among the objects that were read.
@@ -69,7 +71,9 @@ impl Context {
             let patterns = list.split(',').map(str::trim).filter(|pattern| !pattern.is_empty());
             patterns.map(|pattern| host::key(pattern).to_ascii_lowercase()).collect()
         });
-        let old = self.namespaces.remove(&name).and_then(|old| old.hosts);
+        let tls_services = annotation(backend_tls::ANNOTATION).map(str::to_owned);
+        let (old, old_services) =
+            self.namespaces.remove(&name).map(|old| (old.hosts, old.tls_services)).unwrap_or_default();
         for key in old.iter().flatten() {
             let mut holders = self.reservations.remove(key).unwrap_or_default();
             holders.remove(&name);
@@ -78,10 +82,10 @@ impl Context {
         for key in hosts.iter().flatten() {
             self.reservations.entry(key.clone()).or_default().insert(name.clone());
         }
-        let has_changed = old != hosts;
+        let has_changed = old != hosts || old_services != tls_services;
         if let Some(document) = document {
             let labels = document.metadata.labels.clone().into_iter().flatten().collect();
-            self.namespaces.insert(name, Namespace { labels, hosts });
+            self.namespaces.insert(name, Namespace { labels, hosts, tls_services });
         }
         has_changed
     }
@@ -122,6 +126,11 @@ impl Context {
         let (host, annotation) = (host::pattern(key), annotations::HOSTS);
         let message = format!("host {host} is not served: {why} by the Namespace annotation {annotation}");
         Err(Problem::new("HostReserved", message))
+    }
+
+    /// Why a Service must not get plain HTTP.
+    pub(crate) fn needs_tls(&self, service: &Id) -> Option<Problem> {
+        backend_tls::problem(service, self.namespaces.get(service.namespace())?.tls_services.as_deref()?)
     }
 
     /// Checks that `from` may refer to the Service or Secret `to`.

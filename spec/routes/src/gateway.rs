@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use isopod_spec::core::service::balancer::asks_for_internal;
 use isopod_spec::selector::Selector;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde::Deserialize;
@@ -11,6 +12,7 @@ use crate::claim::{Claim, Compiled, ListenerState, Problem};
 use crate::claimed_at::Ages;
 use crate::context::Context;
 use crate::object::{Document, GATEWAY_GROUP, Id, Kind, items};
+use crate::overlap::Overlaps;
 use crate::{annotations, host};
 
 pub(crate) struct Gateway {
@@ -19,6 +21,8 @@ pub(crate) struct Gateway {
     pub(crate) listeners: Vec<Listener>,
     pub(crate) ages: Ages,
     pub(crate) refusal: Option<Problem>,
+    /// Kept up to date by the router.
+    pub(crate) overlaps: Overlaps,
     ignored: Vec<Problem>,
     acme: bool,
 }
@@ -54,6 +58,9 @@ impl Gateway {
     pub(crate) fn parse(id: &Id, document: &Document) -> Gateway {
         let spec = &document.spec;
         let listeners = Vec::<Listener>::deserialize(&spec["listeners"]);
+        let mut annotated = spec["infrastructure"]["annotations"].as_object().into_iter().flatten();
+        let internal =
+            annotated.find(|(key, value)| asks_for_internal(key, value.as_str().unwrap_or_default()));
         let refusal = if let Err(error) = &listeners {
             Some(Problem::new("Invalid", format!("spec.listeners is invalid: {error}")))
         } else if !items(&spec["addresses"]).is_empty() {
@@ -63,8 +70,12 @@ impl Gateway {
             ))
         } else if !spec["tls"].is_null() {
             Some(Problem::new("Invalid", "remove spec.tls: client certificates are not supported"))
+        } else if !spec["infrastructure"]["parametersRef"].is_null() {
+            let message = "remove spec.infrastructure.parametersRef: Isopod has no parameters";
+            Some(Problem::new("InvalidParameters", message))
         } else {
-            None
+            let why = "of spec.infrastructure: nodes have no separate internal address";
+            internal.map(|(key, _)| Problem::new("Invalid", format!("remove the annotation {key} {why}")))
         };
         let ignored = ["infrastructure", "allowedListeners", "defaultScope"].into_iter();
         let ignored = ignored.filter(|field| !spec[*field].is_null());
@@ -74,6 +85,7 @@ impl Gateway {
             listeners: listeners.unwrap_or_default(),
             ages: Ages::of(&document.metadata),
             refusal,
+            overlaps: Overlaps::new(),
             ignored: ignored
                 .map(|field| Problem::new("UnsupportedValue", format!("spec.{field} has no effect")))
                 .collect(),
@@ -89,21 +101,14 @@ impl Gateway {
         let (refusal, problems) = (self.refusal.clone(), self.ignored.clone());
         let mut compiled = Compiled { refusal, problems, ..Compiled::default() };
         for listener in &self.listeners {
-            let mut state = self.state(listener, context, reads);
+            let state = self.state(listener, context, reads);
             let key = listener.host();
             // A listener for any host does not take that host away from others by itself.
             let is_claim = state.refusal.is_none() && (listener.is_https() || !key.is_empty());
-            match context.may_claim(self.id.namespace(), None, key) {
-                Err(problem) if is_claim && !key.is_empty() => state.refusal = Some(problem),
-                Ok(()) if is_claim => {
-                    let acme = self.acme
-                        && state
-                            .secrets
-                            .first()
-                            .is_some_and(|secret| secret.namespace() == self.id.namespace());
-                    compiled.claims.push(Arc::new(Claim { acme, ..self.claim(listener, &state) }));
-                }
-                _ => {}
+            if is_claim && context.may_claim(self.id.namespace(), None, key).is_ok() {
+                let is_own = |secret: &Id| secret.namespace() == self.id.namespace();
+                let acme = self.acme && state.secrets.first().is_some_and(is_own);
+                compiled.claims.push(Arc::new(Claim { acme, ..self.claim(listener, &state) }));
             }
             compiled.secrets.extend(state.secrets.iter().cloned());
             compiled.listeners.push(state);
@@ -113,6 +118,10 @@ impl Gateway {
 
     /// The listener's own claim, without rules.
     pub(crate) fn claim(&self, listener: &Listener, state: &ListenerState) -> Claim {
+        // A refused listener keeps its hosts too: it may have asked for client certificates.
+        let others = self.listeners.iter().filter(|other| other.port == listener.port).map(Listener::host);
+        let narrower =
+            others.filter(|other| *other != listener.host() && host::covers(listener.host(), other));
         Claim {
             source: self.id.clone(),
             host: listener.host().into(),
@@ -123,13 +132,26 @@ impl Gateway {
             https: listener.is_https(),
             any_depth: true,
             redirects: false,
+            forbids_http: false,
+            closes_host: false,
+            excluded: narrower.map(Into::into).collect(),
             certificates: state.secrets.clone(),
             acme: false,
         }
     }
 
+    /// Why a listener is refused, whatever other Gateways there are.
+    pub(crate) fn check(&self, listener: &Listener, context: &Context) -> Result<(), Problem> {
+        self.refusal.clone().map_or_else(|| listener.check(), Err)?;
+        match listener.host() {
+            "" => Ok(()),
+            key => context.may_claim(self.id.namespace(), None, key),
+        }
+    }
+
     pub(crate) fn state(&self, listener: &Listener, context: &Context, reads: &mut Vec<Id>) -> ListenerState {
-        let refusal = self.refusal.clone().or_else(|| listener.check().err());
+        let overlap = self.overlaps.iter().find(|(name, _)| *name == listener.name);
+        let refusal = self.check(listener, context).err().or_else(|| overlap.map(|(_, why)| why.clone()));
         let (mut secrets, mut unresolved) = (Vec::new(), None);
         let references = items(&listener.tls["certificateRefs"]);
         for reference in references.iter().filter(|_| refusal.is_none() && listener.is_https()) {
@@ -222,6 +244,11 @@ impl Listener {
         let is_set = |field: &&str| tls[*field].as_object().is_some_and(|value| !value.is_empty());
         if let Some(field) = ["options", "frontendValidation"].into_iter().find(is_set) {
             return Err(unsupported(format!("tls.{field} is not supported")));
+        }
+        if !self.is_https() && !items(&tls["certificateRefs"]).is_empty() {
+            return Err(unsupported(
+                "an HTTP listener has no TLS: use protocol HTTPS, or remove tls".to_owned(),
+            ));
         }
         let terminates = tls["mode"].as_str().is_none_or(|mode| mode == "Terminate");
         if self.is_https() && (!terminates || items(&tls["certificateRefs"]).is_empty()) {

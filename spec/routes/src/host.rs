@@ -50,6 +50,19 @@ pub fn split(authority: &str) -> Option<(Cow<'_, str>, Option<u16>)> {
     is_valid.then(|| (if has_upper_case { host.to_ascii_lowercase().into() } else { host.into() }, port))
 }
 
+/// The patterns, in lower case, of a list that reserves hosts for a namespace.
+#[doc(hidden)]
+pub fn parse_reservation(list: &str) -> Result<Vec<String>, String> {
+    let patterns = list.split(',').map(str::trim).filter(|pattern| !pattern.is_empty());
+    let patterns: Vec<String> = patterns.map(str::to_ascii_lowercase).collect();
+    patterns.iter().filter(|pattern| *pattern != "*").try_for_each(|pattern| check(pattern))?;
+    if patterns.is_empty() {
+        Err("expected host names, separated by commas".to_owned())
+    } else {
+        Ok(patterns)
+    }
+}
+
 /// Checks a host pattern of a manifest or a flag.
 pub fn check(pattern: &str) -> Result<(), String> {
     let name = pattern.strip_prefix("*.").unwrap_or(pattern);

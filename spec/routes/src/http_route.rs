@@ -181,6 +181,7 @@ impl Attachment<'_> {
                 age: listener.age.max(route.ages.get(own)),
                 rules: self.rules.to_vec(),
                 certificates: listener.certificates.clone(),
+                excluded: listener.excluded.clone(),
                 ..*listener
             }));
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::networking::v1::{IngressBackend, IngressSpec, IngressTLS};
 use serde::Deserialize as _;
 
+use crate::annotations::protections::{self, Protection};
 use crate::claim::{Claim, Compiled, Problem};
 use crate::claimed_at::Ages;
 use crate::context::Context;
@@ -17,6 +18,8 @@ use crate::{annotations, host};
 pub(crate) struct Ingress {
     class: Option<Box<str>>,
     claims: Vec<Arc<Claim>>,
+    /// Why its rules respond with status 503.
+    refusal: Option<Problem>,
     problems: Vec<Problem>,
 }
 
@@ -25,16 +28,33 @@ impl Ingress {
         // The API server has validated it.
         let spec = IngressSpec::deserialize(&document.spec).unwrap_or_default();
         let mut problems = Vec::new();
-        let hosts = rules_by_host(id, &spec, &mut problems);
+        let mut hosts = rules_by_host(id, &spec, &mut problems);
+        let unmet: Vec<Protection<'_>> = protections::of(&document.metadata).collect();
+        // Requests for a path that cannot be matched as it was meant would go to the host's other rules.
+        let closes_host = unmet.iter().any(Protection::covers_host)
+            || (!unmet.is_empty() && problems.iter().any(|problem| problem.reason == "InvalidPath"));
+        if closes_host {
+            let matcher = Match::of_path(PathMatch::Any);
+            let all = Arc::new(Rule { source: id.clone(), matcher, action: Arc::default() });
+            hosts.values_mut().for_each(|rules| *rules = vec![Arc::clone(&all)]);
+        }
+        let mut unmet = unmet.iter().map(Protection::problem);
+        let refusal = unmet.next();
+        problems.extend(unmet);
         let tls = spec.tls.as_deref().unwrap_or_default();
         if tls.iter().any(|tls| secret_name(tls).is_none()) {
-            let message = "an entry of spec.tls has no effect: it has no secretName, and there is no default certificate";
+            let message = "an entry of spec.tls has no secretName, and there is no default certificate";
             problems.push(Problem::new("InvalidCertificate", message));
         }
         let (ages, owner) = (Ages::of(&document.metadata), Arc::<str>::from(id.namespace()));
         let wants_acme = document.annotation(annotations::ACME) == Some("true");
+        let redirects = document.annotation(annotations::SSL_REDIRECT) != Some("false");
+        let mut all = document.metadata.annotations.iter().flatten();
+        let forbids_http = all.any(|(key, value)| protections::forbids_http(key, value));
         let claim = |(key, rules): (&str, Vec<Arc<Rule>>)| {
-            let secret = secret_for(tls, key).map(|name| Id::new(Kind::Secret, id.namespace(), name));
+            let secret = entries_for(tls, key)
+                .find_map(secret_name)
+                .map(|name| Id::new(Kind::Secret, id.namespace(), name));
             Arc::new(Claim {
                 source: id.clone(),
                 host: key.into(),
@@ -44,7 +64,10 @@ impl Ingress {
                 http: true,
                 https: true,
                 any_depth: false,
-                redirects: document.annotation(annotations::SSL_REDIRECT) != Some("false"),
+                redirects,
+                forbids_http: forbids_http || (redirects && entries_for(tls, key).next().is_some()),
+                closes_host,
+                excluded: Vec::new(),
                 acme: wants_acme && secret.is_some(),
                 certificates: secret.as_slice().to_vec(),
             })
@@ -52,7 +75,7 @@ impl Ingress {
         let class = spec.ingress_class_name.as_deref().or(document.annotation(annotations::LEGACY_CLASS));
         let mut claims: Vec<_> = hosts.into_iter().map(claim).collect();
         claims.shrink_to_fit();
-        Ingress { class: class.map(Into::into), claims, problems }
+        Ingress { class: class.map(Into::into), claims, refusal, problems }
     }
 
     /// `None` if it belongs to another controller.
@@ -60,13 +83,15 @@ impl Ingress {
         if !context.serves_ingress(self.class.as_deref()) {
             return None;
         }
-        let mut compiled = Compiled { problems: self.problems.clone(), ..Compiled::default() };
+        let (refusal, problems) = (self.refusal.clone(), self.problems.clone());
+        let mut compiled = Compiled { refusal, problems, ..Compiled::default() };
         for claim in &self.claims {
             if let Err(problem) = context.may_claim(&claim.owner, None, &claim.host) {
                 compiled.problems.push(problem);
                 continue;
             }
-            let backends = claim.rules.iter().flat_map(|rule| &rule.action.backends);
+            let open = claim.rules.iter().filter(|_| self.refusal.is_none());
+            let backends = open.flat_map(|rule| &rule.action.backends);
             compiled.backends.extend(backends.filter_map(|weighted| weighted.backend.clone()));
             compiled.secrets.extend(claim.certificates.iter().cloned());
             compiled.claims.push(Arc::clone(claim));
@@ -135,13 +160,13 @@ fn secret_name(tls: &IngressTLS) -> Option<&str> {
     tls.secret_name.as_deref().filter(|name| !name.is_empty())
 }
 
-/// The Secret of the entry that lists the host, else its wildcard, else no hosts.
-fn secret_for<'a>(entries: &'a [IngressTLS], key: &str) -> Option<&'a str> {
-    host::keys(key).filter(|(_, is_deep)| !is_deep).find_map(|(wanted, _)| {
-        let applies = |tls: &&IngressTLS| match tls.hosts.as_deref().unwrap_or_default() {
+/// The entries that list the host, then those that list its wildcard, then those without hosts.
+fn entries_for<'a>(entries: &'a [IngressTLS], key: &'a str) -> impl Iterator<Item = &'a IngressTLS> {
+    host::keys(key).filter(|(_, is_deep)| !is_deep).flat_map(move |(wanted, _)| {
+        let applies = move |tls: &&IngressTLS| match tls.hosts.as_deref().unwrap_or_default() {
             [] => wanted.is_empty(),
             hosts => hosts.iter().any(|pattern| host::key(pattern) == wanted),
         };
-        entries.iter().filter(applies).find_map(secret_name)
+        entries.iter().filter(applies)
     })
 }

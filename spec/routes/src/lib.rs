@@ -5,6 +5,8 @@
 //! ordered rules. A change recompiles only the objects that read the changed one, and the hosts that they claim.
 
 pub mod annotations;
+#[doc(hidden)]
+pub mod backend_tls;
 pub mod certificate;
 mod claim;
 pub mod claimed_at;
@@ -14,6 +16,7 @@ pub mod host;
 mod http_route;
 mod ingress;
 mod object;
+mod overlap;
 mod path;
 mod router;
 pub mod rule;

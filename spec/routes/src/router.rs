@@ -6,12 +6,12 @@ use std::sync::Arc;
 use crate::claim::{Claim, Compiled, Problem};
 use crate::context::{self, Context};
 use crate::gateway::Gateway;
-use crate::host;
 use crate::http_route::HttpRoute;
 use crate::ingress::Ingress;
 use crate::object::{Document, Id, Kind};
 use crate::rule::PathMatch;
 use crate::table::Table;
+use crate::{host, overlap};
 
 /// The routing objects of a cluster, and the table that they compile to.
 #[derive(Default)]
@@ -83,6 +83,9 @@ impl Router {
 
     /// Brings the table up to date.
     pub fn compile(&mut self) -> Changes {
+        if self.is_all_stale || self.stale.iter().any(|id| id.kind() == Kind::Gateway) {
+            self.separate_gateways();
+        }
         if std::mem::take(&mut self.is_all_stale) {
             self.stale.extend(self.results.keys().cloned());
         }
@@ -116,6 +119,20 @@ impl Router {
         changes
     }
 
+    /// Finds the overlapping listeners, and marks the Gateways for which that has changed, and their routes, as stale.
+    fn separate_gateways(&mut self) {
+        let (mut found, mut changed) = (overlap::find(&self.gateways, &self.context), Vec::new());
+        for (id, gateway) in &mut self.gateways {
+            let overlaps = found.remove(id).unwrap_or_default();
+            if gateway.overlaps != overlaps {
+                gateway.overlaps = overlaps;
+                changed.push(id.clone());
+            }
+        }
+        let routes: Vec<Id> = changed.iter().flat_map(|id| self.readers(id)).cloned().collect();
+        self.stale.extend(changed.into_iter().chain(routes));
+    }
+
     /// `None` if the object does not exist.
     fn compile_one(&self, id: &Id) -> Option<Outcome> {
         let mut reads = Vec::new();
@@ -124,8 +141,11 @@ impl Router {
             Kind::Gateway => self.gateways.get(id)?.compile(&self.context, &mut reads),
             _ => self.routes.get(id)?.compile(&self.gateways, &self.context, &mut reads),
         };
-        if let Some(Compiled { backends, secrets, claims, .. }) = &mut compiled {
+        if let Some(Compiled { backends, secrets, claims, unresolved, .. }) = &mut compiled {
             backends.dedup();
+            backends.retain(|backend| {
+                self.context.needs_tls(&backend.service).map(|problem| unresolved.push(problem)).is_none()
+            });
             secrets.dedup();
             backends.shrink_to_fit();
             claims.shrink_to_fit();

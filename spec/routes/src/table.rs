@@ -103,9 +103,8 @@ impl Table {
             }
         }
         let requires_https = !query.https
-            && entry.claim.redirects
-            && entry.is_owner
-            && !host.certificates.is_empty()
+            && (entry.claim.forbids_http
+                || (entry.claim.redirects && entry.is_owner && !host.certificates.is_empty()))
             && !canonical.starts_with(CHALLENGE_PREFIX);
         Ok(Found { rule: &entry.rule, requires_https })
     }
@@ -117,6 +116,7 @@ impl Table {
                 entry.has_scheme(query.https)
                     && entry.rule.matcher.matches(query.method, path, query.query, query.headers)
                     && (entry.claim.any_depth || !is_deep)
+                    && !entry.claim.excluded.iter().any(|key| host::covers(key, query.host))
                     && entry.may_serve(path)
                     // Another namespace's wildcard does not get what the host's own rules leave.
                     && owner.is_none_or(|owner| entry.rule.source.namespace() == owner)
@@ -167,9 +167,10 @@ impl Table {
                     && other.rule.matcher.covers(&entry.rule.matcher)
             };
             if let Some(winner) = host.entries[..index].iter().find(hides) {
+                let why =
+                    if winner.claim.closes_host { "closes the host" } else { "has an older claim on it" };
                 let (matcher, winner) = (&entry.rule.matcher, &winner.rule.source);
-                let message =
-                    format!("host {name}, {matcher} is not served: {winner} has an older claim on it");
+                let message = format!("host {name}, {matcher} is not served: {winner} {why}");
                 problems.push(Problem::new("HostConflict", message));
             }
         }
@@ -190,7 +191,8 @@ impl Host {
                 |rule| Entry { rule: Arc::clone(rule), claim: Arc::clone(claim), is_owner: rank == 0 };
             entries.extend(claim.rules.iter().map(|rule| (rank, entry(rule))));
         }
-        entries.sort_by_key(|(rank, entry)| (*rank, entry.rule.matcher.precedence()));
+        entries
+            .sort_by_key(|(rank, entry)| (*rank, !entry.claim.closes_host, entry.rule.matcher.precedence()));
         let mut entries: Vec<Entry> = entries.into_iter().map(|(_, entry)| entry).collect();
         entries.shrink_to_fit();
         let (owned, mut seen) = (|| claims.iter().filter(|claim| claim.owner == owner), HashSet::new());

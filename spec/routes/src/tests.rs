@@ -89,11 +89,14 @@ fn destination(router: &Router, request: &str) -> String {
     let (host, path, query) = (uri.host().unwrap(), uri.path(), uri.query().unwrap_or_default());
     let query =
         Query { host, https: url.starts_with("https"), method: &method, path, query, headers: &headers };
+    let compiled = |rule: &crate::rule::Rule| router.compiled(&rule.source).unwrap();
     match router.table().find(&query) {
         Err(crate::Miss::BadPath(_)) => "400".to_owned(),
         Err(_) => "404".to_owned(),
         Ok(found) if found.requires_https => "308".to_owned(),
+        Ok(found) if compiled(found.rule).refusal.is_some() => "503".to_owned(),
         Ok(found) => match found.rule.action.pick(|| 0).and_then(|picked| picked.backend.as_ref()) {
+            Some(backend) if !compiled(found.rule).backends.contains(backend) => "500".to_owned(),
             None => "500".to_owned(),
             Some(backend) => {
                 format!("{}{}", backend.service.name(), found.rule.rewritten_path(path).unwrap_or_default())

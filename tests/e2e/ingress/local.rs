@@ -31,6 +31,8 @@ fn one_node_serves_what_ingresses_name_and_refuses_bad_input() {
     );
 
     conflicts_and_classes(&cluster);
+    protections(&cluster);
+    gateways(&cluster);
     secrets(&cluster);
     malformed_requests(&cluster);
     stream_flood(&cluster);
@@ -108,6 +110,81 @@ fn conflicts_and_classes(cluster: &Cluster) {
     await_response(cluster, "foreign.test", "/", "404");
     cluster.await_field("ingress/foreign", "{.status.loadBalancer}", "{}");
     assert_has(&cluster.isopod(&["why", "http://foreign.test/"]).ok(), &["its class is not served"]);
+}
+
+fn protections(cluster: &Cluster) {
+    let key = "nginx.ingress.kubernetes.io/auth-url";
+    let mut guarded = ingress("guarded", "shop.test", &[("/admin", "shop", 80)], None);
+    guarded["metadata"]["annotations"] = json!({key: "http://login.default/"});
+    assert_has(
+        &cluster.kubectl_with(&["apply", "-f", "-"], &guarded.to_string()).stderr,
+        &["status 503", key],
+    );
+    await_response(cluster, "shop.test", "/admin", "503 Service Unavailable");
+    cluster.await_event("guarded", key);
+    assert_has(
+        &cluster.isopod(&["why", "http://shop.test/admin"]).ok(),
+        &["stops here with status 503", key],
+    );
+    cluster.kubectl(&["annotate", "ingress/guarded", &format!("isopod.dev/ignore-annotations={key}")]).ok();
+    await_response(cluster, "shop.test", "/admin", "200 OK");
+
+    cluster.apply(
+        "{apiVersion: v1, kind: Service, metadata: {name: tls}, spec: {selector: {app: shop}, ports: [{port: 80, appProtocol: https}]}}",
+    );
+    cluster.apply(&ingress("tls", "tls.test", &[("/", "tls", 80)], None).to_string());
+    await_response(cluster, "tls.test", "/", "expects TLS on port 80");
+    cluster.await_event("tls", "has appProtocol https");
+    assert_has(&cluster.isopod(&["why", "http://tls.test/"]).ok(), &["stops here with status 503"]);
+    assert_eq!(cluster.curl("tls", "default", "/").0, 503);
+
+    let (group, plural) = ("gateway.networking.k8s.io", "backendtlspolicies");
+    cluster.apply(&format!(
+        "{{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition,
+          metadata: {{name: {plural}.{group}, annotations: {{api-approved.kubernetes.io: unapproved}}}},
+          spec: {{group: {group}, scope: Namespaced, names: {{kind: BackendTLSPolicy, plural: {plural}}}, versions: [{{name: v1alpha3,
+            served: true, storage: true, schema: {{openAPIV3Schema: {{type: object, x-kubernetes-preserve-unknown-fields: true}}}}}}]}}}}"
+    ));
+    cluster.kubectl(&["wait", &format!("crd/{plural}.{group}"), "--for=condition=Established"]).ok();
+    let policy = json!({
+        "apiVersion": format!("{group}/v1alpha3"), "kind": "BackendTLSPolicy", "metadata": {"name": "shop"},
+        "spec": {"targetRefs": [{"group": "", "kind": "Service", "name": "shop"}]},
+    });
+    assert_has(
+        &cluster.kubectl_with(&["apply", "-f", "-"], &policy.to_string()).stderr,
+        &["TLS to backends"],
+    );
+    await_response(cluster, "shop.test", "/", "500 Internal Server Error");
+    cluster.await_event("guarded", "a BackendTLSPolicy names it");
+    cluster.kubectl(&["delete", plural, "shop"]).ok();
+    await_response(cluster, "shop.test", "/", "200 OK");
+}
+
+fn gateways(cluster: &Cluster) {
+    for name in ["public", "internal"] {
+        let version = "apiVersion: gateway.networking.k8s.io/v1";
+        cluster.apply(&format!(
+            "{{{version}, kind: Gateway, metadata: {{name: {name}}},
+              spec: {{gatewayClassName: isopod, listeners: [{{name: http, protocol: HTTP, port: 80}}]}}}}"
+        ));
+        cluster.apply(&format!(
+            "{{{version}, kind: HTTPRoute, metadata: {{name: {name}}},
+              spec: {{parentRefs: [{{name: {name}}}], hostnames: [{name}.test], rules: [{{backendRefs: [{{name: shop, port: 80}}]}}]}}}}"
+        ));
+    }
+    cluster.await_field(
+        "gateway/internal",
+        "{.status.conditions[*].status}{.status.addresses[*].value}",
+        "False False",
+    );
+    let conflicted = r#"{.status.listeners[0].conditions[?(@.type=="Conflicted")].reason}"#;
+    assert_eq!(cluster.field("gateway/internal", conflicted), "HostnameConflict");
+    cluster.await_field("httproute/internal", "{.status.parents[0].conditions[0].status}", "False");
+    await_response(cluster, "public.test", "/", "200 OK");
+    assert_has(&get(cluster, "internal.test", "/"), &["404 Not Found"]);
+    cluster.kubectl(&["delete", "gateway", "public"]).ok();
+    await_response(cluster, "internal.test", "/", "200 OK");
+    cluster.await_field("gateway/internal", "{.status.conditions[*].status}", "True True");
 }
 
 fn secrets(cluster: &Cluster) {

@@ -2,7 +2,7 @@
 
 use isopod_raft_store::{Snapshot, Store};
 use isopod_routes::annotations::{self, LEGACY_CLASS};
-use isopod_routes::{CLASS, CONTROLLER, Document, Kind as RouteKind, claimed_at};
+use isopod_routes::{CLASS, CONTROLLER, Document, GATEWAY_GROUP, Kind as RouteKind, backend_tls, claimed_at};
 use isopod_spec::resource::{Kind, Object};
 use isopod_spec::{helpers, registry};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
@@ -22,6 +22,17 @@ pub(super) fn stamp(snapshot: &Snapshot, kind: &Kind, object: &mut dyn Object, o
         Some(value) => annotations.get_or_insert_default().insert(claimed_at::ANNOTATION.to_owned(), value),
         None => annotations.as_mut().and_then(|annotations| annotations.remove(claimed_at::ANNOTATION)),
     };
+}
+
+/// The warning for an object of a Gateway API kind that nodes do not serve.
+#[doc(hidden)]
+pub fn kind_warning(kind: &Kind) -> Option<String> {
+    (kind.group == GATEWAY_GROUP && RouteKind::find(&kind.group, &kind.kind).is_none()).then(|| {
+        match kind.kind == backend_tls::KIND {
+            true => "Isopod does not support TLS to backends: its routes to these Services respond with status 500".to_owned(),
+            false => format!("{} has no effect on the Gateways that Isopod serves", kind.kind),
+        }
+    })
 }
 
 /// The warnings for an Ingress. One that belongs to another controller gets none.

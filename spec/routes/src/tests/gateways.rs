@@ -154,3 +154,105 @@ fn backends_get_their_weights() {
         (0..8).map(|point| action.pick(|| point).unwrap().backend.as_ref().unwrap().service.name()).collect();
     assert_eq!(picked, "aaacaaac");
 }
+
+fn gateway(listeners: &[&str]) -> String {
+    let listener = |(index, host): (usize, &&str)| {
+        let host = if host.is_empty() { String::new() } else { format!("hostname: '{host}'") };
+        format!("{{name: l{index}, protocol: HTTP, port: 80, {host}}}")
+    };
+    let listeners: Vec<String> = listeners.iter().enumerate().map(listener).collect();
+    format!("spec: {{gatewayClassName: isopod, listeners: [{}]}}", listeners.join(","))
+}
+
+fn attached(parent: &str, service: &str) -> String {
+    format!("spec: {{parentRefs: [{{{parent}}}], rules: [{}]}}", to(service, "name: a"))
+}
+
+#[test]
+fn a_listener_that_overlaps_one_of_an_older_gateway_is_refused() {
+    for (older, newer, overlaps) in [
+        ("", "", true),
+        ("", "a.b.test", true),
+        ("a.b.test", "", true),
+        ("a.b.test", "a.b.test", true),
+        ("*.test", "*.b.test", true),
+        ("x.b.test", "*.test", true),
+        ("x.b.test", "a.b.test", false),
+        ("*.c.test", "*.b.test", false),
+    ] {
+        let mut world = World::new();
+        world.apply("Gateway/a/public", &gateway(&[older]));
+        world.apply("Gateway/a/internal", &gateway(&[newer]));
+        world.apply("HTTPRoute/a/staff", &attached("name: internal", "staff"));
+        world.check(&[("http://a.b.test/", if overlaps { "404" } else { "staff" })]);
+        assert_eq!(world.reasons("Gateway/a/internal"), overlaps.then_some("HostnameConflict").as_slice());
+        assert_eq!(
+            world.reasons("HTTPRoute/a/staff"),
+            overlaps.then_some("NotAllowedByListeners").as_slice()
+        );
+        assert!(world.reasons("Gateway/a/public").is_empty());
+        world.delete("Gateway/a/public");
+        world.check(&[("http://a.b.test/", "staff")]);
+    }
+}
+
+#[test]
+fn a_request_belongs_to_the_most_specific_listener_even_if_that_is_refused() {
+    let mut world = World::new();
+    world.apply("Gateway/a/web", &gateway(&["", "docs.test", "*.docs.test"]));
+    world.apply("HTTPRoute/a/site", &attached("name: web, sectionName: l0", "site"));
+    world.check(&[
+        ("http://www.test/", "site"),
+        ("http://docs.test/", "404"),
+        ("http://a.b.docs.test/", "404"),
+    ]);
+    let https = "protocol: HTTPS, port: 443, tls: {certificateRefs: [{name: key}]";
+    let staff = format!(
+        "{{name: b, hostname: staff.test, {https}, frontendValidation: {{caCertificateRefs: []}}}}}}"
+    );
+    world.apply(
+        "Gateway/a/web",
+        &format!("spec: {{gatewayClassName: isopod, listeners: [{{name: a, {https}}}}}, {staff}]}}"),
+    );
+    world.apply("HTTPRoute/a/site", &attached("name: web", "site"));
+    world.check(&[("https://www.test/", "site"), ("https://staff.test/", "404")]);
+}
+
+#[test]
+fn a_gateway_with_a_protection_that_is_not_supported_serves_nothing() {
+    for (listener, more) in [
+        ("tls: {certificateRefs: [{name: key}]}", ""),
+        ("", "tls: {frontend: {default: {validation: {}}}}"),
+        ("", "infrastructure: {parametersRef: {kind: Proxy, name: private}}"),
+        ("", "infrastructure: {annotations: {networking.gke.io/load-balancer-type: Internal}}"),
+    ] {
+        let (mut world, listener) =
+            (World::new(), format!("{{name: a, protocol: HTTP, port: 80, {listener}}}"));
+        world.apply(
+            "Gateway/a/web",
+            &format!("spec: {{gatewayClassName: isopod, listeners: [{listener}], {more}}}"),
+        );
+        world.apply("HTTPRoute/a/site", &attached("name: web", "site"));
+        world.check(&[("http://a.test/", "404")]);
+        assert_eq!(world.reasons("HTTPRoute/a/site"), ["NotAllowedByListeners"], "{listener} {more}");
+    }
+}
+
+#[test]
+fn a_service_with_a_backend_tls_policy_is_no_backend() {
+    let mut world = world();
+    let rules = [to("open", "name: a"), to("vault", "matches: [{path: {value: /vault}}]")];
+    world.apply("HTTPRoute/infra/web", &route("a.test", &rules.join(",")));
+    let specs = [
+        serde_json::json!({"targetRefs": [{"kind": "Service", "name": "vault"}, {"kind": "Other", "name": "open"}]}),
+        serde_json::json!({"targetRef": {"kind": "Service", "name": "old"}}),
+    ];
+    let services = crate::backend_tls::annotation(&specs).unwrap();
+    assert_eq!(services, "old,vault");
+    let annotation = crate::backend_tls::ANNOTATION;
+    world.apply("Namespace//infra", &format!("metadata: {{annotations: {{{annotation}: '{services}'}}}}"));
+    world.check(&[("http://a.test/vault", "500"), ("http://a.test/", "open")]);
+    assert_eq!(world.reasons("HTTPRoute/infra/web"), ["UnsupportedProtocol"]);
+    world.apply("Namespace//infra", "metadata: {}");
+    world.check(&[("http://a.test/vault", "vault")]);
+}

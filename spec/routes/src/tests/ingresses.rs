@@ -129,7 +129,7 @@ fn a_namespace_cannot_take_the_host_or_the_certificate_of_an_older_claim() {
     world.check(&[
         ("https://shop.test/cart/pay", "shop"),
         ("http://shop.test/cart/pay", "308"),
-        ("http://shop.test/blog", "blog"),
+        ("http://shop.test/blog", "308"),
         ("https://shop.test/blog", "404"),
         ("http://shop.test/.well-known/acme-challenge/x", "404"),
         ("http://shop.test/unclaimed", "404"),
@@ -142,6 +142,8 @@ fn a_namespace_cannot_take_the_host_or_the_certificate_of_an_older_claim() {
     assert!(world.reasons("Ingress/shop/web").is_empty());
     assert!(world.router.acme_hosts(&id("Secret/evil/forged")).is_empty());
     assert_eq!(world.router.acme_hosts(&id("Secret/shop/key")), ["shop.test".to_owned()].into());
+    world.apply("Ingress/blog/plain", &ingress(&["shop.test Prefix /news news"], json!({})));
+    world.check(&[("http://shop.test/news", "news")]);
     world.delete("Ingress/shop/web");
     world.check(&[("https://shop.test/cart/pay", "evil")]);
 }
@@ -186,4 +188,63 @@ fn annotations_of_other_controllers_get_a_warning() {
             "annotation nginx.ingress.kubernetes.io/ssl-redirect has no effect: it is for another ingress controller; use isopod.dev/ssl-redirect",
         ]
     );
+}
+
+fn annotated(rule: &str, annotations: Value) -> String {
+    ingress(&[rule], json!({"metadata": {"annotations": annotations}}))
+}
+
+#[test]
+fn a_protection_of_another_controller_closes_the_route_until_it_is_waived() {
+    let mut world = World::new();
+    world.apply("Ingress/a/open", &ingress(&["a.test Prefix / open"], json!({})));
+    // The annotation, and the responses for the Ingress's own path and for the rest of the host.
+    for (key, value, own, rest) in [
+        ("nginx.ingress.kubernetes.io/auth-url", "http://login", "503", "open"),
+        ("nginx.ingress.kubernetes.io/whitelist-source-range", "10.0.0.0/8", "503", "open"),
+        ("nginx.ingress.kubernetes.io/auth-tls-secret", "a/ca", "503", "503"),
+        ("nginx.ingress.kubernetes.io/configuration-snippet", "deny all;", "503", "open"),
+        ("nginx.ingress.kubernetes.io/backend-protocol", "HTTPS", "503", "open"),
+        ("nginx.ingress.kubernetes.io/limit-rps", "5", "503", "open"),
+        ("traefik.ingress.kubernetes.io/router.middlewares", "a-login@kubernetescrd", "503", "open"),
+        ("traefik.ingress.kubernetes.io/router.entrypoints", "staff", "503", "open"),
+        ("haproxy.org/allow-list", "10.0.0.0/8", "503", "open"),
+        ("haproxy.router.openshift.io/ip_whitelist", "10.0.0.0/8", "503", "open"),
+        ("konghq.com/plugins", "login", "503", "open"),
+        ("alb.ingress.kubernetes.io/scheme", "internal", "503", "open"),
+        ("nginx.ingress.kubernetes.io/enable-global-auth", "false", "admin", "open"),
+        ("nginx.ingress.kubernetes.io/cors-allow-origin", "*", "admin", "open"),
+        ("nginx.ingress.kubernetes.io/proxy-body-size", "1g", "admin", "open"),
+        ("nginx.ingress.kubernetes.io/backend-protocol", "GRPC", "admin", "open"),
+        ("example.com/author", "jane", "admin", "open"),
+    ] {
+        let rule = "a.test Prefix /admin admin";
+        world.apply(
+            "Ingress/a/admin",
+            &annotated(rule, json!({key: value, "isopod.dev/ignore-annotations": "true"})),
+        );
+        world.check(&[("http://a.test/admin", own), ("http://a.test/", rest)]);
+        let refusal = &world.router.compiled(&id("Ingress/a/admin")).unwrap().refusal;
+        assert!(refusal.iter().all(|problem| problem.message.contains(key)), "{refusal:?}");
+        let waived = json!({key: value, "isopod.dev/ignore-annotations": format!("nginx.org/other, {key}")});
+        world.apply("Ingress/a/admin", &annotated(rule, waived));
+        world.check(&[("http://a.test/admin", "admin"), ("http://a.test/", "open")]);
+    }
+    let login = json!({"nginx.ingress.kubernetes.io/auth-type": "basic"});
+    world.apply("Ingress/a/admin", &annotated("a.test ImplementationSpecific /admin(/|$) admin", login));
+    world.check(&[("http://a.test/admin/", "503")]);
+}
+
+#[test]
+fn an_ingress_that_asks_for_tls_is_not_served_over_http_for_lack_of_a_certificate() {
+    let (mut world, rule) = (World::new(), "a.test Prefix / web");
+    for (object, expected) in [
+        (ingress(&[rule], json!({"spec": {"tls": [{"hosts": ["a.test"]}]}})), "308"),
+        (ingress(&[rule], json!({"spec": {"tls": [{"hosts": ["b.test"]}]}})), "web"),
+        (annotated(rule, json!({"nginx.ingress.kubernetes.io/force-ssl-redirect": "true"})), "308"),
+        (annotated(rule, json!({"kubernetes.io/ingress.allow-http": "false"})), "308"),
+    ] {
+        world.apply("Ingress/a/web", &object);
+        world.check(&[("http://a.test/", expected)]);
+    }
 }
