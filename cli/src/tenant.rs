@@ -1,5 +1,6 @@
 //! `isopod tenant`: creates a confined namespace, and prints kubeconfigs for it.
 
+mod hosts;
 mod objects;
 
 use std::time::Duration;
@@ -10,12 +11,13 @@ use base64::engine::general_purpose::STANDARD;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use isopod_spec::meta;
-use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
+use k8s_openapi::api::core::v1::{LimitRange, Namespace, ResourceQuota, ServiceAccount};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use kube::{Client, Config};
 use serde_json::{Value, json};
 
-use self::objects::{LABEL, Limits, OBJECT_NAME};
+use self::objects::{Current, LABEL, Limits, OBJECT_NAME};
 use crate::client::{self, Connection};
 use crate::kinds::Kind;
 use crate::manifest::Manifest;
@@ -38,7 +40,7 @@ enum Verb {
         access: Access,
         #[command(flatten)]
         limits: Box<Limits>,
-        /// If the tenant exists, set all its limits to these flags or their defaults
+        /// If the tenant exists, change the limits that are given and keep the others
         #[arg(long)]
         update: bool,
     },
@@ -100,7 +102,7 @@ async fn create(client: &Client, name: &str, limits: &Limits, update: bool) -> a
     match is_tenant(client, name).await? {
         Some(false) => bail!("the namespace {name} exists and is not a tenant: choose another name"),
         Some(true) if !update => bail!(
-            "the tenant {name} exists: pass --update to set its limits, or run `isopod tenant kubeconfig {name}`"
+            "the tenant {name} exists: pass --update to change its limits, or run `isopod tenant kubeconfig {name}`"
         ),
         _ => {}
     }
@@ -109,7 +111,19 @@ async fn create(client: &Client, name: &str, limits: &Limits, update: bool) -> a
     let rules = edit["rules"].as_array().filter(|rules| !rules.is_empty());
     let rules =
         rules.context("the ClusterRole edit has no rules yet: try again once the cluster has started")?;
-    for object in limits.objects(name, rules) {
+    if let Some(wanted) = &limits.hosts {
+        hosts::check_free(name, wanted, &client::list(client, "/api/v1/namespaces").await?)?;
+    }
+    let find = async |kind: Kind, namespace: &str, name: &str| {
+        client::find(client, &kind.object(namespace, name)).await
+    };
+    let current = Current {
+        namespace: find(Kind::of::<Namespace>(), "", name).await?,
+        quota: find(Kind::of::<ResourceQuota>(), name, OBJECT_NAME).await?,
+        has_limit_range: find(Kind::of::<LimitRange>(), name, OBJECT_NAME).await?.is_some(),
+        has_network_policy: find(Kind::of::<NetworkPolicy>(), name, OBJECT_NAME).await?.is_some(),
+    };
+    for object in limits.objects(name, &current, rules) {
         let manifest = Manifest::new(format!("the {}", object["kind"].as_str().unwrap_or_default()), object)?;
         let applied = apply::one(client, name, false, &manifest).await;
         output::note(

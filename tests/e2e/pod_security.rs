@@ -100,6 +100,7 @@ fn check_restricted_tenant(cluster: &Cluster) {
         (&["create", "Shop"], "RFC 1123"),
         (&["create", "shop", "--memory", "much"], "expected a quantity"),
         (&["create", "shop", "--duration", "1m"], "must be from 10m"),
+        (&["create", "shop", "--hosts", "https://shop.test"], "is not a lower-case host name"),
         (&["kubeconfig", "shop"], "there is no tenant shop"),
     ] {
         assert_has(&cluster.isopod(&[&["tenant"], args].concat()).err(), &[error]);
@@ -126,6 +127,28 @@ fn check_restricted_tenant(cluster: &Cluster) {
     );
 }
 
+fn check_tenant_update(cluster: &Cluster) {
+    let create =
+        |line: &str| cluster.isopod(&Vec::from_iter(["tenant", "create"].into_iter().chain(line.split(' '))));
+    create("blog --level restricted --egress none --hosts blog.test --pods 5").ok();
+    k(cluster, r#"patch quota tenant -n blog -p {"spec":{"hard":{"secrets":"3"}}}"#).ok();
+    k(cluster, r#"patch networkpolicy tenant -n blog -p {"spec":{"egress":null}}"#).ok();
+    k(cluster, "delete serviceaccount tenant -n blog").ok();
+    create("blog --update --cpu 2").ok();
+    let limits = r"{.metadata.labels.pod-security\.kubernetes\.io/enforce} {.metadata.annotations.isopod\.dev/egress-ceiling} {.metadata.annotations.isopod\.dev/hosts}";
+    assert_eq!(cluster.field("namespace/blog", limits), "restricted none blog.test");
+    let hard = k(cluster, "get quota tenant -n blog -o jsonpath={.spec.hard}").ok();
+    assert_has(&hard, &[r#""pods":"5""#, r#""secrets":"3""#, r#""requests.cpu":"2""#]);
+    assert_eq!(k(cluster, "get networkpolicy tenant -n blog -o jsonpath={.spec.egress}").ok().trim(), "");
+    assert_has(&create("news --hosts blog.test").err(), &["the namespace blog has reserved blog.test"]);
+    assert_has(&k(cluster, "get namespace news").err(), &["NotFound"]);
+    assert_has(
+        &k(cluster, "annotate namespace team isopod.dev/hosts=a.test:443").err(),
+        &["is not a lower-case host name"],
+    );
+    assert_has(&k(cluster, "label namespace team isopod.dev/registry=Private").err(), &["supported values"]);
+}
+
 #[test]
 fn namespaces_get_their_labels_or_the_cluster_default() {
     let cluster =
@@ -133,6 +156,7 @@ fn namespaces_get_their_labels_or_the_cluster_default() {
     check_default_level(&cluster);
     check_labels(&cluster);
     check_restricted_tenant(&cluster);
+    check_tenant_update(&cluster);
     let stored =
         cluster.field("namespace/kube-system", r"{.metadata.annotations.isopod\.dev/pod-security-defaults}");
     assert!(stored.starts_with("enforce=baseline:latest"), "{stored}");

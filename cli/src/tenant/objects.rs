@@ -1,6 +1,7 @@
 //! Builds the objects of a tenant from the flags of `tenant create`.
 
 use isopod_pod_security::{LABEL_PREFIX, egress};
+use isopod_routes::annotations::HOSTS;
 use isopod_spec::quantity::Amount;
 use serde_json::{Value, json};
 
@@ -33,32 +34,40 @@ const COUNTS: [(&str, u32); 18] = [
     ("count/httproutes.gateway.networking.k8s.io", 100),
 ];
 
-/// The flags that limit a tenant.
+/// What exists of a tenant. An update keeps it, including changes made with other tools.
+pub(super) struct Current {
+    pub(super) namespace: Option<Value>,
+    pub(super) quota: Option<Value>,
+    pub(super) has_limit_range: bool,
+    pub(super) has_network_policy: bool,
+}
+
+/// The flags that limit a tenant. Their defaults apply only where the tenant has no value yet.
 #[derive(clap::Args)]
 pub(super) struct Limits {
-    /// Pod Security level that is enforced
-    #[arg(long, value_name = "LEVEL", default_value = "baseline", value_parser = ["baseline", "restricted"])]
-    level: String,
-    /// Number of pods
-    #[arg(long, value_name = "N", default_value_t = 100)]
-    pods: u32,
-    /// Total of the pods' CPU requests
-    #[arg(long, value_name = "QUANTITY", default_value = "4", value_parser = quantity)]
-    cpu: String,
-    /// Total of the pods' memory limits; a container without one gets 256Mi
-    #[arg(long, value_name = "QUANTITY", default_value = "8Gi", value_parser = quantity)]
-    memory: String,
-    /// Total of the claims' storage requests
-    #[arg(long, value_name = "QUANTITY", default_value = "20Gi", value_parser = quantity)]
-    storage: String,
+    /// Pod Security level that is enforced [default: baseline]
+    #[arg(long, value_name = "LEVEL", value_parser = ["baseline", "restricted"])]
+    level: Option<String>,
+    /// Number of pods [default: 100]
+    #[arg(long, value_name = "N")]
+    pods: Option<u32>,
+    /// Total of the pods' CPU requests [default: 4]
+    #[arg(long, value_name = "QUANTITY", value_parser = quantity)]
+    cpu: Option<String>,
+    /// Total of the pods' memory limits; a container without one gets 256Mi [default: 8Gi]
+    #[arg(long, value_name = "QUANTITY", value_parser = quantity)]
+    memory: Option<String>,
+    /// Total of the claims' storage requests [default: 20Gi]
+    #[arg(long, value_name = "QUANTITY", value_parser = quantity)]
+    storage: Option<String>,
     /// External hosts beyond which its pods reach nothing, e.g. api.example.com:443,*.example.org, or "none" [default: no
     /// ceiling]
     #[arg(long, value_name = "HOSTS", value_parser = ceiling)]
     egress: Option<String>,
     /// Host names that only this tenant's routes may use, and the only ones that they may, e.g. *.shop.example.com [default:
     /// any that no other namespace uses]
-    #[arg(long, value_name = "HOSTS")]
-    hosts: Option<String>,
+    #[arg(long, value_name = "HOSTS", value_parser = super::hosts::parse)]
+    pub(super) hosts: Option<String>,
 }
 
 fn quantity(text: &str) -> Result<String, String> {
@@ -72,7 +81,7 @@ fn ceiling(text: &str) -> Result<String, String> {
 
 impl Limits {
     /// The objects in the order in which they are applied: the limits first, the rights last.
-    pub(super) fn objects(&self, tenant: &str, edit_rules: &[Value]) -> Vec<Value> {
+    pub(super) fn objects(&self, tenant: &str, current: &Current, edit_rules: &[Value]) -> Vec<Value> {
         let metadata = json!({ "name": OBJECT_NAME });
         let defaults = json!({
             "type": "Container",
@@ -84,9 +93,10 @@ impl Limits {
             "operator": "In",
             "values": ["system-cluster-critical", "system-node-critical"],
         });
-        vec![
-            self.namespace(tenant),
-            json!({ "apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata, "spec": { "hard": self.hard() } }),
+        let hard = self.hard(current.quota.as_ref());
+        let mut objects = vec![
+            self.namespace(tenant, current.namespace.as_ref()),
+            json!({ "apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata, "spec": { "hard": hard } }),
             // Such pods would preempt those of other tenants.
             json!({
                 "apiVersion": "v1", "kind": "ResourceQuota", "metadata": { "name": "tenant-critical" },
@@ -101,34 +111,50 @@ impl Limits {
                 "roleRef": { "apiGroup": RBAC, "kind": "Role", "name": OBJECT_NAME },
                 "subjects": [{ "kind": "ServiceAccount", "name": OBJECT_NAME, "namespace": tenant }],
             }),
-        ]
+        ];
+        objects.retain(|object| match object["kind"].as_str() {
+            Some("LimitRange") => !current.has_limit_range,
+            Some("NetworkPolicy") => !current.has_network_policy,
+            _ => true,
+        });
+        objects
     }
 
-    fn namespace(&self, tenant: &str) -> Value {
+    fn namespace(&self, tenant: &str, current: Option<&Value>) -> Value {
+        let kept = |field: &str, key: &str| current?["metadata"][field][key].as_str().map(str::to_owned);
+        let level = self.level.clone().or_else(|| current.is_none().then(|| "baseline".to_owned()));
         let mut metadata =
             json!({ "name": tenant, "labels": { LABEL: tenant, "isopod.dev/registry": "private" } });
         for mode in ["enforce", "audit", "warn"] {
-            metadata["labels"][format!("{LABEL_PREFIX}{mode}")] = self.level.as_str().into();
+            let key = format!("{LABEL_PREFIX}{mode}");
+            if let Some(level) = level.clone().or_else(|| kept("labels", &key)) {
+                metadata["labels"][key] = level.into();
+            }
         }
-        for (key, value) in [(egress::CEILING, &self.egress), ("isopod.dev/hosts", &self.hosts)] {
-            if let Some(value) = value {
-                metadata["annotations"][key] = value.as_str().into();
+        for (key, value) in [(egress::CEILING, &self.egress), (HOSTS, &self.hosts)] {
+            if let Some(value) = value.clone().or_else(|| kept("annotations", key)) {
+                metadata["annotations"][key] = value.into();
             }
         }
         json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata })
     }
 
-    fn hard(&self) -> Value {
-        let mut hard = json!({
-            "pods": self.pods.to_string(),
-            "requests.cpu": self.cpu,
-            "limits.memory": self.memory,
-            "requests.storage": self.storage,
-        });
-        for (resource, count) in COUNTS {
-            hard[resource] = count.to_string().into();
+    fn hard(&self, current: Option<&Value>) -> Value {
+        let mut hard =
+            current.and_then(|quota| quota["spec"]["hard"].as_object().cloned()).unwrap_or_default();
+        for (resource, given, default) in [
+            ("pods", self.pods.map(|pods| pods.to_string()), "100"),
+            ("requests.cpu", self.cpu.clone(), "4"),
+            ("limits.memory", self.memory.clone(), "8Gi"),
+            ("requests.storage", self.storage.clone(), "20Gi"),
+        ] {
+            hard.entry(resource).or_insert_with(|| default.into());
+            hard.extend(given.map(|given| (resource.to_owned(), Value::from(given))));
         }
-        hard
+        for (resource, count) in COUNTS {
+            hard.entry(resource).or_insert_with(|| count.to_string().into());
+        }
+        hard.into()
     }
 }
 

@@ -12,6 +12,7 @@ mod hooks;
 pub mod imports;
 mod ingress;
 mod limits;
+mod namespaces;
 pub mod no_effect;
 mod plugin;
 mod pods;

@@ -7,7 +7,7 @@ use isopod_spec::registry;
 use isopod_spec::resource::{Kind, Object, Resource};
 use isopod_spec::status::Status;
 use k8s_openapi::api::batch::v1::CronJob;
-use k8s_openapi::api::core::v1::{Endpoints, PersistentVolumeClaim, Pod, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{Endpoints, Namespace, PersistentVolumeClaim, Pod, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -15,8 +15,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::addresses::{self, Refusal};
 use super::{
-    Additions, Policy, definitions, ephemeral, ingress, limits, pods, priority, runtime_class, storage,
-    token_mount, zones,
+    Additions, Policy, definitions, ephemeral, ingress, limits, namespaces, pods, priority, runtime_class,
+    storage, token_mount, zones,
 };
 use crate::stored::try_decode;
 
@@ -62,6 +62,10 @@ const TABLE: &[Hooks] = &[
     Hooks { fill_in: Some(new_ingress), ..row::<Ingress>() },
     Hooks { check: Some(|write, object, _| priority_class(write, object)), ..row::<PriorityClass>() },
     Hooks { check: Some(|write, object, old| zones::refuse(write.kind, object, old)), ..row::<CronJob>() },
+    Hooks {
+        check: Some(|write, object, old| namespaces::refuse(write.kind, object, old)),
+        ..row::<Namespace>()
+    },
     Hooks {
         update: Some(|write, object, old| {
             Ok(definitions::record_storage_change(write.snapshot, object, old))
