@@ -427,7 +427,8 @@ fn a_container_has_the_rights_that_its_pod_asks_for() {
     resources: {limits: {cpu: 100m, memory: 32Mi}}
     securityContext: {allowPrivilegeEscalation: false, seccompProfile: {type: Unconfined}, capabilities: {drop: [ALL], add: [CHOWN]}}";
     run_script(&cluster, "few", show, own, &format!("{once}  shareProcessNamespace: true"));
-    run_script(&cluster, "host", show, "", &format!("{once}  hostNetwork: true\n  hostPID: true"));
+    let default = "    securityContext: {seccompProfile: {type: RuntimeDefault}}";
+    run_script(&cluster, "host", show, default, &format!("{once}  hostNetwork: true\n  hostPID: true"));
     let local = "    securityContext: {seccompProfile: {type: Localhost, localhostProfile: x}}";
     run_script(&cluster, "refused", show, local, once);
     let network = std::fs::read_link("/proc/self/ns/net").expect("the kernel tells").display().to_string();

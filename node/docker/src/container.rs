@@ -75,6 +75,8 @@ impl Docker {
     /// Makes a container in the pod's sandbox, which need not run yet.
     pub async fn make(&self, mut wanted: ContainerSpec<'_>) -> Result<CreatedContainer, DockerError> {
         let (pod, name) = (wanted.pod, &wanted.declared.name);
+        crate::security::check_daemon(pod, wanted.declared, &self.inner.security_options)
+            .map_err(DockerError::Call)?;
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         files::writable(&files::message_path(&self.inner.folder, uid, name, wanted.attempt))?;
         let parts = name_parts(&self.inner.folder, &mut wanted.mounts)?;

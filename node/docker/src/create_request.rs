@@ -206,7 +206,7 @@ fn host_config(wanted: &ContainerSpec<'_>, home: &Path, sandbox: &str) -> HostCo
         cap_add: capabilities.add,
         cap_drop: capabilities.drop,
         group_add: Some(groups).filter(|groups| !groups.is_empty()),
-        security_opt: Some(security::options(&own, wanted.pod)),
+        security_opt: Some(security::options(wanted.declared, wanted.pod)),
         masked_paths: bare.then(Vec::new),
         readonly_paths: bare.then(Vec::new),
         oom_score_adj: Some(wanted.limits.oom_score),

@@ -106,6 +106,8 @@ struct Inner {
     data: PathBuf,
     version: String,
     architecture: String,
+    /// What the daemon can enforce, such as `name=apparmor`.
+    security_options: Vec<String>,
     local: LocalPods,
     /// Whether sandboxes can, with this daemon; known from the first one on.
     sandboxes_make_networks: OnceLock<bool>,
@@ -213,6 +215,7 @@ impl Docker {
             socket: socket.to_owned(),
             version: version.version.unwrap_or_default(),
             architecture: version.arch.unwrap_or_default(),
+            security_options: info.security_options.unwrap_or_default(),
             local,
             sandboxes_make_networks: if remaps_users { OnceLock::from(false) } else { OnceLock::new() },
             pods: Mutex::default(),

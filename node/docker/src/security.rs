@@ -1,7 +1,7 @@
 //! Translates security contexts to Docker's settings. A container's context overrides its pod's.
 
 use isopod_node_pod::state::spec;
-use k8s_openapi::api::core::v1::{Container as Declared, Pod, SELinuxOptions, SecurityContext};
+use k8s_openapi::api::core::v1::{AppArmorProfile, Container as Declared, Pod, SELinuxOptions};
 
 use crate::ContainerSpec;
 
@@ -21,6 +21,9 @@ pub(crate) fn check(pod: &Pod, declared: &Declared) -> Result<(), String> {
             "hostUsers: false is not supported by this node: it does not create user namespaces".to_owned()
         );
     }
+    if of_pod.is_some_and(|pod| pod.supplemental_groups_policy.as_deref() == Some("Strict")) {
+        return Err("supplementalGroupsPolicy: Strict is not supported by this node: use Merge".to_owned());
+    }
     if declared.volume_devices.as_ref().is_some_and(|devices| !devices.is_empty()) {
         return Err(
             "volumeDevices are not supported by this node: it mounts volumes as directories".to_owned()
@@ -31,6 +34,58 @@ pub(crate) fn check(pod: &Pod, declared: &Declared) -> Result<(), String> {
         return Err("recursiveReadOnly: Enabled is not supported by this node: use IfPossible".to_owned());
     }
     Ok(())
+}
+
+/// Refuses a confinement that the daemon would accept and not apply. `offered` are the daemon's security options.
+pub(crate) fn check_daemon(pod: &Pod, declared: &Declared, offered: &[String]) -> Result<(), String> {
+    let own = declared.security_context.as_ref().and_then(|own| own.seccomp_profile.as_ref());
+    let seccomp = own.or(spec(pod).security_context.as_ref().and_then(|pod| pod.seccomp_profile.as_ref()));
+    // These types lift the confinement.
+    let confines = |labels: &SELinuxOptions| {
+        *labels != SELinuxOptions::default()
+            && !matches!(labels.type_.as_deref(), Some("spc_t" | "unconfined_t"))
+    };
+    for (field, feature, is_wanted) in [
+        ("seccompProfile", "seccomp", seccomp.is_some_and(|profile| profile.type_ != "Unconfined")),
+        (
+            "appArmorProfile",
+            "apparmor",
+            app_armor(pod, declared).is_some_and(|profile| profile.type_ != "Unconfined"),
+        ),
+        ("seLinuxOptions", "selinux", se_linux(pod, declared).is_some_and(confines)),
+    ] {
+        let name = format!("name={feature}");
+        let is_enabled =
+            |option: &String| option.starts_with(&name) && !option.ends_with("profile=unconfined");
+        if is_wanted && !offered.iter().any(is_enabled) {
+            return Err(format!(
+                "{field} cannot be enforced: {feature} is not enabled in this node's Docker daemon. Enable it, or remove the field"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The container's field, else the annotation that preceded that field, else the pod's.
+fn app_armor(pod: &Pod, declared: &Declared) -> Option<AppArmorProfile> {
+    let key = format!("container.apparmor.security.beta.kubernetes.io/{}", declared.name);
+    let annotated =
+        pod.metadata.annotations.as_ref().and_then(|all| all.get(&key)).filter(|value| !value.is_empty());
+    let annotated = annotated.map(|value| {
+        let (kind, name) = match value.strip_prefix("localhost/") {
+            Some(name) => ("Localhost", Some(name.to_owned())),
+            None if value == "unconfined" => ("Unconfined", None),
+            None => ("RuntimeDefault", None),
+        };
+        AppArmorProfile { type_: kind.to_owned(), localhost_profile: name }
+    });
+    let own = declared.security_context.as_ref().and_then(|own| own.app_armor_profile.clone());
+    own.or(annotated).or_else(|| spec(pod).security_context.as_ref()?.app_armor_profile.clone())
+}
+
+fn se_linux<'a>(pod: &'a Pod, declared: &'a Declared) -> Option<&'a SELinuxOptions> {
+    let own = declared.security_context.as_ref().and_then(|own| own.se_linux_options.as_ref());
+    own.or_else(|| spec(pod).security_context.as_ref()?.se_linux_options.as_ref())
 }
 
 /// As `uid:gid`; `None` leaves what the image says. An error where it would be root and must not be.
@@ -65,7 +120,8 @@ pub(crate) fn user(wanted: &ContainerSpec<'_>) -> Result<Option<String>, String>
 }
 
 /// What the daemon is told of the container's rights.
-pub(crate) fn options(own: &SecurityContext, pod: &Pod) -> Vec<String> {
+pub(crate) fn options(declared: &Declared, pod: &Pod) -> Vec<String> {
+    let own = declared.security_context.clone().unwrap_or_default();
     let mut options = Vec::new();
     if own.allow_privilege_escalation == Some(false) {
         options.push("no-new-privileges".to_owned());
@@ -76,15 +132,15 @@ pub(crate) fn options(own: &SecurityContext, pod: &Pod) -> Vec<String> {
     if profile.is_some_and(|profile| profile.type_ == "Unconfined") {
         options.push("seccomp=unconfined".to_owned());
     }
-    let of_pod = spec(pod).security_context.as_ref();
-    let profile = own.app_armor_profile.as_ref().or(of_pod.and_then(|pod| pod.app_armor_profile.as_ref()));
-    match profile.map(|profile| (profile.type_.as_str(), &profile.localhost_profile)) {
+    match app_armor(pod, declared)
+        .as_ref()
+        .map(|profile| (profile.type_.as_str(), &profile.localhost_profile))
+    {
         Some(("Unconfined", _)) => options.push("apparmor=unconfined".to_owned()),
         Some(("Localhost", Some(name))) => options.push(format!("apparmor={name}")),
         _ => {}
     }
-    let labels = own.se_linux_options.as_ref().or(of_pod.and_then(|pod| pod.se_linux_options.as_ref()));
-    if let Some(SELinuxOptions { user, role, type_, level }) = labels {
+    if let Some(SELinuxOptions { user, role, type_, level }) = se_linux(pod, declared) {
         let named = [("user", user), ("role", role), ("type", type_), ("level", level)];
         let given = named.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
         options.extend(given.map(|(name, value)| format!("label={name}:{value}")));
@@ -131,6 +187,11 @@ mod tests {
         for (pod, own, why) in [
             (json!({"hostUsers": false}), plain.clone(), "hostUsers: false"),
             (
+                json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}}),
+                plain.clone(),
+                "supplementalGroupsPolicy",
+            ),
+            (
                 json!({"securityContext": {"seccompProfile": {"type": "Localhost"}}}),
                 plain.clone(),
                 "seccompProfile",
@@ -148,6 +209,32 @@ mod tests {
         ] {
             let error = made(pod, own, Image::default()).err().unwrap_or_default();
             assert!(error.starts_with(why), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_confinement_that_the_daemon_lacks_is_refused() {
+        let annotation = json!({"container.apparmor.security.beta.kubernetes.io/c": "localhost/x"});
+        for (context, annotations, needed) in [
+            (
+                json!({"seccompProfile": {"type": "RuntimeDefault"}}),
+                json!({}),
+                Some("name=seccomp,profile=builtin"),
+            ),
+            (json!({"appArmorProfile": {"type": "RuntimeDefault"}}), json!({}), Some("name=apparmor")),
+            (json!({}), annotation, Some("name=apparmor")),
+            (json!({"seLinuxOptions": {"level": "s0:c1"}}), json!({}), Some("name=selinux")),
+            (json!({"seLinuxOptions": {}, "appArmorProfile": {"type": "Unconfined"}}), json!({}), None),
+            (json!({"seLinuxOptions": {"type": "spc_t"}}), json!({}), None),
+        ] {
+            let spec = json!({"securityContext": context, "containers": [{"name": "c"}]});
+            let pod = serde_json::from_value(json!({"metadata": {"annotations": annotations}, "spec": spec}))
+                .unwrap();
+            let check = |offered: &str| {
+                super::check_daemon(&pod, &super::spec(&pod).containers[0], &[offered.to_owned()])
+            };
+            assert_eq!(check("name=seccomp,profile=unconfined").is_err(), needed.is_some(), "{context}");
+            assert_eq!(check(needed.unwrap_or_default()), Ok(()), "{context}");
         }
     }
 

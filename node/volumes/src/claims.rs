@@ -41,8 +41,14 @@ impl Claims {
         &self.root
     }
 
-    /// The folder behind the claim, ready to be mounted by a pod whose `fsGroup` is `group`.
-    pub(crate) async fn folder(&self, wanted: &ClaimRef, group: Option<u32>) -> Result<PathBuf, String> {
+    /// The folder behind the claim, ready to be mounted by a pod whose `fsGroup` is `group`. `Ok(Err(…))` if it
+    /// was found and must not be mounted.
+    pub(crate) async fn folder(
+        &self,
+        wanted: &ClaimRef,
+        group: Option<u32>,
+        takes: MountSupport,
+    ) -> Result<Result<PathBuf, String>, String> {
         let ClaimRef { namespace, name, read_only, owner } = wanted;
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
         let claim = claims.get_opt(name).await.map_err(|error| error.to_string())?;
@@ -65,13 +71,16 @@ impl Claims {
         if holder != claim.metadata.uid.as_ref() {
             return Err(format!("PersistentVolume \"{bound}\" is bound to a claim other than \"{name}\""));
         }
+        if let Err(refusal) = check_mount_options(&volume, *read_only, takes) {
+            return Ok(Err(refusal));
+        }
         self.check_not_lost(&volume).await?;
         let folder = self.place(&volume)?;
         // As upstream, neither what is only read nor a folder of the machine becomes the group's.
         if !read_only && volume.spec.as_ref().is_some_and(|spec| spec.host_path.is_none()) {
             crate::ownership::give(&folder, group).map_err(|error| error.to_string())?;
         }
-        Ok(folder)
+        Ok(Ok(folder))
     }
 
     /// Refuses a volume whose folder is missing on a node that has joined again since: an empty one would hide the loss.
@@ -149,6 +158,25 @@ fn is_here(volume: &PersistentVolume, node: &str) -> bool {
     })
 }
 
+/// Mount options are not applied, so those that restrict are refused unless they hold anyway. A component can use neither
+/// programs nor devices.
+fn check_mount_options(
+    volume: &PersistentVolume,
+    read_only: bool,
+    takes: MountSupport,
+) -> Result<(), String> {
+    let lists = volume.spec.iter().flat_map(|spec| spec.mount_options.iter().flatten());
+    let unmet = lists.flat_map(|list| list.split(',')).find(|option| match *option {
+        "ro" => !read_only,
+        "noexec" | "nosuid" | "nodev" => takes != MountSupport::Folders,
+        _ => false,
+    });
+    unmet.map_or(Ok(()), |option| {
+        let name = volume.metadata.name.as_deref().unwrap_or_default();
+        Err(format!("the mount option {option} of PersistentVolume \"{name}\" is not supported: remove it"))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -205,5 +233,22 @@ mod tests {
         claims.remove("pvc-1").unwrap();
         claims.remove("pvc-1").unwrap();
         assert!(claims.root().is_dir() && !claims.root().join("pvc-1").exists());
+    }
+
+    #[test]
+    fn mount_options_that_would_not_hold_are_refused() {
+        for (option, read_only, takes, is_mounted) in [
+            ("ro", false, MountSupport::Folders, false),
+            ("ro", true, MountSupport::Files, true),
+            ("noatime,noexec", true, MountSupport::Files, false),
+            ("noatime,noexec", false, MountSupport::Folders, true),
+        ] {
+            let volume = serde_json::from_value(json!({"metadata": {}, "spec": {"mountOptions": [option]}}));
+            assert_eq!(
+                check_mount_options(&volume.unwrap(), read_only, takes).is_ok(),
+                is_mounted,
+                "{option}"
+            );
+        }
     }
 }

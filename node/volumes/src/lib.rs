@@ -211,7 +211,7 @@ impl Volumes {
             }
             // One that cannot be found any more is there all the same, and only not looked at.
             if let Some(claim) = volume_refs::wanted(pod, volume)
-                && let Ok(folder) = self.claims.folder(&claim, None).await
+                && let Ok(Ok(folder)) = self.claims.folder(&claim, None, MountSupport::Folders).await
             {
                 self.mounted.is_of_claim(uid, &volume.name, &claim, folder);
             }
@@ -270,7 +270,8 @@ impl Volumes {
         } else if let Some(claim) = volume_refs::wanted(inputs.pod, volume) {
             // What the pod has had stays its own, as a mount would: also while the API is away.
             let had = || self.mounted.folder_of_claim(uid, &volume.name).filter(|folder| folder.is_dir());
-            let folder = self.claims.folder(&claim, group).await.or_else(|error| had().ok_or(error))?;
+            let found = self.claims.folder(&claim, group, takes).await;
+            let folder = found.unwrap_or_else(|error| had().ok_or(error))?;
             self.mounted.is_of_claim(uid, &volume.name, &claim, folder.clone());
             (folder, !claim.read_only)
         } else if volume.image.is_some() {

@@ -1,7 +1,7 @@
 //! Warnings for pod settings that have no effect on a WebAssembly component.
 //!
-//! Only settings that ask for more than a component gets cause a warning. Restrictions such as `runAsNonRoot` or `drop:
-//! [ALL]` always hold.
+//! Only settings that ask for more than a component gets cause a warning. The sandbox satisfies restrictions such as
+//! `runAsNonRoot` or `drop: [ALL]`; where a `hostPath` volume would bypass one, the node refuses the container.
 
 use std::cell::LazyCell;
 
