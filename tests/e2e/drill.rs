@@ -71,12 +71,18 @@ fn long_outages_of_a_drill_end_with_a_working_cluster() {
     assert_sound(&serde_json::from_str(&drilled).expect("one JSON object"));
 }
 
-/// Nothing that was acknowledged is gone, and nothing failed that clients do not try again.
+/// Nothing that was acknowledged is gone, nothing failed that clients do not try again, and the sleeping application woke.
 #[track_caller]
 fn assert_sound(drilled: &Value) {
     assert_eq!(drilled["writes"]["lost"], 0, "{drilled}");
     assert_eq!(drilled["writes"]["refused"], Value::Array(Vec::new()), "{drilled}");
     assert!(drilled["writes"]["acknowledged"].as_u64() > Some(100), "{drilled}");
+    let history = &drilled["keyValue"];
+    assert_eq!(history["violations"], Value::Array(Vec::new()), "{drilled}");
+    assert!(history["increments"].as_u64() > Some(20) && history["reads"].as_u64() > Some(20), "{drilled}");
+    for fault in drilled["faults"].as_array().expect("a list of faults") {
+        assert!(fault["wakeMs"].as_f64() > Some(0.0), "{drilled}");
+    }
 }
 
 #[test]

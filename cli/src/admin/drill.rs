@@ -1,7 +1,8 @@
 //! `isopod drill`: starts several members and nodes on this machine, injects faults under steady load, and reports
-//! their effect on API writes and Service requests.
+//! their effect on API writes, Service requests, a sleeping application and the key-value store.
 
 mod application;
+mod counter;
 mod directory;
 mod fault;
 mod fleet;
@@ -11,6 +12,7 @@ mod page;
 mod pods;
 mod report;
 mod reporter;
+mod sleeper;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -24,14 +26,16 @@ use kube::api::ListParams;
 use tokio_util::sync::CancellationToken;
 
 use self::application::{Application, PORT, Target};
+use self::counter::Counter;
 use self::directory::WorkDir;
-use self::fault::FaultKind;
+use self::fault::{FaultKind, Setup};
 use self::fleet::Fleet;
 use self::load::Results;
 use self::network::Router;
 use self::page::Page;
 use self::report::{Effect, Total};
 use self::reporter::Reporter;
+use self::sleeper::Sleeper;
 use super::local_cluster::{pod_range, split};
 use crate::output::{self, Format};
 use crate::{apply, duration, signals};
@@ -103,8 +107,8 @@ fn percent(text: &str) -> Result<f64, String> {
     number.ok_or_else(|| format!("{text:?} is not a percentage from 0 to 100"))
 }
 
-/// Fails if an acknowledged write is lost, the API returns a non-retryable error, the cluster does not recover, or too
-/// many requests fail.
+/// Fails if an acknowledged write is lost, the API returns a non-retryable error, the key-value history is not
+/// linearizable, the cluster does not recover, or too many requests fail.
 pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     fault::check(&args.faults, args.members)?;
     if !args.in_namespace && args.faults.iter().any(|fault| fault.is_partition()) {
@@ -137,48 +141,55 @@ async fn drill(args: &Args, application: &Application, dir: &Path) -> anyhow::Re
     let reporter = Reporter { started, quiet: args.output == Format::Json };
     let mut fleet = start(args, dir, reporter).await?;
     let addresses = Box::pin(deploy(&fleet, application, reporter)).await?;
+    let sleeper =
+        reporter.step("deploy a sleeping application", Box::pin(deploy_sleeper(&fleet, reporter))).await?;
     let target = application.target.clone();
     let urls: Vec<String> =
         addresses.iter().map(|address| format!("http://{address}{}", target.path)).collect();
     let (results, stop) = (Results::default(), CancellationToken::new());
     let load =
         tokio::spawn(load::run(addresses, target, fleet.clients(), WRITES, results.clone(), stop.clone()));
-    reporter.line(&format!("steady load on {} and on the API", urls.join(", ")))?;
+    let mut counter = Counter::start(fleet.clients());
+    reporter.line(&format!("steady load on {}, the API and the key-value store", urls.join(", ")))?;
     let loaded = Instant::now();
     let (mut page, mut effects) = (Page::new(loaded), Vec::<Effect>::new());
     tokio::time::sleep(STEADY).await;
+    let setup = Setup { outage: args.outage, application, sleeper: &sleeper, results: &results, reporter };
     let rounds = async {
+        counter.advances().await?;
         for round in 0.. {
             if args.duration.map_or(round >= u64::from(args.rounds), |time| loaded.elapsed() >= time) {
                 break;
             }
             for fault in fault::order(&args.faults, fleet.nodes.len(), args.seed.map(|seed| seed + round)) {
-                let effect =
-                    Box::pin(fault::inject(fault, args.outage, &mut fleet, application, &results, reporter))
-                        .await;
+                let effect = Box::pin(fault::inject(fault, &mut fleet, setup)).await;
                 if args.report.is_some() {
                     page.collect(&fleet).await;
                 }
                 effects.push(effect?);
+                counter.advances().await?;
             }
         }
-        anyhow::Ok(())
+        counter.settle().await
     };
     let recovered = Box::pin(rounds).await;
+    let history = counter.into_history();
     stop.cancel();
     load.await.context("the load generator panicked")?;
     let lost = if recovered.is_ok() { lost(&fleet, &results).await? } else { Vec::new() };
     let total = Total::of(&results, loaded, &lost);
     let mut result = total.to_json(&effects, args.seed);
+    result["keyValue"] = history.to_json();
     let limit = args.max_failed.or((!application.is_sample).then_some(FAILED_PERCENT_MAX));
     let verdict = recovered.and_then(|()| {
         match args.output {
             Format::Json => output::line(&result)?,
             Format::Text => {
-                output::line(format!("\n{}\n{}", report::table(&effects), total.line(effects.len())))?
+                let (table, total) = (report::table(&effects), total.line(effects.len()));
+                output::line(format!("\n{table}\n{total}\n{}", history.line()))?;
             }
         }
-        judge(&total, &lost, limit)
+        history.judge().and_then(|()| judge(&total, &lost, limit))
     });
     if let Some(file) = &args.report {
         result["url"] = format!("http://{}{}", application.target.host, application.target.path).into();
@@ -246,6 +257,12 @@ async fn deploy(
         reporter.step(&format!("get a response from {address}"), first).await?;
     }
     Ok(addresses)
+}
+
+async fn deploy_sleeper(fleet: &Fleet, reporter: Reporter) -> anyhow::Result<Sleeper> {
+    let application = Application::sleeper()?;
+    let addresses = Box::pin(deploy(fleet, &application, Reporter { quiet: true, ..reporter })).await?;
+    Ok(Sleeper { application, addresses })
 }
 
 async fn first_response(address: SocketAddr, target: &Target) -> anyhow::Result<()> {

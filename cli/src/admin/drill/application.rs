@@ -19,6 +19,8 @@ pub(super) const DEFAULT_NAMESPACE: &str = "default";
 /// The Service that the drill adds in front of the same pods, on a port that needs no privileges.
 const SERVICE: &str = "isopod-drill";
 pub(super) const PORT: u16 = 8080;
+/// The name and the namespace of the application that scales to zero.
+const SLEEPER: &str = "isopod-drill-sleeper";
 
 /// The flags that select the application.
 #[derive(clap::Args)]
@@ -80,6 +82,20 @@ impl Application {
             "the manifests have no Deployment or StatefulSet to drill"
         );
         Ok(application)
+    }
+
+    /// A copy of the sample, in a namespace of its own, that scales to zero after one idle second.
+    pub(super) fn sleeper() -> anyhow::Result<Application> {
+        let renamed = |text: &str| text.replace(demo::NAME, SLEEPER);
+        let mut manifests = manifest::parse("the sleeping application", &renamed(demo::MANIFESTS))?;
+        for deployment in manifests.iter_mut().filter(|manifest| manifest.kind == "Deployment") {
+            deployment.object["spec"]["replicas"] = 1.into();
+            deployment.object["metadata"]["annotations"] = json!({"isopod.dev/scale-to-zero-after": "1s"});
+        }
+        let artifact =
+            (Artifact::from_wasm(demo::COMPONENT.to_vec())?, Reference::parse(&renamed(demo::IMAGE))?);
+        let target = Target::find(&manifests, None)?;
+        Ok(Application { is_sample: true, artifacts: vec![artifact], manifests, target })
     }
 
     /// The Deployments and StatefulSets.

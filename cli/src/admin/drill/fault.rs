@@ -10,6 +10,7 @@ use super::fleet::{Fleet, Process};
 use super::load::Results;
 use super::report::Effect;
 use super::reporter::Reporter;
+use super::sleeper::Sleeper;
 use super::{POLL_INTERVAL, RECOVERY_TIMEOUT, STEADY, pods};
 use crate::admin::member;
 
@@ -146,27 +147,33 @@ pub(super) fn order(words: &[FaultKind], nodes: usize, seed: Option<u64>) -> Vec
     faults
 }
 
+/// What all faults of a drill share.
+#[derive(Clone, Copy)]
+pub(super) struct Setup<'a> {
+    pub(super) outage: Duration,
+    pub(super) application: &'a Application,
+    pub(super) sleeper: &'a Sleeper,
+    pub(super) results: &'a Results,
+    pub(super) reporter: Reporter,
+}
+
 /// Injects a fault, repairs it, and returns its effect.
-pub(super) async fn inject(
-    fault: Fault,
-    outage: Duration,
-    fleet: &mut Fleet,
-    application: &Application,
-    results: &Results,
-    reporter: Reporter,
-) -> anyhow::Result<Effect> {
+pub(super) async fn inject(fault: Fault, fleet: &mut Fleet, setup: Setup<'_>) -> anyhow::Result<Effect> {
+    let Setup { outage, application, sleeper, results, reporter } = setup;
+    pods::asleep(&fleet.client(), &sleeper.application).await?;
     let leader = fleet.leader().await?;
     let follower = (leader + 1) % fleet.members.len();
     let what = describe(fault, outage, fleet, leader, follower);
     reporter.line(&what)?;
     let at = Instant::now();
-    act(fault, outage, fleet, leader, follower).await?;
-    let mut replaced = None;
-    if let Fault::KillNode(node) = fault {
-        let name = fleet.nodes[node].name.clone();
-        Box::pin(pods::ready_elsewhere(&fleet.client(), application, &name)).await?;
-        replaced = Some(at.elapsed());
-    }
+    let replace = async {
+        act(fault, outage, fleet, leader, follower).await?;
+        let Fault::KillNode(node) = fault else { return Ok(None) };
+        Box::pin(pods::ready_elsewhere(&fleet.client(), application, &fleet.nodes[node].name)).await?;
+        Ok(Some(at.elapsed()))
+    };
+    let faulty = if let Fault::KillNode(node) = fault { node } else { 0 };
+    let (replaced, woken) = tokio::try_join!(Box::pin(replace), Box::pin(sleeper.wake(faulty, outage)))?;
     recovered(&what, at, results, reporter).await?;
     tokio::time::sleep(STEADY).await;
     let restarted = Instant::now();
@@ -175,6 +182,7 @@ pub(super) async fn inject(
     tokio::time::sleep(STEADY).await;
     let mut effect = recovered(&what, at, results, reporter).await?;
     effect.replaced = replaced;
+    effect.woken = woken;
     effect.lines().iter().try_for_each(|line| reporter.detail(line))?;
     if matches!(fault, Fault::KillLeader | Fault::KillFollower | Fault::KillNode(_)) {
         reporter

@@ -190,7 +190,7 @@ async fn write_all(
             }
             let api = api_of(&members, current, namespace);
             match classify(write(&api, number)).await {
-                Outcome::Done => {
+                Outcome::Done(()) => {
                     results.lists().writes.push(Write { number, begun, acknowledged: Instant::now() });
                     break;
                 }
@@ -231,17 +231,17 @@ fn api_of(members: &watch::Receiver<Vec<Client>>, index: usize, namespace: &str)
 }
 
 /// The result of an API call.
-enum Outcome {
-    Done,
+pub(super) enum Outcome<T> {
+    Done(T),
     /// A connection error, a timeout, or status 429, 503 or 504.
     Retry,
     /// A non-retryable error.
     Refused(String),
 }
 
-async fn classify<T>(call: impl Future<Output = Result<T, kube::Error>>) -> Outcome {
+pub(super) async fn classify<T>(call: impl Future<Output = Result<T, kube::Error>>) -> Outcome<T> {
     match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(Ok(_)) => Outcome::Done,
+        Ok(Ok(response)) => Outcome::Done(response),
         Ok(Err(kube::Error::Api(status))) if !matches!(status.code, 429 | 503 | 504) => {
             Outcome::Refused(format!("{} {}", status.code, status.message))
         }

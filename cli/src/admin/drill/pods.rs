@@ -73,6 +73,17 @@ pub(super) async fn spread(client: &Client, application: &Application, nodes: us
     Ok(())
 }
 
+/// Waits until every workload has scaled to zero.
+pub(super) async fn asleep(client: &Client, application: &Application) -> anyhow::Result<()> {
+    for workload in application.workloads() {
+        until(&format!("{} did not scale to zero", workload.name), async || {
+            Ok(ready(client, workload).await? == (0, Vec::new()))
+        })
+        .await?;
+    }
+    Ok(())
+}
+
 /// Waits until `wanted` nodes are ready and untainted.
 pub(super) async fn nodes_ready(client: &Client, wanted: usize) -> anyhow::Result<()> {
     let api: Api<Node> = Api::all(client.clone());
@@ -118,7 +129,10 @@ async fn ready(client: &Client, workload: &Manifest) -> anyhow::Result<(u64, Vec
     ))
 }
 
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+pub(super) async fn until(
+    what: &str,
+    mut condition: impl AsyncFnMut() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     // The client may be talking to the killed member, so errors are retried.
     while !condition().await.unwrap_or(false) {

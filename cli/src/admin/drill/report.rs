@@ -26,6 +26,8 @@ pub(super) struct Effect {
     pub(super) traffic_back: Duration,
     /// From the loss of a node until all its pods were ready elsewhere.
     pub(super) replaced: Option<Duration>,
+    /// How long the sleeping application took to answer.
+    pub(super) woken: Duration,
 }
 
 impl Effect {
@@ -52,6 +54,7 @@ impl Effect {
                 None => Duration::ZERO,
             },
             replaced: None,
+            woken: Duration::ZERO,
         })
     }
 
@@ -65,6 +68,7 @@ impl Effect {
                 self.requests,
                 milliseconds(self.longest)
             ),
+            format!("the sleeping application answered after {}", milliseconds(self.woken)),
         ];
         if let Some(replaced) = self.replaced {
             lines.push(format!("its pods were ready elsewhere after {}", milliseconds(replaced)));
@@ -89,10 +93,11 @@ impl Effect {
             "trafficRecoveredMs": ms(self.traffic_back),
             "slowestAnswerMs": ms(self.longest),
             "podsReplacedMs": self.replaced.map(ms),
+            "wakeMs": ms(self.woken),
         })
     }
 
-    fn row(&self) -> [String; 7] {
+    fn row(&self) -> [String; 8] {
         [
             format!("{:.1} s", self.at.as_secs_f64()),
             self.what.clone(),
@@ -101,20 +106,21 @@ impl Effect {
             if self.failed > 0 { milliseconds(self.traffic_back) } else { "-".to_owned() },
             milliseconds(self.longest),
             self.replaced.map_or_else(|| "-".to_owned(), milliseconds),
+            milliseconds(self.woken),
         ]
     }
 }
 
-const HEADER: [&str; 7] =
-    ["AT", "FAULT", "NEXT WRITE", "FAILED", "RECOVERED IN", "MAX LATENCY", "PODS REPLACED"];
+const HEADER: [&str; 8] =
+    ["AT", "FAULT", "NEXT WRITE", "FAILED", "RECOVERED IN", "MAX LATENCY", "PODS REPLACED", "WAKE"];
 
 /// All faults, a line for each.
 pub(super) fn table(effects: &[Effect]) -> String {
     let header = HEADER.map(str::to_owned);
-    let rows: Vec<[String; 7]> = std::iter::once(header).chain(effects.iter().map(Effect::row)).collect();
+    let rows: Vec<[String; 8]> = std::iter::once(header).chain(effects.iter().map(Effect::row)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..HEADER.len()).map(width).collect();
-    let line = |row: &[String; 7]| {
+    let line = |row: &[String; 8]| {
         let cell = |(column, cell): (usize, &String)| match column {
             // Text is left-aligned, numbers right-aligned.
             1 => format!("{cell:<width$}", width = widths[column]),
@@ -194,13 +200,14 @@ mod tests {
             longest: ms(31),
             traffic_back: ms(40),
             replaced,
+            woken: ms(85),
         };
         let effects = [effect("kill -9 member-1", 0, None), effect("kill -9 node-1", 12, Some(ms(3_050)))];
         assert_eq!(
             table(&effects),
-            "   AT   FAULT              NEXT WRITE   FAILED   RECOVERED IN   MAX LATENCY   PODS REPLACED
-9.2 s   kill -9 member-1       247 ms    0/800              -         31 ms               -
-9.2 s   kill -9 node-1         247 ms   12/800          40 ms         31 ms         3050 ms
+            "   AT   FAULT              NEXT WRITE   FAILED   RECOVERED IN   MAX LATENCY   PODS REPLACED    WAKE
+9.2 s   kill -9 member-1       247 ms    0/800              -         31 ms               -   85 ms
+9.2 s   kill -9 node-1         247 ms   12/800          40 ms         31 ms         3050 ms   85 ms
 "
         );
     }
