@@ -18,8 +18,8 @@ fn push_slow(cluster: &Cluster) {
     cluster.isopod(&["push", &file.display().to_string(), "registry.local/slow:v1"]).ok();
 }
 
-/// The number of the node's compiler subprocesses.
-fn compilers(cluster: &Cluster) -> usize {
+/// The OOM score adjustment of each of the node's compiler subprocesses.
+fn compilers(cluster: &Cluster) -> Vec<String> {
     let parent = format!("PPid:\t{}\n", cluster.pid());
     let processes = std::fs::read_dir("/proc").expect("/proc is readable").flatten();
     let read = |process: &std::fs::DirEntry, file| {
@@ -29,7 +29,8 @@ fn compilers(cluster: &Cluster) -> usize {
         .filter(|process| {
             read(process, "status").contains(&parent) && read(process, "cmdline").contains("compile-for-node")
         })
-        .count()
+        .map(|process| read(&process, "oom_score_adj"))
+        .collect()
 }
 
 #[test]
@@ -45,12 +46,15 @@ fn compiling_is_shown_and_is_cancelled_with_its_pods() {
         cluster.await_event(pod, &format!("Compiling: {message}"));
     }
     cluster.kubectl(&["delete", "pod", "a"]).ok();
-    assert_eq!(compilers(&cluster), 1, "b still waits");
+    eventually("one compiler, which the OOM killer takes first, still runs for b", || {
+        let scores = compilers(&cluster);
+        if scores == ["1000\n"] { Ok(()) } else { Err(format!("{scores:?}")) }
+    });
     cluster.kubectl(&["delete", "pod", "b"]).ok();
     cluster.kubectl(&["run", "small", "--image=registry.local/hello:v1"]).ok();
     cluster.await_event("small", r#"Compiled: Compiled image "registry.local/hello:v1" in "#);
     eventually("the compiler has ended", || {
-        if compilers(&cluster) == 0 { Ok(()) } else { Err("it runs".into()) }
+        if compilers(&cluster).is_empty() { Ok(()) } else { Err("it runs".into()) }
     });
     let metrics =
         cluster.kubectl(&["get", "--raw", &format!("/api/v1/nodes/{}/proxy/metrics", node(&cluster))]).ok();

@@ -141,6 +141,8 @@ pub(crate) fn compile_in_process(
 pub fn work(memory: u64) -> io::Result<()> {
     // Whoever started it keeps its time, and may be killed.
     set_parent_process_death_signal(Some(Signal::KILL))?;
+    // It would inherit the node's protection from the OOM killer. Raising the score needs no privilege, only a writable /proc.
+    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     bound(Resource::Data, memory)?;
     // Whoever started it learns that it failed by its status; nobody wants its memory.
     bound(Resource::Core, 0)?;
