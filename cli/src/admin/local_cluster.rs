@@ -234,7 +234,9 @@ fn node_configs(
     ranges: Vec<Ipv4Net>,
 ) -> anyhow::Result<Vec<NodeConfig>> {
     let sharing = if args.nodes > 1 { Sharing::WithOtherNodes } else { Sharing::Alone };
-    let runtime = compile::runtime(data_dir.join("nodes").join("code"), &args.wasm)?;
+    let nodes = data_dir.join("nodes");
+    isopod_control::create_directory(&nodes).with_context(|| format!("cannot create {}", nodes.display()))?;
+    let runtime = compile::runtime(nodes.join("code"), &args.wasm)?;
     let configs = ranges.into_iter().zip(1..).map(|(pod_cidr, number)| {
         let address = IpAddr::V4(Ipv4Addr::new(127, 0, 0, number));
         let name = if args.nodes == 1 { "isopod".to_owned() } else { format!("isopod-{number}") };
@@ -245,7 +247,7 @@ fn node_configs(
         };
         let beside = member.beside(&client);
         Ok(NodeConfig {
-            data_dir: data_dir.join("nodes").join(&name),
+            data_dir: nodes.join(&name),
             server: format!("https://{}", member.api_address()),
             beside: Some(Arc::new(move |request| beside.answer(request))),
             authority_pem: member.authority_pem().to_owned(),

@@ -99,7 +99,7 @@ fn start(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, ansi: bool
 
 /// Logs to `<data>/isopod.log`, appending.
 pub(crate) fn to_file(data_dir: &Path) -> anyhow::Result<()> {
-    fs::create_dir_all(data_dir)
+    isopod_control::create_directory(data_dir)
         .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
     let path = data_dir.join(FILE);
     let file = Rotating::open(path.clone(), FILE_BYTES);
