@@ -165,4 +165,8 @@ install_tools() {
   apt_install binutils-x86-64-linux-gnu binutils-aarch64-linux-gnu qemu-user ||
     skip "tests of the pause program need binutils for x86-64 and arm64, and qemu-user" pause::tests::
   command -v dpkg-deb >/dev/null || skip "the test of the packages needs dpkg-deb" packages::
+  apt_install strace || skip "the test of directory syncs needs strace" ::strace_
+  if [ -n "${long:-}" ] && ! { [ "$(id -u)" = 0 ] && apt_install systemd-container procps; }; then
+    skip "the test of the units needs root and Debian's systemd-container" ::long_systemd_
+  fi
 }
