@@ -12,8 +12,10 @@ use crate::claim::{Claim, Compiled, ListenerState, Problem};
 use crate::claimed_at::Ages;
 use crate::context::Context;
 use crate::object::{Document, GATEWAY_GROUP, Id, Kind, items};
-use crate::overlap::Overlaps;
 use crate::{annotations, host};
+
+/// The listeners of one Gateway that overlap an older one's, by name.
+pub(crate) type Overlaps = Vec<(Arc<str>, Problem)>;
 
 pub(crate) struct Gateway {
     pub(crate) id: Id,

@@ -7,12 +7,9 @@ use std::sync::Arc;
 
 use crate::claim::Problem;
 use crate::context::Context;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Overlaps};
 use crate::host;
 use crate::object::Id;
-
-/// The refused listeners of one Gateway, by name.
-pub(crate) type Overlaps = Vec<(Arc<str>, Problem)>;
 
 /// The Gateways that have refused listeners.
 pub(crate) fn find(gateways: &HashMap<Id, Gateway>, context: &Context) -> HashMap<Id, Overlaps> {
