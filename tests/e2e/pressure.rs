@@ -172,6 +172,38 @@ fn a_node_short_of_disk_space_ends_the_pod_that_took_it() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_node_short_of_disk_space_ends_the_pod_whose_claim_grows() {
+    let disk = SmallDisk::mount("400m");
+    let cluster = Cluster::with(Options {
+        data_dir: Some(disk.folder().join("data")),
+        args: vec!["--eviction-hard=nodefs.available<250Mi".to_owned()],
+        ..Options::default()
+    });
+    cluster.push_guest("unruly");
+    let [mut large, mut growing] = ["large", "growing"].map(|name| {
+        cluster.apply(&format!(
+            "{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: {name}}},
+              spec: {{accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Mi}}}}}}}}"
+        ));
+        let volumes = format!("volumes: [{{name: v, persistentVolumeClaim: {{claimName: {name}}}}}]");
+        cluster.apply(&pod(name, &volumes, "volumeMounts: [{name: v, mountPath: /v}]"));
+        cluster.await_ready(name);
+        let volume = cluster.field(&format!("pvc/{name}"), "{.spec.volumeName}");
+        fs::File::create(cluster.data_dir().join("nodes/isopod/claims").join(volume).join("data")).unwrap()
+    });
+    large.write_all(&vec![1; 160 << 20]).unwrap();
+    eventually("the writer is evicted", || {
+        growing.write_all(&[1; 256 << 10]).unwrap();
+        Some(cluster.field("pod/growing", "{.status.reason}"))
+            .filter(|reason| reason != "Evicted")
+            .map_or(Ok(()), Err)
+    });
+    assert_eq!(cluster.field("pod/large", "{.status.phase}"), "Running");
+    assert_eq!(cluster.field("pvc/growing", "{.status.phase}"), "Bound");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn unused_images_and_code_go_before_disk_pressure_and_those_of_pods_stay() {
     let disk = SmallDisk::mount("400m");
     let cluster = Cluster::with(Options {

@@ -63,6 +63,8 @@ pub struct Monitor {
     told: Option<Signal>,
     /// Says when the pod that goes has given back what it took; and since when it goes.
     ending: Option<(CancellationToken, Instant)>,
+    /// By pod, the least that its claims have taken during this shortage.
+    claimed: HashMap<String, u64>,
 }
 
 /// Where pods leave files.
@@ -96,6 +98,15 @@ impl Files {
             Signal::Processes => 0,
         }
     }
+
+    /// The same for its claims. Blocks on the disk.
+    fn claimed(&self, signal: Signal, pod: &PodReference) -> u64 {
+        match signal {
+            Signal::Storage => self.volumes.claimed(&pod.uid).bytes,
+            Signal::Inodes => self.volumes.claimed(&pod.uid).files,
+            Signal::Memory | Signal::Processes => 0,
+        }
+    }
 }
 
 impl Monitor {
@@ -109,7 +120,7 @@ impl Monitor {
         files: Files,
     ) -> Self {
         let (machine, node_name) = (Machine::new(data_dir.to_owned()), usage.node_name().to_owned());
-        let (seen, told, ending) = Default::default();
+        let (seen, told, ending, claimed) = Default::default();
         let collected_at = Instant::now();
         Self {
             config,
@@ -124,6 +135,7 @@ impl Monitor {
             seen,
             told,
             ending,
+            claimed,
         }
     }
 
@@ -164,6 +176,9 @@ impl Monitor {
         {
             let message = format!("Attempting to reclaim {}", signal.resource());
             self.events.node(&self.node_name, Kind::Warning, "EvictionThresholdMet", message);
+        }
+        if self.told != signal {
+            self.claimed.clear();
         }
         self.told = signal;
         // Some file systems show freed space only later.
@@ -211,18 +226,25 @@ impl Monitor {
             _ => HashMap::new(),
         };
         let (files, signal) = (self.files.clone(), shortage.signal);
+        let before = std::mem::take(&mut self.claimed);
         // Files of pods are looked through.
         let candidates = tokio::task::spawn_blocking(move || {
             let measured: HashMap<_, _> =
                 round.pods.iter().map(|pod| (pod.pod.uid.as_str(), pod.containers.as_slice())).collect();
+            let mut least = HashMap::new();
             let candidates = pods.iter().map(|pod| {
+                // An eviction frees no claim, so only growth counts: it would take the space of a member on this disk.
+                let claimed = files.claimed(signal, &pod.pod);
+                let grown = before.get(&pod.pod.uid).map_or(0, |before| claimed.saturating_sub(*before));
+                least.insert(pod.pod.uid.clone(), claimed - grown);
                 let containers = measured.get(pod.pod.uid.as_str()).copied().unwrap_or_default();
                 let written = written.remove(&pod.pod.uid).unwrap_or_default();
-                candidate(signal, pod, containers, files.held(signal, &pod.pod), &written)
+                candidate(signal, pod, containers, files.held(signal, &pod.pod) + grown, &written)
             });
-            candidates.collect::<Vec<_>>()
+            (candidates.collect::<Vec<_>>(), least)
         });
-        let candidates = candidates.await.unwrap_or_default();
+        let (candidates, least) = candidates.await.unwrap_or_default();
+        self.claimed = least;
         let Some(victim) = plan::victim(signal, &candidates) else {
             tracing::debug!(
                 resource = signal.resource(),

@@ -252,7 +252,7 @@ impl Registration {
 
     /// Keeps Lease and object up to date, and a connection, until `shutdown`. Ends at once if another process runs as this Node.
     pub async fn run(mut self, shutdown: CancellationToken) {
-        while let Some(Err(error)) = shutdown.run_until_cancelled(self.complete()).await {
+        while let Some(Err(error)) = shutdown.run_until_cancelled(Box::pin(self.complete())).await {
             if duplicate::is_found(&error) {
                 return tracing::error!(error = chain(&*error), "cannot register the node");
             }

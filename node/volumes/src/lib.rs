@@ -235,6 +235,15 @@ impl Volumes {
         empty_dir::bytes_in_memory(&self.folder(uid))
     }
 
+    /// What the pod's writable claims take of the node's own file system. Blocks on the disk.
+    #[doc(hidden)]
+    pub fn claimed(&self, uid: &str) -> DirectoryUsage {
+        let device = |path: &Path| rustix::fs::stat(path).ok().map(|found| found.st_dev);
+        let own =
+            self.mounted.writable_claims(uid).into_iter().filter(|path| device(path) == device(&self.root));
+        own.map(|path| DirectoryUsage::below(&path)).sum()
+    }
+
     /// Deletes the volumes of a pod that is gone. Blocks on the disk.
     pub fn remove_pod(&self, uid: &str) -> io::Result<()> {
         self.table.remove(uid);

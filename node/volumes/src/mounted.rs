@@ -125,6 +125,7 @@ type ClaimName = (String, String);
 struct Claim {
     name: ClaimName,
     folder: PathBuf,
+    read_only: bool,
 }
 
 impl Mounted {
@@ -145,12 +146,22 @@ impl Mounted {
     /// The volume is that of a claim, and lies in `folder`.
     pub(crate) fn is_of_claim(&self, uid: &str, volume: &str, claim: &ClaimRef, folder: PathBuf) {
         let name = (claim.namespace.clone(), claim.name.clone());
-        self.change(uid, volume, |entry| entry.claim = Some(Claim { name, folder }));
+        self.change(uid, volume, |entry| {
+            entry.claim = Some(Claim { name, folder, read_only: claim.read_only })
+        });
     }
 
     /// Where the volume of a claim was found before.
     pub(crate) fn folder_of_claim(&self, uid: &str, volume: &str) -> Option<PathBuf> {
         Some(self.lock().get(uid)?.get(volume)?.claim.as_ref()?.folder.clone())
+    }
+
+    /// The directories of the claims that a pod can write to.
+    pub(crate) fn writable_claims(&self, uid: &str) -> Vec<PathBuf> {
+        let pods = self.lock();
+        let claims =
+            pods.get(uid).into_iter().flat_map(HashMap::values).filter_map(|entry| entry.claim.as_ref());
+        claims.filter(|claim| !claim.read_only).map(|claim| claim.folder.clone()).collect()
     }
 
     pub(crate) fn remove(&self, uid: &str) {

@@ -1,6 +1,7 @@
 //! Measures directories periodically, and reports pods whose volumes exceed their size limit.
 
 use std::collections::HashMap;
+use std::iter::Sum;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -146,6 +147,15 @@ impl DirectoryUsage {
             is_enough(&taken)
         });
         if visited == VisitOutcome::TooDeep { UNCOUNTABLE } else { taken }
+    }
+}
+
+impl Sum for DirectoryUsage {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, one| Self {
+            bytes: sum.bytes + one.bytes,
+            files: sum.files + one.files,
+        })
     }
 }
 

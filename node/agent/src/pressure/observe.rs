@@ -67,9 +67,7 @@ impl Files {
         let of_docker = self.docker.as_ref().map(|docker| docker.pod_folder(&pod.uid));
         let folders =
             [self.volumes.folder(&pod.uid), self.logs.pod_folder(&log)].into_iter().chain(of_docker);
-        folders.map(|folder| DirectoryUsage::below(&folder)).fold(DirectoryUsage::default(), |sum, one| {
-            DirectoryUsage { bytes: sum.bytes + one.bytes, files: sum.files + one.files }
-        })
+        folders.map(|folder| DirectoryUsage::below(&folder)).sum()
     }
 }
 
