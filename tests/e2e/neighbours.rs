@@ -1,5 +1,9 @@
 //! A pod that means harm fails alone: its neighbour answers all the while. `bench/src/neighbours.rs` says how quickly.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
 use isopod_tests::{Cluster, eventually};
 
 use crate::kubectl::deploy_hello;
@@ -82,4 +86,33 @@ fn hello_answers_beside_every_attack_of_a_neighbour() {
     let restarts = "jsonpath={.items[*].status.containerStatuses[0].restartCount}";
     assert_eq!(cluster.kubectl(&["get", "pods", "-n", "hello", "-o", restarts]).ok(), "0 0 0");
     assert_eq!(cluster.kubectl(&["get", "pods", "-o", restarts]).ok(), "0", "only its requests fail");
+}
+
+#[test]
+fn a_client_of_a_service_that_stops_reading_is_closed() {
+    const BYTES: u64 = 200_000_000;
+    let cluster = Cluster::start();
+    cluster.push_guest("unruly");
+    cluster.apply(PODS);
+    cluster.await_answer("unruly", "/");
+    let mut client = TcpStream::connect(cluster.field("service/unruly", "{.spec.clusterIP}:80")).unwrap();
+    write!(client, "GET /large?{BYTES} HTTP/1.1\r\nHost: unruly\r\nConnection: close\r\n\r\n").unwrap();
+    // The kernel's table has a line for each end of the connection. Only the server's begins with the Service's address.
+    let [server, own] = [client.peer_addr(), client.local_addr()].map(|address| match address.unwrap() {
+        std::net::SocketAddr::V4(at) => {
+            format!("{:08X}:{:04X}", u32::from_ne_bytes(at.ip().octets()), at.port())
+        }
+        other => panic!("{other} is not IPv4"),
+    });
+    let is_open =
+        || std::fs::read_to_string("/proc/net/tcp").unwrap().contains(&format!("{server} {own} 01"));
+    let deadline = Instant::now() + Duration::from_secs(150);
+    // A read of a changing table can miss a line.
+    while (0..3).any(|_| is_open()) {
+        assert!(Instant::now() < deadline, "the connection stays open");
+        std::thread::park_timeout(Duration::from_secs(1));
+    }
+    let mut received = Vec::new();
+    drop(client.read_to_end(&mut received));
+    assert!(received.starts_with(b"HTTP/1.1 200") && (received.len() as u64) < BYTES, "{}", received.len());
 }
