@@ -93,9 +93,12 @@ fn a_client_of_a_service_that_stops_reading_is_closed() {
     const BYTES: u64 = 200_000_000;
     let cluster = Cluster::start();
     cluster.push_guest("unruly");
-    cluster.apply(PODS);
+    // Without root, a node cannot listen on port 80.
+    cluster.apply(&PODS.replacen("{port: 80}", "{port: 8080, targetPort: 80}", 1));
     cluster.await_answer("unruly", "/");
-    let mut client = TcpStream::connect(cluster.field("service/unruly", "{.spec.clusterIP}:80")).unwrap();
+    let address = cluster.field("service/unruly", "{.spec.clusterIP}:8080");
+    let mut client =
+        eventually("it connects", || TcpStream::connect(&address).map_err(|error| error.to_string()));
     write!(client, "GET /large?{BYTES} HTTP/1.1\r\nHost: unruly\r\nConnection: close\r\n\r\n").unwrap();
     // The kernel's table has a line for each end of the connection. Only the server's begins with the Service's address.
     let [server, own] = [client.peer_addr(), client.local_addr()].map(|address| match address.unwrap() {
