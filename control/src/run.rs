@@ -92,7 +92,7 @@ pub struct Options {
     pub registry: isopod_registry::Settings,
     /// Keeps the cluster version from rising above this one. `None` allows the newest.
     pub max_cluster_version: Option<ClusterVersion>,
-    /// What the cluster checks before it lets this member join.
+    /// Settings that the cluster checks before it lets this member join.
     #[doc(hidden)]
     pub intent: Option<&'static join::Intent>,
 }

@@ -1,4 +1,4 @@
-//! What the binary writes survives a power loss, judged by its system calls.
+//! The binary's files survive a power loss, judged by its system calls.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

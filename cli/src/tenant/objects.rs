@@ -34,7 +34,7 @@ const COUNTS: [(&str, u32); 18] = [
     ("count/httproutes.gateway.networking.k8s.io", 100),
 ];
 
-/// What exists of a tenant. An update keeps it, including changes made with other tools.
+/// The existing objects of a tenant. An update keeps them, including changes made with other tools.
 pub(super) struct Current {
     pub(super) namespace: Option<Value>,
     pub(super) quota: Option<Value>,

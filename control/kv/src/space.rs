@@ -16,7 +16,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(250);
 const POLL_PAUSE_WITHOUT_WRITES: Duration = Duration::from_secs(2);
 /// How often a member checks whether to compact its files.
 const COMPACTION_CHECK: Duration = Duration::from_secs(2);
-/// What a snapshot that is written early must leave free: one log segment of the API's store.
+/// Bytes that an early snapshot must leave free: one log segment of the API's store.
 const COMPACTION_MARGIN: u64 = 32 << 20;
 
 /// Returns the free bytes of this member's disk, and how many of them the API needs.
@@ -29,7 +29,7 @@ pub(crate) struct Space {
     written: Notify,
 }
 
-/// What the other members said last.
+/// The latest disk reports of the other members.
 #[derive(Default)]
 struct Others {
     count: usize,

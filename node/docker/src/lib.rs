@@ -106,7 +106,7 @@ struct Inner {
     data: PathBuf,
     version: String,
     architecture: String,
-    /// What the daemon can enforce, such as `name=apparmor`.
+    /// The daemon's security features, such as `name=apparmor`.
     security_options: Vec<String>,
     local: LocalPods,
     /// Whether sandboxes can, with this daemon; known from the first one on.

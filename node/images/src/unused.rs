@@ -81,7 +81,7 @@ impl Images {
         self.inner.blobs.path(digest).filter(|path| path.exists())
     }
 
-    /// What is neither `used` nor held. Blocks on the disk.
+    /// The images that are neither `used` nor held. Blocks on the disk.
     #[doc(hidden)]
     pub fn unused(&self, used: &ImagesInUse) -> io::Result<Option<Vec<Unused>>> {
         let is_complete = lock(&self.inner.held).is_complete;

@@ -12,7 +12,7 @@ use crate::facts::ServiceName;
 /// A client may have the total divided by this, which is half of the most that a Service gets.
 const CLIENT_DIVISOR: usize = 4;
 
-/// What has one share, whichever of its addresses and ports is used.
+/// The holder of one share, whichever of its addresses and ports is used.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Owner {
     Service(Arc<ServiceName>),

@@ -235,7 +235,7 @@ impl Volumes {
         empty_dir::bytes_in_memory(&self.folder(uid))
     }
 
-    /// What the pod's writable claims take of the node's own file system. Blocks on the disk.
+    /// The usage of the pod's writable claims on the node's own file system. Blocks on the disk.
     #[doc(hidden)]
     pub fn claimed(&self, uid: &str) -> DirectoryUsage {
         let device = |path: &Path| rustix::fs::stat(path).ok().map(|found| found.st_dev);

@@ -32,7 +32,7 @@ const PAUSE: Duration = Duration::from_millis(25);
 /// The most violations that are reported.
 const VIOLATIONS_MAX: usize = 10;
 
-/// What the clients have seen so far.
+/// The values that the clients have seen so far.
 #[derive(Default)]
 pub(super) struct History {
     /// The number of increments that have been sent.

@@ -147,7 +147,7 @@ pub(super) fn order(words: &[FaultKind], nodes: usize, seed: Option<u64>) -> Vec
     faults
 }
 
-/// What all faults of a drill share.
+/// The state that all faults of a drill share.
 #[derive(Clone, Copy)]
 pub(super) struct Setup<'a> {
     pub(super) outage: Duration,

@@ -115,7 +115,7 @@ impl Error {
     }
 }
 
-/// What a member does right after it has joined. The cluster checks it before the quorum changes; earlier releases ignore it.
+/// Settings that a member applies after its join. The cluster checks them before the quorum changes; earlier releases ignore them.
 #[doc(hidden)]
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

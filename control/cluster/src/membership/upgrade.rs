@@ -52,7 +52,7 @@ pub struct MemberStatus {
     pub key_value: Option<KeyValueStatus>,
 }
 
-/// What a member reports about its part in the key-value group.
+/// A member's status in the key-value group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[non_exhaustive]

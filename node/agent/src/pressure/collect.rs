@@ -16,7 +16,7 @@ use super::thresholds::{Signal, Thresholds};
 /// are deleted.
 const UNUSED_DIVISOR: u64 = 5;
 
-/// What a collection should achieve.
+/// The targets of one collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Goal {
     /// Bytes that the disk should get back.

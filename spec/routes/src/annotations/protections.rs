@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::{IGNORE, foreign_name};
 use crate::claim::Problem;
 
-/// What an annotation asks for, and the words of which its name contains one, once `-` and `_` are removed.
+/// The purpose of an annotation, and the words of which its name contains one, once `-` and `_` are removed.
 const WORDS: [(&str, &str); 6] = [
     ("client certificates", "authtls mtls mutual clientca clientcrt clientcert verifyclient tls.options"),
     ("authentication", "auth jwt oidc saml apikey allowedusers alloweddomains allowedidp"),

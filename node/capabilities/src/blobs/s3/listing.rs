@@ -6,7 +6,7 @@
 use crate::blobs::backend::has_valid_parts;
 
 /// Returns a `ListObjectsV2` response without such entries, and the first key removed that is not a folder marker.
-/// What is malformed is left for `object_store` to report.
+/// Malformed XML is left for `object_store` to report.
 pub(super) fn without_invalid_keys(mut xml: &str) -> (String, Option<String>) {
     let (mut kept, mut invalid) = (String::with_capacity(xml.len()), None);
     while let Some((before, entry, after)) = element(xml, "<Contents>", "</Contents>") {
