@@ -254,7 +254,9 @@ fn an_artifact_that_was_damaged_in_the_registry_is_not_run() {
     bytes[middle] ^= 0xff;
     std::fs::write(&blob, bytes).expect("the blob can be written");
     pod(&cluster, "damaged", "registry.local/hello:v1", "");
-    await_event(&cluster, "damaged", "digest");
+    await_event(&cluster, "damaged", "matches the digest");
+    push_hello(&cluster, "v1");
+    cluster.await_ready("damaged");
 }
 
 #[test]

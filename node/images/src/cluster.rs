@@ -35,7 +35,16 @@ impl ClusterRegistry {
         digest: &str,
     ) -> Result<BoxStream<'static, io::Result<Bytes>>, RegistryError> {
         let path = format!("/v2/{}/blobs/{digest}", image.repository());
-        let response = self.get(&path, "*/*").await?;
+        let response = self.get(&path, "*/*").await.map_err(|error| match error {
+            // Its manifest was found, so the blob is lost or damaged.
+            RegistryError::NotFound => RegistryError::Other(
+                format!(
+                    "no reachable member has a blob that matches the digest {digest}: push the image again"
+                )
+                .into(),
+            ),
+            error => error,
+        })?;
         Ok(response.into_body().into_data_stream().map_err(io::Error::other).boxed())
     }
 
