@@ -1,4 +1,4 @@
-//! Finds the commit that is being built, for `isopod version` and `/version`. It is empty if nothing names one.
+//! Finds the commit that is being built, for `isopod version` and `/version`. It is empty if it cannot be determined.
 
 #![allow(clippy::print_stdout, reason = "cargo reads its instructions from standard output")]
 

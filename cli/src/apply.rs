@@ -24,7 +24,7 @@ use crate::{error, output};
 
 /// The field manager of this command.
 const MANAGER: &str = "isopod-apply";
-/// How long a CustomResourceDefinition may take until its kind is served.
+/// Timeout for a CustomResourceDefinition's kind to be served.
 const ESTABLISHED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of `apply`.
@@ -159,7 +159,7 @@ async fn write(
     }
     let mut wanted = with_last_applied(manifest.object.clone(), kind.namespaced.then_some(namespace))?;
     let Some(current) = client::find(client, &path).await? else {
-        // An exported object has a version, which a create must not have.
+        // An exported object has a resourceVersion, which a create request must not have.
         wanted["metadata"]["resourceVersion"] = Value::Null;
         remove_nulls(&mut wanted);
         let create = Request::post(format!("{}?{query}", kind.collection(Some(namespace))));
@@ -175,7 +175,8 @@ async fn write(
     };
     let request = Request::patch(format!("{path}?{query}")).header(CONTENT_TYPE, media_type);
     let patched = client::write(client, request, &patch::since(schema, &previous, wanted.clone())).await?;
-    // Not by resourceVersion: a controller may have written between the two requests, and a dry run keeps it.
+    // Comparing resourceVersions would not work: a controller may have written between the two requests, and a dry run
+    // does not change it.
     Ok(if agree_on(&wanted, &current, &patched) { "unchanged" } else { "configured" })
 }
 
@@ -207,7 +208,7 @@ fn with_last_applied(mut object: Value, namespace: Option<&str>) -> anyhow::Resu
     Ok(object)
 }
 
-/// Whether two objects are the same in every field that `named` has, the status aside, which is not applied.
+/// Whether two objects are equal in every field that `named` has, except for the status, which is not applied.
 fn agree_on(named: &Value, one: &Value, other: &Value) -> bool {
     fn agree(named: &Value, one: &Value, other: &Value) -> bool {
         let Value::Object(named) = named else { return one == other };
@@ -217,7 +218,7 @@ fn agree_on(named: &Value, one: &Value, other: &Value) -> bool {
     fields.all(|(field, named)| agree(named, &one[field], &other[field]))
 }
 
-/// Returns when the kind that a definition defines is served, so that its objects may follow.
+/// Waits until a CustomResourceDefinition's kind is served, so that its objects can be created.
 async fn established(client: &Client, name: &str) -> anyhow::Result<()> {
     let definitions: Api<CustomResourceDefinition> = Api::all(client.clone());
     let served = await_condition(definitions, name, conditions::is_crd_established());

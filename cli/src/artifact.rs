@@ -32,10 +32,10 @@ impl Blob {
     }
 }
 
-/// What `push` stores and `run` deploys.
+/// The artifact that `push` stores and `run` deploys.
 pub(crate) struct Artifact {
     pub(crate) manifest: Blob,
-    /// The config and the layers. Of a pulled artifact, only the WebAssembly layers.
+    /// The config and the layers. A pulled artifact has only the WebAssembly layers.
     pub(crate) blobs: Vec<Blob>,
     /// The imports and exports of each WebAssembly layer.
     pub(crate) outlines: Vec<Outline>,
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn the_digest_depends_on_the_content_alone() {
-        // As released versions computed it, so that pushing an unchanged file causes no rollout.
+        // The digest must match that of released versions, so that pushing an unchanged file causes no rollout.
         let empty = Artifact::from_wasm(b"\0asm\x01\0\0\0".to_vec()).unwrap();
         assert_eq!(empty.digest(), "sha256:a405ad0b8ea4c407e1b0f441391a2897860774c98907cf9854bd3378fc312bc1");
         assert!(empty.warnings()[0].starts_with("no entry point"));

@@ -19,7 +19,7 @@ use tower::util::MapErrLayer;
 
 use crate::{output, paths};
 
-/// Which cluster a command talks to.
+/// Flags that select the cluster.
 #[derive(clap::Args, Clone, Default)]
 pub(crate) struct Connection {
     /// Kubeconfig file [default: $KUBECONFIG, else that of `isopod dev` on this machine, else ~/.kube/config, else that of

@@ -110,7 +110,7 @@ async fn of_files(args: &Args, client: &Client) -> anyhow::Result<Vec<ObjectRef>
 async fn of_target(args: &Args, client: &Client, target: Target) -> anyhow::Result<Vec<ObjectRef>> {
     let Target { kind, names } = target;
     let namespace = args.scope.resolve(client);
-    // A selector that a script left empty would select all.
+    // An empty selector, as a script might pass by mistake, would select everything.
     let names = match args.selector.as_deref().filter(|selector| !selector.trim().is_empty()) {
         None if names.is_empty() => {
             bail!(

@@ -24,7 +24,7 @@ pub(crate) fn print(error: &anyhow::Error) {
     }
 }
 
-/// The messages of the chain, without repeats. Of an API error only the message is kept, not the whole Status.
+/// The messages of the chain, without duplicates. For an API error only the message is used, not the whole Status.
 pub(crate) fn causes(error: &anyhow::Error) -> Vec<String> {
     let mut messages: Vec<String> = Vec::new();
     for cause in error.chain() {

@@ -16,7 +16,7 @@ use crate::kinds::escape;
 use crate::output::{self, Stdout, align};
 use crate::target::{self, Scope, Target};
 
-/// Asks the API for a Table.
+/// The Accept header that requests a Table.
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 /// The delay before resuming a watch that the server closed.
 const REWATCH_PAUSE: Duration = Duration::from_millis(200);
@@ -187,7 +187,7 @@ async fn watch(
 /// Prints objects and tables, keeping columns aligned across watch events.
 struct Printer<'a> {
     args: &'a Args,
-    /// Names are KIND/NAME, since there are several kinds.
+    /// Whether names are printed as KIND/NAME, because there are several kinds.
     with_kinds: bool,
     /// Column widths of the current table; empty before its first row.
     widths: Vec<usize>,
@@ -209,7 +209,7 @@ impl Printer<'_> {
         self.rows(target, tables)
     }
 
-    /// Adds rows to the current table; its header comes with the first.
+    /// Adds rows to the current table. The header is printed with the first row.
     fn rows(&mut self, target: &Target, tables: &[Value]) -> anyhow::Result<()> {
         let Some(first) = tables.iter().find(|table| !array(&table["rows"]).is_empty()) else {
             return Ok(());

@@ -115,12 +115,12 @@ impl Kind {
     }
 }
 
-/// The cluster has no such kind in that version.
+/// The error for a kind that the cluster does not serve in the requested version.
 #[derive(Debug)]
 pub(crate) struct NotServed {
     api_version: String,
     kind: String,
-    /// The versions in which it does serve that kind.
+    /// The versions in which the cluster does serve that kind.
     served: Vec<Kind>,
 }
 

@@ -21,7 +21,7 @@ use crate::client::Connection;
 use crate::output;
 use crate::target::Scope;
 
-/// How long a request is repeated while the member refuses it as unavailable or overloaded.
+/// How long a request is retried while the member rejects it as unavailable or overloaded.
 const RETRY_FOR: Duration = Duration::from_secs(6);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const RECOVERY_HINT: &str =
@@ -102,7 +102,7 @@ struct Store<'a> {
 /// Runs the subcommand.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let mut config = args.connection.config().await?;
-    // The library would repeat a 503 for minutes, also for a write that may have been applied.
+    // The client library would retry a 503 for minutes, even for a write that may have been applied.
     config.default_retry = false;
     let client = &crate::client::connect(config)?;
     match args.verb {
@@ -152,7 +152,7 @@ fn store_name(text: &str) -> Result<String, key_value::Invalid> {
     key_value::check_name(&name).map(|()| name)
 }
 
-/// The namespace, if it can stand in a path as it is.
+/// The namespace, if it can be used in a URL path without escaping.
 fn namespace<'a>(client: &'a Client, scope: &'a Scope) -> anyhow::Result<&'a str> {
     let namespace = scope.resolve(client);
     ensure!(key_value::check_name(namespace).is_ok(), "invalid namespace {namespace:?}");

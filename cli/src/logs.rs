@@ -15,7 +15,7 @@ use crate::client::{self, Connection};
 use crate::output::{self, Stdout};
 use crate::target::{self, Scope};
 
-/// The most log streams that are open at once.
+/// The maximum number of concurrent log streams.
 const PODS_MAX: usize = 64;
 /// Kinds that replace their pods, so that `--follow` has to look for new ones.
 const LONG_RUNNING: [&str; 5] = ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "Service"];

@@ -34,7 +34,7 @@ impl Manifest {
         Ok(Manifest { origin, api_version, kind, name, object })
     }
 
-    /// The namespace that it names, or else `default`.
+    /// The object's own namespace, or else `default`.
     pub(crate) fn namespace<'a>(&'a self, default: &'a str) -> &'a str {
         self.object["metadata"]["namespace"].as_str().filter(|own| !own.is_empty()).unwrap_or(default)
     }
@@ -86,7 +86,7 @@ pub(crate) fn read_each(paths: &[PathBuf], recursive: bool) -> anyhow::Result<Ve
     Ok(manifests)
 }
 
-/// In the order of their names. Links to directories are not followed, so there are no cycles.
+/// Lists files in name order. Links to directories are not followed, so there are no cycles.
 fn files(path: &Path, recursive: bool) -> std::io::Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);

@@ -11,7 +11,7 @@ use anyhow::Context as _;
 
 static CLOSED: AtomicBool = AtomicBool::new(false);
 
-/// Takes the place of [`note`] once it is set, for a log that is not plain text.
+/// Replaces [`note`] once it is set, for a log that is not plain text.
 pub(crate) static NOTES: OnceLock<fn(&str)> = OnceLock::new();
 
 /// Values of `--output`.
@@ -23,7 +23,7 @@ pub(crate) enum Format {
     Json,
 }
 
-/// Standard output, which discards what is written after its reader has gone.
+/// Standard output. Writes are discarded once the reader has closed the pipe.
 pub(crate) struct Stdout;
 
 impl Write for Stdout {
@@ -83,7 +83,7 @@ pub(crate) fn escape(text: &str, kept: &[char]) -> String {
     escaped
 }
 
-/// Indented JSON. It also escapes the C1 control characters, which JSON allows and terminals obey.
+/// Indented JSON. It also escapes the C1 control characters, which JSON allows and terminals interpret.
 pub(crate) fn json(value: &serde_json::Value) -> String {
     let escape = |character: char| match character {
         '\u{7f}'..='\u{9f}' => format!("\\u{:04x}", u32::from(character)),

@@ -36,7 +36,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     if args.reference.as_ref().is_none_or(|text| !text.contains('/')) {
         reference.repository.insert_str(0, &registry::prefix(&client, args.scope.resolve(&client)).await?);
     }
-    // Only for the note below; a user may have the right to push but not to pull.
+    // Only for the note below; a user may have permission to push but not to pull.
     let previous = registry::manifest(&client, &reference).await.ok().flatten();
     let pushed = registry::push(&client, &artifact, &reference).await;
     pushed.with_context(|| format!("cannot push {}", args.path.display()))?;

@@ -84,7 +84,7 @@ pub(crate) struct Image {
     other: serde_json::Map<String, Value>,
 }
 
-/// What a prune did.
+/// The result of a prune.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Pruned {
@@ -175,7 +175,7 @@ pub(crate) async fn prune(client: &Client, query: &str) -> anyhow::Result<Pruned
     serde_json::from_slice(response.body()).context("the registry's response is malformed")
 }
 
-/// What goes before the names of the repositories that the user creates for a namespace: `<namespace>/` or nothing.
+/// The prefix of the repositories that the user creates for a namespace: `<namespace>/` or the empty string.
 pub(crate) async fn prefix(client: &Client, namespace: &str) -> anyhow::Result<String> {
     let namespace = percent_encoding::utf8_percent_encode(namespace, percent_encoding::NON_ALPHANUMERIC);
     let response =
@@ -189,8 +189,8 @@ pub(crate) async fn prefix(client: &Client, namespace: &str) -> anyhow::Result<S
     Ok(body["prefix"].as_str().unwrap_or_default().to_owned())
 }
 
-/// The digest of a shared image, and whether it is an HTTP handler. The users of a private namespace may ask this of an image
-/// that they may run but not pull.
+/// The digest of a shared image, and whether it is an HTTP handler. Users of a private namespace may query this for an
+/// image that they may run but not pull.
 pub(crate) async fn outline(client: &Client, namespace: &str, image: &Reference) -> Option<(String, bool)> {
     let response =
         get(client, &format!("/v2/_isopod/exports?namespace={namespace}&image={image}")).await.ok()?;

@@ -247,7 +247,7 @@ async fn ingress_port(client: &Client) -> Option<u16> {
         nodes.iter().filter_map(|node| node["metadata"]["annotations"][INGRESS_ADDRESS_ANNOTATION].as_str());
     let mut addresses = addresses.filter_map(|address| address.parse::<SocketAddr>().ok());
     let is_local = |address: &SocketAddr| {
-        // The node may be on another machine, where `localhost` does not lead.
+        // The node may be on another machine, which `localhost` does not reach.
         (address.ip().is_loopback() || address.ip().is_unspecified())
             && std::net::TcpStream::connect_timeout(address, Duration::from_secs(1)).is_ok()
     };

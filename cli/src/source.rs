@@ -70,7 +70,7 @@ impl Source {
         }
     }
 
-    /// The files and directories whose changes `run --watch` rebuilds for.
+    /// The files and directories that trigger a rebuild in `run --watch`.
     pub(crate) fn inputs(&self) -> Vec<PathBuf> {
         match self {
             Source::Wasm(file) => vec![file.clone()],
@@ -86,8 +86,8 @@ fn manifest_in(directory: &Path) -> Option<PathBuf> {
 
 /// Whether an argument that could be a path or an image reference is a path.
 ///
-/// A bare word such as `nginx` is an image, unless a project or a WebAssembly file of that name exists. Anything else that
-/// exists is a path: as an image, `services/web` would belong to whoever has the account `services` on Docker Hub.
+/// A bare word such as `nginx` is an image, unless a project or a WebAssembly file of that name exists. Anything else
+/// that exists is a path: as an image, `services/web` would come from the Docker Hub account `services`.
 pub(crate) fn is_path(argument: &str) -> bool {
     let path = Path::new(argument);
     let is_wasm = || {

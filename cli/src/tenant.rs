@@ -48,7 +48,7 @@ enum Verb {
     Kubeconfig(Access),
 }
 
-/// Whose kubeconfig is printed, and what it holds.
+/// Flags that select the tenant and configure its kubeconfig.
 #[derive(clap::Args)]
 struct Access {
     /// Name of the tenant, its namespace and its registry prefix

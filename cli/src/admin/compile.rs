@@ -9,7 +9,7 @@ use isopod_node::runtime::{self, Compiler, Config, Options, Runtime, Scheduling}
 
 /// The hidden command that a compiler process runs.
 pub(crate) const COMMAND: &str = "compile-for-node";
-/// Memory limit of a compiler process. A Python interpreter with its libraries needs a fifth of it.
+/// Memory limit of a compiler process. Compiling a Python interpreter with its libraries needs a fifth of it.
 const MEMORY_BYTES: u64 = 2 << 30;
 /// Keeps mimalloc from reserving address space up front.
 const ENVIRONMENT: &[(&str, &str)] = &[("MIMALLOC_ARENA_RESERVE", "0")];
@@ -54,7 +54,7 @@ pub(crate) fn run(args: &Args) -> ExitCode {
 
 /// Starts the runtime of this process; compiled code is cached in `code`.
 pub(crate) fn runtime(code: PathBuf, args: &RuntimeArgs) -> anyhow::Result<Runtime> {
-    // Still names this binary after an upgrade has replaced the file.
+    // This path still refers to the running binary after an upgrade has replaced the file.
     let program = PathBuf::from("/proc/self/exe");
     let compiler = Some(Compiler { program, verb: COMMAND, memory: MEMORY_BYTES, environment: ENVIRONMENT });
     let compile_time = Duration::from_secs(args.compile_cpu_seconds);

@@ -51,14 +51,14 @@ pub(crate) fn matches(command: Command) -> ArgMatches {
 pub(super) fn read(path: &Path) -> anyhow::Result<Table> {
     let text = std::io::read_to_string(std::fs::File::open(path)?.take(FILE_BYTES_MAX + 1))?;
     ensure!(text.len() as u64 <= FILE_BYTES_MAX, "it is larger than {FILE_BYTES_MAX} bytes");
-    // The parser's own rendering quotes the line, which may hold a token.
+    // The parser's own error message quotes the line, which may contain a token.
     text.parse().map_err(|error: toml::de::Error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         anyhow!("line {} is not valid TOML: {}", before.matches('\n').count() + 1, error.message())
     })
 }
 
-/// The arguments for those settings that are not `given` already.
+/// Converts the settings that are not already `given` into arguments.
 fn to_arguments(table: &Table, command: &Command, given: &ArgMatches) -> anyhow::Result<Vec<String>> {
     let mut arguments = Vec::new();
     for (key, value) in table {

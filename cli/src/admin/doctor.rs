@@ -1,4 +1,4 @@
-//! `isopod doctor`: gathers facts about a cluster or this machine, and prints what [`checks`] makes of them.
+//! `isopod doctor`: gathers facts about a cluster or this machine, and prints the findings of [`checks`].
 
 mod checks;
 mod key_value;
@@ -102,7 +102,7 @@ fn local(ports: &[u16], data_dir: &Path) -> anyhow::Result<Vec<Finding>> {
 
 async fn cluster(connection: &Connection) -> anyhow::Result<Vec<Finding>> {
     let mut config = connection.config().await?;
-    // A 503 says what is wrong; the library would repeat the request until it times out.
+    // A 503 response describes the problem; the client library would retry the request until it times out.
     config.default_retry = false;
     let client = client::connect(config.clone())?;
     // First, because an expired certificate explains why nothing else works.
@@ -146,7 +146,7 @@ async fn node(client: &Client, node: &Value, leases: &[Value], window: Window) -
     findings
 }
 
-/// The CA and the client certificate in the kubeconfig. Of a bundle, the certificate that lasts longest counts.
+/// Checks the CA and the client certificate in the kubeconfig. For a bundle, the certificate that expires last counts.
 fn certificates(config: &kube::Config) -> Vec<Finding> {
     let seconds_left = |der: &[u8]| {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
@@ -176,7 +176,7 @@ async fn text(client: &Client, path: &str) -> anyhow::Result<String> {
     Ok(client.request_text(Request::get(path).body(Vec::new())?).await?)
 }
 
-/// Runs a request with a timeout, and notes when it began and ended. An error has all of its causes.
+/// Runs a request with a timeout, and records when it began and ended. An error includes all of its causes.
 async fn timed<T>(request: impl Future<Output = anyhow::Result<T>>) -> (anyhow::Result<T>, Window) {
     let began = Timestamp::now().as_millisecond();
     let outcome =

@@ -40,7 +40,7 @@ use super::local_cluster::{pod_range, split};
 use crate::output::{self, Format};
 use crate::{apply, duration, signals};
 
-/// The namespace of the writes.
+/// The namespace that the load generator writes to.
 const WRITES: &str = "isopod-drill";
 /// The default of `--max-failed` for the user's own application.
 const FAILED_PERCENT_MAX: f64 = 1.0;
@@ -123,7 +123,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     }
     let application = Box::pin(Application::load(&args.application, args.nodes)).await?;
     if let Some(file) = &args.report {
-        // Fails before the drill instead of after it, and leaves no earlier report that could be taken for this one.
+        // Fails before the drill instead of after it, and leaves no earlier report that could be mistaken for this one.
         std::fs::write(file, "The drill did not finish.\n")
             .with_context(|| format!("cannot write {}", file.display()))?;
     }

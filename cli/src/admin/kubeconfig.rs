@@ -63,7 +63,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
 }
 
 fn merge(entry: &Entry<'_>, file: &Path) -> anyhow::Result<()> {
-    // A symbolic link stays one.
+    // Resolve symbolic links, so that the target is replaced and the link is preserved.
     let file = std::fs::canonicalize(file).or_else(|_| std::path::absolute(file))?;
     let merged = entry.merge_into(&ca::read_private(&file)?.unwrap_or_default())?;
     file.parent().map(std::fs::create_dir_all).transpose()?;

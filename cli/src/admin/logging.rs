@@ -49,7 +49,7 @@ impl Rotating {
 }
 
 impl Write for Rotating {
-    /// The logger writes a line at a time, so none is in two files.
+    /// The logger writes one line per call, so no line is split across two files.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.bytes > 0 && self.bytes + line.len() as u64 > self.bytes_max {
             self.rotate()?;

@@ -66,7 +66,7 @@ impl MemberDir {
     }
 }
 
-/// Refuses `/var/lib/isopod` in place of `/var/lib/isopod/server`.
+/// Rejects the parent of a data directory, such as `/var/lib/isopod` in place of `/var/lib/isopod/server`.
 pub(super) fn check_is_no_parent(data_dir: &Path) -> anyhow::Result<()> {
     let (child, has) = (data_dir.join("server"), |directory: &Path, name| directory.join(name).exists());
     ensure!(

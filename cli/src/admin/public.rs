@@ -40,7 +40,7 @@ fn range(text: &str) -> Result<IpNet, String> {
     range.map_err(|_| "expected an address or a range, such as 192.0.2.7 or 10.0.0.0/8".to_owned())
 }
 
-/// The lines of a startup banner, each with its newline.
+/// The lines for the startup banner, each ending in a newline.
 pub(crate) fn banner(addresses: Addresses) -> String {
     let both = [("http", addresses.http), ("https", addresses.https)].into_iter();
     both.filter_map(|(scheme, address)| Some(format!("  public   {scheme}://{}\n", address?))).collect()

@@ -190,7 +190,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     member.and(foreground)
 }
 
-/// Before a join, checks what this machine can check, and returns what the cluster must check.
+/// Runs the local checks before a join, and returns the settings that the cluster must check.
 async fn intent(
     config: &Config,
     pods: Option<ipnet::Ipv4Net>,
@@ -222,7 +222,7 @@ async fn check_addresses(
     Ok(pods.map_or(Ok(()), |pods| plan.check_range(&Owner::Pods, pods))?)
 }
 
-/// `host:port` at which the node in this process reaches the API. A new node takes the address that routes there.
+/// `host:port` at which the node in this process reaches the API. A new node uses the local address that routes there.
 fn own_api(config: &Config) -> String {
     if !config.listen.ip().is_unspecified() {
         return config.listen.to_string();

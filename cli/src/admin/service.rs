@@ -1,6 +1,6 @@
-//! What `server` and `node` share as long-running processes: flags, notifications to systemd, and restarts.
+//! Code shared by the long-running `server` and `node` commands: flags, notifications to systemd, and restarts.
 //!
-//! SIGHUP executes the binary again in this process. SIGUSR2, which the units send for `systemctl restart`, gives the
+//! SIGHUP executes the binary again in this process. SIGUSR2, which the units send for `systemctl restart`, passes the
 //! listeners to systemd and exits. Either way the node's pods stay assigned to it and its ports stay open.
 
 use std::ffi::OsString;
@@ -31,10 +31,10 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lets connections that were just accepted send their first request, before idle ones are closed.
 const SETTLE: Duration = Duration::from_millis(200);
 
-/// Lets the runtime pass on a signal that its handler has just caught.
+/// Time for the runtime to deliver a signal that its handler has just caught.
 const SIGNAL_DELIVERY: Duration = Duration::from_millis(10);
 
-/// What to do once the command has stopped.
+/// The restart to perform once the command has stopped, if any.
 static RESTART: Mutex<Option<Restart>> = Mutex::new(None);
 
 struct Restart {
@@ -45,7 +45,8 @@ struct Restart {
 }
 
 impl Restart {
-    /// Applies the signals that came since the restart began. From here on they end the process, so that none is lost.
+    /// Applies the signals received since the restart began. From here on they terminate the process, so that none is
+    /// lost.
     async fn confirm(mut self) -> Option<Restart> {
         for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGUSR2] {
             #[expect(unsafe_code, reason = "tokio never uninstalls a handler")]
@@ -143,7 +144,7 @@ fn hide_token() -> anyhow::Result<()> {
     Err(error).context("cannot hide --token from the process list: set ISOPOD_TOKEN instead")
 }
 
-/// Tells systemd that the process is ready.
+/// Notifies systemd that the process is ready.
 pub(super) fn ready() {
     notify(&[NotifyState::Ready]);
 }
@@ -154,7 +155,7 @@ fn notify(state: &[NotifyState<'_>]) {
     }
 }
 
-/// Resolves when the command must stop: for good, or for a restart.
+/// Resolves when the command must stop, either permanently or for a restart.
 pub(super) async fn stop_requested() {
     // Cancel-safe: a restart takes effect only in a step that does not wait.
     tokio::select! {
@@ -171,7 +172,7 @@ async fn restart_requested() {
         [SignalKind::hangup(), SignalKind::terminate(), SignalKind::interrupt(), SignalKind::user_defined2()]
             .map(|kind| signal(kind).expect("these signals can be handled on Linux"));
     loop {
-        // Cancel-safe: a signal that loses stays pending.
+        // Cancel-safe: the signal of the branch that is not selected stays pending.
         let by_systemd = tokio::select! {
             _ = hangup.recv() => false,
             _ = user.recv() => is_under_systemd(),
@@ -194,14 +195,14 @@ async fn restart_requested() {
             }
             Err(error) => {
                 tracing::error!(error = format!("{error:#}"), "not restarting");
-                // `systemctl reload` waits for it.
+                // `systemctl reload` waits for the readiness notification.
                 ready();
             }
         }
     }
 }
 
-/// The command line of this process. The binary is found by its name again, so a replaced file or link is followed.
+/// The command line of this process. The binary is looked up by name again, so a replaced file or link takes effect.
 fn next_command() -> Command {
     let mut arguments = std::env::args_os();
     let mut command = Command::new(arguments.next().unwrap_or_else(|| OsString::from("isopod")));

@@ -92,7 +92,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     }
 }
 
-/// Names what a snapshot does not contain and the restored directory lacks.
+/// Reports data that a snapshot does not contain and that the restored directory lacks.
 fn note_missing(data_dir: &Path) -> anyhow::Result<()> {
     for (name, content, otherwise) in [
         (

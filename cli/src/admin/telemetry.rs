@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use isopod_telemetry::{Config, Telemetry};
 
-/// What is recorded of single requests.
+/// Flags for per-request logging and tracing.
 #[derive(clap::Args, Clone)]
 #[group(skip)]
 pub(crate) struct Args {

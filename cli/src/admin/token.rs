@@ -88,7 +88,6 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     }
 }
 
-/// A new token.
 pub(crate) struct NewToken {
     /// The value for `--token`.
     pub(crate) token: JoinToken,

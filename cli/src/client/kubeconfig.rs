@@ -11,7 +11,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-/// Merges the files of a `$KUBECONFIG` list. The first to set something wins, and missing files are skipped.
+/// Merges the files of a `$KUBECONFIG` list. The first file that sets a value wins, and missing files are skipped.
 pub(super) fn read_list(list: &OsStr) -> anyhow::Result<Kubeconfig> {
     let files: Vec<_> =
         std::env::split_paths(list).filter(|file| file.try_exists().unwrap_or(true)).collect();

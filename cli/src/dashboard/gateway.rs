@@ -79,7 +79,7 @@ impl Gateway {
             }
             match self.listener.accept().await {
                 Ok((stream, _)) => drop(connections.spawn(serve(stream, Arc::clone(&self.shared)))),
-                // Out of file descriptors, or the client has already left.
+                // Out of file descriptors, or the client has already disconnected.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         }
@@ -114,7 +114,7 @@ impl Shared {
         };
         let headers = response.headers_mut();
         headers.remove(header::SET_COOKIE);
-        // It would make the browser ask for a password.
+        // This header would make the browser prompt for a password.
         headers.remove(header::WWW_AUTHENTICATE);
         if !is_asset {
             headers.insert(

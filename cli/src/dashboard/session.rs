@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 /// How long a browser stays signed in.
 const SESSION_TTL: Duration = Duration::from_secs(12 * 3600);
 
-/// Only the hash is kept and compared, so the comparison's timing reveals nothing about the secret.
+/// Only the hash is stored and compared, so the comparison's timing reveals nothing about the secret.
 struct Secret {
     hash: Vec<u8>,
     /// On the wall clock, which also advances while the machine is suspended.
@@ -35,13 +35,13 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// A session that nobody has signed in to, and the code that does so.
+    /// Returns a session that is not signed in yet, and its sign-in code.
     pub(super) fn new(now: SystemTime, link_ttl: Duration) -> (Session, String) {
         let (code, text) = Secret::new(now, link_ttl);
         (Session { code: Some(code), token: None }, text)
     }
 
-    /// Returns the session token if `code` is right, unused and not expired.
+    /// Returns the session token if `code` is correct, unused and not expired.
     pub(super) fn sign_in(&mut self, code: &str, now: SystemTime) -> Option<String> {
         self.code.take_if(|secret| secret.accepts(code, now))?;
         let (token, text) = Secret::new(now, SESSION_TTL);

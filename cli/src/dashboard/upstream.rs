@@ -38,7 +38,7 @@ impl Upstream {
         Upstream { connection, state: Mutex::default() }
     }
 
-    /// Sends a request once. The page repeats reads, and a write must not be repeated.
+    /// Sends a request once. The page retries reads itself, and a write must not be retried.
     pub(super) async fn send(&self, request: Request<Body>) -> anyhow::Result<Response<Body>> {
         let is_heartbeat = request.uri().path() == VIEWER_PATH;
         let (client, failures) = Box::pin(self.client()).await?;

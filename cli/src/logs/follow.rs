@@ -34,7 +34,7 @@ enum Stream {
 
 /// The runs of a workload at one time.
 struct Snapshot {
-    /// Each run, and whether it is still going.
+    /// Each run, and whether it is still running.
     runs: HashMap<Run, bool>,
     /// Whether lines need the name of their pod.
     is_replicated: bool,
@@ -109,7 +109,7 @@ async fn read(pods: &Api<Pod>, run: Run, params: LogParams, with_name: bool) -> 
     (run, result)
 }
 
-/// Whether reading again cannot help: the user lacks the right, a flag is invalid, or the output cannot be written.
+/// Whether retrying cannot help: the user lacks permission, a flag is invalid, or the output cannot be written.
 fn is_fatal(error: &anyhow::Error) -> bool {
     let is_refused = matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if matches!(status.code, 401 | 403 | 422));
     is_refused || error.chain().next().is_some_and(|first| first.is::<std::io::Error>())

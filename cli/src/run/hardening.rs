@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, Client};
 use serde_json::{Value, json};
 
-/// False too if the user may not read the namespace: the API's warning then says what is missing.
+/// Also false if the user may not read the namespace; the API's warning then reports what is missing.
 pub(super) async fn is_required(client: &Client, namespace: &str) -> bool {
     let api = Api::<Namespace>::all(client.clone());
     let (own, system) = tokio::join!(api.get(namespace), api.get(SYSTEM_NAMESPACE));

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// The size of a claim that `--volume` creates.
 const CLAIM_SIZE: &str = "1Gi";
 
-/// What is deployed.
+/// The workload to deploy.
 pub(super) struct Workload {
     pub(super) name: String,
     pub(super) image: String,
@@ -23,7 +23,7 @@ pub(super) struct Workload {
     pub(super) application: Option<Application>,
 }
 
-/// The flags that shape the objects.
+/// The flags that configure the objects.
 #[derive(clap::Args, Clone)]
 pub(super) struct Flags {
     /// Container port, exposed on port 80 of a Service [default: 80 for an HTTP component, otherwise no Service]

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{client, output};
 
-/// The flags that shape the Ingress.
+/// The flags that configure the Ingress.
 #[derive(clap::Args, Clone)]
 #[group(skip)]
 pub(super) struct Flags {
@@ -27,7 +27,7 @@ fn host_name(text: &str) -> Result<String, String> {
 }
 
 impl Flags {
-    /// The Ingress for the Service `name`, if one is wanted.
+    /// The Ingress for the Service `name`, if the flags request one.
     pub(super) fn ingress(&self, name: &str, has_service: bool) -> anyhow::Result<Option<Value>> {
         if self.host.is_empty() {
             return Ok(None);

@@ -24,7 +24,7 @@ const MIN_UPTIME: Duration = Duration::from_secs(1);
 #[derive(Debug, PartialEq, Eq)]
 enum State {
     Progressing,
-    /// Not progressing, for a reason that may pass.
+    /// Not progressing, for a reason that may be temporary.
     Blocked,
     Failed,
     Complete,
@@ -114,7 +114,7 @@ fn has_failed(pod: &Value) -> bool {
 
 fn is_blocked(pod: &Value, events: &[Value]) -> bool {
     let mut own = events.iter().filter(|event| event["involvedObject"]["uid"] == pod["metadata"]["uid"]);
-    // Each retry pulls the image again, so only a compilation or a start shows that a failure has passed.
+    // Each retry pulls the image again, so only a compilation or a start shows that a failure is resolved.
     let last = own.rfind(|event| matches!(text(&event["reason"]), "FailedMount" | "Compiling" | "Created"));
     condition(pod, "PodScheduled") == "False"
         || (!is_ready(pod) && last.is_some_and(|event| event["reason"] == "FailedMount"))

@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const FILES_MAX: usize = 20_000;
 /// Directories that builds write to. Hidden files are skipped too.
 const IGNORED: [&str; 6] = ["target", "node_modules", "dist", "build", "venv", "__pycache__"];
-/// The current image and those that a Deployment can roll back to by default.
+/// The number of images to keep: the current one and those that a Deployment can roll back to by default.
 const IMAGES_KEPT: usize = 11;
 
 /// The modification time and size of each input.
@@ -103,7 +103,7 @@ async fn deploy(
     Ok(workload)
 }
 
-/// Deletes the oldest images of this process that no ReplicaSet of the namespace names.
+/// Deletes the oldest images pushed by this process that no ReplicaSet in the namespace references.
 async fn prune(deployer: &Deployer<'_>, pushed: &mut VecDeque<Reference>) {
     let sets = crate::kinds::Kind::of::<k8s_openapi::api::apps::v1::ReplicaSet>()
         .collection(Some(&deployer.namespace));

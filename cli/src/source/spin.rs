@@ -34,7 +34,7 @@ impl SpinProject {
         let manifest = Manifest::parse(&text).with_context(invalid)?;
         let path = std::path::absolute(path)?;
         let project = SpinProject { directory: path.with_file_name("").canonicalize()?, path, manifest };
-        // Before any build, which may take minutes.
+        // Validate before building, which may take minutes.
         project.application().validate().with_context(invalid)?;
         project.manifest.check_keys().with_context(invalid)?;
         Ok(project)
@@ -44,7 +44,7 @@ impl SpinProject {
         self.manifest.application.name.clone()
     }
 
-    /// The manifest, and of each component the directories of its files and of what its build watches.
+    /// The manifest, and for each component the directories of its files and of its build's watch patterns.
     pub(super) fn inputs(&self) -> Vec<PathBuf> {
         let mut inputs = vec![self.path.clone()];
         for component in self.manifest.component.values() {

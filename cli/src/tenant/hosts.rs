@@ -12,8 +12,8 @@ pub(super) fn parse(text: &str) -> Result<String, String> {
     host::parse_reservation(text).map(|patterns| patterns.join(","))
 }
 
-/// Refuses a host that another namespace has reserved, or that would take a part of another tenant's wildcard. A wildcard
-/// of a namespace that is no tenant may be divided among tenants. Hosts that the tenant has already are not checked.
+/// Rejects a host that another namespace has reserved, or that another tenant's wildcard covers. A wildcard of a
+/// non-tenant namespace may be divided among tenants. Hosts that the tenant already has are not checked.
 pub(super) fn check_free(tenant: &str, wanted: &str, namespaces: &[Value]) -> anyhow::Result<()> {
     let reserved = |namespace: &Value| -> Vec<String> {
         let list = namespace["metadata"]["annotations"][HOSTS].as_str().unwrap_or_default();

@@ -5,14 +5,15 @@ use isopod_routes::annotations::HOSTS;
 use isopod_spec::quantity::Amount;
 use serde_json::{Value, json};
 
-/// On a tenant's Namespace, with its name.
+/// The label on a tenant's Namespace; its value is the tenant's name.
 pub(super) const LABEL: &str = "isopod.dev/tenant";
 /// The name of the objects in that namespace.
 pub(super) const OBJECT_NAME: &str = "tenant";
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-/// Bounds on other objects, so that a tenant cannot fill the store. Node ports and load balancers take ports of every node.
+/// Count quotas for other objects, so that a tenant cannot fill the store. Node ports and load balancers use ports on
+/// every node.
 const COUNTS: [(&str, u32); 18] = [
     ("services", 100),
     ("services.nodeports", 0),
@@ -80,7 +81,7 @@ fn ceiling(text: &str) -> Result<String, String> {
 }
 
 impl Limits {
-    /// The objects in the order in which they are applied: the limits first, the rights last.
+    /// The objects in the order in which they are applied: the limits first, the permissions last.
     pub(super) fn objects(&self, tenant: &str, current: &Current, edit_rules: &[Value]) -> Vec<Value> {
         let metadata = json!({ "name": OBJECT_NAME });
         let defaults = json!({
@@ -158,7 +159,7 @@ impl Limits {
     }
 }
 
-/// Allows the namespace's own pods, and whatever is not a pod. External hosts still need an egress rule.
+/// Allows the namespace's own pods and all non-pod peers. External hosts still need an egress rule.
 fn network_policy() -> Value {
     let peers = json!([{ "podSelector": {} }, { "ipBlock": { "cidr": "0.0.0.0/0" } }, { "ipBlock": { "cidr": "::/0" } }]);
     json!({
@@ -172,7 +173,8 @@ fn network_policy() -> Value {
     })
 }
 
-/// The rules of `edit`, and the tenant's repositories. Policies only add, so whoever can write one can leave the namespace.
+/// The rules of `edit`, plus access to the tenant's repositories. NetworkPolicies are read-only: they are additive, so
+/// a tenant that could write one could lift its own isolation.
 fn rules(edit_rules: &[Value]) -> Vec<Value> {
     let without_policies = |rule: &Value| {
         let mut rule = rule.clone();

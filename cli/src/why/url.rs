@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::client;
 
-/// The explanation, in the order in which a request passes the parts.
+/// The explanation, in the order in which a request passes through the components.
 pub(super) async fn sentences(client: &Client, namespace: &str, url: &str) -> anyhow::Result<Vec<String>> {
     let invalid = || format!("{url:?} is not a URL such as https://shop.example.com/cart");
     let uri: Uri = url.parse().with_context(invalid)?;
@@ -66,7 +66,7 @@ pub(super) async fn sentences(client: &Client, namespace: &str, url: &str) -> an
     Ok(lines)
 }
 
-/// The router with all that the user may read, and the objects that name the host.
+/// The router, built from all objects that the user may read, and the objects that name the host.
 async fn read(
     client: &Client,
     namespace: &str,
@@ -98,7 +98,7 @@ async fn read(
     Ok((router, named))
 }
 
-/// What a user who is confined to a namespace can know of a kind.
+/// The objects of a kind that are visible to a user who is confined to a namespace.
 async fn own_objects(client: &Client, namespace: &str, kind: Kind) -> Vec<Value> {
     match kind {
         Kind::IngressClass | Kind::GatewayClass => vec![json!({

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 const MIB: u64 = 1 << 20;
-/// A member's connections may use half of this.
+/// The recommended minimum for the open file limit. A member's connections may use half of it.
 const OPEN_FILES_MIN: u64 = 32_768;
 /// The age of a healthy node's Lease, with room for a slow renewal.
 const LEASE_AGE_MS: i64 = 20_000;
@@ -23,7 +23,7 @@ pub(super) enum Level {
     Error,
 }
 
-/// The result of one check of one thing.
+/// The result of one check on one subject.
 #[derive(Debug, Serialize)]
 pub(super) struct Finding {
     pub(super) level: Level,
@@ -100,7 +100,7 @@ pub(super) fn certificate(subject: &str, seconds_left: i64, warn_days: i64, reme
     finding(level(seconds_left <= 0, days < warn_days), "certificates", subject, message, remedy)
 }
 
-/// `time` was read from another machine's clock during `window`.
+/// Checks clock skew. `time` was read from another machine's clock during `window`.
 fn clock(subject: &str, time: i64, window: Window) -> Finding {
     let (ahead, behind) = (time.saturating_sub(window.ended), window.began.saturating_sub(time));
     let seconds = ahead.max(behind).max(0) / 1000;
@@ -161,7 +161,7 @@ fn version(subject: &str, status: &MemberStatus) -> Finding {
     finding(level(false, current < newest), "versions", subject, message, remedy)
 }
 
-/// The Raft connections from one member to those that run.
+/// Checks the Raft connections from one member to the other running members.
 fn peer_ports(subject: &str, status: &MemberStatus, reports: &[MemberReport]) -> Vec<Finding> {
     let others = reports.iter().filter(|other| other.id != status.id && other.status.is_ok());
     let each = others.map(|MemberReport { id, record, .. }| {

@@ -6,7 +6,7 @@ use super::checks::{Finding, Level, finding};
 
 const CHECK: &str = "key-value";
 
-/// Nothing before the first write, and nothing about members that do not report the group.
+/// Returns no findings before the first write, and ignores members that do not report the group.
 pub(super) fn findings(reports: &[MemberReport]) -> Vec<Finding> {
     let known =
         reports.iter().filter_map(|report| Some((report, report.status.as_ref().ok()?.key_value.as_ref()?)));

@@ -14,7 +14,7 @@ use crate::registry::{self, Reference};
 use crate::source::Source;
 use crate::{apply, client};
 
-/// The namespace of objects that name none.
+/// The namespace of objects that do not specify one.
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
 /// The Service that the drill adds in front of the same pods, on a port that needs no privileges.
 const SERVICE: &str = "isopod-drill";
@@ -44,11 +44,11 @@ pub(super) struct Application {
     pub(super) target: Target,
 }
 
-/// What the load generator requests.
+/// The target of the load generator's requests.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Target {
     pub(super) host: String,
-    /// With the query.
+    /// Includes the query string.
     pub(super) path: String,
     namespace: String,
     selector: Value,

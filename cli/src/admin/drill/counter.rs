@@ -1,7 +1,9 @@
-//! Increments and reads one counter of the key-value store through all members, and checks that the history is linearizable.
+//! Increments and reads one counter of the key-value store through all members, and checks that the history is
+//! linearizable.
 //!
-//! A counter's values give the order of its operations, so the check needs no search. No operation may show less than one
-//! that ended before it began, or more than the increments begun so far, and no two increments may return the same value.
+//! A counter's values give the order of its operations, so the check needs no search. No operation may return less than
+//! one that ended before it began, or more than the increments begun so far, and no two increments may return the same
+//! value.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,11 +27,11 @@ use super::{RECOVERY_TIMEOUT, WRITES, pods};
 
 const STORE: &str = "drill";
 const KEY: &str = "counter";
-/// The number of clients that increment, and of those that read.
+/// The number of incrementing clients, and also of reading clients.
 const CLIENTS: usize = 2;
 /// A client's pause between two calls.
 const PAUSE: Duration = Duration::from_millis(25);
-/// The most violations that are reported.
+/// The maximum number of violations to report.
 const VIOLATIONS_MAX: usize = 10;
 
 /// The values that the clients have seen so far.
@@ -39,14 +41,14 @@ pub(super) struct History {
     begun: i64,
     /// The result of each acknowledged increment.
     acknowledged: BTreeSet<i64>,
-    /// The highest value that any operation has shown.
+    /// The highest value that any operation has returned.
     highest: i64,
     reads: usize,
     violations: Vec<String>,
 }
 
 impl History {
-    /// `floor` is what `highest` was when the increment began.
+    /// Records an increment. `floor` is the value of `highest` when it began.
     fn incremented(&mut self, floor: i64, value: i64) {
         if !self.acknowledged.insert(value) || value <= floor {
             self.violated(format!(
@@ -57,7 +59,7 @@ impl History {
         self.saw(value);
     }
 
-    /// `floor` is what `highest` was when the read began.
+    /// Records a read. `floor` is the value of `highest` when it began.
     fn read(&mut self, floor: i64, value: i64) {
         self.reads += 1;
         if value < floor {
@@ -132,7 +134,7 @@ impl Counter {
         self.shared.history().judge()
     }
 
-    /// Completes the increments under way, after which every member must show exactly their number.
+    /// Completes the in-flight increments. Every member must then report exactly the total number of increments.
     pub(super) async fn settle(&mut self) -> anyhow::Result<()> {
         self.shared.stop.cancel();
         let settled = async {
@@ -161,7 +163,7 @@ impl Shared {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Repeats each increment under one request ID until a member acknowledges it, as nodes do.
+    /// Retries each increment with the same request ID until a member acknowledges it, as nodes do.
     async fn keep_incrementing(self: Arc<Self>, mut member: usize) {
         let mut id = RequestId { session: rand::random(), sequence: 0, since: 0 };
         let path = key_value::write_path(WRITES, STORE);
@@ -196,7 +198,7 @@ impl Shared {
         }
     }
 
-    /// Returns whether the member answered.
+    /// Returns whether the member responded.
     async fn read(&self, member: usize) -> bool {
         let request = ReadRequest { reads: vec![Read::Get(vec![KEY.into()])] };
         let floor = self.history().highest;

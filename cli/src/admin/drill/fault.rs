@@ -16,7 +16,7 @@ use crate::admin::member;
 
 /// How long `pause-leader` lasts.
 const PAUSE: Duration = Duration::from_secs(3);
-/// How many members join or leave in a fault, so that odd numbers stay odd.
+/// How many members join or leave in a fault, so that an odd member count stays odd.
 const STEP: usize = 2;
 
 /// Values of `--faults`.
@@ -74,7 +74,6 @@ impl std::fmt::Display for FaultKind {
     }
 }
 
-/// One fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     KillLeader,
@@ -133,7 +132,7 @@ pub(super) fn order(words: &[FaultKind], nodes: usize, seed: Option<u64>) -> Vec
     }
     let Some(mut state) = seed else { return faults };
     let is_fixed = |fault: &Fault| matches!(fault, Fault::Grow | Fault::Shrink);
-    // Fisher and Yates, with the numbers of splitmix64.
+    // Fisher-Yates shuffle, with splitmix64 as the generator.
     for part in faults.split_mut(is_fixed) {
         for last in (1..part.len()).rev() {
             state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -86,7 +86,7 @@ impl Fleet {
         gone.process.ended().await
     }
 
-    /// Clients of all members, as they change.
+    /// Subscribes to the current list of member clients.
     pub(super) fn clients(&self) -> watch::Receiver<Vec<Client>> {
         self.clients.subscribe()
     }
@@ -95,7 +95,7 @@ impl Fleet {
         self.clients.send_replace(self.members.iter().map(|member| member.client.clone()).collect());
     }
 
-    /// A client of a member that runs.
+    /// A client of a running member.
     pub(super) fn client(&self) -> Client {
         let running = self.members.iter().find(|member| member.process.is_running());
         running.unwrap_or(&self.members[0]).client.clone()
@@ -231,7 +231,7 @@ impl Process {
         self.child.is_some()
     }
 
-    /// SIGKILL; returns when the process is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(super) async fn kill(&mut self) -> anyhow::Result<()> {
         let mut child = self.child.take().with_context(|| format!("{} is not running", self.name))?;
         child.kill().await.with_context(|| format!("cannot kill {}", self.name))

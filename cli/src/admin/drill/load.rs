@@ -18,13 +18,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::application::Target;
 
-/// Clients that send requests, each one after the other, and their pace.
+/// The number of clients, each of which sends its requests sequentially.
 const CLIENTS: usize = 8;
 const REQUEST_EVERY: Duration = Duration::from_millis(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// A write is begun this often, when the one before was acknowledged.
+/// Interval between writes. A write starts only after the previous one was acknowledged.
 const WRITE_EVERY: Duration = Duration::from_millis(5);
-/// A read is begun this often.
+/// Interval between reads.
 const READ_EVERY: Duration = Duration::from_millis(20);
 /// After this timeout the client moves to the next member.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ struct Lists {
     refused: Vec<String>,
 }
 
-/// A request that has ended.
+/// A completed request.
 #[derive(Debug, Clone)]
 pub(super) struct Request {
     pub(super) sent: Instant,
@@ -64,22 +64,22 @@ impl Results {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Requests that were sent from `since` on.
+    /// Requests that were sent at or after `since`.
     pub(super) fn requests_since(&self, since: Instant) -> Vec<Request> {
         self.lists().requests.iter().filter(|request| request.sent >= since).cloned().collect()
     }
 
-    /// Requests that had an answer, or failed, from `since` on; also those sent before.
+    /// Requests that completed or failed at or after `since`, including those sent earlier.
     pub(super) fn ended_since(&self, since: Instant) -> Vec<Request> {
         self.lists().requests.iter().filter(|request| request.ended >= since).cloned().collect()
     }
 
-    /// The first write that was begun from `since` on.
+    /// The first write that started at or after `since`.
     pub(super) fn write_after(&self, since: Instant) -> Option<Write> {
         self.lists().writes.iter().find(|write| write.begun >= since).copied()
     }
 
-    /// The newest write that everybody must have by now.
+    /// The newest write that every member must have by now.
     fn older_write(&self) -> Option<u64> {
         let lists = self.lists();
         let all_have = |write: &&Write| write.acknowledged.elapsed() >= SEEN_AFTER;
@@ -124,7 +124,7 @@ async fn send_requests(
     results: Results,
     stop: CancellationToken,
 ) {
-    // A client of its own, so that each has its own connection, as different users have.
+    // A separate HTTP client, so that each task has its own connection, as different users would.
     let client = HttpClient::builder(TokioExecutor::new()).build_http::<Empty<bytes::Bytes>>();
     let mut turn = tokio::time::interval(REQUEST_EVERY);
     turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -167,8 +167,8 @@ fn chain(error: &dyn std::error::Error) -> String {
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// Creates one object after the other through one member, until that fails or others have joined or left; then through the
-/// next. One whose fate is unknown is created again there: that it is there already is as good as an acknowledgement.
+/// Creates objects sequentially through one member, and switches to another when a call fails or the membership
+/// changes. A create with an unknown outcome is retried there; AlreadyExists then counts as an acknowledgement.
 async fn write_all(
     mut members: watch::Receiver<Vec<Client>>,
     namespace: &str,
@@ -185,7 +185,7 @@ async fn write_all(
         let begun = Instant::now();
         while !stop.is_cancelled() {
             if members.has_changed().unwrap_or(false) {
-                // The newest is the last.
+                // Switch to the newest member, which is last in the list.
                 current = members.borrow_and_update().len() - 1;
             }
             let api = api_of(&members, current, namespace);
@@ -204,7 +204,7 @@ async fn write_all(
     }
 }
 
-/// Reads objects that every member must have, through each in turn.
+/// Reads objects that every member must have, rotating through the members.
 async fn read_all(
     members: watch::Receiver<Vec<Client>>,
     namespace: &str,
@@ -246,7 +246,7 @@ pub(super) async fn classify<T>(call: impl Future<Output = Result<T, kube::Error
             Outcome::Refused(format!("{} {}", status.code, status.message))
         }
         Ok(Err(_)) => {
-            // A member that is gone refuses at once; there may be no other yet.
+            // A dead member refuses connections immediately, and no other may be available yet, so avoid a busy loop.
             tokio::time::sleep(Duration::from_millis(2)).await;
             Outcome::Retry
         }
@@ -263,7 +263,7 @@ async fn write(api: &Api<ConfigMap>, number: u64) -> Result<(), kube::Error> {
     }
 }
 
-/// The name of what write `number` creates.
+/// The name of the object that write `number` creates.
 pub(super) fn name_of(number: u64) -> String {
     format!("write-{number}")
 }

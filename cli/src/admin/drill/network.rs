@@ -11,7 +11,7 @@ use anyhow::{Context as _, ensure};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
 
-/// The hidden flag by which the drill knows that it has been restarted in its namespace.
+/// The hidden flag that marks a drill that has been re-executed in its own namespace.
 pub(super) const FLAG: &str = "in-namespace";
 /// The /16 of the hosts and the drill's own address, from the range for benchmarks (RFC 2544).
 const HOSTS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
@@ -41,7 +41,7 @@ pub(super) struct Router {
 pub(super) struct Host {
     pub(super) address: Ipv4Addr,
     pid: u32,
-    /// Keeps the namespace while the member or node is down.
+    /// Keeps the namespace alive while the member or node is down.
     _holder: Child,
 }
 
@@ -78,7 +78,7 @@ impl Router {
 }
 
 impl Host {
-    /// A command that runs there. Its process id is the program's own.
+    /// A command that runs in this namespace. Its process ID is that of the program itself.
     pub(super) fn command(&self, program: &Path) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/proc/{}/ns/net", self.pid)).arg(program);

@@ -1,4 +1,4 @@
-//! Collects what `--report` shows, and writes the page.
+//! Collects the data for `--report`, and writes the HTML page.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,7 +13,7 @@ use super::fleet::Fleet;
 use super::load::Request;
 use crate::admin::member;
 
-/// The chart has at most this many points, each for at least `BIN_MIN`.
+/// The chart has at most this many points, each covering at least `BIN_MIN`.
 const POINTS_MAX: u32 = 2_000;
 const BIN_MIN: Duration = Duration::from_millis(250);
 const TIMELINE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,7 +31,7 @@ impl Page {
         Page { loaded, loaded_ms: jiff::Timestamp::now().as_millisecond(), entries: BTreeMap::new() }
     }
 
-    /// Adds the timelines of all members that respond. A member forgets its own when a later fault kills it.
+    /// Adds the timelines of all members that respond. A member loses its timeline when a later fault kills it.
     pub(super) async fn collect(&mut self, fleet: &Fleet) {
         let path = format!("{API_PREFIX}timeline");
         for running in fleet.members.iter().filter(|member| member.process.is_running()) {

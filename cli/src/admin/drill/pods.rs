@@ -43,8 +43,8 @@ pub(super) async fn rolled_out(client: &Client, application: &Application) -> an
     Ok(())
 }
 
-/// Waits until every Deployment has all its pods ready on nodes other than this one. The pods of a StatefulSet wait
-/// for their node.
+/// Waits until every Deployment has all its pods ready on nodes other than `node`. StatefulSets are skipped, because
+/// their pods wait for the node to return.
 pub(super) async fn ready_elsewhere(
     client: &Client,
     application: &Application,

@@ -11,14 +11,14 @@ use super::load::{Request, Results};
 pub(super) struct Effect {
     /// Description of the fault.
     pub(super) what: String,
-    /// From the start of the drill.
+    /// When the fault was injected, relative to the start of the drill.
     pub(super) at: Duration,
     /// From the fault to the acknowledgement of the first write that was begun after it.
     pub(super) next_write: Duration,
-    /// Requests that were under way or sent since.
+    /// Requests that were in flight at the fault or sent after it.
     pub(super) requests: usize,
     pub(super) failed: usize,
-    /// Why the first of them failed.
+    /// The error of the first failed request.
     pub(super) failure: Option<String>,
     /// The highest latency of a successful request.
     pub(super) longest: Duration,
@@ -26,7 +26,7 @@ pub(super) struct Effect {
     pub(super) traffic_back: Duration,
     /// From the loss of a node until all its pods were ready elsewhere.
     pub(super) replaced: Option<Duration>,
-    /// How long the sleeping application took to answer.
+    /// How long the scaled-to-zero application took to respond.
     pub(super) woken: Duration,
 }
 
@@ -114,7 +114,7 @@ impl Effect {
 const HEADER: [&str; 8] =
     ["AT", "FAULT", "NEXT WRITE", "FAILED", "RECOVERED IN", "MAX LATENCY", "PODS REPLACED", "WAKE"];
 
-/// All faults, a line for each.
+/// A table with one row for each fault.
 pub(super) fn table(effects: &[Effect]) -> String {
     let header = HEADER.map(str::to_owned);
     let rows: Vec<[String; 8]> = std::iter::once(header).chain(effects.iter().map(Effect::row)).collect();

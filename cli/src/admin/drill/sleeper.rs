@@ -18,8 +18,8 @@ pub(super) struct Sleeper {
 }
 
 impl Sleeper {
-    /// Returns how long the application takes to answer during a fault that lasts at most `outage`. Among node ports, that
-    /// of the node with the index `faulty` is avoided.
+    /// Returns how long the application takes to respond during a fault that lasts at most `outage`. With node ports,
+    /// the node at index `faulty` is avoided.
     pub(super) async fn wake(&self, faulty: usize, outage: Duration) -> anyhow::Result<Duration> {
         tokio::time::sleep(DELAY).await;
         let address = self.addresses[(faulty + 1) % self.addresses.len()];

@@ -11,7 +11,7 @@ use kube::Client;
 use super::call;
 use crate::output::{self, Format, Stdout};
 
-/// Each responding member's part in the key-value group, by its ID.
+/// Each responding member's status in the key-value group, by member ID.
 type Groups = BTreeMap<u64, KeyValueStatus>;
 
 pub(super) async fn run(client: &Client, output: Format) -> anyhow::Result<()> {

@@ -37,7 +37,7 @@ impl Identity {
     }
 }
 
-/// Creates the directory if it is missing, and keeps other processes out of it until the file is closed.
+/// Creates the directory if it is missing, and locks it against other processes until the returned file is closed.
 pub(super) fn lock(data_dir: &Path) -> anyhow::Result<File> {
     let directory = isopod_control::create_directory(data_dir).and_then(|()| File::open(data_dir));
     let directory =
@@ -80,7 +80,7 @@ pub(super) fn read(data_dir: &Path) -> anyhow::Result<Option<Identity>> {
     };
     let damaged =
         || format!("{} is damaged: restore it from a backup, or remove it and join again", path.display());
-    // First, because a later format may have other fields.
+    // Check the version first, because a later format may have different fields.
     let Versioned { version } = serde_json::from_slice(&text).with_context(damaged)?;
     if version > VERSION {
         bail!(

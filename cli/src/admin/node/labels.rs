@@ -4,7 +4,7 @@ use isopod_control::api::is_reserved_node_label;
 use isopod_spec::meta::{label_value_faults, qualified_name_faults};
 use k8s_openapi::api::core::v1::Taint;
 
-/// What a node sets on its own Node object.
+/// The labels and taints that a node sets on its own Node object.
 #[derive(clap::Args, Clone)]
 pub(super) struct LabelFlags {
     /// Label that the node sets at each start; can be repeated

@@ -71,9 +71,9 @@ pub(crate) struct Setup {
     pub(crate) name: String,
     pod_cidr: Option<Ipv4Net>,
     joined: Option<Identity>,
-    /// Held from the first start on.
+    /// The directory lock, held from the first start onwards.
     lock: Option<File>,
-    /// Kept between attempts to start, because it reserves much address space.
+    /// Reused across start attempts, because it reserves a lot of address space.
     runtime: Option<Runtime>,
 }
 
@@ -130,7 +130,7 @@ impl Setup {
         Ok(Setup { flags, data_dir, name, pod_cidr: None, joined: Some(joined), lock: None, runtime: None })
     }
 
-    /// Opens the files that the flags name, as a start does.
+    /// Opens the files that the flags refer to, as startup does.
     pub(crate) fn check_files(&self) -> anyhow::Result<()> {
         self.flags.public.config()?;
         self.flags.telemetry.open().map(drop)
@@ -141,7 +141,8 @@ impl Setup {
         self.joined.as_ref().map_or(Ok(()), |joined| address::check_local(joined.address))
     }
 
-    /// Checks that the node of a member that joins through `server` could start on this machine, and says what it would register.
+    /// Checks that the node of a member that joins through `server` could start on this machine, and returns the name,
+    /// address and pod range that it would register.
     pub(crate) async fn prepare_join(&self, server: &str) -> anyhow::Result<Intent> {
         self.check_files()?;
         let (flags, public) = (&self.flags, self.flags.public.config()?);
@@ -227,7 +228,7 @@ impl Setup {
         let mut grant = member.identity(&self.name, range)?;
         let issuer = issuer(&member, self.name.clone());
         drop(member);
-        // A member that is fetching its state again knows no others yet.
+        // A member that is being reseeded has no list of members yet.
         if let Some(stored) = stored.filter(|_| grant.servers.is_empty()) {
             grant.servers.clone_from(&stored.grant.servers);
         }
@@ -238,7 +239,7 @@ impl Setup {
             self.store(&joined)?;
         }
         let node = self.start(joined.clone(), &[api], options).await?;
-        // A new node is stored once it has registered, so that a refused name can still be changed.
+        // A new node is stored only after it has registered, so that a rejected name can still be changed.
         self.store(&joined)?;
         self.joined = Some(joined);
         Ok(node)
@@ -281,7 +282,7 @@ impl Setup {
     fn store(&mut self, joined: &Identity) -> anyhow::Result<()> {
         self.lock()?;
         if let Err(error) = identity::write(&self.data_dir, joined) {
-            // A full disk does not keep a node from restarting.
+            // A full disk must not prevent a node from restarting.
             if identity::read(&self.data_dir)?.is_none_or(|stored| stored.address != joined.address) {
                 return Err(error.context("cannot store the node's identity"));
             }

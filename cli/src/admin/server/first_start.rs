@@ -1,7 +1,8 @@
 //! Makes `--init`, `--force-new-cluster` and `--reseed` act once, even if they stay in a service's flags.
 //!
-//! A repeated `--init` would create a second cluster after the loss of a disk, so it needs `--first-start-file` to exist. A recovery
-//! flag is noted in the data directory, and acts again only after a start without it, or if that file names it.
+//! A repeated `--init` would create a second cluster after the loss of a disk, so it needs `--first-start-file` to
+//! exist. A recovery flag is recorded in the data directory, and acts again only after a start without it, or if that
+//! file names it.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -31,7 +32,8 @@ fn recovery_flag(mode: &StartMode) -> Option<&'static str> {
 }
 
 impl FirstStart {
-    /// How the member starts. Fails if the directory cannot be used, or if `--init` would create a cluster without the file.
+    /// Returns the start mode. Fails if the directory cannot be used, or if `--init` would create a cluster without the
+    /// file.
     pub(super) fn check(&self, data_dir: &Path, requested: &StartMode) -> anyhow::Result<StartMode> {
         member_dir::check_is_no_parent(data_dir)?;
         let is_empty = DataDir::read(data_dir).context("cannot use the data directory")?.is_none();
@@ -58,7 +60,7 @@ impl FirstStart {
         Ok(StartMode::Continue)
     }
 
-    /// Notes that a start has used its flags, and deletes the file.
+    /// Records that a start has used its flags, and deletes the file.
     pub(super) fn done(&self, data_dir: &Path, requested: &StartMode) -> anyhow::Result<()> {
         match recovery_flag(requested) {
             Some(flag) => ca::write_private(&data_dir.join(USED_FLAG), flag.as_bytes())?,
@@ -69,7 +71,8 @@ impl FirstStart {
         self.first_start_file.as_deref().map_or(Ok(()), remove)
     }
 
-    /// Uses up a refused recovery flag of a service, whose automatic restarts would repeat it until the other members are away.
+    /// Marks a service's rejected recovery flag as used. Otherwise automatic restarts would retry it, and it would take
+    /// effect once the other members are unreachable.
     pub(super) fn refused(&self, data_dir: &Path, requested: &StartMode) -> anyhow::Result<()> {
         if self.first_start_file.is_some() && *requested == StartMode::ForceNewCluster {
             self.done(data_dir, requested)?;

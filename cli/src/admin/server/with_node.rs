@@ -40,7 +40,7 @@ pub(super) struct WithNode {
 }
 
 impl WithNode {
-    /// The node of the member in `data_dir`, if one is wanted.
+    /// The node of the member in `data_dir`, if `--with-node` is set.
     pub(super) fn setup(self, data_dir: &Path, member: Option<String>) -> anyhow::Result<Option<Setup>> {
         let directory = data_dir.join("node");
         if self.with_node {
@@ -60,15 +60,16 @@ impl WithNode {
 /// The member in this process, which restarts when it finds its state damaged.
 #[derive(Default)]
 pub(super) struct Running {
-    /// Cancelled once it has the cluster's state.
+    /// Cancelled once the member has the cluster's state.
     pub(super) has_state: CancellationToken,
     pub(super) member: watch::Sender<Option<LocalNodes>>,
 }
 
-/// Starts the node, whose member's API is at `api`, and runs it until `stopping`. `enrol` is set for a member that is new to its cluster.
+/// Starts the node, whose member's API is at `api`, and runs it until `stopping`. `enrol` is set for a member that is
+/// new to its cluster.
 ///
-/// A failed start is retried while the member serves: its exit could cost the quorum, and the remedy may need the API. Only the
-/// single member of a cluster exits for a fault of its machine, such as a taken port.
+/// A failed start is retried while the member keeps serving: exiting could cost the quorum, and the fix may need the
+/// API. Only the sole member of a cluster exits on a local error, such as a port that is in use.
 pub(super) async fn run(
     (mut setup, api, mut enrol): (Setup, String, bool),
     banner: Banner,

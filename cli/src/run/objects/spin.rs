@@ -1,4 +1,5 @@
-//! Adds to the flags of `run` what a Spin application's manifest asks for: egress rules, and a volume for its databases.
+//! Adds the requirements of a Spin application's manifest to the flags of `run`: egress rules, and a volume for its
+//! databases.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +36,7 @@ impl Flags {
     }
 }
 
-/// Access to the node itself or to a link-local address is never granted by a manifest alone; that takes `--egress`.
+/// Access to the node itself or to a link-local address is never granted by a manifest alone; that requires `--egress`.
 fn is_external(rule: &str) -> bool {
     let host = match rule.strip_prefix('[') {
         Some(rest) => rest.split(']').next(),

@@ -42,7 +42,7 @@ pub(super) fn collect(
         let mut found = Vec::new();
         walk(directory, prefix.clone(), &mut found)?;
         found.retain(|path| {
-            // Exclusions see a path from the application's directory, however `files` spells it.
+            // Exclusions match the path relative to the application's directory, however `files` spells it.
             let parts = path.strip_prefix(directory).unwrap_or(path).iter().filter(|part| *part != ".");
             (is_literal || pattern.is_match(path)) && !excluded.is_match(parts.collect::<PathBuf>())
         });
@@ -84,7 +84,7 @@ fn matcher(pattern: &str) -> anyhow::Result<GlobMatcher> {
 fn exclusions(patterns: &[String]) -> anyhow::Result<GlobSet> {
     let mut set = GlobSetBuilder::new();
     for pattern in patterns {
-        // Spin would take the `^` for a member of the class.
+        // Spin would treat the `^` as a member of the class.
         ensure!(!pattern.contains("[^"), "{pattern:?} is ambiguous: negate a class with `[!`");
         let pattern = pattern.trim_start_matches("./");
         let literal = pattern.replace('\\', r"\\").replace('{', r"\{").replace('}', r"\}");

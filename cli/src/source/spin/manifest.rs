@@ -10,10 +10,10 @@ use serde_json::Value;
 
 type Table = BTreeMap<String, Value>;
 
-/// Keys that describe, or that are for other tools.
+/// Keys that are only metadata, or that are for other tools.
 const DESCRIPTIVE: [&str; 7] =
     ["spin_manifest_version", "$schema", "version", "description", "authors", "tool", "targets"];
-/// Keys of a component that grant more, or select another build. Dropping them exposes nothing.
+/// Keys of a component that grant more access, or select another build. Ignoring them exposes nothing.
 const UNUSED: [&str; 3] = ["ai_models", "dependencies_inherit_configuration", "profile"];
 
 #[derive(Deserialize)]
@@ -117,7 +117,7 @@ impl Manifest {
         if hoist_inline_components(&mut value) {
             return Ok(serde_json::from_value(value)?);
         }
-        // From the text, so that an error shows its line.
+        // Parse from the text, so that an error shows its line.
         Ok(toml::from_str(text)?)
     }
 
@@ -145,7 +145,7 @@ impl Manifest {
             .collect()
     }
 
-    /// The keys that are not read and do more than describe, with their paths.
+    /// The keys that are neither read nor mere metadata, with their paths.
     fn other_keys(&self) -> Vec<String> {
         let mut tables =
             vec![(String::new(), &self.other), ("application.".to_owned(), &self.application.other)];
