@@ -23,13 +23,13 @@ fn join(server: &Server, token: &str, name: &str, address: &str) -> Result<Value
     serde_json::from_str(&response.stdout).map_err(|_| response.stderr)
 }
 
-/// The error of a command that must refuse to start. `timeout` is that program, on the wanted host.
+/// Runs a command that must refuse to start, and returns its error. `timeout` runs timeout(1) on the target host.
 #[track_caller]
 fn refusal(mut timeout: Command, data_dir: &Path, line: &str) -> String {
     run(timeout.arg("40").arg(isopod()).args(words(line)).arg("--data-dir").arg(data_dir), "").err()
 }
 
-/// Waits until kubectl prints this.
+/// Waits until kubectl prints `expected`.
 #[track_caller]
 pub(crate) fn await_output(lan: &Lan, line: &str, expected: &str) {
     eventually(&format!("`{line}` prints {expected:?}"), || {
@@ -228,7 +228,7 @@ fn three_commands_make_a_cluster_whose_machines_restart_without_a_quorum() {
     await_load_balancer(&lan, "192.0.2.1 192.0.2.2 192.0.2.3");
     await_output(&lan, "get daemonset hello -o jsonpath={.status.numberReady}", "3");
     let pods = lan.k("get pods -o name");
-    // The cache is written once a second, in order: with a later object it has everything.
+    // The cache is written once a second, in order, so once it has a later object it has all earlier ones.
     let ready = "get endpointslices -l kubernetes.io/service-name=hello -o jsonpath={..ready}";
     await_output(&lan, ready, "true true true");
     lan.k("create service clusterip marker --tcp=80");

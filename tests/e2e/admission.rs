@@ -77,7 +77,7 @@ fn a_component_is_a_webhook_without_a_certificate_and_can_be_removed_when_it_gua
         "{denied}"
     );
 
-    // Once it guards its own namespace, nothing can replace its pods.
+    // Once the webhook covers its own namespace, its pods cannot be replaced.
     kubectl("label namespace webhook example.com/webhook=enabled").ok();
     kubectl("scale -n webhook deployment/webhook --replicas=0").ok();
     eventually("the webhook has no endpoints", || match create("shop", "app:v1") {

@@ -1,4 +1,4 @@
-//! Server-side apply with the real kubectl: who owns what, conflicts, and the way from client-side apply.
+//! Server-side apply with the real kubectl: field ownership, conflicts, and migration from client-side apply.
 
 use isopod_tests::{Cluster, Outcome};
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ fn object(cluster: &Cluster, name: &str) -> Value {
     serde_json::from_str(&text).expect("JSON")
 }
 
-/// `manager operation` of every entry.
+/// `manager operation` of every `managedFields` entry.
 fn owners(object: &Value) -> Vec<String> {
     let entries = object["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
     let word = |entry: &Value, name: &str| entry[name].as_str().unwrap_or_default().to_owned();
@@ -83,7 +83,7 @@ fn kubectl_shows_what_an_application_would_change() {
     server_side(&cluster, &[], SETTINGS).ok();
     let changed = SETTINGS.replace("b: '1'", "b: '7'");
     for more in [&["diff", "-f", "-"][..], &["diff", "--server-side", "-f", "-"]] {
-        // It ends with 1 when there are differences.
+        // It exits with status 1 when there are differences.
         let shown = cluster.kubectl_with(more, &changed);
         assert!(!shown.success && shown.stdout.contains("+  b: \"7\""), "{shown:?}");
     }
@@ -102,11 +102,11 @@ fn who_applied_on_the_client_goes_over_without_conflict() {
     server_side(&cluster, &[], &changed).ok();
     let after = object(&cluster, "configmap/settings");
     assert_eq!(after["data"], json!({"a": "5"}), "what is no longer named goes");
-    // The annotation is the only thing that kubectl goes on owning apart.
+    // Only the last-applied annotation keeps a separate manager.
     assert_eq!(owners(&after), ["kubectl Apply", "kubectl-last-applied Apply"]);
     let kept = after["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"].as_str();
     assert!(kept.is_some_and(|kept| kept.contains("\"a\":\"5\"")), "{kept:?}");
-    // And back.
+    // Switch back to client-side apply.
     cluster.apply(&changed.replace('5', "6"));
     assert_eq!(object(&cluster, "configmap/settings")["data"], json!({"a": "6"}));
 }
@@ -134,7 +134,7 @@ fn controllers_scheduler_and_nodes_own_what_they_write() {
     let pods = cluster
         .kubectl(&["get", "pods", "-o", "jsonpath={.items[*].metadata.managedFields[*].manager}"])
         .ok();
-    // Entries stand in the order of their times, which are seconds: either may come first.
+    // Entries are sorted by time, with a resolution of seconds, so either may come first.
     let mut managers: Vec<&str> = pods.split_whitespace().collect();
     managers.sort_unstable();
     assert_eq!(managers, ["isopod-node", "kube-controller-manager"]);
@@ -153,7 +153,7 @@ fn controllers_scheduler_and_nodes_own_what_they_write() {
     assert!(answer.contains("\"replicas\":2") || answer.contains("\"replicas\": 2"), "{answer}");
     let owned = owners(&object(&cluster, "deployment/web"));
     assert!(owned.contains(&"scaler Apply".to_owned()), "{owned:?}");
-    // The owner of the rest says nothing of replicas and leaves them alone.
+    // The manager of the other fields omits `replicas`, so its apply leaves the value unchanged.
     server_side(&cluster, &[], manifest).ok();
     assert_eq!(cluster.field("deployment/web", "{.spec.replicas}"), "2");
 }

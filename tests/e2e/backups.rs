@@ -30,7 +30,7 @@ fn assert_has_the_data(server: &Server) {
     );
 }
 
-/// Bad files and passphrases are named, and leave nothing behind.
+/// Bad files and passphrases are reported, and leave nothing behind.
 fn assert_bad_input_is_refused(directory: &Path, server: &Server) {
     let whole = fs::read(directory.join("plain")).unwrap();
     let mut changed = whole.clone();
@@ -136,7 +136,7 @@ fn a_backup_restores_the_control_plane_for_its_old_kubeconfigs_and_nodes() {
         account_token.trim()
     );
     assert_eq!(run(&mut old, &format!("---\n{review}")).ok(), "system:serviceaccount:default:default");
-    // The node has run all along, and has never pulled this artifact.
+    // The node has been running throughout, and has never pulled this artifact.
     await_ready(server, "n1", "True");
     deploy(server);
 }

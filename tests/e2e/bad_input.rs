@@ -1,4 +1,4 @@
-//! Bad input, by the real kubectl: each gets an error that names the thing, the place and the way out.
+//! Bad input through the real kubectl: each error states what is wrong, where, and how to fix it.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
@@ -67,7 +67,7 @@ fn manifests_that_are_wrong_say_where() {
     ] {
         apply_fails(&cluster, manifest, parts);
     }
-    // kubectl reads YAML itself, and does not send what is no object. Others might.
+    // kubectl parses YAML itself and does not send non-objects. Other clients might.
     let file = cluster.data_dir().join("body");
     for (body, word) in [("\"just a string\"", "string"), ("[]", "array"), ("7", "number")] {
         std::fs::write(&file, body).expect("it can be written");
@@ -144,7 +144,7 @@ fn an_image_that_does_not_exist_is_said_and_tried_again() {
 #[test]
 fn a_registry_that_never_answers_is_unavailable_and_asked_again() {
     let cluster = Cluster::start();
-    // The kernel takes the connections, and nobody reads them.
+    // The kernel accepts the connections, but nothing reads from them.
     let mute = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let image = format!("{}/app:v1", mute.local_addr().expect("bound"));
     pod(&cluster, "patient", &image, "");
@@ -205,7 +205,7 @@ fn a_missing_import_gets_a_warning_and_traps_only_when_it_is_called() {
         cluster.await_field(&format!("pod/{name}"), "{.status.phase}", "Succeeded");
     }
 
-    // An older node lacks what this version offers.
+    // Simulate an older node that lacks this version's interfaces.
     cluster
         .kubectl(&["annotate", "nodes", "--all", "--overwrite", "isopod.dev/interfaces=wasi:io/poll@0.1.0"])
         .ok();
@@ -217,7 +217,7 @@ fn a_missing_import_gets_a_warning_and_traps_only_when_it_is_called() {
 fn an_import_of_another_version_gets_a_warning_with_the_nearest() {
     let (cluster, folder) = (Cluster::start(), tempfile::tempdir().expect("a temporary folder"));
     let file = folder.path().join("later.wasm");
-    // A component that is nothing but this import.
+    // A component that consists only of this import.
     let bytes = b"\0asm\x0d\0\x01\0\x07\x03\x01\x42\0\x0a\x1a\x01\0\x15wasi:http/types@0.4.0\x05\0";
     std::fs::write(&file, bytes).expect("it is written");
     cluster.isopod(&["push", &file.display().to_string(), "registry.local/later:v1"]).ok();
@@ -247,7 +247,7 @@ fn a_corrupt_file_is_refused_when_it_is_pushed() {
 fn an_artifact_that_was_damaged_in_the_registry_is_not_run() {
     let cluster = Cluster::start();
     push_hello(&cluster, "v1");
-    // The component is the largest blob; its file is named by the digest that it no longer has.
+    // The component is the largest blob. After the change its content does not match the digest in its file name.
     let blob = super::recovery::largest(&cluster.data_dir().join("registry/blobs"));
     let mut bytes = std::fs::read(&blob).expect("the blob can be read");
     let middle = bytes.len() / 2;
@@ -280,7 +280,8 @@ fn a_trap_fails_its_request_alone_and_is_reported_with_its_backtrace() {
         .ok();
     assert_eq!(restarts, "0");
 
-    // A command ends by it. This one has debug information: all three places name the line.
+    // A trap terminates a command. This one has debug information, so the event, the status and the log all give the
+    // line.
     cluster.push_guest("posix");
     let line = "at ./main.c:";
     cluster
@@ -444,7 +445,7 @@ fn a_compiler_gets_no_more_memory_than_it_may_have() {
 fn a_node_has_new_images_compiled_by_a_process_whose_memory_is_bounded() {
     let cluster = Cluster::start();
     let node = cluster.pid();
-    // It lives for a moment only, so it is looked for all the time.
+    // The compiler process is short-lived, so poll for it continuously.
     let compiler = std::thread::spawn(move || {
         let deadline = Instant::now() + PATIENCE;
         while Instant::now() < deadline {
@@ -460,11 +461,11 @@ fn a_node_has_new_images_compiled_by_a_process_whose_memory_is_bounded() {
     cluster.kubectl(&["wait", "pod/new", "--for=condition=Ready", "--timeout=60s"]).ok();
 }
 
-/// Whether a process compiles for `node`, and the kernel gives it no more than so much memory.
+/// Whether `node` has a compiler subprocess with a memory limit.
 fn has_bounded_compiler(node: u32) -> bool {
     let processes = std::fs::read_dir("/proc").expect("Linux tells of processes").flatten();
     processes.map(|entry| entry.path()).any(|process| {
-        // It may have ended meanwhile.
+        // The process may have exited in the meantime.
         let told = |file: &str| std::fs::read_to_string(process.join(file)).unwrap_or_default();
         told("status").contains(&format!("PPid:\t{node}\n"))
             && told("cmdline").contains("compile-for-node")
@@ -494,7 +495,7 @@ fn a_compiler_ends_with_whoever_started_it() {
     parent.wait().expect("the shell can be waited for");
     eventually("the compiler has ended", || {
         let status = told("status");
-        // Nobody may have asked how it ended.
+        // It may not have been reaped yet.
         if status.is_empty() || status.contains("(zombie)") { Ok(()) } else { Err(status) }
     });
     drop(input);

@@ -1,4 +1,5 @@
-//! Small requests that mean a lot of work or memory: each is refused in a word, or costs little, and the member goes on.
+//! Small requests that imply a lot of work or memory: each is rejected with a short error or is cheap, and the member
+//! keeps running.
 
 use std::time::Duration;
 
@@ -7,9 +8,9 @@ use isopod_tests::control_plane::ControlPlane;
 use kube::api::{PostParams, Request};
 use kube::client::Body;
 
-/// Longest wait for one answer.
+/// Timeout for one response.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// More than a member has after all of this, and less than any bomb would take that goes off.
+/// Above a member's memory use after all these requests, and below what any successful bomb would consume.
 const RESIDENT_MIB_MAX: u64 = 700;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -19,7 +20,7 @@ const YAML: &str = "application/yaml";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 const JSON_PATCH: &str = "application/json-patch+json";
 
-/// A request, and the codes that it may be answered with.
+/// A request and its acceptable status codes.
 struct Bomb {
     name: &'static str,
     method: &'static str,
@@ -96,7 +97,7 @@ fn patches() -> Vec<Bomb> {
 fn texts() -> Vec<Bomb> {
     let terms = |count: usize| format!("labelSelector={}", vec!["a!=b"; count].join(","));
     let bearer = |token: String| {
-        // The certificate counts first, so that this only has to be borne.
+        // The client certificate takes precedence, so the server only has to tolerate this header.
         let headers = vec![("authorization", format!("Bearer {token}"))];
         Bomb { headers, ..get("a token of 40 KB", "limit=1", &[200, 401]) }
     };
@@ -145,7 +146,7 @@ fn each_bomb_is_refused_and_the_member_goes_on() {
             for (name, value) in bomb.headers {
                 request.headers_mut().insert(name, value.parse().expect("a header"));
             }
-            // Each on a connection of its own: a bomb may cost its connection.
+            // A separate connection for each, because the server may close it.
             let client = client(&server.kubeconfig()).await;
             let sent = tokio::time::timeout(DEADLINE, client.send(request.map(Body::from))).await;
             let answer = sent.unwrap_or_else(|_| panic!("{}: no answer", bomb.name));

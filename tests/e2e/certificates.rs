@@ -91,7 +91,7 @@ fn members_that_all_moved_find_each_other_with_peer_flags() {
     let mistyped = Begin::Again(vec!["--peer=nobody=127.0.0.1:1".to_owned()]);
     let error = Server::start(&directories[0], &mistyped).err().unwrap();
     assert!(error.contains("its members are member-1, member-2, member-3"), "{error}");
-    // Each gets new ports, so it can be told only of those that started before it.
+    // Each member gets new ports, so it can only be given the addresses of those that started before it.
     for directory in &directories {
         let flags = plane.servers.iter().map(|server| format!("--peer={}={}", server.name(), server.peers()));
         let moved = Server::start(directory, &Begin::Again(flags.collect())).unwrap();
@@ -112,7 +112,7 @@ fn members_that_all_moved_find_each_other_with_peer_flags() {
     }
 }
 
-/// Ends a loop also when the test fails.
+/// Stops a loop when dropped, even if the test fails.
 struct Stop<'a>(&'a AtomicBool);
 
 impl Drop for Stop<'_> {
@@ -190,7 +190,7 @@ spec: {{nodeName: n4, containers: [{{name: c, image: 'registry.local/hello:v1', 
     let old_token = lan.token("node");
     assert!(lan.isopod(&["ca", "finish"]).err().contains("no CA rotation is running"));
 
-    // A member that is down holds the rotation open, and the others resume it after a kill.
+    // A member that is down keeps the rotation from finishing, and the others resume it after being killed.
     lan.stop("m3");
     without_downtime(&lan, || {
         lan.isopod(&["ca", "rotate"]).ok();

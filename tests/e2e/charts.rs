@@ -1,5 +1,5 @@
-//! More charts as the public ones are written, with the real helm 4: library charts, dependencies under other names,
-//! schemas of values, objects that outlive their release, rights, and kinds that only some clusters have.
+//! More charts modelled on public ones, with the real helm 4: library charts, aliased dependencies, values schemas,
+//! objects that outlive their release, RBAC, and kinds that only some clusters have.
 
 use isopod_tests::Cluster;
 

@@ -1,4 +1,4 @@
-//! Volumes that outlive pods: who gets which, that data stays as long as its claim, and that it goes with it.
+//! Persistent volumes: binding, and data that lasts as long as its claim and is deleted with it.
 
 use std::path::{Path, PathBuf};
 
@@ -32,7 +32,7 @@ metadata: {name: first}
 spec: {selector: {statefulset.kubernetes.io/pod-name: db-0}, ports: [{port: 80}]}
 ";
 
-/// The folder of the volume that a claim has.
+/// The directory of the volume that a claim is bound to.
 fn folder(cluster: &Cluster, claim: &str) -> PathBuf {
     let volume = cluster.field(&format!("pvc/{claim}"), "{.spec.volumeName}");
     let path = PathBuf::from(cluster.field(&format!("pv/{volume}"), "{.spec.local.path}"));
@@ -84,14 +84,14 @@ fn the_data_of_a_stateful_set_outlives_its_pods_and_the_process_and_goes_with_it
     let (first, second) = (folder(&cluster, "data-db-0"), folder(&cluster, "data-db-1"));
     assert!(first.join("kept").exists() && second.exists());
 
-    // Another pod of the same name, and another process.
+    // The data survives a new pod of the same name, and a restart of the cluster process.
     cluster.kubectl(&["delete", "pod", "db-0", "--timeout=60s"]).ok();
     cluster.kubectl(&["rollout", "status", "statefulset/db", "--timeout=90s"]).ok();
     assert_eq!(cluster.await_answer("first", "/read?/data/kept"), "written\n");
     cluster.kill_and_restart();
     assert_eq!(cluster.await_answer("first", "/read?/data/kept"), "written\n");
 
-    // What is scaled away goes, as the policy says; what is left when the set is deleted stays.
+    // As the retention policy specifies, claims are deleted on scale-down and retained when the set is deleted.
     cluster.kubectl(&["scale", "statefulset/db", "--replicas=1"]).ok();
     is_gone(&cluster, "pvc/data-db-1");
     goes(&second);
@@ -165,7 +165,7 @@ spec: {{storageClassName: manual, selector: {{matchLabels: {{kind: disk}}}}, acc
     let (status, body) = cluster.curl("web", "default", "/write?/v/there");
     assert_eq!((status, body.trim()), (503, "PermissionDenied"));
 
-    // In use it is not removed; afterwards it is, and the volume stays with what is in it.
+    // A claim is not removed while it is in use. Afterwards it is, and the volume is retained with its data.
     cluster.kubectl(&["delete", "pvc/right", "--wait=false"]).ok();
     assert!(cluster.kubectl(&["get", "pvc/right"]).ok().contains("Terminating"));
     cluster.kubectl(&["delete", "pod/web", "--timeout=60s"]).ok();
@@ -173,7 +173,7 @@ spec: {{storageClassName: manual, selector: {{matchLabels: {{kind: disk}}}}, acc
     comes_to(&cluster, "pv/disk", "{.status.phase}", "Released");
     assert!(host.path().join("own/there").exists());
 
-    // A pod that waits for a claim is told why.
+    // A pod that waits for a claim gets an event with the reason.
     cluster.apply(&pod("waits", "persistentVolumeClaim: {claimName: large}", "readOnly: false"));
     cluster.await_event("waits", "pod has unbound immediate PersistentVolumeClaims");
     cluster.apply(&pod("lost", "persistentVolumeClaim: {claimName: nobody}", "readOnly: false"));

@@ -1,4 +1,4 @@
-//! Our own command line: enough that kubectl is a choice.
+//! The `isopod` CLI covers enough that kubectl is optional.
 
 use std::process::Command;
 
@@ -43,7 +43,7 @@ fn isopod_prints_what_containers_write_and_follows_them() {
         logs.env("KUBECONFIG", cluster.fact("kubeconfig")).arg("logs").args(args);
         logs
     });
-    // Of many pods, each line says whose it is.
+    // With several pods, each line is prefixed with its pod's name.
     cluster.kubectl(&["run", "second", "--image=registry.local/unruly:v1", "--labels=run=unruly"]).ok();
     cluster.await_ready("second");
     let both = eventually("the logs of both pods", || {
@@ -104,7 +104,7 @@ fn isopod_prints_versions_and_completions() {
         let script = run(Command::new(isopod()).args(["completion", shell]), "").ok();
         assert!(script.contains("transfer-leader"), "{shell}");
     }
-    // bash as it completes a word: it is given the command, the word and the one before.
+    // Call the completion function as bash does: with the command, the current word and the previous word.
     let completes = r#"
         eval "$("$0" completion bash)"
         COMP_WORDS=(isopod member tr) COMP_CWORD=2

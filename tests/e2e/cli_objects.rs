@@ -1,4 +1,4 @@
-//! Our own command line on objects: `apply`, `get` and `delete` do what kubectl's do, with custom kinds too.
+//! `isopod apply`, `get` and `delete` behave like kubectl's commands, also with custom kinds.
 
 use std::process::{Command, Stdio};
 
@@ -17,7 +17,7 @@ fn with_manifest(cluster: &Cluster, args: &[&str], manifest: &str) -> Outcome {
     run(isopod_command(cluster, args).args(["-f", "-"]), manifest)
 }
 
-/// A Deployment without pods, with more in its spec, its pods' spec and its container.
+/// A Deployment with no replicas, and extra fields in its spec, its pod spec and its container.
 fn deployment(spec: &str, pod: &str, container: &str) -> String {
     format!(
         "{{apiVersion: apps/v1, kind: Deployment, metadata: {{name: web}}, spec: {{replicas: 0, {spec}

@@ -1,4 +1,4 @@
-//! What clients do on the wire beyond the everyday: pages, compression, resumed watches, collections, finalizers.
+//! Less common client behaviour on the wire: pagination, compression, resumed watches, collections, finalizers.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
@@ -53,7 +53,7 @@ fn lists_come_in_pages_of_one_moment() {
         assert_eq!(names(&cluster, &[&format!("--chunk-size={size}")]), whole, "pages of {size}");
     }
 
-    // What is deleted and created between two pages changes nothing in the list that was begun.
+    // Deletes and creates between two pages do not affect a list that is in progress.
     let base = "/api/v1/namespaces/default/configmaps?labelSelector=made%3Dhere&limit=10";
     let page = |token: &str| -> Value {
         serde_json::from_str(&cluster.curl_api(&[], &format!("{base}&continue={token}"))).expect("JSON")
@@ -89,10 +89,10 @@ fn create_late(cluster: &Cluster) {
 #[test]
 fn large_answers_are_compressed_for_those_who_ask() {
     let cluster = Cluster::start();
-    // As upstream, answers of 128 KiB and more.
+    // As upstream, responses of 128 KiB and more are compressed.
     create_config_maps(&cluster, 600);
     let all = "/api/v1/namespaces/default/configmaps";
-    // Of one moment: a list bears the store's revision, which every renewal of a Lease moves.
+    // Pin the revision: a list includes the store's revision, which advances with every Lease renewal.
     let first: Value = serde_json::from_str(&cluster.curl_api(&[], &format!("{all}?limit=1"))).expect("JSON");
     let version = first["metadata"]["resourceVersion"].as_str().expect("a list has one");
     let path = &format!("{all}?resourceVersion={version}&resourceVersionMatch=Exact");
@@ -146,11 +146,11 @@ fn a_watch_goes_on_where_the_last_one_ended() {
         })
         .collect();
     assert_eq!(told, ["MODIFIED c000", "DELETED c001", "ADDED c005a"]);
-    // From the middle, only the rest.
+    // Resuming from the middle yields only the remaining events.
     let middle = events[1]["object"]["metadata"]["resourceVersion"].as_str().expect("a version").to_owned();
     let rest = watch(&middle);
     assert_eq!(rest, events[2..]);
-    // What is no version is said, not watched.
+    // An invalid resourceVersion is an error.
     let error = cluster.curl_api(&[], &format!("{path}&watch=true&timeoutSeconds=1&resourceVersion=x"));
     assert!(error.contains("\"reason\": \"BadRequest\""), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Somebody sets the machine's clock while a cluster runs: pods start, restart and end as if nothing had happened.
+//! The system clock is changed while a cluster runs: pods start, restart and terminate unaffected.
 
 use isopod_tests::clock::Clock;
 use isopod_tests::command::isopod;
@@ -36,7 +36,7 @@ spec: {selector: {app: serves}, ports: [{port: 80}]}
     );
     cluster.await_answer("serves", "/");
     cluster.await_event("crash", "BackOff");
-    // No further back than the certificates reach, which are minutes old.
+    // Never earlier than the start of the certificates' validity, which is minutes ago.
     for (round, seconds) in [3600, 0, -500].into_iter().enumerate() {
         let restarts = cluster.field("pod/crash", RESTARTS);
         clock.set(seconds);
@@ -75,7 +75,7 @@ fn nodes_that_start_with_a_wrong_clock_recover_when_it_is_corrected() {
     lan.k(r#"patch service hello -p {"spec":{"ports":[{"port":80,"appProtocol":"http"}]}}"#);
     let through_the_link = |lan: &Lan| lan.curl(CLIENT, &["192.0.2.2:30080"]);
     eventually("hello responds", || through_the_link(&lan));
-    // The member issues its node postdated certificates. The other node takes all certificates for expired.
+    // The member issues postdated certificates to its node. The other node considers all certificates expired.
     for (process, clock, seconds) in [("m1", &clocks[0], 7200), ("n2", &clocks[1], 400 * 86_400)] {
         lan.kill(process);
         clock.set(seconds);

@@ -1,14 +1,14 @@
-//! kubectl's commands, one after the other on one cluster, each with what it must say: `!` before a line that must fail.
+//! kubectl's commands, run in sequence on one cluster, each with its expected output. `!` marks a line that must fail.
 
 use isopod_tests::{Cluster, Outcome, run};
 
-/// Runs a table of command lines; `'…'` holds words together.
+/// Runs a table of command lines; `'…'` quotes an argument.
 #[track_caller]
 pub(crate) fn check(cluster: &Cluster, table: &[(&str, &str)]) {
     for (line, expected) in table {
         let (fails, line) = line.strip_prefix("! ").map_or((false, *line), |line| (true, line));
         let mut command = cluster.kubectl_command();
-        // The editor of `edit`: a program that is given the file's name.
+        // The editor for `kubectl edit`, which receives the file name as an argument.
         command.env("KUBE_EDITOR", "sed -i s/green/blue/").current_dir(cluster.data_dir());
         let outcome: Outcome = run(command.args(words(line)), "");
         let said = if fails { outcome.err() } else { outcome.ok() };
@@ -29,7 +29,7 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// A cluster with what the commands below speak of.
+/// A cluster with the objects that the commands below refer to.
 #[track_caller]
 fn cluster() -> Cluster {
     let cluster = Cluster::start();
@@ -153,7 +153,7 @@ fn every_form_of_output_and_every_condition_to_wait_for_is_served() {
     );
 }
 
-/// Writes the files that the commands below name.
+/// Writes the files that the commands below refer to.
 fn write_manifests(cluster: &Cluster) {
     let write = |name: &str, text: &str| {
         std::fs::create_dir_all(cluster.data_dir().join("k")).expect("a folder can be made");
@@ -248,7 +248,7 @@ fn names_are_completed_and_the_kubeconfig_takes_other_clusters() {
         &Cluster::start(),
         &[
             ("completion bash", "__start_kubectl"),
-            // What that script asks at a tab.
+            // The calls that the completion script makes on Tab.
             ("__complete get statefuls", "statefulsets.apps"),
             ("__complete get namespace kube-s", "kube-system"),
             ("config current-context", "isopod"),

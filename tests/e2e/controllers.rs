@@ -1,4 +1,4 @@
-//! Workloads beyond Deployments, with the real kubectl: each controller as its users drive it.
+//! Workloads beyond Deployments, with the real kubectl: typical use of each controller.
 
 use isopod_tests::{Cluster, eventually};
 
@@ -6,7 +6,7 @@ use crate::kubectl::push_hello;
 
 const TOOL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/tool/tool.wasm");
 
-/// A cluster that has the command which does as its arguments say.
+/// A cluster with the `tool` guest, a command whose arguments select its behaviour.
 #[track_caller]
 fn cluster_with_tool() -> Cluster {
     let cluster = Cluster::start();
@@ -116,7 +116,7 @@ fn a_cron_job_is_a_template_that_people_can_run_by_hand() {
     assert_has(&table, &["SCHEDULE", "TIMEZONE", "LAST SCHEDULE", "0 3 29 2 *", "<none>", "False"]);
     let refused = cluster.kubectl(&["create", "cronjob", "never", "--image=i", "--schedule=at noon"]).err();
     assert_has(&refused, &["spec.schedule", "expected exactly 5 fields, found 2"]);
-    // Due every minute, and so within one.
+    // Scheduled every minute, so it runs within a minute.
     let often = r#"{"spec":{"schedule":"* * * * *","timeZone":"Etc/UTC"}}"#;
     cluster.kubectl(&["patch", "cronjob", "report", "-p", often]).ok();
     let made = "--for=jsonpath={.status.lastScheduleTime}";
@@ -174,7 +174,7 @@ spec:
 
 const IMAGE: &str = "jsonpath={.spec.template.spec.containers[0].image}";
 
-/// Sets a new image, looks at the history and goes back, as people do with any workload.
+/// Sets a new image, checks the rollout history and rolls back.
 #[track_caller]
 fn rolls_out_and_back(cluster: &Cluster, workload: &str) {
     let rollout = |verb: &str, more: &[&str]| {
@@ -228,7 +228,7 @@ fn a_daemon_set_has_a_pod_on_every_node_and_rolls_out_and_back() {
         &cluster.kubectl(&["describe", "daemonset", "web"]).ok(),
         &["Desired Number of Nodes Scheduled: 1"],
     );
-    // No node has that label, and so none keeps a pod.
+    // No node has that label, so all pods are removed.
     let narrow = r#"{"spec":{"template":{"spec":{"nodeSelector":{"disk":"none"}}}}}"#;
     cluster.kubectl(&["patch", "daemonset", "web", "-p", narrow]).ok();
     comes_to(&cluster, &["get", "pods", "-o", "name"], "");
@@ -269,7 +269,7 @@ fn a_node_is_drained_as_far_as_budgets_allow_and_takes_pods_again() {
     cluster.kubectl(&["delete", "deployment,pdb", "web"]).ok();
 }
 
-/// Kinds that charts often ship beside their workloads. `kinds.rs` has an object of each.
+/// Kinds that charts often ship with their workloads. `kinds.rs` has an object of each.
 const SHIPPED: &str = "
 apiVersion: networking.k8s.io/v1
 kind: Ingress

@@ -1,4 +1,4 @@
-//! Custom resources, as operators and charts bring them: declared, used by the real kubectl, and gone again.
+//! Custom resources as operators and charts install them: defined, used with the real kubectl, and deleted.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -8,7 +8,7 @@ use isopod_tests::{Cluster, eventually};
 
 use super::helm::helm;
 
-/// A definition in the shape of public ones: a schema with everything, columns, status and scale, a short name.
+/// A definition modelled on public ones: a full schema, printer columns, status and scale, and a short name.
 const CERTIFICATES: &str = include_str!("../charts/trust/crds/certificates.yaml");
 
 const CERTIFICATE: &str = "apiVersion: trust.example.com/v1\nkind: Certificate\nmetadata: {name: web}\n\
@@ -211,10 +211,10 @@ fn a_definition_takes_its_objects_with_it_and_waits_for_their_finalizers() {
         .kubectl(&["patch", "cert/held", "--type=merge", "-p", r#"{"metadata":{"finalizers":null}}"#])
         .ok();
     cluster.kubectl(&["wait", crd, "--for=delete", "--timeout=30s"]).ok();
-    // kubectl may remember the kind; the server does not.
+    // kubectl may have cached the kind, so query the server directly.
     let error = cluster.kubectl(&["get", "--raw", "/apis/trust.example.com/v1/certificates"]).err();
     assert!(error.contains("the server could not find the requested resource"), "{error}");
-    // The same name again is a kind without the old one's objects.
+    // Recreating the definition does not bring back the old objects.
     declare(&cluster);
     assert_eq!(cluster.kubectl(&["get", "cert", "-o", "name"]).ok(), "");
 }

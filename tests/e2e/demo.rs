@@ -1,4 +1,4 @@
-//! `isopod demo`: one command from nothing to answers of a WebAssembly service.
+//! `isopod demo`: one command that starts a cluster and gets responses from a WebAssembly service.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ fn demo_answers_from_three_pods_and_ends_with_status_0() {
         assert!(time.trim().parse::<f64>().is_ok() && step.starts_with(expected), "{line:?}");
     }
 
-    // A second run in the same folder works as well.
+    // A second run in the same directory works as well.
     let again = demo(folder.path(), &ranges);
     assert!(again.contains("30 more requests were served by:"), "{again}");
 }
@@ -62,7 +62,7 @@ fn a_deployment_serves_again_after_sigkill_without_being_applied_again() {
     assert_eq!(pods.lines().count(), 3, "{pods}");
 }
 
-/// Asks a process to end, and waits for its status.
+/// Signals a process and waits for its exit status.
 #[track_caller]
 fn end(child: &mut Child, signal: &str) -> bool {
     run(Command::new("kill").args([signal, &child.id().to_string()]), "").ok();
@@ -72,7 +72,7 @@ fn end(child: &mut Child, signal: &str) -> bool {
     })
 }
 
-/// A demo that stays, and what it has printed by then.
+/// Starts a demo that keeps running, and returns it with its output so far.
 #[track_caller]
 fn staying(data_dir: &Path, ranges: &Ranges) -> (Running, Vec<String>) {
     let mut command = command("demo", ranges);
@@ -90,7 +90,7 @@ fn staying(data_dir: &Path, ranges: &Ranges) -> (Running, Vec<String>) {
     (running, printed)
 }
 
-/// Runs kubectl as a line of the demo tells people to.
+/// Runs kubectl as the demo's output instructs.
 #[track_caller]
 fn kubectl(printed: &[String], args: &[&str]) -> String {
     let kubeconfig = printed.iter().find_map(|line| line.trim().strip_prefix("export KUBECONFIG="));
@@ -102,7 +102,7 @@ fn demo_stays_until_it_is_interrupted_and_ends_well() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let ranges = Ranges::claim();
     let (mut running, printed) = staying(folder.path(), &ranges);
-    // What it says to try next works: the last line but one is a curl command.
+    // The suggested next step works: the second-to-last line is a curl command.
     let url = printed
         .iter()
         .find_map(|line| line.trim().strip_prefix("curl "))
@@ -126,7 +126,7 @@ fn a_demo_that_fails_shows_how_it_goes_on_and_says_why() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let ranges = Ranges::claim();
     let (mut running, printed) = staying(folder.path(), &ranges);
-    // From now on the only node takes no pods.
+    // Make the only node unschedulable.
     kubectl(&printed, &["cordon", "isopod"]);
     kubectl(&printed, &["delete", "deployment", "hello", "-n", "hello", "--cascade=foreground"]);
     assert!(end(&mut running.0, "-INT"));
@@ -143,7 +143,7 @@ fn a_demo_that_fails_shows_how_it_goes_on_and_says_why() {
     }
 }
 
-/// Files and folders below a folder, without those below `except`.
+/// Files and directories below a directory, excluding those below `except`.
 fn files(folder: &Path, except: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![folder.to_owned()];
@@ -167,7 +167,7 @@ fn everything_kept_lies_in_one_folder_and_deleting_it_is_uninstalling() {
     std::fs::create_dir(&home).expect("a folder can be made");
     let kept = home.join(".local/share/isopod");
     let ranges = Ranges::claim();
-    // By a user who has no rights and finds no other program.
+    // Run as an unprivileged user, with no other programs available.
     let answers = || {
         let mut command = command("demo", &ranges);
         command.arg("--exit");
@@ -185,7 +185,7 @@ fn everything_kept_lies_in_one_folder_and_deleting_it_is_uninstalling() {
 
 #[test]
 fn dev_serves_what_is_pushed_created_and_exposed() {
-    // The lines of the README, one by one; only the ports are others.
+    // The README's commands, one by one; only the ports differ.
     let home = tempfile::tempdir().expect("a temporary folder");
     let ranges = Ranges::claim();
     let mut command = command("dev", &ranges);

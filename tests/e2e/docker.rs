@@ -12,7 +12,7 @@ pub(super) fn cluster(docker: &Dockerd) -> Cluster {
     Cluster::with(Options { args, ..Options::default() })
 }
 
-/// A pod of one container that runs `script`. `more` is YAML in the container, `spec` in the pod's spec.
+/// A pod with one container that runs `script`. `more` is extra YAML for the container, `spec` for the pod's spec.
 #[track_caller]
 pub(super) fn run_script(cluster: &Cluster, name: &str, script: &str, more: &str, spec: &str) {
     let script = serde_json::to_string(script).expect("a text");
@@ -38,7 +38,7 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: 8080}}]}}
     ));
 }
 
-/// Answers `/name` with the name of the pod.
+/// Responds to `/name` with the name of the pod.
 pub(super) const SERVE: &str = "trap 'exit 0' TERM; cd /tmp; hostname > name; httpd -f -p 8080 & wait";
 
 #[track_caller]
@@ -114,8 +114,8 @@ fn a_docker_pod_ends_as_its_program_does() {
     }
 }
 
-/// The daemon listens for a want of memory only once the container runs, and tells of it only if it has heard of it
-/// before the end. So the program is told when to eat, and when to end.
+/// The daemon subscribes to OOM events only once the container runs, and reports an OOM kill only if the event arrives
+/// before the exit. So the test controls when the program allocates and when it exits.
 #[test]
 #[ignore = "needs root"]
 fn a_docker_container_beyond_its_memory_is_oom_killed() {
@@ -171,7 +171,7 @@ spec: {selector: {app: wasm}, ports: [{port: 80, targetPort: 81}]}
         let log = cluster.kubectl(&["logs", "asks"]).ok();
         if log == "web\nweb\n1\n" { Ok(()) } else { Err(log) }
     });
-    // One that listens at the port of these Services, on all addresses: neither is in the other's way.
+    // A pod that listens on these Services' port, on all addresses, does not conflict with them.
     run_script(&cluster, "same", "echo same >/tmp/name; exec httpd -f -p 80 -h /tmp", "", "");
     cluster.await_ready("same");
     let asked = |host: &str| {
@@ -206,7 +206,7 @@ spec: {containers: [{name: c, image: 'registry.local/tool:v1', args: [answer, '0
 ",
     );
     cluster.await_ready("echo");
-    // Asked for a name, it answers with the question, twice: that is an answer, if none that nslookup understands.
+    // The pod echoes the query twice. nslookup cannot parse that, but its error proves that a reply arrived.
     let script =
         "until nslookup -type=a example.com $ECHO_SERVICE_HOST | grep 'Parse error'; do sleep 1; done";
     run_script(&cluster, "asks", script, "", "  restartPolicy: Never");
@@ -219,7 +219,7 @@ fn containers_of_both_runtimes_share_localhost_and_volumes() {
     let docker = Dockerd::start();
     let cluster = cluster(&docker);
     cluster.push_guest("unruly");
-    // What it says at last is what the other one was answered by its server.
+    // The last output is the response that the WebAssembly container got from this container's server.
     let script = "until wget -q -O - http://localhost:81/write?/data/file; do sleep 1; done; cat /shared/file; \
                   httpd -p 8080 -h /shared; wget -q -O - http://localhost:81/fetch?localhost:8080/file";
     cluster.apply(&format!(
@@ -379,7 +379,7 @@ spec:
 "
     ));
     cluster.await_field("pod/turns", "{.status.containerStatuses[?(@.name=='docker')].started}", "true");
-    // It comes into a container that runs.
+    // The update reaches a running container.
     cluster.kubectl(&["patch", "configmap", "conf", "-p", r#"{"data": {"key": "new"}}"#]).ok();
     cluster.await_field("pod/turns", "{.status.phase}", "Succeeded");
     for container in ["wasm", "docker"] {
@@ -480,7 +480,7 @@ fn a_port_of_the_machine_leads_to_containers_of_both_kinds() {
     cluster.await_event("wasm", "HostPortNotOpened: hostPort 53 is reserved for the pod, but not opened");
 }
 
-/// A port that nobody had a moment ago.
+/// A port that was free a moment ago.
 fn free_port() -> u16 {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     listener.local_addr().expect("it listens").port()

@@ -1,4 +1,4 @@
-//! Docker pods on separate hosts, each with a real dockerd: who reaches whom, and with which source address.
+//! Docker pods on separate hosts, each with a real dockerd: connectivity and source addresses.
 
 use std::process::Command;
 

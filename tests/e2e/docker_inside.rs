@@ -1,4 +1,4 @@
-//! What a program finds inside a Docker container, and what the node leaves there.
+//! The environment inside a Docker container, and the files that the node puts there.
 
 use isopod_tests::dockerd::Dockerd;
 use isopod_tests::{Cluster, eventually};
@@ -100,7 +100,7 @@ fn a_long_line_just_before_the_end_is_logged_whole() {
 fn the_program_of_a_probe_that_times_out_is_killed() {
     let docker = Dockerd::start();
     let cluster = cluster(&docker);
-    // Each run notes the folder of its process.
+    // Each run records its process's `/proc` directory.
     let probe = "    readinessProbe:
       exec: {command: [sh, -c, 'cd -P /proc/self; echo $PWD >> /tmp/probes; exec sleep 7777']}
       periodSeconds: 1";

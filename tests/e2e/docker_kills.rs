@@ -1,5 +1,5 @@
-//! The node is killed in every phase of a Docker pod's life: what the daemon has is found again, nothing runs twice, and
-//! nothing is left behind.
+//! The node is killed in every phase of a Docker pod's lifecycle: existing containers are adopted, nothing runs twice,
+//! and nothing is left behind.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -19,19 +19,19 @@ fn begin(cluster: &Cluster, name: &str, image: &str) {
     ));
 }
 
-/// Ids of the pod's containers in the daemon, its sandbox included.
+/// IDs of the pod's containers in the daemon, including its sandbox.
 fn containers(docker: &Dockerd, pod: &str) -> Vec<String> {
     let filter = format!("label=io.kubernetes.pod.name={pod}");
     let listed = docker.docker(&["ps", "--all", "--quiet", "--filter", &filter]).ok();
     listed.split_whitespace().map(str::to_owned).collect()
 }
 
-/// How often a program of the pod was started so far.
+/// How many times a program of the pod has been started so far.
 #[track_caller]
 fn starts(docker: &Dockerd, pod: &str) -> usize {
     let second = || SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
     let began = second();
-    // The daemon tells of whole seconds that are over.
+    // The daemon reports events only for whole seconds that have elapsed.
     eventually("the second is over", || if second() > began { Ok(()) } else { Err(String::new()) });
     let pod = format!("label=io.kubernetes.pod.name={pod}");
     let args = ["events", "--since", "1h", "--until", "0s", "--filter", "event=start", "--filter", &pod];
@@ -85,7 +85,7 @@ fn a_pod_that_was_being_ended_leaves_nothing() {
     let docker = Dockerd::start();
     let door = Door::to(&docker);
     let mut cluster = cluster(&door);
-    // The object of a pod that is deleted by force is gone before the node returns.
+    // A force-deleted pod's object is gone before the node restarts.
     for (name, words, how) in [
         ("force", &["POST", "/kill"][..], &["--force", "--grace-period=0"][..]),
         ("stop", &["POST", "/kill"], &[]),
@@ -132,7 +132,7 @@ fn an_image_that_was_being_handed_to_the_daemon_comes_again() {
     let docker = Dockerd::start();
     let door = Door::to(&docker);
     let mut cluster = cluster(&door);
-    // With the first pod the daemon gets the image of sandboxes.
+    // The first pod loads the sandbox image into the daemon.
     begin(&cluster, "first", BUSYBOX);
     cluster.await_ready("first");
     LinuxImage::new("amd64", &docker.busybox()).push(&cluster, "box");

@@ -1,4 +1,4 @@
-//! Probes, hooks and forwarded ports of containers that run in Docker, and what becomes of them when their daemon dies.
+//! Probes, hooks and port forwarding of Docker containers, and their behaviour when the daemon dies.
 
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 use isopod_tests::{Cluster, eventually};
@@ -88,7 +88,7 @@ fn kubectl_forwards_a_port_to_a_docker_pod() {
 fn an_image_of_a_registry_is_asked_for_again_where_the_policy_says_so() {
     let docker = Dockerd::start();
     let cluster = cluster(&docker);
-    // The daemon has it, and its registry does not exist.
+    // The daemon has the image, and its registry does not exist.
     run_script(&cluster, "here", SERVE, "    imagePullPolicy: IfNotPresent", "");
     cluster.await_ready("here");
     run_script(&cluster, "always", SERVE, "    imagePullPolicy: Always", "");
@@ -150,7 +150,7 @@ fn a_pod_that_was_deleted_while_the_daemon_was_away_leaves_nothing() {
     assert!(logs.exists() && files.exists());
     docker.restart(|| {
         cluster.kubectl(&["delete", "pod", "done", "--timeout=60s"]).ok();
-        // They go after the daemon was asked.
+        // The node deletes the logs after it has tried to call the daemon.
         eventually("its logs are gone", || if logs.exists() { Err(String::new()) } else { Ok(()) });
     });
     eventually("nothing is left of it", || {
@@ -159,7 +159,7 @@ fn a_pod_that_was_deleted_while_the_daemon_was_away_leaves_nothing() {
     });
 }
 
-/// The daemon's id of the one container that runs under this name; a sandbox is called `POD`.
+/// The daemon's ID of the single running container with this name; a sandbox is called `POD`.
 #[track_caller]
 fn id_of(docker: &Dockerd, name: &str) -> String {
     docker.docker(&["ps", "--quiet", "--filter", &format!("name=isopod_{name}_")]).ok().trim().to_owned()
@@ -170,7 +170,7 @@ fn id_of(docker: &Dockerd, name: &str) -> String {
 fn a_container_that_is_found_again_stays_started_and_ready() {
     let docker = Dockerd::start();
     let mut cluster = cluster(&docker);
-    // Neither passes once the node was killed.
+    // Both probes fail after the node has been killed.
     let probes = "
     startupProbe: {exec: {command: [sh, -c, '[ ! -e /tmp/late ]']}, periodSeconds: 1, failureThreshold: 600}
     readinessProbe: {exec: {command: [sh, -c, '[ ! -e /tmp/late ] || { echo late; exit 1; }']}, periodSeconds: 1, failureThreshold: 600}";

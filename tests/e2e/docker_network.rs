@@ -1,4 +1,4 @@
-//! What pods in Docker reach: each other, Services, and names.
+//! Connectivity of Docker pods: other pods, Services and DNS.
 
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 use isopod_tests::{Cluster, Options, eventually};
@@ -6,7 +6,7 @@ use isopod_tests::{Cluster, Options, eventually};
 use super::docker::{SERVE, cluster, run_script};
 use super::forwarding::Forward;
 
-/// What `command` says in a container, once it succeeds.
+/// The output of `command` in a container, once it succeeds.
 #[track_caller]
 fn said(cluster: &Cluster, pod: &str, command: &[&str]) -> String {
     let args = [&["exec", pod, "--"], command].concat();
@@ -23,12 +23,12 @@ fn said(cluster: &Cluster, pod: &str, command: &[&str]) -> String {
 #[ignore = "needs root"]
 fn members_of_a_statefulset_reach_each_other_by_name_and_address() {
     let docker = Dockerd::start();
-    // Two nodes have one each.
+    // Two nodes, with one pod each.
     let args =
         ["--docker", &docker.socket().display().to_string(), "--nodes", "2"].map(str::to_owned).to_vec();
     let cluster = Cluster::with(Options { args, ..Options::default() });
     let serve = serde_json::to_string(SERVE).expect("a text");
-    // No port is declared: members speak on many.
+    // No port is declared, since members of a clustered application use many.
     cluster.apply(&format!(
         "
 apiVersion: apps/v1
@@ -78,7 +78,7 @@ spec: {{selector: {{app: nobody}}, ports: [{{port: 80}}]}}
     let found = said(&cluster, "db-1", &["nslookup", &address]);
     assert!(found.contains(&format!("name = db-0.{domain}")), "{found}");
 
-    // Who waits for a Service by connecting to it is not told that it is there before it is.
+    // A Service without endpoints refuses connections, so a client that polls it by connecting does not proceed early.
     let answer = cluster.kubectl(&["exec", "db-1", "--", "wget", "-q", "-O", "-", "http://nobody/"]);
     assert!(answer.stderr.contains("Connection refused"), "{}", answer.stderr);
 }
@@ -98,7 +98,7 @@ fn a_port_is_forwarded_to_the_address_of_the_pod_and_else_to_its_localhost() {
     for port in [9090, 9091] {
         assert_eq!(Forward::start(&cluster, "pod/web", port).answer("/name"), "web\n", "{port}");
     }
-    // Sockets that listen, as the kernel spells them: none of those for Services may be reached this way.
+    // Listening sockets, in the kernel's notation. No socket for a Service may be reachable through localhost.
     let sockets = said(&cluster, "web", &["cat", "/proc/net/tcp"]);
     let at_localhost = sockets.lines().filter(|line| line.contains(": 0100007F:") && line.contains(" 0A "));
     assert_eq!(at_localhost.count(), 1, "{sockets}");
@@ -156,7 +156,7 @@ spec:
             if said == "hi, hi\n" { Ok(()) } else { Err(said) }
         });
     }
-    // It answers with the question, twice.
+    // It echoes the query twice.
     eventually("the command answers datagrams on localhost", || {
         let said = inside("nslookup -type=a example.com 127.0.0.1:7003");
         if said.contains("Parse error") { Ok(()) } else { Err(said) }

@@ -1,4 +1,4 @@
-//! Mounts of Docker containers that the daemon could not make by itself.
+//! Mounts of Docker containers that the daemon could not create by itself.
 
 use isopod_tests::dockerd::Dockerd;
 use isopod_tests::eventually;
@@ -11,7 +11,7 @@ fn volumes_are_mounted_below_a_config_map_which_still_follows_its_object() {
     let docker = Dockerd::start();
     let cluster = cluster(&docker);
     cluster.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: conf}, data: {key: old}}");
-    // The token lies below the last one.
+    // The service account token is mounted below the last of these.
     let mounts = "
     volumeMounts:
     - {name: conf, mountPath: /conf/}

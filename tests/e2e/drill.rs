@@ -9,7 +9,7 @@ use serde_json::Value;
 #[test]
 fn a_drill_kills_members_and_nodes_and_loses_no_acknowledged_write() {
     let ranges = Ranges::claim();
-    // Without `unshare` on its path it cannot make namespaces, whoever runs it.
+    // Without `unshare` on its path it cannot create namespaces, even as root.
     let args = ["drill", "-o", "json", "--outage", "2s"];
     let drilled = run(Command::new(isopod()).env("PATH", "/nonexistent").args(args).args(ranges.args()), "");
     assert!(drilled.stderr.contains("skipping the partitions"), "{}", drilled.stderr);
@@ -43,7 +43,7 @@ fn a_drill_kills_members_and_nodes_and_loses_no_acknowledged_write() {
         .filter(|f| f["podsReplacedMs"].is_number())
         .collect();
     assert_eq!(replaced.len(), 2, "{drilled}");
-    // Only requests that a killed node had in hand may fail.
+    // Only requests that were in flight on a killed node may fail.
     let (sent, failed) = (&drilled["requests"]["sent"], &drilled["requests"]["failed"]);
     assert!(failed.as_u64() < sent.as_u64().map(|sent| sent / 20), "{drilled}");
 }
@@ -71,7 +71,7 @@ fn long_outages_of_a_drill_end_with_a_working_cluster() {
     assert_sound(&serde_json::from_str(&drilled).expect("one JSON object"));
 }
 
-/// Nothing that was acknowledged is gone, nothing failed that clients do not try again, and the sleeping application woke.
+/// No acknowledged write was lost, no non-retryable error occurred, and the scaled-to-zero application woke up.
 #[track_caller]
 fn assert_sound(drilled: &Value) {
     assert_eq!(drilled["writes"]["lost"], 0, "{drilled}");

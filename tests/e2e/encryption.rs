@@ -69,7 +69,7 @@ fn members_encrypt_with_their_own_keys_and_snapshots_need_none() {
         assert_eq!(files_with(server.data_dir(), STORED), [] as [PathBuf; 0]);
     }
 
-    // A running member rotates while it takes writes.
+    // A running member rotates its key while it serves writes.
     let (directory, old) = (plane.servers[0].data_dir().to_owned(), key(&plane.servers[0]));
     let mut rotation = Running(encryption(&directory, &["rotate"]).stdout(Stdio::null()).spawn().unwrap());
     let mut written = 0;
@@ -99,7 +99,7 @@ fn members_encrypt_with_their_own_keys_and_snapshots_need_none() {
     (1..=written).for_each(|number| assert_readable(&plane.servers[0], &format!("during-{number}")));
     assert!(!key_file.exists() && !plane.servers[0].log().contains("damaged"));
 
-    // The other members replace what a lost key protected.
+    // The other members restore the data that a lost key protected.
     plane.servers[2].kill();
     fs::remove_file(plane.servers[2].data_dir().join("encryption.key")).unwrap();
     plane.servers[2].restart(&["--reseed"]);

@@ -1,4 +1,4 @@
-//! Eviction of pods from silent nodes.
+//! Eviction of pods from unresponsive nodes.
 
 use isopod_tests::eventually;
 use isopod_tests::lan::Lan;

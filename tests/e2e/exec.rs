@@ -1,4 +1,4 @@
-//! `kubectl exec`, `attach`, `run` and `cp`: programs in containers, spoken to from afar.
+//! `kubectl exec`, `attach`, `run` and `cp`: remote interaction with programs in containers.
 
 use std::process::Command;
 
@@ -7,8 +7,8 @@ use isopod_tests::{Cluster, Outcome, converse, eventually, run};
 
 use super::docker::{cluster, run_script};
 
-/// Runs kubectl on a terminal of its own. What is `typed` shows something, and only then `end` is typed: the daemon loses at
-/// times what a terminal shows just before the end of its program, also for `docker exec`.
+/// Runs kubectl on its own terminal. Sends `typed`, waits for `shown`, and only then sends `end`: the daemon sometimes
+/// loses terminal output written just before the program exits, also with `docker exec`.
 #[track_caller]
 fn on_terminal(cluster: &Cluster, line: &str, (typed, shown): (&str, &str), end: &str) -> Outcome {
     let kubectl = cluster.kubectl_command();
@@ -45,25 +45,25 @@ fn kubectl_runs_commands_in_docker_containers() {
     assert_eq!(failed.stdout, "out\n");
     assert!(failed.err().ends_with("why\ncommand terminated with exit code 7\n"));
 
-    // The end of the input reaches the program, and all of its output the client.
+    // EOF on standard input reaches the program, and all of its output reaches the client.
     let sent = "0123456789abcde\n".repeat(100_000);
     assert_eq!(exec(&["-i", "--", "sh", "-c", "cat; echo end"], &sent).ok(), format!("{sent}end\n"));
 
-    // The daemon says why among what the command would have said.
+    // The daemon writes the error to the command's standard output.
     let unknown = exec(&["--", "nothing-like-it"], "");
     assert!(unknown.stdout.contains("executable file not found"), "{unknown:?}");
     assert!(!unknown.success, "{unknown:?}");
     let unknown = exec(&["-c", "third", "--", "true"], "").err();
     assert!(unknown.contains("container third is not valid for pod two"), "{unknown}");
 
-    // The size comes after the shell has begun. Until then BusyBox's stty prints none, and succeeds.
+    // The terminal size arrives after the shell has started. Until then BusyBox's stty prints no size, and succeeds.
     let size = ("tty; until stty size 2>/dev/null | grep .; do :; done\n", "21 93\r\n");
     let terminal = on_terminal(&cluster, "exec -it two -- sh", size, "exit 5\n");
     assert!(terminal.stdout.contains("/dev/pts/"), "{terminal:?}");
     assert!(terminal.stdout.contains("21 93\r\n"), "{terminal:?}");
     assert!(terminal.err().is_empty(), "a terminal shows everything in one place");
 
-    // As Go programs ask that know no WebSocket.
+    // The protocol of Go clients without WebSocket support.
     let mut older = cluster.kubectl_command();
     older.env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", "false");
     older.args(["exec", "-i", "two", "--", "sh", "-c", "wc -c; echo why >&2; exit 7"]);
@@ -173,7 +173,7 @@ subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: ann}]
     assert!(error.contains("cannot create resource \"pods/exec\""), "{error}");
     let error = cluster.kubectl(&["attach", "unruly", "--as=ann"]).err();
     assert!(error.contains("cannot create resource \"pods/attach\""), "{error}");
-    // Who may, is told what WebAssembly has instead.
+    // An authorized user gets an error that explains the alternatives for WebAssembly.
     let error = cluster.kubectl(&["exec", "unruly", "--", "ls"]).err();
     assert!(error.contains("is WebAssembly: it has no shell"), "{error}");
 }
@@ -187,16 +187,16 @@ fn kubectl_debug_joins_a_pod_that_runs() {
     cluster.apply(&TWO.replace("IMAGE", BUSYBOX));
     cluster.await_ready("two");
 
-    // It sees the processes of the container that it looks at.
+    // The debug container sees the processes of its target container.
     let line = format!("debug two -it --image={BUSYBOX} -c look --target=first -- sh");
     let terminal = on_terminal(&cluster, &line, ("ps\n", "sleep 3600"), "exit 3\n");
     assert!(terminal.stdout.contains("sleep 3600"), "{terminal:?}");
     cluster.await_field("pod/two", "{.status.ephemeralContainerStatuses[0].state.terminated.exitCode}", "3");
     assert_eq!(cluster.field("pod/two", "{.status.phase}"), "Running");
 
-    // It joins the network of WebAssembly too.
+    // It also joins the network of a WebAssembly pod.
     let image = format!("--image={BUSYBOX}");
-    // The ports of WebAssembly are opened in there a moment after the network was made.
+    // The WebAssembly container's ports are opened there shortly after the network is created.
     let script = "until wget -q -O - 'http://127.0.0.1/large?7' 2> /dev/null; do sleep 1; done";
     cluster.kubectl(&["debug", "unruly", &image, "-c", "asks", "--", "sh", "-c", script]).ok();
     eventually("the pod answers", || {
@@ -231,7 +231,7 @@ fn kubectl_debug_says_where_it_cannot_help() {
         refused.contains("has no Docker to run it: debug a copy of the pod on another node"),
         "{refused}"
     );
-    // What is there stays; and a pod does not begin with one.
+    // A pod cannot be created with an ephemeral container.
     let pod = "apiVersion: v1\nkind: Pod\nmetadata: {name: a}\nspec: {containers: [{name: c, image: x}], ephemeralContainers: [{name: e, image: x}]}";
     let refused = cluster.kubectl_with(&["apply", "-f", "-"], pod).err();
     assert!(refused.contains("spec.ephemeralContainers: Forbidden: cannot be set on create"), "{refused}");

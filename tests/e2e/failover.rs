@@ -1,5 +1,5 @@
-//! Controllers and scheduler move with the leader, and do nothing twice: every pod that was ever created is counted, by
-//! watches on all members.
+//! The controllers and the scheduler fail over with the leader, and do nothing twice. Watches on all members count
+//! every pod that was ever created.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};
@@ -11,7 +11,7 @@ use isopod_tests::{eventually, run};
 
 use super::node_life::Fixture;
 
-/// Workloads whose pods wait for a node for ever: there is none. Each pod that is created counts.
+/// Workloads whose pods stay pending, because there is no node. Every pod that is created is counted.
 const WORKLOADS: &str = "
 apiVersion: apps/v1
 kind: Deployment
@@ -50,7 +50,7 @@ spec:
 struct Seen(Arc<Mutex<BTreeSet<String>>>);
 
 impl Seen {
-    /// Uid and name of each pod that had an event of this kind.
+    /// UID and name of each pod that had an event of this kind.
     fn events(&self, kind: &str) -> BTreeSet<String> {
         let lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let pods = lines.iter().filter_map(|line| line.strip_prefix(kind)?.trim().rsplit_once('/'));
@@ -69,7 +69,7 @@ impl Seen {
     }
 }
 
-/// `kubectl get pods --watch` at one member, until that or the watch ends.
+/// `kubectl get pods --watch` against one member, until the member or the watch ends.
 struct Watch {
     kubectl: Child,
     reader: Option<std::thread::JoinHandle<()>>,
@@ -95,7 +95,7 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        // It may have ended with its member.
+        // It may have exited when its member did.
         drop(self.kubectl.kill());
         self.kubectl.wait().expect("a child can be waited for");
         if let Some(reader) = self.reader.take() {
@@ -118,7 +118,7 @@ fn a_scheduler_that_moves_with_the_leader_binds_each_pod_once() {
         let leader = plane.leader();
         let asked = (leader + 1) % 3;
         let wanted = 20 * round;
-        // They wait for their nodes, or not even for that, when the leader dies.
+        // The new pods are unscheduled, or not yet created, when the leader dies.
         plane.servers[asked].kubectl(&["scale", "deployment/d", &format!("--replicas={wanted}")]).ok();
         plane.servers[leader].kill();
         eventually("all pods have a node", || {
@@ -154,7 +154,7 @@ fn controllers_that_move_with_the_leader_create_nothing_twice() {
         let leader = plane.leader();
         let asked = (leader + 1) % 3;
         let wanted = 2 + 8 * round;
-        // The work is under way, or not even begun, when the leader dies.
+        // The work is in progress, or not yet started, when the leader dies.
         for (kind, field) in
             [("deployment/d", "replicas"), ("statefulset/s", "replicas"), ("job/j", "parallelism")]
         {

@@ -1,4 +1,4 @@
-//! Faults of processes and disks against a control plane of real servers: what was acknowledged stays.
+//! Process and disk faults in a control plane of real servers: no acknowledged write is lost.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ fn a_hundred_killed_leaders_lose_no_acknowledged_write_and_make_none_up() {
     for _ in 0..KILLS {
         let leader = plane.leader();
         plane.servers[leader].kill();
-        // The two that are left take writes.
+        // The remaining two accept writes.
         history.await_writes();
         plane.servers[leader].restart(&[]);
         plane.servers[leader].await_voters(3);
@@ -39,11 +39,11 @@ fn a_leader_that_was_stopped_and_goes_on_serves_nothing_stale() {
         let value = format!("--from-literal=round={round}");
         other.kubectl(&["create", "configmap", &format!("round-{round}"), &value]).ok();
         plane.servers[leader].signal("CONT");
-        // Its lease is over, whatever its clock said while it slept: it must not answer from what it had.
+        // Its lease has expired, whatever its clock did during the pause, so it must not serve stale data.
         let found = plane.servers[leader].kubectl(&["get", "configmap", &format!("round-{round}")]);
         assert!(found.success, "round {round}: {}", found.stderr);
         plane.servers[leader].await_voters(3);
-        // One that follows is not waited for, however long it sleeps.
+        // A paused follower does not block writes, however long the pause.
         let follower = (plane.leader() + 1) % 3;
         plane.servers[follower].signal("STOP");
         (0..5).for_each(|_| history.await_writes());
@@ -61,12 +61,12 @@ fn a_bit_that_flips_in_memory_is_found_and_the_member_fetches_everything_again()
     let asked = (odd + 1) % 3;
     let written = "--from-literal=a=as-it-was-written";
     plane.servers[asked].kubectl(&["create", "configmap", "fragile", written]).ok();
-    // What a member is asked for is there.
+    // A successful read shows that this member has the object.
     plane.servers[odd].kubectl(&["get", "configmap", "fragile"]).ok();
     let history = History::begin(&plane.servers);
     let places = memory::flip(plane.servers[odd].pid(), b"as-it-was-written").expect("root may write memory");
     assert!(places > 0, "the value is nowhere in memory");
-    // Until it is replaced, only the count of all memory would find it, which comes once a minute.
+    // Until the value is replaced, only the full memory check, which runs once a minute, would detect the corruption.
     let replaced = r#"{"data":{"a":"replaced"}}"#;
     plane.servers[asked].kubectl(&["patch", "configmap", "fragile", "--type=merge", "-p", replaced]).ok();
     eventually("the member finds out and begins again", || {
@@ -105,7 +105,7 @@ fn a_flipped_byte_on_the_disk_is_found_and_the_member_is_sent_everything_again()
     plane.servers[damaged].kubectl(&["get", "configmap", "meanwhile"]).ok();
     assert_kept(&plane.servers[damaged], &kept);
 
-    // Whoever does not trust a member's data has it fetched again too.
+    // An operator who distrusts a member's data can also force a reseed.
     plane.servers[damaged].kill();
     plane.servers[damaged].restart(&["--reseed"]);
     plane.servers[asked].await_voters(3);
@@ -116,7 +116,7 @@ fn a_flipped_byte_on_the_disk_is_found_and_the_member_is_sent_everything_again()
 #[test]
 #[ignore = "needs root"]
 fn a_full_disk_refuses_writes_serves_reads_and_goes_on_when_there_is_space() {
-    // Only root may mount a file system that is small.
+    // Mounting the small file system needs root.
     let disk = SmallDisk::mount("160m");
     let server = Server::start(&disk.folder().join("data"), &Begin::Init).expect("it starts");
     server.await_voters(1);
@@ -177,7 +177,7 @@ fn a_leader_with_a_full_disk_holds_up_nobody_and_catches_up_when_there_is_space(
     let history = History::begin(&plane.servers);
     fs::write(disk.folder().join("ballast"), vec![0; 110 << 20]).expect("there is space for it");
     let next = fill(&plane.servers[0], |outcome| {
-        // Whoever writes while the leadership moves may be asked to come again; nobody is told of a full disk.
+        // A write during the leadership transfer may get a retryable error, but never a full-disk error.
         assert!(!outcome.stderr.contains("full"), "{}", outcome.stderr);
         Some(plane.leader()).filter(|leader| *leader != 2)
     });
@@ -193,7 +193,7 @@ fn a_leader_with_a_full_disk_holds_up_nobody_and_catches_up_when_there_is_space(
 #[test]
 fn a_member_whose_log_cannot_be_written_goes_on() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    // The second time it has a note about `--init` to tell.
+    // The second start tries to log a note about `--init`.
     for name in ["founded", "continued"] {
         let server =
             Server::start_with_full_log(&folder.path().join("data"), &Begin::Init).expect("it starts");
@@ -202,7 +202,8 @@ fn a_member_whose_log_cannot_be_written_goes_on() {
     }
 }
 
-/// Creates objects of nearly a megabyte, not where a history is watched, until `seen` finds in an outcome what it waits for.
+/// Creates objects of nearly a megabyte, outside the namespace that `History` watches, until `seen` returns a value for
+/// an outcome.
 #[track_caller]
 fn fill<T>(server: &Server, mut seen: impl FnMut(Outcome) -> Option<T>) -> T {
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -216,7 +217,7 @@ fn fill<T>(server: &Server, mut seen: impl FnMut(Outcome) -> Option<T>) -> T {
     found.expect("the disk is full at last")
 }
 
-/// Flips one bit in the middle of what the log holds, long before its end.
+/// Flips one bit in the middle of the log's content, well before its end.
 fn flip_bit(path: &Path) {
     let mut bytes = fs::read(path).expect("it can be read");
     // The last sector of an encrypted file holds its length, and is never zero.

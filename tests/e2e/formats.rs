@@ -1,4 +1,4 @@
-//! What a release stored opens whole. The archives are made by `tests/fixtures/record`.
+//! Data stored by a release opens intact. The archives are created by `tests/fixtures/record`.
 
 use std::process::Command;
 
@@ -36,7 +36,7 @@ fn a_cluster_stored_by_release_0db391a_resumes() {
         let file = std::fs::read_to_string(lan.path("m2/member.json")).unwrap();
         if file.contains(r#""version": 2"#) { Ok(()) } else { Err(file) }
     });
-    // That release had no key-value store. One member founds it, and the other joins.
+    // That release had no key-value store. One member creates it, and the other joins.
     assert_eq!(eventually("the stores are listed", || succeeded(lan.isopod(&["kv", "list"]))), "");
     eventually("a key is set", || succeeded(lan.isopod(&["kv", "set", "store", "key", "value"])));
     lan.api = 1;

@@ -1,11 +1,11 @@
-//! `kubectl port-forward`: a port of this machine that leads into a pod.
+//! `kubectl port-forward`: forwarding a local port to a pod.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use isopod_tests::Cluster;
 
-/// A `kubectl port-forward` that runs, and where it listens.
+/// A running `kubectl port-forward` and its listen address.
 pub(super) struct Forward {
     kubectl: Child,
     address: String,
@@ -28,7 +28,7 @@ impl Forward {
             let error = kubectl.wait_with_output().expect("kubectl can be waited for").stderr;
             panic!("{line}{}", String::from_utf8_lossy(&error));
         };
-        // Its pipe must stay open: it says a line for every connection.
+        // Its pipe must stay open, because it prints a line for every connection.
         std::thread::spawn(move || told.lines().for_each(drop));
         Self { kubectl, address }
     }
@@ -46,7 +46,7 @@ impl Forward {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Ends it; returns what it had to complain about.
+    /// Stops it and returns its error output.
     pub(super) fn end(mut self) -> String {
         self.kubectl.kill().expect("kubectl can be ended");
         let mut errors = String::new();
@@ -91,7 +91,7 @@ fn kubectl_forwards_a_port_to_a_pod_and_to_a_service() {
     cluster.kubectl(&["rollout", "status", "deployment/web", "--timeout=60s"]).ok();
 
     let service = Forward::start(&cluster, "service/web", 8080);
-    // Several at once, each a connection of its own inside the one that kubectl holds.
+    // Several concurrent connections, multiplexed over kubectl's single one.
     let asked: Vec<Child> = (0..8).map(|at| service.curl(&format!("/{at}"))).collect();
     for (at, curl) in asked.into_iter().enumerate() {
         let output = curl.wait_with_output().expect("curl ends");

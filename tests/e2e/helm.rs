@@ -1,4 +1,4 @@
-//! The real helm 4 with charts as the public ones are written: install, upgrade, rollback, uninstall, hooks, tests.
+//! The real helm 4 with charts modelled on public ones: install, upgrade, rollback, uninstall, hooks, tests.
 
 use std::process::Command;
 
@@ -23,7 +23,7 @@ fn chart(name: &str) -> String {
     format!("{}/charts/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// What the objects' owner is called, of a field of the Deployment `web`.
+/// The names of the field managers of `object`.
 fn managers(cluster: &Cluster, object: &str) -> String {
     cluster.kubectl(&["get", object, "-o", "jsonpath={.metadata.managedFields[*].manager}"]).ok()
 }

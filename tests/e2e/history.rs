@@ -1,7 +1,7 @@
-//! Clients that read and write a few objects through any member while faults happen, and remember what they were told:
-//! it must be what an object could tell that does one thing at a time, and what a watch of all changes has seen.
+//! Clients that read and write a few objects through any member during faults, and record the results. The history must
+//! be linearizable, and consistent with a watch of all changes.
 
-// The same search that the simulation of the store uses.
+// The same checker that the store's simulation uses.
 #[path = "../../raft-store/src/simulation/linearizability.rs"]
 mod linearizability;
 
@@ -26,26 +26,26 @@ use tokio::task::JoinHandle;
 const OBJECTS: usize = 3;
 const CLIENTS: usize = 4;
 
-/// Between two calls of a client: the members' processes need the machine too.
+/// A client's pause between two calls, which leaves CPU time for the members.
 const THINK: Duration = Duration::from_millis(15);
 
-/// The watch of all changes goes on at another member after so many: a few times in the shortest history.
+/// The watch switches to another member after this many events, which is a few times in the shortest history.
 const WATCHED_AT_ONE: usize = 6;
 
-/// A client that waits for longer gives up, and does not know.
+/// Timeout of a call; after it the outcome is unknown.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What all clients share.
+/// State shared by all clients.
 struct Common {
     stop: AtomicBool,
-    /// Orders what happens: a moment is one more than the one before.
+    /// A logical clock that orders events; each reading increments it.
     clock: AtomicU64,
-    /// Values so far; none is written twice.
+    /// The last value issued; no value is written twice.
     values: AtomicU64,
     acknowledged: AtomicU64,
 }
 
-/// What a client was told of one call.
+/// One call and its result, as the client observed it.
 #[derive(Debug, Clone, Copy)]
 struct Told {
     object: usize,
@@ -57,16 +57,16 @@ struct Told {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// Of a write, with its `resourceVersion`.
+    /// The call succeeded, with this `resourceVersion`.
     Done(u64),
-    /// The object was not as the client had seen it.
+    /// The object had changed since the client last saw it.
     Conflict,
-    /// It did not happen.
+    /// The call was rejected and had no effect.
     Denied,
     Unknown,
 }
 
-/// Clients at work.
+/// The running clients.
 pub(crate) struct History {
     runtime: Runtime,
     common: Arc<Common>,
@@ -77,7 +77,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Creates the objects and begins.
+    /// Creates the objects and starts the clients.
     #[track_caller]
     pub(crate) fn begin(servers: &[Server]) -> History {
         let runtime = Runtime::new().expect("a runtime can be made");
@@ -97,12 +97,12 @@ impl History {
         History { runtime, common, clients, observer, kubeconfigs, first }
     }
 
-    /// Where others may run that watch the same.
+    /// The runtime, for running further observers.
     pub(crate) fn runtime(&self) -> &Handle {
         self.runtime.handle()
     }
 
-    /// Waits until the clients were told of some more writes.
+    /// Waits until a few more writes have been acknowledged.
     #[track_caller]
     pub(crate) fn await_writes(&self) {
         let before = self.common.acknowledged.load(Ordering::Relaxed);
@@ -112,7 +112,7 @@ impl History {
         });
     }
 
-    /// Ends it, with every member up: whatever the clients were told must be true. Returns what was seen of all changes.
+    /// Stops the clients and checks the history. All members must be up. Returns the changes that the watch observed.
     #[track_caller]
     pub(crate) fn end(self) -> Seen {
         let History { runtime, common, clients, observer, kubeconfigs, first } = self;
@@ -143,7 +143,7 @@ impl Told {
         }
     }
 
-    /// What it wrote, or wanted to.
+    /// The value that the call wrote or tried to write.
     fn value(&self) -> Option<Value> {
         match self.act {
             Act::Write(to) | Act::Swap { to, .. } => Some(to),
@@ -192,13 +192,13 @@ async fn create(kubeconfig: &std::path::Path, common: &Common) -> Vec<Told> {
     told
 }
 
-/// A write after all others.
+/// A final write, ordered after all others.
 async fn last_write(kubeconfig: &std::path::Path, common: &Common) -> Told {
     let mut client = Caller::new(0, std::slice::from_ref(&kubeconfig.to_owned())).await;
     client.write(0, None, common).await
 }
 
-/// What a member says in the end.
+/// Reads the final state from one member.
 async fn read_all(kubeconfig: &std::path::Path, common: &Common) -> Vec<Told> {
     let mut client = Caller::new(0, std::slice::from_ref(&kubeconfig.to_owned())).await;
     let mut told = Vec::new();
@@ -230,11 +230,11 @@ async fn run(number: usize, kubeconfigs: Vec<PathBuf>, common: Arc<Common>) -> V
     told
 }
 
-/// One client, that talks to one member at a time.
+/// A client that uses one member at a time.
 struct Caller {
     members: Vec<Api<ConfigMap>>,
     at: usize,
-    /// What it last saw of each object, and at which `resourceVersion`.
+    /// The last value and `resourceVersion` that it saw of each object.
     seen: Vec<Option<(Value, String)>>,
 }
 
@@ -251,7 +251,7 @@ impl Caller {
         self.at = (self.at + 1) % self.members.len();
     }
 
-    /// A read that failed tells nothing.
+    /// Returns `None` for a failed read, which provides no information.
     async fn read(&mut self, object: usize, common: &Common) -> Option<Told> {
         let begun = common.moment();
         let call = tokio::time::timeout(PATIENCE, self.members[self.at].get(&name(object))).await;
@@ -261,7 +261,7 @@ impl Caller {
         Some(Told { object, act, fate: Fate::Done(revision_of(&found)), begun, ended })
     }
 
-    /// Writes, if the object still is as it was `seen`.
+    /// Writes a new value. With `seen`, the write is conditional on that version.
     async fn write(&mut self, number: usize, seen: Option<(Value, String)>, common: &Common) -> Told {
         let to = common.next_value();
         let act = match &seen {
@@ -294,8 +294,8 @@ impl Caller {
     }
 }
 
-/// Everything that was acknowledged happened once, where it was said to; nothing happened that nobody asked for, or that was
-/// refused; and what was read can be explained.
+/// Checks that every acknowledged write happened once, at its reported revision; that no unrequested or rejected write
+/// happened; and that the calls are linearizable.
 #[track_caller]
 fn check(told: &[Told], changes: &[Change]) {
     for object in 0..OBJECTS {
@@ -327,7 +327,7 @@ fn check(told: &[Told], changes: &[Change]) {
 }
 
 impl Told {
-    /// The call as the search takes it. A write of unknown outcome that no watch has seen never happened.
+    /// Converts the call for the checker. A write of unknown outcome that no watch has seen never happened.
     fn call(&self, happened: &BTreeMap<Value, u64>) -> Option<Call> {
         let (outcome, ended) = match self.fate {
             Fate::Done(_) => (Outcome::Done, self.ended),

@@ -1,4 +1,4 @@
-//! Pods among very many Services. `bench/src/hosting.rs` says what they cost.
+//! Pods in a cluster with very many Services. `bench/src/hosting.rs` measures their cost.
 
 use std::process::Command;
 
@@ -83,6 +83,6 @@ fn a_docker_pod_reaches_a_thousand_ports_of_services_by_one_listener() {
         });
     }
     let sockets = cluster.kubectl(&["exec", "asks", "--", "cat", "/proc/net/tcp"]).ok();
-    // The other one is the name server's.
+    // The second listening socket is the name server's.
     assert_eq!(sockets.lines().filter(|line| line.contains(" 0A ")).count(), 2, "{sockets}");
 }

@@ -1,4 +1,4 @@
-//! Images for Docker from a registry, and what a pod is told when they do not come.
+//! Pulling Docker images from a registry, and the pod's status when a pull fails.
 
 use isopod_tests::dockerd::Dockerd;
 use isopod_tests::image_registry::{ImageRegistry, Manner};
@@ -15,7 +15,7 @@ fn run_image(cluster: &Cluster, name: &str, image: &str, more: &str) {
     ));
 }
 
-/// Waits until the pod waits for this reason, and its message says this.
+/// Waits until the pod is waiting with `reason` and its message contains `words`.
 #[track_caller]
 fn await_waiting(cluster: &Cluster, name: &str, reason: &str, words: &str) {
     eventually(&format!("{name} waits with {reason}"), || {
@@ -70,7 +70,7 @@ fn an_image_that_only_the_daemon_can_reach_comes() {
     let docker = Dockerd::start();
     let (cluster, registry) = (cluster(&docker), ImageRegistry::start());
     registry.add("v1", "amd64", &docker.busybox());
-    // Under this name the node wants TLS. The daemon looks it up, and does without for an address of this machine.
+    // The node requires TLS for this name. The daemon resolves it, and allows plain HTTP for a local address.
     run_image(&cluster, "plain", &registry.image("v1").replace("127.0.0.1", "LOCALHOST"), "");
     cluster.await_ready("plain");
 }
@@ -95,7 +95,7 @@ fn a_registry_that_lies_to_docker_is_found_out() {
     registry.add("v1", "amd64", &docker.busybox());
     let before = docker.disk_bytes();
     for (name, manner, words) in [
-        // First, since a manifest that is known is not fetched again.
+        // First, because a cached manifest is not fetched again.
         ("truncated", Manner::Truncated, registry.image("v1").as_str()),
         ("forged", Manner::Forged, "verification failed for digest sha256:"),
         ("endless", Manner::Endless, "is too large: the registry sent more than"),
@@ -120,7 +120,7 @@ fn each_reason_why_there_is_no_image_is_told() {
     let docker = Dockerd::start();
     let (cluster, registry) = (cluster(&docker), ImageRegistry::start());
     registry.add_index("foreign", "s390x", &docker.busybox());
-    // Nobody listens at port 1.
+    // Nothing listens on port 1.
     for (name, image, more, reason, words) in [
         ("absent", registry.image("none"), "", "ErrImagePull", "not found"),
         ("foreign", registry.image("foreign"), "", "ErrImagePull", "no matching manifest for linux/"),

@@ -1,4 +1,4 @@
-//! What a pod says of its instances by annotation, and the configuration it takes (docs/wasm.md).
+//! Pod annotations that configure instances, and the configuration that a pod receives (docs/wasm.md).
 
 use isopod_tests::{Cluster, eventually};
 

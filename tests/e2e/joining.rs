@@ -1,4 +1,5 @@
-//! Machines that join a cluster with a token: whom the cluster lets in, what it is told, and what a node keeps over a restart.
+//! Joining a cluster with a token: which machines are admitted, what is sent to the cluster, and what a node persists
+//! across a restart.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -39,7 +40,7 @@ fn a_node_joins_with_a_token_runs_pods_and_needs_none_to_start_again() {
         if found == "1 1 1" { Ok(()) } else { Err(found) }
     });
 
-    // The place of a node that there is cannot be taken, and ranges are given once.
+    // An existing node's name cannot be reused, and pod ranges must not overlap.
     let other = folder.path().join("other");
     let refused = run(&mut Node::command(&other, &joining), "").err();
     assert!(refused.contains("node n1 already exists"), "{refused}");
@@ -66,15 +67,15 @@ fn a_node_that_may_not_join_is_told_why() {
     assert!(error.contains("is not an address of this machine"), "{error}");
     let error = refused(&["--server", "127.0.0.1:1", "--token", &for_nodes, "--name", "n"]);
     assert!(error.contains("cannot connect to 127.0.0.1:1"), "{error}");
-    // A token of another cluster: its hash does not fit, and the secret is not even sent.
+    // A token of another cluster: its CA hash does not match, so the secret is never sent.
     let stranger = Server::start(&folder.path().join("stranger"), &Begin::Init).expect("it starts");
     let error = refused(&["--server", &stranger.api(), "--token", &for_nodes, "--name", "n"]);
     assert!(error.contains("is not trusted"), "{error}");
     assert!(!data_dir.join("node.json").exists());
 }
 
-/// Passes so many connections on to `target`. Of the first, only the greeting comes back: what is answered is read and thrown
-/// away, and then the connection is cut.
+/// Proxies `connections` connections to `target`. On the first, only the TLS handshake is passed back: the response is
+/// read and discarded, and then the connection is closed.
 fn forgetful(target: String, connections: usize) -> (String, std::thread::JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound").to_string();
@@ -88,7 +89,7 @@ fn forgetful(target: String, connections: usize) -> (String, std::thread::JoinHa
     (address, passing)
 }
 
-/// An answer is longer than this; what TLS says after its greeting is not.
+/// A response is longer than this; the TLS messages that follow the handshake are not.
 const ANSWER_BYTES_MIN: usize = 1000;
 
 fn pass(client: &TcpStream, server: &TcpStream, forgets: bool) {
@@ -103,13 +104,13 @@ fn pass(client: &TcpStream, server: &TcpStream, forgets: bool) {
                 break;
             }
         }
-        // It may be cut already.
+        // It may be closed already.
         drop(to.shutdown(Shutdown::Write));
     });
     let (mut buffer, mut forgotten) = ([0; 16 << 10], 0);
     let (mut from, mut to) = (clone(server), clone(client));
     while let Ok(length @ 1..) = from.read(&mut buffer) {
-        // The first that the client says is its greeting.
+        // The client's first write is its ClientHello.
         if forgets && spoken.load(Ordering::SeqCst) > 1 {
             forgotten += length;
             if forgotten > ANSWER_BYTES_MIN {

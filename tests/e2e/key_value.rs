@@ -150,13 +150,13 @@ fn key_value_data_follows_members_that_join_lose_it_and_leave() {
     await_voters(&plane.servers);
     await_value(&plane.servers[2], "first", "1");
 
-    // The founder must fetch the data like any other member, and not found the group again.
+    // The first member must fetch the data like any other, and must not create the group again.
     lose_data(&mut plane.servers[0]);
     plane.servers[0].restart(&[]);
     await_value(&plane.servers[0], "first", "1");
     await_voters(&plane.servers);
 
-    // Two of three copies are lost. The API goes on, and the last copy can be recovered.
+    // Two of three copies are lost. The API keeps working, and the last copy can be recovered.
     set(&plane.servers[2], "second", "2");
     plane.servers[..2].iter_mut().for_each(lose_data);
     plane.servers[..2].iter_mut().for_each(|server| server.restart(&[]));
@@ -232,7 +232,7 @@ fn increment(pod: &str) -> Result<i64, String> {
     response.split_once("\r\n\r\n").and_then(|(_, body)| body.parse().ok()).ok_or(response)
 }
 
-/// Stops the callers also when the test panics.
+/// Stops the callers when dropped, even if the test panics.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {

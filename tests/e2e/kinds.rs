@@ -18,7 +18,7 @@ impl Sample {
         format!("{head}\nmetadata: {{name: {named}, labels: {{made: here}}}}\n{fields}\n")
     }
 
-    /// What the object is called: some kinds have a say in that.
+    /// The object's name; some kinds constrain its form.
     fn name_of(&self, name: &str) -> String {
         match self.is[1] {
             "APIService" => format!("v1.{name}.example.com"),
@@ -32,7 +32,7 @@ impl Sample {
         }
     }
 
-    /// Where the objects are in the API; `None` for namespaces, which Kubernetes does not delete together.
+    /// The API path of the collection; `None` for namespaces, which Kubernetes does not delete as a collection.
     fn collection(&self, namespace: &str) -> Option<String> {
         let version = self.is[0];
         let plural = self.resource.split('.').next()?;
@@ -83,7 +83,7 @@ fn exercise_all(samples: &[Sample]) {
         exercise(&cluster, sample);
         explain(&cluster, sample);
     }
-    // One of each, side by side: a single command describes them all.
+    // Create one of each, so that a single command describes them all.
     let manifests: Vec<String> = samples.iter().map(|sample| sample.manifest("one")).collect();
     cluster.kubectl_with(&["create", "-n", "verbs", "-f", "-"], &manifests.join("---\n")).ok();
     let resources: Vec<&str> = samples.iter().map(|sample| sample.resource).collect();
@@ -110,7 +110,7 @@ fn explain(cluster: &Cluster, sample: &Sample) {
     }
 }
 
-/// The kinds of which `docs/kinds.md` says that nothing acts on them.
+/// The kinds that `docs/kinds.md` lists as having no effect.
 fn without_effect() -> Vec<&'static str> {
     let page = include_str!("../../docs/kinds.md");
     let (_, part) = page.split_once("## Stored, without effect yet").expect("the page has that part");
@@ -118,7 +118,7 @@ fn without_effect() -> Vec<&'static str> {
     kinds.flat_map(|kinds| kinds.split(", ")).collect()
 }
 
-/// Whoever makes an object on which nothing acts is told so, and nobody else is.
+/// Asserts that creation succeeds, with a warning if and only if the kind has no effect.
 fn assert_made(sample: &Sample, made: Outcome) {
     let is_warned = made.stderr.contains(" no effect");
     let is_inert = without_effect().contains(&sample.is[1]);
@@ -141,7 +141,7 @@ fn exercise(cluster: &Cluster, sample: &Sample) {
     let field = |path: &str| kubectl(&["get", resource, one, "-o", &format!("jsonpath={path}")], "").ok();
     let names = || kubectl(&["get", resource, "-l", "made=here", "-o", "name"], "").ok();
 
-    // Watched from before it is there until it is gone.
+    // Watch the object from before its creation until its deletion.
     let mut watch = cluster.kubectl_command();
     let event = "jsonpath={.type} {.object.metadata.name}{\"\\n\"}";
     let what = ["get", resource, "-w", "--output-watch-events", "-l", "made=here", "-o", event];
@@ -185,7 +185,7 @@ fn exercise(cluster: &Cluster, sample: &Sample) {
 
     kubectl(&["create", "-f", "-"], &sample.manifest("two")).ok();
     kubectl(&["create", "-f", "-"], &sample.manifest("three")).ok();
-    // kubectl deletes what a selector finds one by one; libraries delete the collection.
+    // kubectl deletes the objects that match a selector one by one; libraries delete the collection.
     let namespace =
         kubectl(&["get", resource, &sample.name_of("two"), "-o", "jsonpath={.metadata.namespace}"], "").ok();
     match sample.collection(&namespace) {

@@ -1,11 +1,11 @@
-//! The real kubectl against `isopod dev`: what people type in their first hour.
+//! The real kubectl against `isopod dev`: the commands that a new user tries first.
 
 use std::io::{BufRead as _, BufReader, Lines};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use isopod_tests::{Cluster, eventually, run};
 
-/// The sample's folder.
+/// The sample's directory.
 pub(crate) const HELLO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../samples/hello");
 
 /// Pushes the hello sample, applies it with kubectl and waits for its rollout.
@@ -41,7 +41,7 @@ fn kubectl_applies_a_deployment_and_its_service_answers() {
     let pods = cluster.kubectl(&["get", "pods", "-n", "hello"]).ok();
     assert_eq!(pods.matches("1/1").count(), 3, "{pods}");
 
-    // Applying the same again changes nothing; a changed file is configured.
+    // Reapplying reports `unchanged`; a changed file reports `configured`.
     let manifest = std::fs::read_to_string(format!("{HELLO}/hello.yaml")).expect("the sample has a manifest");
     let again = cluster.kubectl_with(&["apply", "-f", "-"], &manifest).ok();
     assert_eq!(again.matches("unchanged").count(), 3, "{again}");
@@ -264,11 +264,11 @@ fn kubectl_deletes_what_a_manifest_lists_with_its_namespace_first() {
     let printed = cluster.kubectl(&["delete", "-f", &format!("{HELLO}/hello.yaml"), "--timeout=90s"]).ok();
     assert_has(&printed, &["namespace \"hello\" deleted", "deployment.apps \"hello\" deleted"]);
     assert_has(&cluster.kubectl(&["get", "namespace", "hello"]).err(), &["NotFound"]);
-    // So that the next one can follow at once.
+    // The same manifests can be applied again immediately.
     deploy_hello(&cluster);
 }
 
-/// A command that goes on printing, until the test has seen enough.
+/// A command that streams output until the test stops it.
 struct Following {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -282,7 +282,7 @@ impl Following {
         Following { child, lines }
     }
 
-    /// Waits for a line with these parts.
+    /// Waits for a line that contains all of `parts`.
     #[track_caller]
     fn await_line(&mut self, parts: &[&str]) {
         let wanted = |line: &String| parts.iter().all(|part| line.contains(part));
@@ -292,7 +292,7 @@ impl Following {
 
 impl Drop for Following {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         drop(self.child.kill());
         self.child.wait().expect("a child can be waited for");
     }
@@ -329,7 +329,7 @@ fn kubectl_reads_and_follows_logs() {
     assert_eq!(last.lines().count(), 1, "{last}");
     assert!(last.starts_with("20"), "{last}");
 
-    // Of a Deployment it shows a pod's.
+    // For a Deployment it shows the log of one pod.
     cluster.kubectl(&["create", "deployment", "web", "--image=registry.local/unruly:v1", "--port=80"]).ok();
     cluster.kubectl(&["expose", "deployment", "web", "--port=80"]).ok();
     cluster.await_answer("web", "/log");
@@ -339,7 +339,7 @@ fn kubectl_reads_and_follows_logs() {
     follow.await_line(&["to stdout"]);
 }
 
-/// What requests have [`deploy_unruly`]'s pod print is in what `logs` shows, and comes as it is printed to who follows.
+/// Checks that the output of requests to [`deploy_unruly`]'s pod appears in `logs`, and is streamed with `-f`.
 #[track_caller]
 pub(crate) fn check_logs(cluster: &Cluster, logs: impl Fn(&[&str]) -> Command) {
     let ask = || match cluster.curl("unruly", "default", "/log") {
@@ -361,7 +361,7 @@ pub(crate) fn check_logs(cluster: &Cluster, logs: impl Fn(&[&str]) -> Command) {
     });
 }
 
-/// A pod and Service of the test guest that does as its path says.
+/// Deploys a pod and a Service of the test guest whose behaviour the request path selects.
 #[track_caller]
 pub(crate) fn deploy_unruly(cluster: &Cluster) {
     let component = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/unruly/unruly.wasm");

@@ -1,6 +1,7 @@
-//! A member that lags behind the others is asked something: what the cluster had acknowledged before counts for its answer.
+//! Requests to a lagging member: its response must reflect everything that the cluster had acknowledged before.
 //!
-//! It is stopped while the leader takes writes, and finds the request waiting beside the leader's messages when it goes on.
+//! The member is paused while the leader takes writes. When it resumes, both the request and the leader's messages are
+//! pending.
 
 use isopod_tests::client::client;
 use isopod_tests::control_plane::ControlPlane;
@@ -13,7 +14,7 @@ use kube::{Api, Client};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-/// Whether the request or the leader's messages are read first is the kernel's choice.
+/// The kernel decides whether the request or the leader's messages are read first, so each test is repeated.
 const ROUNDS: usize = 4;
 
 struct Stage {
@@ -28,7 +29,7 @@ impl Stage {
         Stage { leader: plane.leader(), plane, runtime: Runtime::new().expect("a runtime") }
     }
 
-    /// Through the leader.
+    /// Applies an object through the leader.
     fn apply(&self, object: &Value) {
         self.plane.servers[self.leader].kubectl_with(&["apply", "-f", "-"], &object.to_string()).ok();
     }
@@ -37,7 +38,7 @@ impl Stage {
         self.plane.servers[self.leader].kubectl(&["get", object, "-o", &format!("jsonpath={path}")]).ok()
     }
 
-    /// The answer of a member that has not heard yet that the `missed` objects were applied.
+    /// Returns the response of a member that has not yet received the writes of the `missed` objects.
     fn ask<F>(&self, missed: &[Value], ask: impl FnOnce(Client) -> F) -> F::Output
     where
         F: Future<Output: Send> + Send + 'static,
@@ -45,14 +46,14 @@ impl Stage {
         let lagging = &self.plane.servers[(self.leader + 1) % 3];
         let client = self.runtime.block_on(async {
             let client = client(&lagging.kubeconfig()).await;
-            // It knows all that was before, and the connection is there.
+            // After this read the member is up to date and the connection is established.
             Api::<ConfigMap>::default_namespaced(client.clone()).get_opt("none").await.expect("an answer");
             client
         });
         lagging.signal("STOP");
         missed.iter().for_each(|object| self.apply(object));
         let answer = self.runtime.spawn(ask(client));
-        // Meanwhile the request is sent.
+        // Allow time for the request to be sent.
         self.field("namespace/default", "{.kind}");
         lagging.signal("CONT");
         self.runtime.block_on(answer).expect("no panic")
@@ -166,7 +167,7 @@ fn a_member_without_current_state_responds_with_503_and_denies_nothing() {
         ("/api/v1/namespaces?resourceVersion=0", "/isopod/v1/namespaces/default/keyvaluestores");
     await_code(&lan, &early, list, "403");
 
-    // It has a state, but misses a grant and an account.
+    // The member has state, but misses a grant and an account.
     lan.hosts.partition(3, &[1, 2]);
     eventually("the others take writes", || {
         let grant =
@@ -186,7 +187,7 @@ fn a_member_without_current_state_responds_with_503_and_denies_nothing() {
     });
     assert!(run(lan.kubectl_at(3).args(["get", "--raw", list]), "").ok().contains("kube-system"));
 
-    // It has no state.
+    // The member has no state.
     lan.kill("m3");
     std::fs::remove_dir_all(lan.path("m3/store")).expect("it has a store");
     lan.start("m3");

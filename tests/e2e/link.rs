@@ -1,4 +1,4 @@
-//! The link between two nodes on separate hosts: what crosses it, and what users see when it is broken.
+//! The link between two nodes on separate hosts: the traffic over it, and the errors that users see when it is broken.
 
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,5 +1,5 @@
-//! `kubectl logs` with each of its options, of a Docker container that has run twice and whose node was killed, of one
-//! that waits for its next run, and of one that said nothing.
+//! `kubectl logs` with each of its options, for a Docker container that has run twice and whose node was killed, for
+//! one that waits for its next run, and for one with no output.
 
 use std::process::Stdio;
 
@@ -8,7 +8,7 @@ use isopod_tests::{Cluster, eventually};
 
 use super::docker;
 
-/// Fails at first, then stays until it is told to end. kubectl passes on times in whole seconds.
+/// Fails on the first run, then runs until `/v/end` exists. It sleeps because kubectl sends times in whole seconds.
 const SCRIPT: &str = "if [ ! -e /v/ran ]; then echo > /v/ran; echo one; sleep 2; echo two; echo three; exit 1; fi; \
                       echo begins; echo why >&2; until [ -e /v/end ]; do sleep 1; done; echo ends";
 
@@ -38,7 +38,7 @@ fn kubectl_reads_the_part_of_a_log_that_it_asks_for() {
     let errors = cluster.curl_api(&[], "/api/v1/namespaces/default/pods/says/log?stream=Stderr");
     assert_eq!(errors, "why\n");
 
-    // What was written before the node was killed is there once, and what comes after it too.
+    // Output from before and after the node was killed appears exactly once.
     cluster.kill_and_restart();
     cluster.await_ready("says");
     let mut follow = cluster.kubectl_command();
@@ -56,7 +56,7 @@ fn kubectl_reads_the_part_of_a_log_that_it_asks_for() {
 fn the_previous_log_of_a_container_that_waits_is_that_of_its_last_crash() {
     let cluster = Cluster::start();
     cluster.push_guest("tool");
-    // Longer than the name of a folder may be, with its namespace and its uid.
+    // With its namespace and UID, this exceeds the length limit of a directory name.
     let name = &"long".repeat(60);
     cluster.apply(&format!(
         "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}}},

@@ -52,7 +52,7 @@ fn deploy(lan: &Lan, name: &str, image: &str, nodes: &[&str], backend: Option<&s
     );
 }
 
-/// `front` calls `back`. Each has a node without a pod.
+/// `front` calls `back`. For each, one node has no pod.
 fn front_and_back(lan: &Lan) {
     deploy(lan, "front", "greeter", &["n4", "n5"], Some("back"));
     deploy(lan, "back", "greeter", &["n5", "n6"], None);
@@ -74,7 +74,7 @@ fn load(lan: &Lan, targets: &[&str]) -> Load {
     Load::start(&lan.hosts, CLIENT, targets)
 }
 
-/// Waits until the nodes that are left have noticed the loss of another, after which nothing may fail.
+/// Waits until the remaining nodes have detected the loss of another, after which no request may fail.
 #[track_caller]
 fn assert_traffic_leaves(lan: &Lan, load: &mut Load, lost: &str, left: &[&str], fault: impl FnOnce()) {
     let before: Vec<usize> = left.iter().map(|node| lan.log(node).len()).collect();
@@ -88,7 +88,7 @@ fn assert_traffic_leaves(lan: &Lan, load: &mut Load, lost: &str, left: &[&str], 
                 .ok_or(log)
         });
     }
-    // Each client has one request under way.
+    // Each client has one request in flight.
     let failures = load.failures();
     assert!(failures.len() <= left.len(), "{failures:#?}");
     for _ in 0..5 {

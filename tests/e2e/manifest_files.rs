@@ -1,4 +1,4 @@
-//! Manifests as people write them: the CLI and the server read them as kubectl does, and accept what Kubernetes accepts.
+//! Real-world manifests: the CLI and the server read them as kubectl does, and accept what Kubernetes accepts.
 
 use std::path::Path;
 
@@ -150,7 +150,7 @@ fn every_spelling_gives_the_object_that_kubectl_gives() {
     let created = contents(&cluster, "default");
     assert_same(&contents(&cluster, "server"), &created);
 
-    // What the CLI prints reads back the same, also a string that looks like another type.
+    // The CLI's output round-trips, including a string that looks like another type.
     let quoted: String = SCALARS.split_whitespace().map(|text| format!("  '{text}': '{text}'\n")).collect();
     cluster.kubectl_with(&["create", "-n", "server", "-f", "-"], &thing("strings", &quoted)).ok();
     let printed = cluster.isopod(&["get", "thing/strings", "-n", "server", "-o", "yaml"]).ok();

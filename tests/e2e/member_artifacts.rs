@@ -1,4 +1,4 @@
-//! What was pushed to the registry outlives the members that took it.
+//! Artifacts in the registry outlive the members that they were pushed to.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! A control plane of several members: joining, losing the leader, changing who takes part, going on after losses.
+//! A control plane of several members: joining, leader loss, membership changes, and recovery from losses.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,14 +18,14 @@ use tokio::runtime::Runtime;
 
 use super::history::History;
 
-/// Creates ConfigMaps one after the other through the members in turn; remembers which were acknowledged.
+/// Creates ConfigMaps sequentially, rotating through the members, and records which were acknowledged.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
     writer: std::thread::JoinHandle<Vec<String>>,
 }
 
 impl Load {
-    /// Every write goes to the next of these kubeconfigs that takes it, as a client with several addresses does.
+    /// Each write goes to the next of these kubeconfigs that accepts it, as with a client that has several addresses.
     pub(crate) fn start(names: &'static str, kubeconfigs: Vec<PathBuf>) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let asked = stop.clone();
@@ -49,7 +49,7 @@ impl Load {
         Load { stop, writer }
     }
 
-    /// What was acknowledged.
+    /// Stops the load and returns the acknowledged names.
     pub(crate) fn end(self) -> Vec<String> {
         self.stop.store(true, Ordering::Relaxed);
         self.writer.join().expect("the writer does not panic")
@@ -80,12 +80,12 @@ fn every_member_serves_reads_writes_and_watches() {
         .expect("kubectl starts");
     for (index, server) in plane.servers.iter().enumerate() {
         server.kubectl(&["create", "configmap", &format!("from-{index}")]).ok();
-        // What a member acknowledged can be read from it at once.
+        // A write that a member has acknowledged can be read from it immediately.
         server.kubectl(&["get", "configmap", &format!("from-{index}")]).ok();
     }
     one.kubectl(&["create", "configmap", "last"]).ok();
     let stdout = watch.stdout.take().expect("standard output is piped");
-    // Whether the watch began before the first write is not known; the last it must see.
+    // The watch may have started after the first write, but it must see the last.
     isopod_tests::control_plane::read_until(stdout, |text| {
         text.contains("configmap/last\n") || text.contains("configmap/from-2\n")
     });
@@ -94,7 +94,7 @@ fn every_member_serves_reads_writes_and_watches() {
         let missing = plane.servers.iter().find(|server| config_maps(server).len() != 5);
         missing.map_or(Ok(()), |server| Err(format!("{} has {:?}", server.name(), config_maps(server))))
     });
-    // Controllers run somewhere, whoever is asked.
+    // Controllers act regardless of which member receives the request.
     two.kubectl(&["create", "deployment", "d", "--image=registry.local/none:v1"]).ok();
     eventually("the deployment has a pod", || {
         let pods = three.kubectl(&["get", "pods", "-o", "name"]).ok();
@@ -121,7 +121,7 @@ fn a_write_is_not_lost_because_its_member_has_not_yet_seen_the_one_before() {
         };
         let (ahead, behind) = (maps(leader).await, [maps(leader + 1).await, maps(leader + 2).await]);
         for (round, behind) in behind.iter().cycle().take(200).enumerate() {
-            // To a member that lags, the second says what is so already.
+            // To a lagging member, the second patch looks like a no-op.
             for (maps, value) in [(&ahead, "changed"), (behind, "as before")] {
                 let patch = Patch::Merge(serde_json::json!({"data": {"k": value}}));
                 maps.patch("a", &PatchParams::default(), &patch).await.expect("it is written");
@@ -178,7 +178,7 @@ fn leadership_is_handed_over_and_members_are_removed() {
     let leader = plane.leader();
     assert_eq!(plane.servers[leader].name(), other);
 
-    // The leader itself: it hands over, is taken out, and ends with an error that says so.
+    // Remove the leader: it transfers leadership, is removed, and exits with an error that says so.
     let asked = &plane.servers[(leader + 1) % 3];
     let outcome = asked.isopod(&["member", "remove", &other]);
     assert!(outcome.stderr.contains("2 voting members tolerate the loss of 0"), "{}", outcome.stderr);
@@ -189,12 +189,12 @@ fn leadership_is_handed_over_and_members_are_removed() {
     let removed = plane.servers.remove(leader);
     plane.servers[0].await_voters(2);
 
-    // It does not come back with what it has.
+    // It cannot rejoin with its old data directory.
     let error = Server::start(removed.data_dir(), &Begin::Again(Vec::new()));
     if let Ok(mut server) = error {
         assert!(!server.ended());
     }
-    // Its number is not used again, its place is.
+    // A new member replaces it, and does not reuse its ID.
     plane.grow();
     let ids: Vec<_> = plane.servers[0].members().iter().map(|member| member["id"].as_u64()).collect();
     assert!(ids.contains(&Some(4)), "{ids:?}");
@@ -261,7 +261,7 @@ fn whoever_may_not_join_is_told_why_and_harms_nothing() {
     let error = refused(join(&api, &stranger.servers[0].token()));
     assert!(error.contains("does not match the hash in the token"), "{error}");
 
-    // After all that the token is as good as new, once.
+    // The failed attempts have not consumed the token, which works once.
     let joined = Server::start(&dir, &join(&api, &token)).expect("it joins");
     founder.await_voters(2);
     let error = Server::start(&plane.new_dir(), &join(&api, &token)).map(|server| server.name());
@@ -283,7 +283,7 @@ fn a_member_that_lost_its_store_is_sent_everything_again() {
     plane.servers[asked].await_voters(3);
     plane.servers[lost].kubectl(&["get", "configmap", "kept"]).ok();
 
-    // The founder too, which must not found another cluster.
+    // The same for the first member, which must not create another cluster.
     plane.servers[0].kill();
     fs::remove_dir_all(plane.servers[0].data_dir().join("store")).expect("the store is there");
     plane.servers[0].restart(&["--init"]);
@@ -313,7 +313,7 @@ fn the_only_member_does_not_begin_anew_without_its_store_or_with_other_addresses
 fn a_member_whose_folder_is_gone_joins_anew() {
     let mut plane = ControlPlane::start(3);
     let history = History::begin(&plane.servers);
-    // The one that leads: at its old address, a token is all that it takes.
+    // Lose the leader. At its old address, it needs only a token to rejoin.
     let lost = plane.leader();
     let asked = (lost + 1) % 3;
     let (api, token) = (plane.servers[asked].api(), plane.servers[asked].token());
@@ -325,7 +325,7 @@ fn a_member_whose_folder_is_gone_joins_anew() {
     assert!(ids.contains(&Some(4)), "it is another member: {ids:?}");
     history.end();
 
-    // At another address it is one more, and the one that is lost has to be taken out.
+    // At another address it joins as an additional member, and the lost one has to be removed.
     let lost = (plane.leader() + 1) % 3;
     let asked = (lost + 1) % 3;
     let (name, dir) = (plane.servers[lost].name(), plane.servers[lost].data_dir().to_owned());
@@ -353,7 +353,7 @@ fn a_member_without_a_quorum_shows_what_it_has_and_refuses_writes() {
         let maps = Api::<ConfigMap>::namespaced(client, "default");
         let mut map = ConfigMap::default();
         map.metadata.name = Some("new".to_owned());
-        // Whoever wants to read the newest, or to write, is told to come again.
+        // Consistent reads and writes get a retryable error.
         for refused in [
             maps.create(&PostParams::default(), &map).await.map(drop),
             maps.list(&ListParams::default()).await.map(drop),
@@ -361,7 +361,7 @@ fn a_member_without_a_quorum_shows_what_it_has_and_refuses_writes() {
             let Err(kube::Error::Api(status)) = refused else { panic!("{refused:?} without a leader") };
             assert_eq!((status.code, &*status.reason), (503, "ServiceUnavailable"), "{status:?}");
         }
-        // Whoever takes any state is served.
+        // Reads that accept stale data are served.
         let list = maps.list(&ListParams::default().match_any()).await.expect("what is here is shown");
         assert!(list.iter().any(|map| map.metadata.name.as_deref() == Some("kept")), "{list:?}");
     });
@@ -403,7 +403,7 @@ fn a_snapshot_makes_a_cluster_of_another_size_with_the_same_objects() {
 
     let dir = plane.new_dir();
     let text = dir.display().to_string();
-    // What an interrupted restore leaves.
+    // The leftovers of an interrupted restore.
     fs::create_dir_all(dir.join("restore.tmp")).expect("it can be created");
     fs::write(dir.join("restore.tmp/partial.snap"), "").expect("it can be written");
     server.isopod(&["snapshot", "restore", &path, "--data-dir", &text]).ok();
@@ -452,7 +452,7 @@ fn the_printed_command_adds_a_member_and_an_even_number_is_warned_of() {
     founder.await_voters(2);
     let warning = "2 voting members tolerate the loss of 0";
     assert!(joined.log().contains(warning), "{}", joined.log());
-    // Whoever votes already goes on doing so.
+    // Promoting a member that is already a voter changes nothing.
     let promoted = founder.isopod(&["member", "promote", &joined.name()]);
     assert!(promoted.stderr.contains(warning), "{}", promoted.stderr);
     assert!(promoted.ok().contains(&format!("({}) is now a voter", joined.name())));
@@ -464,7 +464,7 @@ fn the_printed_command_adds_a_member_and_an_even_number_is_warned_of() {
 fn a_learner_that_lacks_something_is_not_made_a_voter_even_on_request() {
     let plane = ControlPlane::start(3);
     let (leader, dir) = (&plane.servers[plane.leader()], plane.new_dir());
-    // It is let in, and ends as soon as it wants more space than its few files need.
+    // The member is admitted, and exits as soon as it needs more space than its first few files.
     let mut limited = Command::new("prlimit");
     limited.arg("--fsize=100000").arg(isopod()).args(["server", "--join", &leader.api()]);
     limited.args(["--token", &leader.token(), "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"]);
@@ -479,7 +479,7 @@ fn a_learner_that_lacks_something_is_not_made_a_voter_even_on_request() {
     let error = leader.isopod(&["member", "promote", name]).err();
     assert!(error.contains("wait until it has caught up"), "{error}");
 
-    // The others go on without it, and it takes part as soon as it can.
+    // The others continue without it, and it participates as soon as it can.
     leader.kubectl(&["create", "configmap", "meanwhile"]).ok();
     let begun = Server::start(&dir, &Begin::Again(Vec::new())).expect("it starts");
     leader.await_voters(4);

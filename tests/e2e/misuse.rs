@@ -1,5 +1,5 @@
-//! What must not be done to a member: a folder used twice, or of another cluster, files of a later release or cut short, a
-//! clock that is wrong, addresses that are none. Each is refused in words that say what to do, and harms nothing.
+//! Misuse of a member: a data directory that is in use or belongs to another cluster, files that are truncated or from
+//! a later release, a wrong clock, invalid addresses. Each is rejected with an actionable error, and causes no damage.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -40,7 +40,7 @@ fn a_member_of_another_cluster_stays_one() {
     stranger.servers[0].kubectl(&["create", "configmap", "theirs"]).ok();
     stranger.servers[0].kill();
     let dir = stranger.servers[0].data_dir().to_owned();
-    // The folder has a member: it goes on as that, and never becomes one of two clusters.
+    // The directory already has a member. It resumes as that member, and never belongs to two clusters.
     let server = Server::start(&dir, &Begin::Join(api, token)).expect("it goes on");
     server.kubectl(&["get", "configmap", "theirs"]).ok();
     let words = "--join has no effect: the data directory already belongs to a cluster";
@@ -71,7 +71,7 @@ fn a_machine_whose_clock_is_an_hour_off_is_not_let_in() {
         assert!(!dir.exists(), "a start that failed leaves nothing behind");
     }
     assert_eq!(plane.servers[0].members().len(), 1);
-    // With the right time the same token lets it in.
+    // With the correct time the same token is accepted.
     let joined = Server::start(&dir, &Begin::Join(api, token)).expect("it joins");
     plane.servers[0].await_voters(2);
     drop(joined);
@@ -91,16 +91,16 @@ fn a_member_whose_clock_is_an_hour_off_is_told_so_and_comes_back_when_it_is_righ
         plane.servers.iter().map(|server| server.log().matches("clock: synchronize the clocks").count()).sum()
     };
     for seconds in [3600, -3600] {
-        // Set while it runs, even while it leads: nothing that counts time for the store looks at the time of day.
+        // Change the clock while the member runs, even as leader: none of the store's timers use the wall clock.
         let odd = plane.servers[2].name();
         plane.servers[0].isopod(&["member", "transfer-leader", &odd]).ok();
-        // The leader hears both others: they are connected to it, and stay so.
+        // Both other members are connected to the leader, and stay connected.
         plane.servers[0].await_voters(3);
         clock.set(seconds);
         (0..5).for_each(|_| history.await_writes());
         plane.servers[0].await_voters(3);
 
-        // Started so, it and the others do not take each other's certificates. They go on without it.
+        // Started with the wrong time, it and the others reject each other's certificates. They continue without it.
         let before = blamed(&plane);
         plane.servers[2].kill();
         plane.servers[2].restart_with((name, &library));
@@ -166,7 +166,7 @@ fn a_snapshot_in_the_folder_that_is_cut_short_is_named_and_not_taken_for_less() 
     plane.servers[0].kubectl(&["get", "configmap", "kept"]).ok();
 }
 
-/// Starts with a changed file, which must be named with `parts` and stay as it is; then puts it back.
+/// Starts with a modified file, which must be reported with `parts` and left unchanged; then restores the file.
 #[track_caller]
 fn refuses_changed(dir: &Path, file: &Path, change: impl FnOnce(&[u8]) -> Vec<u8>, parts: &[&str]) {
     let whole = fs::read(file).expect("it can be read");
@@ -190,8 +190,8 @@ fn files_of_store(dir: &Path, suffix: &str) -> Vec<PathBuf> {
     files
 }
 
-/// An encrypted file as a release with this format would begin it: eight bytes of magic, the format, a length, and the
-/// checksum of the first two and of the 40 bytes that follow.
+/// An encrypted file with the header that a release with this format would write: eight bytes of magic, the format, a
+/// length, and the checksum of the first two and of the 40 bytes that follow.
 fn with_format(bytes: &[u8], format: u32) -> Vec<u8> {
     let mut changed = bytes.to_vec();
     changed[8..12].copy_from_slice(&format.to_le_bytes());

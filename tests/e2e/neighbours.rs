@@ -1,4 +1,4 @@
-//! A pod that means harm fails alone: its neighbour answers all the while. `bench/src/neighbours.rs` says how quickly.
+//! A malicious pod fails alone: its neighbour keeps responding. `bench/src/neighbours.rs` measures the latency.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -9,10 +9,10 @@ use isopod_tests::{Cluster, eventually};
 use crate::kubectl::deploy_hello;
 use crate::numbers::Load;
 
-/// Requests of one attack at a time.
+/// Concurrent requests per attack.
 const AT_A_TIME: usize = 3;
 
-/// The attacks that end: the path, and the status and the beginning of its answer.
+/// The attacks that terminate: the path, the expected status, and the beginning of the response.
 const ATTACKS: [(&str, u16, &str); 6] = [
     ("/hog", 500, ""),
     ("/recurse", 500, ""),
@@ -22,7 +22,7 @@ const ATTACKS: [(&str, u16, &str); 6] = [
     ("/storm?100", 200, "100 answered"),
 ];
 
-/// The attacker, and `back.ns`, where its storms go.
+/// The attacker, and `back.ns`, the target of its request storms.
 const PODS: &str = "
 apiVersion: v1
 kind: Pod

@@ -87,13 +87,13 @@ fn await_fetch(lan: &Lan, role: &str, target: &str, start: &str) {
     });
 }
 
-/// The Services and pod addresses of some kinds of servers.
+/// The Services and pod addresses of these kinds of servers.
 fn targets(lan: &Lan, kinds: &[&str]) -> Vec<String> {
     let names = kinds.iter().flat_map(|kind| [1, 2].map(|host| format!("{kind}-{host}")));
     names.flat_map(|name| [pod_ip(lan, &name), name]).collect()
 }
 
-/// How many of TCP and UDP to each target a Docker pod gets a reply to, and which.
+/// Sends TCP and UDP from a Docker pod to each target. Returns the number of replies, and the replies.
 fn from_docker(lan: &Lan, role: &str, targets: &[String]) -> (usize, String) {
     let calls = targets.iter().flat_map(|target| {
         PROTOCOLS.map(|protocol| {
@@ -104,8 +104,8 @@ fn from_docker(lan: &Lan, role: &str, targets: &[String]) -> (usize, String) {
     (replies.lines().count(), replies)
 }
 
-/// What the sockets of a new Wasm pod get, from its first moment. A datagram that another node denies gets no reply at all,
-/// so the blocked client sends none there.
+/// The socket results of a new Wasm pod, right from its start. A datagram that another node denies gets no reply at
+/// all, so the blocked client sends none there.
 fn from_sockets(lan: &Lan, name: &str, role: &str) -> Vec<String> {
     let calls =
         ["wasm-1", "wasm-2", "docker-1", "docker-2"].into_iter().flat_map(|to| [("ask", to), ("tell", to)]);

@@ -1,5 +1,5 @@
-//! The life of nodes in a cluster: one that is lost is replaced, one that is well stays whatever happens to members, and its
-//! certificates do not end.
+//! The node lifecycle: a lost node's pods are replaced, a healthy node is unaffected by member failures, and its
+//! certificates are renewed.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,7 +16,6 @@ use tempfile::TempDir;
 pub(crate) struct Fixture {
     folder: TempDir,
     ranges: Ranges,
-    /// Its members.
     pub(crate) plane: ControlPlane,
 }
 
@@ -39,7 +38,7 @@ impl Fixture {
         self.folder.path().join(node)
     }
 
-    /// A node that joins through the first member; its pods have the part of the range that has this number.
+    /// Joins a node through the first member. `part` selects its subnet of the pod range.
     #[track_caller]
     pub(crate) fn join(&self, name: &str, part: u8) -> Node {
         self.join_with(name, part, &[])
@@ -65,7 +64,7 @@ impl Fixture {
     }
 }
 
-/// Scales the sample, and waits until all of it is ready.
+/// Scales the sample, and waits until all its pods are ready.
 #[track_caller]
 fn scale(server: &Server, replicas: &str) {
     let replicas = format!("--replicas={replicas}");
@@ -73,7 +72,7 @@ fn scale(server: &Server, replicas: &str) {
     server.kubectl(&["rollout", "status", "-n", "hello", "deployment/hello", "--timeout=60s"]).ok();
 }
 
-/// Names and nodes of the pods that are to stay.
+/// Names and nodes of the pods that are not terminating.
 fn pods(server: &Server) -> BTreeSet<(String, String)> {
     let list = server.kubectl(&["get", "pods", "-n", "hello", "-o", "json"]).ok();
     let list: Value = serde_json::from_str(&list).expect("JSON");
@@ -83,13 +82,13 @@ fn pods(server: &Server) -> BTreeSet<(String, String)> {
     staying.map(|pod| (text(&pod["metadata"]["name"]), text(&pod["spec"]["nodeName"]))).collect()
 }
 
-/// What the node wrote down of its cluster.
+/// The contents of the node's `node.json`.
 fn known(data_dir: &Path) -> Value {
     let text = std::fs::read(data_dir.join("node.json")).expect("the node has joined");
     serde_json::from_slice(&text).expect("JSON")
 }
 
-/// What the node's Lease says of its connection; empty when nothing.
+/// The connection annotation of the node's Lease; empty if it is absent.
 fn connection(server: &Server, node: &str) -> String {
     let path = "jsonpath={.metadata.annotations.isopod\\.dev/connection}";
     server.kubectl(&["get", "lease", "-n", "kube-node-lease", node, "-o", path]).stdout
@@ -111,7 +110,7 @@ fn pods_of_a_lost_node_are_replaced_and_those_of_others_stay() {
     let before = pods(fixture.server());
     assert_eq!(before.iter().map(|(_, node)| node).collect::<BTreeSet<_>>().len(), 2, "{before:?}");
 
-    // The member goes away and comes back: nobody is evicted for that.
+    // A restart of the member causes no evictions.
     let connections = ["n1", "n2"].map(|node| await_connection(fixture.server(), node, ""));
     fixture.plane.servers[0].kill();
     fixture.plane.servers[0].restart(&[]);
@@ -135,7 +134,7 @@ fn pods_of_a_lost_node_are_replaced_and_those_of_others_stay() {
     let kept = pods(fixture.server()).intersection(&before).count();
     assert_eq!(kept, before.iter().filter(|(_, node)| node == "n1").count(), "those of n1 were let be");
 
-    // It comes back as a node like any other, and ends what it had.
+    // The node returns as a normal node, and terminates its old pods.
     let _two = Node::start(&fixture.data_dir("n2"), &[]);
     await_ready(fixture.server(), "n2", "True");
     eventually("the old pods are gone", || {
@@ -176,7 +175,7 @@ fn a_node_goes_on_when_the_member_that_let_it_in_is_gone() {
     scale(fixture.server(), "2");
     await_known(&fixture.plane.servers.iter().map(Server::api).collect());
 
-    // And after a restart, when nobody tells it where they are.
+    // Also after a restart without `--server`.
     drop(node);
     let _node = Node::start(&dir, &[]);
     await_ready(fixture.server(), "n1", "True");
@@ -195,7 +194,7 @@ fn the_certificates_of_a_node_are_renewed_before_they_end() {
             .map(|name| known[name].as_str().expect("PEM").to_owned())
     };
     let mut seen = vec![certificates()];
-    // Each lasts for two renewals: after three the first has ended.
+    // Each certificate lasts for two renewals, so after three the first has expired.
     while seen.len() < 4 {
         seen.push(eventually("there are new certificates", || {
             let now = certificates();
@@ -203,7 +202,7 @@ fn the_certificates_of_a_node_are_renewed_before_they_end() {
         }));
     }
     scale(fixture.server(), "2");
-    // Its server shows the new one, and the API takes the new one when the node connects anew.
+    // The node serves the new certificate, and the API accepts the new one when the node reconnects.
     fixture.server().kubectl(&["logs", "-n", "hello", "deployment/hello"]).ok();
     drop(node);
     let _node = Node::start(&dir, &[]);
@@ -218,7 +217,7 @@ fn a_node_that_is_stopped_ends_its_pods_in_order_and_says_so() {
     let server = fixture.server();
     let unruly = guest("unruly").display().to_string();
     server.isopod(&["push", &unruly, "registry.local/unruly:v1"]).ok();
-    // Each takes a while to stop; the system needs the second.
+    // Both take a while to stop; the second is system-critical.
     let pod = |name: &str, class: &str| {
         format!(
             "
@@ -305,7 +304,7 @@ spec:
     assert_eq!(server.kubectl(&["get", "pod", "orderly", "-o", ended]).ok(), "Failed Terminated");
 }
 
-/// The nodes of the sample's pods that run and are to stay.
+/// The nodes of the sample's pods that are running and not terminating.
 fn pods_running(server: &Server) -> Vec<String> {
     let path = "jsonpath={range .items[?(@.status.phase=='Running')]}{.metadata.deletionTimestamp} {.spec.nodeName}\n{end}";
     let list = server.kubectl(&["get", "pods", "-n", "hello", "-l", "app=hello", "-o", path]).ok();
@@ -322,7 +321,7 @@ fn a_machine_that_was_rebooted_is_told_of() {
     assert!(!event.contains("earlier"), "{event}");
 }
 
-/// It ends at once, and says a number each time.
+/// A pod whose container prints a number and exits immediately on each run.
 const AGAIN_AND_AGAIN: &str = "
 apiVersion: v1
 kind: ConfigMap
@@ -362,7 +361,7 @@ fn a_container_starts_again_with_its_claim_token_and_variables_while_the_api_is_
             if said.contains(" stdout ") { Ok(()) } else { Err(said) }
         });
     };
-    // The next one waits for its back-off.
+    // The next run waits for its back-off.
     await_run(1);
     fixture.plane.servers[0].kill();
     await_run(2);

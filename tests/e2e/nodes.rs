@@ -1,4 +1,4 @@
-//! Several nodes in one process: they behave as machines of their own.
+//! Several nodes in one process behave like separate machines.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -36,7 +36,7 @@ fn places(cluster: &Cluster) -> Vec<(String, String)> {
     places
 }
 
-/// Which pods answer 60 requests.
+/// The pods that respond to 60 requests.
 fn who_answers(cluster: &Cluster) -> BTreeSet<String> {
     let ask = |_| {
         let (status, body) = cluster.curl("hello", "hello", "/");
@@ -65,7 +65,7 @@ fn pods_are_spread_over_the_nodes_and_serve_as_one() {
     let pods: BTreeSet<String> = places.iter().map(|(pod, _)| pod.clone()).collect();
     assert_eq!(who_answers(&cluster), pods, "the Service asks the pods of every node");
 
-    // The nodes keep their own logs; the API finds them.
+    // Each node stores its own logs; the API fetches them.
     for (pod, node) in &places {
         let outcome = cluster.kubectl(&["logs", "-n", "hello", pod]);
         assert!(outcome.success, "{pod} on {node}: {}", outcome.stderr);
@@ -209,7 +209,7 @@ fn a_node_counts_requests_and_instances() {
         let right = requests.is_some_and(|count| count >= 1) && live == Some(1) && trapped == Some(1);
         if right { Ok(()) } else { Err(counted) }
     });
-    // Others are not told.
+    // Unauthenticated clients get no metrics.
     let stranger =
         run(Command::new("curl").args(["--silent", "--insecure", &format!("https://{node}/metrics")]), "");
     assert!(!stranger.success && stranger.stdout.is_empty(), "{stranger:?}");

@@ -1,4 +1,4 @@
-//! What pods use can be seen, by people and by Prometheus, and decides how many there are (docs/metrics.md).
+//! Pods' resource usage is visible to kubectl and Prometheus, and drives autoscaling (docs/metrics.md).
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -8,7 +8,7 @@ use isopod_tests::{Cluster, Options, Outcome, eventually};
 
 use crate::kubectl::assert_has;
 
-/// A component that asks for a tenth of a core and may have two, behind a Service.
+/// A component that requests a tenth of a core, with a limit of two tenths, behind a Service.
 const BUSY: &str = "
 apiVersion: apps/v1
 kind: Deployment
@@ -37,7 +37,7 @@ metadata: {name: data}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 ";
 
-/// A pod that is probed, and has [`CLAIM`].
+/// A pod with a readiness probe that mounts [`CLAIM`].
 const KEEPER: &str = "
 apiVersion: v1
 kind: Pod
@@ -78,7 +78,7 @@ impl Drop for Load {
     }
 }
 
-/// The thousandths of a core that `kubectl top` shows for what begins with `name`; the sum if there are several.
+/// The sum of the millicores that `kubectl top` shows in the rows that begin with `name`.
 fn millicores(table: &str, name: &str, column: usize) -> Option<u64> {
     let rows = table.lines().filter(|line| line.split_whitespace().any(|word| word.starts_with(name)));
     let cells = rows.map(|row| row.split_whitespace().nth(column)?.strip_suffix('m')?.parse::<u64>().ok());
@@ -154,17 +154,17 @@ fn numbers_of_nodes(cluster: &Cluster) {
     assert!(!nodes.contains("<unknown>"), "{nodes}");
 }
 
-/// Asks the node through the API, as the page on metrics says.
+/// Queries the node through the API, as docs/metrics.md describes.
 fn ask_node(cluster: &Cluster, path: &str) -> Outcome {
     cluster.kubectl(&["get", "--raw", &format!("/api/v1/nodes/isopod/proxy/{path}")])
 }
 
-/// What the node tells.
+/// The node's response for `path`.
 pub(crate) fn of_node(cluster: &Cluster, path: &str) -> String {
     ask_node(cluster, path).ok()
 }
 
-/// The value of the line that begins so.
+/// The value on the line that starts with `begin`.
 pub(crate) fn value(told: &str, begin: &str) -> Option<f64> {
     let line = told.lines().find(|line| line.starts_with(begin))?;
     line.rsplit_once(' ')?.1.parse().ok()
@@ -284,7 +284,7 @@ spec:
             Err(format!("{}{}", top.stdout, top.stderr))
         }
     });
-    // A shell needs less than kubectl shows.
+    // A shell uses less memory than `kubectl top` can show.
     let memory = "jsonpath={.containers[0].usage.memory}";
     let memory = cluster.kubectl(&["get", "podmetrics", "worker", "-o", memory]).ok();
     assert!(!memory.is_empty() && memory != "0", "{memory}\n{table}");
@@ -298,7 +298,7 @@ spec:
     assert!(written.is_some_and(|bytes| bytes >= 16.0 * 65_536.0), "{told}");
     assert_has(&told, &["container_fs_reads_total{", "container_memory_swap{container=\"c\""]);
 
-    // The container goes on without the node, which knows again what it has.
+    // The container keeps running while the node restarts, and the node recovers its state.
     cluster.kill_and_restart();
     eventually("the node tells of the claim", || {
         let told = ask_node(&cluster, "metrics");
@@ -350,7 +350,7 @@ spec: {{terminationGracePeriodSeconds: 0, containers: [{{name: c, image: '{BUSYB
     assert_has(&of_node(&cluster, "stats/summary"), &["\"rxBytes\":", "\"name\":\"eth0\""]);
 }
 
-/// Has the kernel count what the container does with disks: version 1 of control groups does so under a limit only.
+/// Enables disk I/O accounting for the container, which cgroup v1 does only under a limit.
 fn limit_disks(docker: &Dockerd, id: &str) {
     let id = id.trim_start_matches("docker://");
     let pid = docker.docker(&["inspect", "--format", "{{.State.Pid}}", id]).ok();
@@ -359,7 +359,7 @@ fn limit_disks(docker: &Dockerd, id: &str) {
     for disk in fs::read_dir("/sys/block").expect("the kernel lists disks").flatten() {
         let numbers = fs::read_to_string(disk.path().join("dev")).expect("a disk has numbers");
         let file = format!("/sys/fs/cgroup/blkio{group}/blkio.throttle.write_bps_device");
-        // More than any disk can do.
+        // Faster than any disk.
         fs::write(file, format!("{} {}", numbers.trim(), 1_u64 << 40)).expect("a limit can be set");
     }
 }

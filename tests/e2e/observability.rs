@@ -46,7 +46,7 @@ struct Span {
     name: String,
 }
 
-/// Answers one OTLP export, and returns its spans.
+/// Responds to one OTLP export, and returns its spans.
 fn collect(mut stream: &TcpStream) -> Vec<Span> {
     let mut reader = BufReader::new(stream);
     let head: Vec<_> =

@@ -1,5 +1,5 @@
-//! An operator as people write them, with kube's runtime: a kind of its own, a controller with a finalizer, children by
-//! server-side apply, status; also when the leader dies under it. And reflectors, which keep a copy of what there is.
+//! A typical operator built on kube's runtime: a custom kind, a controller with a finalizer, children by server-side
+//! apply, and status, including across a leader failure. Also reflectors, which cache objects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use kube::{Api, Client, Resource as _, ResourceExt as _};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-/// A kind with a size, and a status that says what was made of it.
+/// A kind with a size, and a status that reports the result of reconciling it.
 const GADGETS: &str = r#"
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -58,7 +58,7 @@ fn gadget(name: &str, size: u64) -> String {
 
 type Failed = finalizer::Error<kube::Error>;
 
-/// Makes of a gadget a ConfigMap that says its size; of one that goes, a ConfigMap that says goodbye.
+/// Creates a ConfigMap with a gadget's size, or a `goodbye-` ConfigMap when the gadget is deleted.
 async fn reconcile(gadget: Arc<DynamicObject>, client: Arc<Client>) -> Result<Action, Failed> {
     let api = gadgets(Client::clone(&client));
     finalizer(&api, "example.com/cleanup", gadget, async |event| match event {
@@ -101,7 +101,7 @@ async fn apply(client: &Client, gadget: &DynamicObject) -> Result<Action, kube::
     Ok(Action::await_change())
 }
 
-/// Begins the operator; it ends with the runtime.
+/// Starts the operator; it stops with the runtime.
 fn begin(runtime: &Runtime, client: Client) {
     let config = watcher::Config::default().streaming_lists();
     let controller = Controller::new_with(gadgets(client.clone()), config.clone(), gadget_kind())
@@ -111,7 +111,7 @@ fn begin(runtime: &Runtime, client: Client) {
     runtime.spawn(controller.run(reconcile, again, Arc::new(client)).for_each(|_| async {}));
 }
 
-/// Waits until a JSONPath of an object gives what is wanted.
+/// Waits until a JSONPath of an object yields `wanted`.
 #[track_caller]
 fn await_field(server: &Server, object: &str, path: &str, wanted: &str) {
     eventually(&format!("{path} of {object} becomes {wanted}"), || {
@@ -120,7 +120,7 @@ fn await_field(server: &Server, object: &str, path: &str, wanted: &str) {
     });
 }
 
-/// Applies a manifest as soon as somebody leads.
+/// Applies a manifest as soon as there is a leader.
 #[track_caller]
 fn apply_manifest(server: &Server, manifest: &str) {
     eventually("a write is taken", || {
@@ -134,7 +134,7 @@ fn an_operator_goes_on_when_the_leader_dies() {
     let mut plane = ControlPlane::start(3);
     let leader = plane.leader();
     let leading = plane.servers.remove(leader);
-    // The operator speaks to a member that follows.
+    // The operator connects to a follower.
     let server = &plane.servers[0];
     apply_manifest(server, GADGETS);
     server.kubectl(&["wait", "crd/gadgets.example.com", "--for=condition=Established"]).ok();
@@ -161,7 +161,7 @@ fn an_operator_goes_on_when_the_leader_dies() {
     });
 }
 
-/// Begins a reflector, which ends with the runtime.
+/// Starts a reflector, which stops with the runtime.
 fn reflect(runtime: &Runtime, client: Client, config: watcher::Config) -> Store<ConfigMap> {
     let (store, writer) = reflector::store();
     let maps = Api::<ConfigMap>::default_namespaced(client);
@@ -198,7 +198,7 @@ fn reflectors_hold_what_there_is_however_they_begin() {
     server.kubectl(&["delete", "configmap", "b"]).ok();
     make(server, "d");
     await_names(&["a", "c", "d", "kube-root-ca.crt"]);
-    // They find their place again in a process that was killed.
+    // The reflectors resume after the server is killed and restarted.
     server.kill();
     server.restart(&[]);
     server.await_voters(1);

@@ -1,4 +1,4 @@
-//! What pods reach outside the cluster: nothing but what is granted to them or to all pods of their node.
+//! Egress: pods reach only the external hosts that are allowed for them or for all pods of their node.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 use isopod_tests::{Cluster, Options, eventually};
 
-/// A host that is not of the cluster, and answers every request. Ends with the test.
+/// An external host that responds to every request. It stops with the test.
 fn host() -> SocketAddr {
     host_at("127.99.0.1:0")
 }
@@ -20,14 +20,14 @@ fn host_at(address: &str) -> SocketAddr {
             let head = BufReader::new(&stream).lines().map_while(Result::ok);
             head.take_while(|line| !line.is_empty()).for_each(drop);
             let answer = "HTTP/1.1 200 OK\r\ncontent-length: 8\r\nconnection: close\r\n\r\noutside\n";
-            // Who asked may have gone.
+            // The client may have disconnected.
             (&stream).write_all(answer.as_bytes()).ok();
         }
     });
     at
 }
 
-/// A pod with a Service of its name, which asks others when it is asked, and may reach `egress`.
+/// A pod that makes outbound requests on demand and may reach `egress`, with a Service of the same name.
 pub(crate) fn apply_asker(cluster: &Cluster, name: &str, egress: &str) {
     cluster.apply(&format!(
         "
@@ -82,7 +82,7 @@ fn a_name_leads_to_the_machines_localhost_where_a_rule_names_it() {
         if log.contains("isopod.dev/egress") { Ok(()) } else { Err(log) }
     });
 
-    // By sockets: the name resolves to an address that stands for it.
+    // With sockets, the name resolves to a placeholder address.
     let (tcp, udp) = (TcpListener::bind("127.0.0.1:0").unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap());
     let ports = [("ask", tcp.local_addr().unwrap().port()), ("tell", udp.local_addr().unwrap().port())];
     std::thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! More requests than a member may work on: whoever floods is asked to come back, and nobody else notices.
+//! More requests than a member may process: the flooding client is throttled, and other clients are unaffected.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,11 +12,11 @@ use kube::api::{GetParams, ListParams, ObjectMeta, PostParams, WatchEvent, Watch
 use kube::{Api, Client};
 use tokio::task::JoinSet;
 
-/// Requests that one caller has open all the time, many times what may be worked on.
+/// Concurrent requests of the flooding client, many times the member's limit.
 const FLOOD: usize = 80;
-/// What another caller does meanwhile, one thing after the other.
+/// The number of sequential operations of the quiet client during the flood.
 const QUIET: usize = 30;
-/// Longest wait for anything.
+/// Timeout for any wait.
 const DEADLINE: Duration = Duration::from_secs(60);
 /// Several times what a member needs for all of this.
 const RESIDENT_MIB_MAX: u64 = 500;
@@ -29,7 +29,7 @@ fn named(name: String) -> ConfigMap {
     ConfigMap { metadata: ObjectMeta { name: Some(name), ..ObjectMeta::default() }, ..ConfigMap::default() }
 }
 
-/// Reads and writes until it is told to stop; counts what it is answered.
+/// Reads and writes until `stop` is set, and counts the rejected requests.
 async fn flood(api: Api<ConfigMap>, number: usize, stop: Arc<AtomicBool>, turned_away: Arc<AtomicUsize>) {
     for round in 0.. {
         if stop.load(Ordering::Relaxed) {
@@ -52,7 +52,7 @@ async fn flood(api: Api<ConfigMap>, number: usize, stop: Arc<AtomicBool>, turned
     }
 }
 
-/// Sees the creation of every object of the quiet caller.
+/// Watches until it has seen the creation of every object of the quiet client.
 async fn watch(api: Api<ConfigMap>) {
     let params = WatchParams::default().fields("metadata.name!=kube-root-ca.crt");
     let mut events = std::pin::pin!(api.watch(&params, "0").await.expect("a watch begins"));
@@ -69,7 +69,7 @@ async fn watch(api: Api<ConfigMap>) {
     }
 }
 
-/// Does one thing after the other: each is done, at the first try.
+/// Sends sequential requests, each of which must succeed on the first attempt.
 async fn quiet(api: Api<ConfigMap>) {
     for round in 0..QUIET {
         api.create(&PostParams::default(), &named(format!("q-{round}"))).await.expect("created at once");
@@ -97,7 +97,7 @@ fn a_flood_is_turned_away_while_others_work_watch_and_ask_for_health() {
         let admin = client(&server.kubeconfig()).await;
         let flooder = client_as(&server.kubeconfig(), "flood").await;
         let health = async {
-            // From now on the seats and the queue of the one who floods are full; health needs neither.
+            // From here on the flooding client's seats and queue are full; health checks need neither.
             while turned_away.load(Ordering::Relaxed) == 0 {
                 tokio::task::yield_now().await;
             }

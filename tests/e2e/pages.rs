@@ -1,10 +1,10 @@
-//! What the pages in `docs/` name is there.
+//! The tests named in `docs/` exist.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-/// Names in code that look like a test's: a sentence.
+/// The minimum number of words for a name in backticks to count as a test name.
 const WORDS_MIN: usize = 5;
 
 #[test]
@@ -23,7 +23,7 @@ fn every_test_that_a_page_names_is_there() {
 fn names_of_functions(source: &str) -> Vec<String> {
     let after = source.split("fn ").skip(1);
     let names = after.map(|rest| rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect());
-    // Tests of planted faults are declared as `name: Fault within seeds`.
+    // Tests of injected faults are declared as `name: Fault within seeds`.
     let declared = source.lines().filter_map(|line| Some(line.trim().split_once(':')?.0.to_owned()));
     names.chain(declared).collect()
 }

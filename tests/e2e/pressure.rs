@@ -1,5 +1,5 @@
-//! A node that is short of memory or disk space says so, takes no new pods, and ends some of those that it has. The
-//! thresholds are set so that this machine's own figures cross them.
+//! A node that is low on memory or disk space reports it, admits no new pods, and evicts some of its pods. The
+//! thresholds are set so that this machine's real figures cross them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -43,13 +43,13 @@ fn await_condition(cluster: &Cluster, kind: &str, wanted: &str) {
     });
 }
 
-/// Where the volume `e` of a pod is.
+/// The path of a pod's volume `e`.
 fn volume(cluster: &Cluster, pod: &str) -> PathBuf {
     let uid = cluster.field(&format!("pod/{pod}"), "{.metadata.uid}");
     cluster.data_dir().join("nodes/isopod/volumes").join(uid).join("e")
 }
 
-/// A pod with the volume `e` of which nothing runs: its init container fails again and again.
+/// A pod with the volume `e` and no running container: its init container keeps failing.
 fn crashing(cluster: &Cluster, name: &str) {
     cluster.push_guest("tool");
     let more = "volumes: [{name: e, emptyDir: {}}]
@@ -66,7 +66,7 @@ fn taints(cluster: &Cluster) -> String {
 
 #[test]
 fn a_node_short_of_memory_ends_pods_that_use_more_than_they_asked_for() {
-    // No machine has so much left.
+    // No machine has this much memory available.
     let args = vec!["--eviction-hard=memory.available<1Pi".to_owned()];
     let cluster = Cluster::with(Options { args, ..Options::default() });
     cluster.push_guest("unruly");
@@ -75,7 +75,7 @@ fn a_node_short_of_memory_ends_pods_that_use_more_than_they_asked_for() {
     cluster.await_event("isopod", "EvictionThresholdMet: Attempting to reclaim memory");
     cluster.await_field("node/isopod", "{.spec.taints[*].key}", "node.kubernetes.io/memory-pressure");
 
-    // Who asked for nothing is not sent there, and turned away if it is.
+    // A pod without requests is not scheduled there, and is rejected if it is bound there directly.
     cluster.apply(&pod("modest", "", ""));
     cluster.await_event("modest", "untolerated taint");
     cluster.apply(&pod("sent", "nodeName: isopod", ""));
@@ -84,7 +84,7 @@ fn a_node_short_of_memory_ends_pods_that_use_more_than_they_asked_for() {
     let row = cluster.kubectl(&["get", "pod", "sent", "--no-headers"]).ok();
     assert_eq!(row.split_whitespace().nth(2), Some("Evicted"), "{row}");
 
-    // Who asked for something may come, but is not sure to stay; whom the system needs is.
+    // A pod with requests is admitted but may be evicted, unless it is system-critical.
     let asks = "resources: {requests: {memory: 1Ki}}, ports: [{containerPort: 80}], \
                 readinessProbe: {httpGet: {path: /, port: 80}, periodSeconds: 1}";
     cluster.apply(&pod("needed", "priorityClassName: system-node-critical", asks));
@@ -113,7 +113,7 @@ fn a_node_short_of_memory_counts_volumes_in_memory() {
     let args = vec!["--eviction-hard=memory.available<1Pi".to_owned()];
     let cluster = Cluster::with(Options { args, ..Options::default() });
     cluster.push_guest("unruly");
-    // It waits for its second volume, and so uses nothing but what is put into its first.
+    // The pod waits for its second volume, so its only memory use is the content of its first.
     let volumes = "volumes: [{name: e, emptyDir: {medium: Memory}}, {name: f, configMap: {name: absent}}]";
     let container = "resources: {requests: {memory: 1Ki}}, \
                      volumeMounts: [{name: e, mountPath: /e}, {name: f, mountPath: /f}]";
@@ -159,7 +159,7 @@ fn a_node_short_of_disk_space_ends_the_pod_that_took_it() {
         await_given_back(&folder);
     }
     cluster.await_event("isopod", "NodeHasDiskPressure");
-    // With the pod goes what it wrote, and a while later the condition.
+    // The pod's data is deleted with it, and the condition clears a while later.
     await_condition(&cluster, "DiskPressure", well);
     eventually("the taint is gone", || match taints(&cluster) {
         taints if taints.is_empty() => Ok(()),
@@ -258,7 +258,7 @@ fn what_a_docker_container_wrote_counts_after_its_end_and_goes_with_its_evicted_
     for pod in ["large", "small"] {
         eventually("it has written", || if log(pod) == "said\n" { Ok(()) } else { Err(log(pod)) });
     }
-    // No pod can give this back, so both go.
+    // No eviction frees this space, so both pods are evicted.
     fs::write(disk.folder().join("ballast"), vec![1; 180 << 20]).expect("there is space for it");
     cluster.await_field("pod/small", "{.status.phase} {.status.reason}", "Failed Evicted");
     assert_eq!(cluster.field("pod/large", "{.status.reason}"), "Evicted", "it went first");
@@ -279,7 +279,7 @@ fn a_node_with_a_full_disk_says_so_and_needs_room_for_the_artifact_only() {
     let server = Server::start(&folder.path().join("server"), &begin).expect("it starts");
     let (api, token) = (server.api(), token(&server, "node"));
     let joining = ["--server", &api, "--token", &token, "--name", "n1", "--pod-cidr", pods];
-    // Nothing but memory has a threshold, or the node would take no pods.
+    // Only memory has a threshold; otherwise the node would admit no pods.
     let data_dir = disk.folder().join("node");
     let _node = Node::start(&data_dir, &[&joining[..], &["--eviction-hard=memory.available<1Mi"]].concat());
     let hello = concat!(env!("CARGO_MANIFEST_DIR"), "/../samples/hello/hello.wasm");
@@ -295,7 +295,7 @@ fn a_node_with_a_full_disk_says_so_and_needs_room_for_the_artifact_only() {
         let waiting = server.kubectl(&["get", "pod", "late", "-o", waiting]).ok();
         if waiting.contains("ErrImagePull") && waiting.contains(why) { Ok(()) } else { Err(waiting) }
     });
-    // Enough for the artifact, and too little for the code that is made from it.
+    // Enough space for the artifact, but not for its compiled code.
     let length = ballast.metadata().expect("it is there").len();
     ballast.set_len(length - (200 << 10)).expect("a file can be cut");
     server.kubectl(&["wait", "pod", "late", "--for=condition=Ready", "--timeout=60s"]).ok();

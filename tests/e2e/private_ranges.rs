@@ -25,7 +25,7 @@ fn private_ranges_are_closed_to_the_lan_and_removed_at_exit() {
     service(&lan, "wasm", 30001);
     let targets = [pod_ip(&lan, "wasm"), lan.k("get service wasm -o jsonpath={.spec.clusterIP}")];
     lan.hosts.sh(CLIENT, &format!("ip route add 10.0.0.0/8 via {}", address(1)));
-    // Also a datagram that gets no reply must not be delivered.
+    // A datagram must not be delivered either, even one that gets no reply.
     let counter = "add table ip seen; add chain ip seen in { type filter hook input priority 0; };
                    add rule ip seen in iifname eth0 ip daddr 10.0.0.0/8 counter";
     run(lan.hosts.command(1, "nft").arg(counter), "").ok();
@@ -66,7 +66,7 @@ fn egress_to_anywhere_has_keepalive_and_excludes_cluster_addresses() {
     let mut pod = docker_pod("a", 1, &format!("{PEER} hold {outside}"));
     pod["metadata"]["annotations"] = json!({"isopod.dev/egress": "*"});
     lan.apply(&pod.to_string());
-    // The host's own program does answer at an unused cluster address, but not to pods.
+    // The host's own program responds at an unused cluster address, but not to pods.
     from_host(&lan, 1, "tcp 10.43.9.9 9000");
     for protocol in ["tcp", "udp"] {
         assert!(from_pod(&lan, "a", &format!("{protocol} {outside}")).ends_with(&address(1)));

@@ -1,4 +1,4 @@
-//! What a node does with a container that runs: probes, hooks, limits.
+//! How a node manages a running container: probes, hooks, limits.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
@@ -6,8 +6,8 @@ use std::process::{Child, Command, Stdio};
 use isopod_tests::command::python;
 use isopod_tests::{Cluster, eventually, run};
 
-/// A pod with an empty directory `/state`, in which an init container makes the file `/state/<made>`, and a Service
-/// of its name. `container` is more YAML of its HTTP container.
+/// A pod with an emptyDir at `/state`, in which an init container creates the file `/state/<made>`, and a Service of
+/// the same name. `container` is extra YAML for its HTTP container.
 #[track_caller]
 fn serve(cluster: &Cluster, name: &str, made: &str, container: &str) {
     cluster.push_guest("unruly");
@@ -37,7 +37,7 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: web}}]}}
     ));
 }
 
-/// Asks the pod itself, whether or not it is ready.
+/// Sends a request directly to the pod, whether or not it is ready.
 #[track_caller]
 fn ask_pod(cluster: &Cluster, name: &str, path: &str) -> String {
     eventually(&format!("the pod {name} answers {path}"), || {
@@ -147,7 +147,7 @@ fn tcp_probes_ask_whether_a_port_is_open() {
     assert_eq!(cluster.field("pod/closed", RESTARTS), "0");
 }
 
-/// A gRPC server by gRPC's own library; dropping it ends it.
+/// A gRPC server that uses the official gRPC library; dropping it stops it.
 struct Health(Child);
 
 impl Health {
@@ -159,7 +159,7 @@ impl Health {
         Health(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("Python starts"))
     }
 
-    /// Says how a service is from now on.
+    /// Sets the health status of a service.
     #[track_caller]
     fn say(&mut self, service: &str, status: &str) {
         let stdin = self.0.stdin.as_mut().expect("standard input is piped");
@@ -184,7 +184,7 @@ fn grpc_probes_ask_a_grpc_server_how_it_is() {
     let docker = isopod_tests::dockerd::Dockerd::start();
     let cluster = crate::docker::cluster(&docker);
     let probe = "    readinessProbe: {grpc: {port: 50051, service: shop}, periodSeconds: 1}";
-    // Only a pod on the host's network can be answered by a program of the host.
+    // Only a host-network pod's probe can reach a program on the host.
     crate::docker::run_script(&cluster, "health", "sleep 3600", probe, "  hostNetwork: true");
     let event = cluster.await_event("health", "Unhealthy: Readiness probe failed: error: failed to connect");
     assert!(event.ends_with(":50051\": connect: connection refused"), "{event}");
@@ -196,7 +196,7 @@ fn grpc_probes_ask_a_grpc_server_how_it_is() {
     assert_eq!(cluster.field("pod/health", READY), "False");
     health.say("shop", "SERVING");
     cluster.await_ready("health");
-    // A component that answers HTTP but does not speak gRPC is asked in process.
+    // A component that serves HTTP but not gRPC is probed in process.
     serve(&cluster, "other", "any", "    readinessProbe: {grpc: {port: 8080}, periodSeconds: 1}");
     cluster.await_event("other", "error: health rpc probe failed: the server does not support gRPC");
 }
@@ -288,7 +288,7 @@ spec:
         let printed = cluster.kubectl(&["logs", name]).ok();
         printed.trim().parse::<f64>().unwrap_or_else(|_| panic!("{name} printed {printed:?}"))
     });
-    // The limits are one to twenty; the machine may have had less than a core to give.
+    // The limits differ by a factor of 20, but the machine may have had less than a core available.
     let ratio = much / little;
     assert!((2.0..200.0).contains(&ratio), "{much} to {little} is {ratio}");
 }
@@ -319,7 +319,7 @@ fn a_pod_ends_in_the_middle_of_its_hook_and_keeps_no_other_from_starting() {
               lifecycle: {{postStart: {{sleep: {{seconds: 3000}}}}}}}}]}}}}\n"
         )
     };
-    // More than a node brings up at a time.
+    // More pods than a node starts concurrently.
     cluster.apply(&(0..40).map(|number| pod(&format!("p{number}"), 3000)).collect::<String>());
     for name in ["p0", "p39"] {
         cluster.await_event(name, "Created container");

@@ -103,7 +103,7 @@ fn backups_are_scheduled_and_a_snapshot_is_restored() {
     let [schedule] = blocks("backups", "Schedule backups");
     site.sh(1, "echo secret >/etc/isopod/passphrase; mkdir /var/lib/backups");
     site.configure(1, &schedule.replace("s3://company-backups/isopod", "/var/lib/backups"));
-    // A follower waits a quarter of it.
+    // A follower waits for a quarter of the interval.
     site.configure(1, "backup-interval = '20s'");
     site.sh(1, "sudo systemctl reload isopod-server");
     site.retry(

@@ -1,4 +1,4 @@
-//! What curl sees of the API: media types, parameters, and what is said where they do not go together.
+//! The API as curl sees it: media types, parameters, and the errors for invalid combinations.
 
 use isopod_tests::Cluster;
 use serde_json::Value;
@@ -37,11 +37,11 @@ fn answers_are_yaml_for_who_asks_for_it() {
     let (code, groups) = yaml("/apis");
     assert!(code == 200 && groups.contains("kind: APIGroupList\n"), "{groups}");
 
-    // curl is shown JSON as people read it.
+    // curl gets pretty-printed JSON.
     let (_, shown) = get(&cluster, "*/*", "/api/v1/namespaces/default/configmaps/a");
     assert!(shown.contains("\n  \"kind\": \"ConfigMap\",\n") && !shown.contains('\t'), "{shown}");
 
-    // Events come as lines of JSON, and a table is no document.
+    // Watches and Tables are not available as YAML.
     let (code, refused) = yaml("/api/v1/configmaps?watch=true");
     assert!(code == 406 && refused.contains("accepted: application/json\""), "{refused}");
     let table = "application/yaml;as=Table;v=v1;g=meta.k8s.io";

@@ -1,4 +1,4 @@
-//! `pods/proxy` and `services/proxy`: what pods serve, reached by clients that reach only the API.
+//! `pods/proxy` and `services/proxy`: access to pods for clients that can reach only the API.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -25,7 +25,7 @@ fn pods_and_services_answer_through_the_api() {
     let large = cluster.curl_api(&[], &format!("{IN_DEFAULT}/pods/unruly/proxy/large?5000000"));
     assert_eq!(large.len(), 5_000_000);
 
-    // Every method, with its body; larger than any object may be.
+    // Every method is proxied with its body, even one above the size limit for objects.
     let sent = cluster.data_dir().join("sent");
     std::fs::write(&sent, vec![b'y'; 5_000_000]).expect("a file can be written");
     let body = format!("@{}", sent.display());
@@ -35,7 +35,7 @@ fn pods_and_services_answer_through_the_api() {
         assert!(echoed.len() == 5_000_004 && echoed.ends_with("yy 200"), "{method}: {} bytes", echoed.len());
     }
 
-    // A page's folder has a slash at its end, or its links lead elsewhere.
+    // The root needs a trailing slash, or a page's relative links would break.
     let moved = cluster.curl_api(&["-i"], &format!("{IN_DEFAULT}/services/unruly/proxy?a=b"));
     assert!(moved.contains(" 301"), "{moved}");
     assert!(moved.contains(&format!("location: {IN_DEFAULT}/services/unruly/proxy/?a=b")), "{moved}");
@@ -87,7 +87,7 @@ subjects: [{kind: ServiceAccount, name: default, namespace: default}]
     assert!(refused.contains("cannot get resource \\\"services/proxy\\\""), "{refused}");
 }
 
-/// Reads a request, and then speaks a protocol of its own: it says five letters again in capitals.
+/// Reads a request, then switches to a custom protocol that echoes five letters in upper case.
 const SPEAK_UPPER_CASE: &str = r#"while read -r line && [ ${#line} -gt 1 ]; do :; done
 printf "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: upper\r\n\r\n"
 dd bs=1 count=5 2>/dev/null | tr a-z A-Z"#;

@@ -8,7 +8,7 @@ use isopod_tests::{Cluster, run};
 
 use super::docker;
 
-/// Runs a script, which ends badly at the first thing that is not as it expects.
+/// Runs a script, which fails at the first unexpected result.
 #[track_caller]
 fn script(cluster: &Cluster, name: &str) {
     let mut command = Command::new(python());

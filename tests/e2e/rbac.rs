@@ -1,10 +1,10 @@
-//! Who may do what, as people use it: kubectl with roles, in another's name, with tokens.
+//! Authorization through kubectl: roles, impersonation and tokens.
 
 use isopod_tests::{Cluster, eventually};
 
 use crate::kubectl::assert_has;
 
-/// Runs kubectl as another user, whose groups are those of everybody who is known.
+/// Runs kubectl as another user, with the groups of any authenticated user.
 #[track_caller]
 fn as_user(cluster: &Cluster, user: &str, args: &[&str]) -> Result<String, String> {
     let outcome = cluster.kubectl(&[&["--as", user], args].concat());
@@ -19,7 +19,7 @@ fn the_default_roles_let_people_view_edit_and_administer_a_namespace() {
         let (role, user) = (format!("--clusterrole={role}"), format!("--user={user}"));
         cluster.kubectl(&["create", "rolebinding", &user[7..], &role, &user, "-n", "shop"]).ok();
     }
-    // `admin`, `edit` and `view` are made of other roles by a controller.
+    // A controller aggregates `admin`, `edit` and `view` from other roles.
     eventually("the roles are put together", || {
         as_user(&cluster, "ada", &["get", "roles", "-n", "shop"]).and(as_user(
             &cluster,
@@ -82,7 +82,7 @@ fn kubectl_auth_tells_who_one_is_and_what_one_may() {
     assert_has(&bindings, &["ROLE", "ClusterRole/reader", "jane"]);
 }
 
-/// kubectl of somebody who has a token and nothing else.
+/// Runs kubectl with a token as its only credential.
 #[track_caller]
 fn with_token(cluster: &Cluster, token: &str, args: &[&str]) -> Result<String, String> {
     let authority = cluster.data_dir().join("pki/ca.crt");
@@ -113,7 +113,7 @@ fn a_service_account_comes_in_with_a_token_until_it_is_deleted() {
         &["Unauthorized"],
     );
 
-    // Others can check the token by themselves.
+    // Third parties can verify the token themselves.
     let keys = with_token(&cluster, token, &["get", "--raw", "/openid/v1/jwks"]).expect("answered");
     assert_has(&keys, &["ES256", "P-256"]);
 

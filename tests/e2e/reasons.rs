@@ -1,4 +1,4 @@
-//! Every reason for which a container waits or has ended, each from its real cause, as a client that watches sees it.
+//! Every reason for a waiting or terminated container, each from its real cause, as a watching client sees it.
 
 use std::collections::BTreeSet;
 use std::process::{Child, Stdio};
@@ -9,7 +9,7 @@ use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 use isopod_tests::{Cluster, Options, eventually};
 use serde_json::{Value, json};
 
-/// What a pod is made of, what is seen of it, and an event that it causes.
+/// A pod's spec, its expected reasons, and an event that it causes.
 struct Case {
     pod: &'static str,
     spec: Value,
@@ -36,7 +36,7 @@ impl Watch {
         let reader = std::thread::spawn(move || {
             let pods =
                 serde_json::Deserializer::from_reader(std::io::BufReader::new(stdout)).into_iter::<Value>();
-            // It ends in the middle of an object when kubectl is ended.
+            // The output ends in the middle of an object when kubectl is killed.
             for pod in pods.map_while(Result::ok) {
                 notes.lock().expect("nobody panics with it").extend(reasons(&pod));
             }
@@ -57,7 +57,7 @@ impl Drop for Watch {
     }
 }
 
-/// `<pod> <place> <reason>` for everything that the status says.
+/// `<pod> <place> <reason>` for every reason in the status.
 fn reasons(pod: &Value) -> Vec<String> {
     let (name, status) = (pod["metadata"]["name"].as_str().unwrap_or_default(), &pod["status"]);
     let mut found = vec![("pod", status["reason"].clone())];
@@ -188,7 +188,7 @@ fn ended() -> Vec<Case> {
     ]
 }
 
-/// A program that is not in its image: only Docker containers have such.
+/// Cases whose command is missing from the image, which only Docker containers can have.
 fn in_docker() -> Vec<Case> {
     let nothing = || image(BUSYBOX, json!({"command": ["/bin/none"]}));
     let event = "Failed: Error: ";
@@ -248,6 +248,6 @@ fn check_reasons(docker: Option<&Dockerd>) {
         }
         cluster.await_event(case.pod, case.event);
     }
-    // Only the request failed: the container serves on, and was not started again.
+    // Only the request failed: the container keeps serving and was not restarted.
     assert_eq!(cluster.field("pod/serves", "{.status.containerStatuses[0].restartCount}"), "0");
 }

@@ -1,4 +1,4 @@
-//! What happens to state: killed processes, taken ports, locked and damaged folders.
+//! Recovery of state: killed processes, ports in use, locked and damaged directories.
 
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::net::TcpListener;
@@ -9,7 +9,7 @@ use isopod_tests::cluster::without_rights;
 use isopod_tests::command::{Outcome, is_root, isopod, run};
 use isopod_tests::{Cluster, eventually};
 
-/// An address of which the kernel chooses the port.
+/// An address whose port the kernel chooses.
 const ANY: &str = "127.0.0.1:0";
 
 fn dev(data_dir: &Path, listen: &str) -> Outcome {
@@ -89,7 +89,7 @@ fn a_second_process_on_a_folder_is_refused() {
     cluster.kubectl(&["get", "namespaces"]).ok();
 }
 
-/// The largest file below a folder.
+/// The largest file below a directory.
 pub(crate) fn largest(folder: &Path) -> PathBuf {
     let mut files = Vec::new();
     let mut folders = vec![folder.to_owned()];
@@ -128,7 +128,7 @@ fn a_damaged_log_names_file_and_offset_and_nothing_is_lost() {
     assert!(error.contains(&name), "{error}");
     assert!(error.contains("offset") || error.contains("byte"), "{error}");
 
-    // Mending the byte brings everything back: nothing was removed or cut.
+    // Restoring the byte recovers everything: nothing was deleted or truncated.
     std::fs::write(&log, &whole).expect("written");
     cluster.kill_and_restart();
     eventually("all objects are back", || {
@@ -145,11 +145,11 @@ fn the_apis_own_service_leads_to_it_after_a_restart_on_another_port() {
     let port = |cluster: &Cluster| cluster.fact("api").rsplit(':').next().expect("a port").to_owned();
     let target = "{.spec.ports[0].targetPort}";
     cluster.await_field("service/kubernetes", target, &port(&cluster));
-    // The kernel chooses another.
+    // The kernel chooses another port.
     cluster.kill_and_restart();
     cluster.await_field("service/kubernetes", target, &port(&cluster));
     cluster.await_field("endpoints/kubernetes", "{.subsets[0].ports[0].port}", &port(&cluster));
-    // Asked at its Service address, the API answers; without a certificate it says no more than its version.
+    // The API responds at its Service address; without a certificate it reveals only its version.
     let url = format!("https://{}/version", cluster.field("service/kubernetes", "{.spec.clusterIP}"));
     let answer = eventually("the API answers at its Service address", || {
         let outcome = run(

@@ -47,7 +47,7 @@ fn what_was_pushed_is_an_oci_artifact() {
     assert!(absent.contains("MANIFEST_UNKNOWN") || absent.contains("NAME_UNKNOWN"), "{absent}");
 }
 
-/// The config of the artifact `v1`, which says what it is to those who do not read WebAssembly.
+/// The config of the artifact `v1`, which describes it for tools that do not parse WebAssembly.
 #[track_caller]
 fn config_of(cluster: &Cluster, repository: &str) -> Value {
     let manifest = cluster.curl_api(&[], &format!("{repository}/manifests/v1"));
@@ -70,7 +70,7 @@ fn an_artifact_pushed_by_another_tool_runs() {
     let status = |args: &[&str], path: &str| {
         cluster.curl_api(&[&["--output", "/dev/null", "--write-out", "%{http_code}"], args].concat(), path)
     };
-    // A session to send a blob to.
+    // Starts a blob upload session.
     let upload = || {
         let post = ["--request", "POST", "--dump-header", "-"];
         let headers = cluster.curl_api(&post, "/v2/mine/blobs/uploads/");

@@ -1,4 +1,4 @@
-//! The cluster's registry as tenants and operators use it: rights, real clients, pruning and disk space.
+//! The cluster's registry as tenants and operators use it: permissions, real clients, pruning and disk space.
 
 use std::fs;
 use std::path::{Path, PathBuf};

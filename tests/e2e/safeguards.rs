@@ -1,4 +1,5 @@
-//! Starts that would split the cluster or take another's identity are refused, and interrupted ones can be repeated.
+//! Starts that would split the cluster or reuse another machine's identity are refused, and interrupted ones can be
+//! retried.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -106,7 +107,7 @@ fn a_join_whose_node_would_fail_changes_nothing_and_a_failing_node_leaves_its_me
     let (taken, directory) = (TcpListener::bind("127.0.0.1:0").unwrap(), plane.new_dir());
     let (port, token) = (taken.local_addr().unwrap(), plane.servers[0].token());
     let join = format!("--join {} --token {token}", plane.servers[0].api());
-    // The tunnel, by which a member knows that the node runs, is open.
+    // The tunnel is open, which shows the member that the node is running.
     eventually("the node responds", || {
         isopod_tests::lan::succeeded(
             plane.servers[0].kubectl(&words("get --raw /api/v1/nodes/n1/proxy/healthz")),

@@ -7,7 +7,7 @@ use isopod_tests::command::run;
 use isopod_tests::{Cluster, eventually};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-/// Largest component that is committed beside its source.
+/// Size limit for a component that is committed with its source.
 const COMMITTED_BYTES_MAX: u64 = 300_000;
 
 #[track_caller]
@@ -41,7 +41,7 @@ fn samples_and_guests_build_from_their_sources() {
     });
 }
 
-/// Pushes what was built of a sample, deploys it, and waits until it is there.
+/// Pushes a sample's build output, deploys it, and waits until it is available.
 #[track_caller]
 pub(crate) fn deploy(cluster: &Cluster, built: &Path, sample: &str) {
     let component = built.join(format!("{sample}.wasm")).display().to_string();

@@ -56,7 +56,7 @@ fn curl(url: &str) -> String {
     run(Command::new("curl").args(["-sS", "--fail-with-body", "-m", "60", url]), "").ok()
 }
 
-/// Sets the flag when dropped, also by a panic.
+/// Sets the flag when dropped, also during a panic.
 struct Stop<'a>(&'a AtomicBool);
 
 impl Drop for Stop<'_> {

@@ -1,8 +1,8 @@
-//! Where pods go, and who goes first, with the real kubectl and real nodes.
+//! Pod placement and priority, with the real kubectl and real nodes.
 
 use isopod_tests::{Cluster, Options};
 
-/// A pod that sleeps, with more of its spec in flow style.
+/// A sleeping pod, with extra spec fields in YAML flow style.
 fn sleeper(name: &str, spec: &str) -> String {
     format!(
         "
@@ -91,7 +91,7 @@ fn pods_heed_each_other_and_wait_for_their_gates() {
     let near = "affinity: {podAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: four}}}]}}";
     cluster.apply(&sleeper("near", near));
     cluster.await_event("near", "0/2 nodes are available: 2 node(s) didn't match pod affinity rules.");
-    // What it waits for comes: it is tried again.
+    // Scheduling is retried when the pod that it has affinity to appears.
     cluster.kubectl(&["delete", "pod", "three"]).ok();
     cluster.apply(&sleeper("four", "restartPolicy: Never"));
     cluster.await_ready("near");

@@ -1,4 +1,4 @@
-//! Who may do what, without configuring anything.
+//! Access control in the default configuration.
 
 use std::process::Command;
 
@@ -39,7 +39,7 @@ fn without_an_identity_only_health_and_version_answer() {
 fn the_identity_of_another_cluster_opens_nothing() {
     let (ours, theirs) = (Cluster::start(), Cluster::start());
     let secrets = "/api/v1/secrets";
-    // Good at home, a certificate and a token are worth nothing next door.
+    // A certificate and a token that are valid in one cluster are rejected by another.
     let at_home = theirs.curl_api(&["--output", "/dev/null", "--write-out", "%{http_code}"], secrets);
     assert_eq!(at_home, "200");
     let ask = |identity: &[&str]| {
@@ -101,7 +101,7 @@ fn the_proxy_of_a_pod_reaches_no_program_of_the_machine() {
         cluster.await_ready(name);
         cluster.field(&format!("pod/{name}"), "{.status.podIP}")
     };
-    // As one that listens on all addresses does.
+    // Simulate a host program that listens on all addresses.
     let program = std::net::TcpListener::bind((pod("web", 8080).as_str(), 0)).expect("a free port");
     program.set_nonblocking(true).expect("it can");
     let ask = |port: u16| {

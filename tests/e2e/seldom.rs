@@ -1,5 +1,5 @@
-//! kubectl's commands that people seldom need, and then need to work: certificates, tokens in Secrets, pruning, the
-//! histories of StatefulSets and DaemonSets, copies of pods for debugging, the proxy.
+//! Rarely used kubectl commands: certificates, tokens in Secrets, pruning, the histories of StatefulSets and
+//! DaemonSets, copies of pods for debugging, the proxy.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
@@ -9,7 +9,7 @@ use isopod_tests::{Cluster, eventually, run};
 use super::commands::check;
 use super::kubectl::push_hello;
 
-/// Something with pods, of either kind that keeps a history of its own.
+/// A StatefulSet or DaemonSet, the two kinds that store their history in ControllerRevisions.
 fn workload(kind: &str) -> String {
     format!(
         "apiVersion: apps/v1\nkind: {kind}\nmetadata: {{name: web}}\nspec:\n  selector: {{matchLabels: {{app: {kind}}}}}\n  \
@@ -44,7 +44,7 @@ fn workloads_with_histories_of_their_own_are_rolled_out_and_back() {
     }
 }
 
-/// A request for a certificate in jane's name, and her key.
+/// A certificate signing request for the user jane, and her key.
 fn certificate_request(cluster: &Cluster) -> String {
     let folder = cluster.data_dir();
     let mut openssl = Command::new("openssl");
@@ -92,7 +92,7 @@ fn people_and_machines_get_credentials() {
     );
     cluster.apply(&certificate_request(&cluster));
     check(&cluster, &[("certificate deny jane", "jane denied"), ("get csr jane", "Denied")]);
-    // As tools ask for it that manage several clusters.
+    // The way that multi-cluster tools request a token.
     cluster.apply(
         "apiVersion: v1\nkind: Secret\ntype: kubernetes.io/service-account-token\nmetadata:\n  name: robot\n  \
          annotations: {kubernetes.io/service-account.name: robot}\n",

@@ -1,11 +1,11 @@
-//! Services by name and by address, as components and people outside reach them.
+//! Services by name and by address, from components and from external clients.
 
 use std::process::Command;
 
 use isopod_tests::{Cluster, eventually, run};
 
-/// Namespaces `here` and `there`, each with a pod that asks and answers; a Service `web` in `there` in front of two
-/// pods of hello, one that is headless, and one that is another's name.
+/// Namespaces `here` and `there`, each with a pod that sends and serves requests. `there` has a Service `web` in front
+/// of two hello pods, a headless Service and an ExternalName Service.
 #[track_caller]
 fn two_namespaces(cluster: &Cluster) {
     cluster.push_guest("unruly");
@@ -71,7 +71,7 @@ spec: {{type: ExternalName, externalName: web.there.svc.cluster.local}}
     cluster.kubectl(&["rollout", "status", "-n", "there", "deployment/web", "--timeout=60s"]).ok();
 }
 
-/// What the pod `asker` of a namespace is answered when it asks a host.
+/// The response that the pod `asker` of a namespace gets from `target`.
 #[track_caller]
 fn fetched(cluster: &Cluster, namespace: &str, target: &str) -> String {
     eventually(&format!("the asker in {namespace} answers"), || {
@@ -96,7 +96,7 @@ fn components_call_services_by_every_form_of_their_name() {
         ("here", "web.there.svc.cluster.local"),
         ("here", "web.there.svc.cluster.local:80"),
         ("here", &address),
-        // A headless Service is its pods, an ExternalName another's name.
+        // A headless Service resolves to its pods, and an ExternalName is an alias.
         ("there", "each"),
         ("here", "each.there"),
         ("here", "alias"),
@@ -108,7 +108,7 @@ fn components_call_services_by_every_form_of_their_name() {
             "{host} in {namespace}: {answer}"
         );
     }
-    // Short names are of one's own namespace, and what is not there is not found.
+    // Short names resolve in the client's own namespace, and unknown names do not resolve.
     for (namespace, host) in [("here", "web"), ("here", "web.nowhere.svc.cluster.local"), ("there", "alias")]
     {
         let answer = fetched(&cluster, namespace, &format!("{host}/x"));
@@ -186,7 +186,7 @@ fn trailers_of_a_component_reach_a_client() {
     let cluster = Cluster::start();
     super::kubectl::deploy_unruly(&cluster);
     cluster.await_answer("unruly", "/");
-    // Over HTTP/2, as gRPC does: curl shows what comes behind the body where it shows the header.
+    // Over HTTP/2, as gRPC does. curl prints trailers together with the headers.
     let url = format!("{}/trailers", cluster.fact("ingress"));
     let mut curl = Command::new("curl");
     curl.args(["--http2-prior-knowledge", "--silent", "--max-time", "30", "--dump-header", "-"]);
@@ -213,7 +213,7 @@ fn a_service_without_a_selector_leads_where_its_endpoints_say() {
 fn a_load_balancer_answers_at_the_address_of_the_node_and_the_next_waits_for_its_port() {
     let cluster = Cluster::start();
     super::kubectl::deploy_unruly(&cluster);
-    // Below the ports that the kernel gives out by itself, so that no other test gets it meanwhile.
+    // Below the ephemeral port range, so that no other test is assigned it in the meantime.
     let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
     let port = (18_400..18_500).find(is_free).expect("a free port");
     let expose = |name: &str| {

@@ -1,25 +1,25 @@
-//! Pods that come and go again and again leave nothing in the process. `bench/src/soak.rs` looks closer, and for longer.
+//! Repeatedly creating and deleting pods leaks nothing in the process. `bench/src/soak.rs` is a longer, more detailed
+//! version.
 
 use isopod_tests::{Cluster, Options, eventually};
 use serde_json::json;
 
 use crate::kubectl::deploy_hello;
 
-/// Pods that come and go together.
+/// Pods created and deleted per round.
 const PODS: usize = 100;
-/// How often they do.
 const ROUNDS: usize = 10;
-/// Caches, pools and the store's history have their size after so many.
+/// Rounds after which caches, pools and the store's history have reached their steady size.
 const WARM: usize = 4;
-/// Each pod carries so much. The history, which rightly grows up to its limit, is then soon full, and a pod that is kept weighs.
+/// Padding in each pod, so that the history soon reaches its size limit and a leaked pod is noticeable.
 const BALLAST_BYTES: usize = 60_000;
 
-/// What the process has.
+/// The process's resource usage.
 #[derive(Debug)]
 struct Held {
     descriptors: usize,
     threads: usize,
-    /// Resident, without the pages of files, which the kernel takes and gives as it likes.
+    /// Resident memory, excluding file-backed pages, which the kernel may load and reclaim at any time.
     memory_kib: usize,
 }
 
@@ -38,9 +38,9 @@ impl Held {
         }
     }
 
-    /// Whether it is as `before`, but for what comes and goes by itself.
+    /// Whether usage has not grown from `before`, apart from normal fluctuation.
     fn is_about(&self, before: &Held) -> bool {
-        // Two sets of threads for guests that compute start when the first one seems to.
+        // Two thread pools for CPU-bound guests start when the first guest appears to be CPU-bound.
         let for_guests = 2 * std::thread::available_parallelism().map_or(1, usize::from);
         self.descriptors <= before.descriptors + 16
             && self.threads <= before.threads + for_guests + 16
@@ -54,7 +54,7 @@ fn kubectl(cluster: &Cluster, args: &[&str]) -> String {
     cluster.kubectl(&[&["-n", "hello"], args].concat()).ok()
 }
 
-/// Each runs an instance, for its probe.
+/// Scales up. Each pod runs an instance for its probe.
 fn pods_come(cluster: &Cluster) {
     kubectl(cluster, &["scale", "deployment/hello", &format!("--replicas={PODS}")]);
     let ready = format!("--for=jsonpath={{.status.readyReplicas}}={PODS}");
@@ -68,13 +68,13 @@ fn pods_go(cluster: &Cluster) {
         let first: serde_json::Value = serde_json::from_str(&first).expect("a list");
         if first["items"] == json!([]) { Ok(()) } else { Err(first["items"][0]["status"].to_string()) }
     });
-    // Events stay for an hour, as they should: what is looked for is what else does.
+    // Events are meant to stay for an hour, so delete them to expose real leaks.
     kubectl(cluster, &["delete", "--raw", "/api/v1/namespaces/hello/events"]);
 }
 
 #[test]
 fn pods_that_come_and_go_leave_no_descriptors_threads_or_memory() {
-    // Otherwise the allocator of an idle process may keep free pages for good.
+    // Otherwise the allocator of an idle process may retain free pages indefinitely.
     let env = vec![("MIMALLOC_PURGE_DELAY".to_owned(), "0".to_owned())];
     let cluster = Cluster::with(Options { env, ..Options::default() });
     deploy_hello(&cluster);
@@ -88,7 +88,7 @@ fn pods_that_come_and_go_leave_no_descriptors_threads_or_memory() {
         Held::by(&cluster)
     });
     let rounds: Vec<Held> = rounds.collect();
-    // Threads that blocked, and memory that is free, are given back after some seconds.
+    // Blocking threads and free memory are released after a few seconds.
     eventually("the process has what it had when it was warm", || {
         let now = Held::by(&cluster);
         if now.is_about(&rounds[WARM - 1]) { Ok(()) } else { Err(format!("{now:?} after {rounds:#?}")) }

@@ -1,4 +1,4 @@
-//! Sockets of WebAssembly pods: services that speak their own language, and who reaches them (docs/wasm.md).
+//! Sockets of WebAssembly pods: services with custom protocols, and the clients that can reach them (docs/wasm.md).
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpStream, UdpSocket};
@@ -8,7 +8,7 @@ use isopod_tests::{Cluster, eventually};
 
 const KEEPER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../samples/keeper");
 
-/// Runs the tool as a pod to its end, and returns its log.
+/// Runs the tool as a pod to completion, and returns its log.
 #[track_caller]
 fn tool(cluster: &Cluster, pod: &str, args: &[&str]) -> String {
     run_guest(cluster, "tool", pod, args)
@@ -44,7 +44,7 @@ fn keeper_a_raw_tcp_service_is_reached_by_pods_and_clients() {
     });
     assert_eq!(told, "ok\n");
 
-    // One of WASI 0.3, which ends its side after the question.
+    // A WASI 0.3 client, which half-closes the connection after its request.
     cluster.push_guest("command3");
     let told = run_guest(&cluster, "command3", "reader", &["ask", "keeper.keeper:6400", "get color\n"]);
     assert_eq!(told, "green\n\n");
@@ -57,7 +57,7 @@ fn keeper_a_raw_tcp_service_is_reached_by_pods_and_clients() {
     let answers: Vec<String> = BufReader::new(stream).lines().take(2).map_while(Result::ok).collect();
     assert_eq!(answers, ["green", "none"]);
 
-    // What was not granted, and how a developer finds out.
+    // A destination that is not allowed, and how a developer finds out.
     let told = tool(&cluster, "outside", &["ask", "127.0.0.5:22", "hello"]);
     assert!(told.contains("not connected: access-denied"), "{told}");
     assert!(told.contains("egress to 127.0.0.5:22 is denied"), "{told}");
@@ -65,7 +65,7 @@ fn keeper_a_raw_tcp_service_is_reached_by_pods_and_clients() {
     assert!(told.contains("on the ports that its spec declares as containerPort (none)"), "{told}");
 }
 
-/// Two pods that take datagrams, of WASI 0.2 and 0.3, behind one Service.
+/// Two pods that receive datagrams, with WASI 0.2 and 0.3, behind one Service.
 const ANSWERERS: &str = "
 apiVersion: v1
 kind: Pod
@@ -107,7 +107,7 @@ fn a_service_of_datagrams_answers_pods_and_clients() {
         assert_eq!(answer, b"hello, hello");
     }
 
-    // Pods, by its name: the answer seems to come from the Service, which they check.
+    // Pods, by the Service's name. They check that the reply comes from the Service's address.
     for guest in ["tool", "command3"] {
         let told = run_guest(&cluster, guest, &format!("{guest}-asks"), &["tell", "names:5353", "hello"]);
         assert_eq!(told, "hello, hello\n");

@@ -141,7 +141,7 @@ fn an_application_of_several_components_runs_as_one_container() {
         if remedies.iter().all(|remedy| said.contains(remedy)) { Ok(()) } else { Err(said) }
     });
 
-    // So many files travel as an archive. The download comes from the cache, and the store outlives the rollout.
+    // This many files are packed as an archive. The download comes from the cache, and the store outlives the rollout.
     project(directory.path(), 450);
     let printed = deploy(&cluster, directory.path());
     assert_eq!(fetch(&printed, "front?file=/data/449", &[]), format!("{:0200}", 449));

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const INSTALL_PAGE: &str = include_str!("../../docs/install.md");
 
-/// Unpacks the package into `root`, beside the least that systemd needs to boot.
+/// Unpacks the package into `root`, with the minimum that systemd needs to boot.
 const INSTALL: &str = r#"
 strip "$BINARY" -o built
 "$ROOT/packaging/build" --binary built --out .
@@ -125,7 +125,7 @@ fn long_systemd_starts_reloads_restarts_and_stops_the_packaged_units() {
     assert_eq!(machine.run("ss --no-header --listening --tcp; pgrep isopod || true").ok(), "");
 }
 
-/// Starts the node's unit beside the member's, and checks that its token is left nowhere.
+/// Starts the node's unit alongside the member's, and checks that its token is not left anywhere.
 fn join_node(machine: &Machine) {
     let created = machine.run("isopod token create --role node -o json").ok();
     let created: serde_json::Value = serde_json::from_str(&created).expect("JSON");

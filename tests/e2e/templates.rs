@@ -9,7 +9,7 @@ use isopod_tests::command::{isopod, run};
 
 use crate::run::{command, fetch};
 
-/// Where builds are kept between runs of the tests.
+/// The directory that caches builds between test runs.
 fn cache() -> PathBuf {
     let cache =
         std::env::var_os("GUEST_TARGET_DIR").map_or(env!("CARGO_TARGET_TMPDIR").into(), PathBuf::from);

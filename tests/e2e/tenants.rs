@@ -1,4 +1,5 @@
-//! Two tenants on two hosts: all that `red` might reach of `blue` or of the nodes (docs/tenants.md, SECURITY.md).
+//! Isolation of two tenants on two hosts: everything of `blue` or of the nodes that `red` might reach (docs/tenants.md,
+//! SECURITY.md).
 //!
 //! The nodes' programs and the link-local service are mocks inside the test's own network namespaces. Every denial must
 //! give the expected reason, and a control shows that the same attempt works where it is allowed.
@@ -230,7 +231,7 @@ fn check_nodes(lan: &Lan, table: &mut Table) {
     for own in ["localhost", "probe", &pod_ip(lan, "red", "p2")] {
         table.denied(own, fetch(lan, ("red", "p1"), &format!("{own}:9000")), "503");
     }
-    // As if an administrator had let the tenant write slices, and it claimed that the node is a pod.
+    // As if an administrator had let the tenant write EndpointSlices, and the tenant claimed that the node is a pod.
     let endpoint = json!({"addresses": ["192.0.2.1"], "targetRef": {"kind": "Pod", "name": "p1"}});
     lan.k("create service clusterip forged -n red --tcp 80");
     let metadata =

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A source file longer than this holds two ideas.
+/// A longer source file should be split.
 const FILE_LINES_MAX: usize = 600;
 
 /// For each top-level directory, the others whose crates its own may use (ARCHITECTURE.md).
@@ -142,7 +142,7 @@ fn no_test_passes_without_running() {
     );
 }
 
-/// What reads a clock, draws by chance, waits or reaches outside. Rules get all that as arguments.
+/// Code that reads a clock, uses randomness, waits or does I/O. Pure logic takes all of these as arguments.
 const IMPURE: &[&str] =
     &["Timestamp::now()", "Instant::now()", "SystemTime::now()", "rand::", "tokio::", "std::fs", "std::env"];
 
@@ -162,7 +162,7 @@ fn no_task_is_left_to_itself() {
     let is_tests = |path: &PathBuf| path.iter().any(|part| part == "tests" || part == "tests.rs");
     let detached = tracked(".rs").into_iter().filter(|path| !is_tests(path)).flat_map(|path| {
         let text = read(&path);
-        // A statement of its own: nobody has the handle, to wait for the task or to end it.
+        // A bare statement drops the handle, so the task cannot be awaited or aborted.
         let is_statement = |(line, before): (&str, &str)| {
             line.trim_start().starts_with("tokio::spawn(") && !before.ends_with('=')
         };

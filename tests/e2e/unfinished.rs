@@ -1,4 +1,4 @@
-//! What is unfinished answers with an error or an event that says so: nobody waits for something that never comes.
+//! Unimplemented features produce an explicit error or event, so that clients do not wait forever.
 
 use isopod_tests::Cluster;
 

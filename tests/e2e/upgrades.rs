@@ -49,7 +49,7 @@ fn the_cluster_version_waits_for_every_member_and_then_keeps_earlier_releases_ou
         if versions == [2, 2, 2] { Ok(()) } else { Err(format!("{versions:?}")) }
     });
 
-    // The request of a release without cluster versions.
+    // A join request from a release without cluster versions.
     let token = plane.servers[0].token();
     let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
     let join = json!({"version": 1, "token": token.rsplit_once('.').unwrap().0, "time": now,
@@ -228,7 +228,7 @@ fn a_node_runs_as_a_service_from_a_configuration_file() {
     await_lines(&log, "this node's Node object was deleted", 1);
     plane.servers[0].kill();
     await_lines(&log, "Connection refused", 1);
-    // A start while all members are down says what it waits for.
+    // A start while all members are down logs what it is waiting for.
     signal("-USR2", 4);
     assert!(await_lines(&log, "waiting for the API to register", 1).contains("Connection refused"));
     let text = fs::read_to_string(&log).unwrap();

@@ -1,4 +1,4 @@
-//! Volumes as containers find them: what is in them, what may be written, and that changes arrive.
+//! Volumes as containers see them: their content, write permissions, and updates.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,8 +7,8 @@ use isopod_tests::command::run;
 use isopod_tests::image_registry::ImageRegistry;
 use isopod_tests::{Cluster, eventually};
 
-/// A pod of the guest that reads and writes files as asked, and a Service of its name. `spec` is YAML below `spec`,
-/// without the container's name, image and port.
+/// A pod of the guest that reads and writes files on request, and a Service of the same name. `mounts` and `volumes`
+/// are the YAML of its `volumeMounts` and `volumes`.
 #[track_caller]
 fn serve_files(cluster: &Cluster, name: &str, mounts: &str, volumes: &str) {
     cluster.apply(&format!(
@@ -74,10 +74,10 @@ spec: {selector: {app: pair}, ports: [{port: 80, targetPort: 82}]}
     assert_eq!(cluster.await_answer("left", "/list?/left"), "first\n");
     assert_eq!(cluster.await_answer("left", "/write?/left/second"), "done\n");
     assert_eq!(cluster.await_answer("right", "/read?/right/second"), "written\n");
-    // Nothing else of the machine is there.
+    // No other part of the host's file system is visible.
     assert_eq!(cluster.curl("right", "default", "/list?/").0, 503);
 
-    // An empty directory lives as long as its pod: a new pod of the same name starts with an empty one.
+    // An emptyDir lives as long as its pod: a new pod of the same name starts with an empty one.
     let uid = cluster.field("pod/pair", "{.metadata.uid}");
     let folder = cluster.data_dir().join("nodes/isopod/volumes").join(uid);
     assert!(folder.join("shared/second").exists(), "{}", folder.display());
@@ -109,7 +109,7 @@ fn a_volume_holds_the_files_of_an_image() {
     assert_eq!(cluster.await_answer("reader", "/list?/part"), "small\n");
     assert_eq!(cluster.curl("reader", "default", "/write?/all/new").0, 503);
 
-    // Another pod of the node has the same files without asking the registry.
+    // Another pod on the node gets the same files without a request to the registry.
     let asked = registry.asked().len();
     let mounts = "[{name: image, mountPath: /all}]";
     start(&cluster, "second", mounts, &format!("[{{name: image, image: {{reference: '{image}'}}}}]"));
@@ -158,7 +158,7 @@ fn config_maps_secrets_and_the_pod_itself_are_files() {
     ] {
         assert_eq!(cluster.await_answer("files", path), content, "{path}");
     }
-    // Read only, whatever the mount says.
+    // Read-only, regardless of the mount's setting.
     let (status, body) = cluster.curl("files", "default", "/write?/cfg/colour");
     assert_eq!((status, body.trim()), (503, "PermissionDenied"));
     assert_eq!(cluster.await_answer("files", "/read?/cfg/colour"), "green");
@@ -204,7 +204,7 @@ fn a_changed_config_map_secret_or_label_reaches_a_running_container() {
     arrives("/read?/whole/in/colour", "red");
     arrives("/read?/part/colour", "green");
 
-    // What is deleted leaves the last files, and an event says so.
+    // Deleting the object leaves the last files in place, and an event reports it.
     cluster.kubectl(&["delete", "configmap", "settings"]).ok();
     cluster.await_event(
         "files",
@@ -276,7 +276,7 @@ fn a_host_path_is_the_machines_own_folder_and_read_only_when_mounted_so() {
     }
     assert_eq!(cluster.await_answer("host", "/read?/rw/there"), "of the host");
 
-    // A folder that is not there is said, not made.
+    // A missing directory is reported, not created.
     let absent = host.path().join("absent");
     serve_files(
         &cluster,
@@ -293,7 +293,7 @@ fn a_pod_that_outgrows_its_empty_dir_is_evicted() {
     let cluster = Cluster::start();
     start(&cluster, "grows", "[{name: e, mountPath: /data}]", "[{name: e, emptyDir: {sizeLimit: 4Ki}}]");
     for name in ["a", "b", "c"] {
-        // A file takes a block of the disk at least.
+        // A file uses at least one disk block.
         assert_eq!(cluster.await_answer("grows", &format!("/write?/data/{name}")), "done\n");
     }
     cluster.await_field("pod/grows", "{.status.reason}", "Evicted");
@@ -321,7 +321,7 @@ fn an_empty_dir_in_memory_holds_its_size_and_no_more() {
     let folder = cluster.data_dir().join("nodes/isopod/volumes").join(uid).join("m");
     std::fs::create_dir(folder.join("cache")).expect("a folder takes none of it");
     std::fs::write(folder.join("large"), vec![1; 1 << 20]).expect_err("it is full");
-    // The look that finds this one sees the full one too.
+    // The scan that evicts this pod also sees the full volume.
     serve_files(&cluster, "grows", "[{name: e, mountPath: /e}]", "[{name: e, emptyDir: {sizeLimit: 1Ki}}]");
     assert_eq!(cluster.await_answer("grows", "/write?/e/a"), "done\n");
     cluster.await_field("pod/grows", "{.status.reason}", "Evicted");

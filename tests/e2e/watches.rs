@@ -1,5 +1,5 @@
-//! A watch moves between members at its `resourceVersion`, whatever becomes of them, and sees every change once and in
-//! order; whoever is too far behind is told so.
+//! A watch resumes on another member at its `resourceVersion` after any member failure, and sees every change once and
+//! in order. A watch that is too far behind gets 410 Gone.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -26,12 +26,12 @@ fn watches_go_on_elsewhere_over_kills_and_restarts_and_see_every_change_once() {
     let mut others = Vec::new();
     for _ in 0..2 {
         kubeconfigs.rotate_left(1);
-        // These stay with a member for as long as it lets them.
+        // These observers stay on a member until its watch ends.
         others.push(Observer::start(history.runtime(), kubeconfigs.clone(), from, usize::MAX));
     }
     for round in 0..4 {
         let leader = plane.leader();
-        // One of them dies, another one is asked to stop: at times the same.
+        // One member is killed and one is stopped gracefully; sometimes they are the same.
         let (killed, stopped) = (leader, (leader + round) % 3);
         plane.servers[killed].kill();
         history.await_writes();
@@ -52,8 +52,8 @@ fn watches_go_on_elsewhere_over_kills_and_restarts_and_see_every_change_once() {
     }
 }
 
-/// A watch may be as slow as it likes while the history is kept. The history is bounded by its size too, so that large
-/// objects are forgotten soon.
+/// A watch may be arbitrarily slow while its history is retained. The history is also bounded by size, so large objects
+/// are compacted soon.
 #[test]
 fn a_watch_that_is_too_slow_is_told_that_its_place_is_gone_and_begins_anew_elsewhere() {
     let plane = ControlPlane::start(3);
@@ -68,13 +68,13 @@ fn a_watch_that_is_too_slow_is_told_that_its_place_is_gone_and_begins_anew_elsew
             let created = members[0].create(&PostParams::default(), &large(object, 1, 1)).await;
             from = revision_of(&created.expect("it is created"));
         }
-        // This one begins in time, and takes nothing for a while.
+        // This watch starts in time, and then reads nothing for a while.
         let slow = watch(&members[1], from).await.expect("its place is there");
         let written = write_until_gone(&members, from).await;
         let place = drain(slow, from, written).await;
         assert!(is_gone(&members[2], place).await, "what it has not seen is not there any more");
 
-        // It reads everything on another member, and goes on from there on a third.
+        // The client relists on another member, and resumes watching on a third.
         let list = members[2].list(&ListParams::default()).await.expect("a list is answered");
         let version = list.metadata.resource_version.expect("a list has a version");
         let numbers = list.items.iter().filter_map(number_of);
@@ -88,17 +88,18 @@ fn a_watch_that_is_too_slow_is_told_that_its_place_is_gone_and_begins_anew_elsew
     });
 }
 
-/// Large objects, written side by side.
+/// The number of large objects, which are written concurrently.
 const OBJECTS: usize = 8;
 
-/// Of one of them: nearly as large as a ConfigMap may be.
+/// The size of each: close to the limit for a ConfigMap.
 const LARGE_BYTES: usize = 1000 << 10;
 
-/// Rounds of writes after the history has forgotten the first: more than the kernel keeps for a client that takes
-/// nothing, which may be some 40 MB.
+/// Rounds of writes after the first has been compacted. They exceed what the kernel buffers for a client that does not
+/// read, which may be about 40 MB.
 const ROUNDS_MORE: u64 = 12;
 
-/// Takes what there is of a watch, which must have no gap and must end before the last change; returns how far it came.
+/// Reads a watch to its end. It must have no gap and must end before the last change. Returns the revision that it
+/// reached.
 async fn drain(
     slow: impl futures::Stream<Item = kube::Result<WatchEvent<ConfigMap>>>,
     from: u64,
@@ -119,7 +120,7 @@ async fn drain(
                 break;
             }
             Ok(Some(other)) => panic!("{other:?} was not asked for"),
-            // It is to come again, and is told then.
+            // The client is expected to reconnect, and gets the 410 then.
             Ok(None) | Err(_) => break,
         }
     }
@@ -186,7 +187,7 @@ fn number_of(object: &ConfigMap) -> Option<u64> {
     object.data.as_ref()?.get("number")?.parse().ok()
 }
 
-/// The newest `resourceVersion` that a member knows.
+/// The newest `resourceVersion` on a member.
 fn newest(server: &Server) -> u64 {
     let list = server.kubectl(&["get", "--raw", "/api/v1/namespaces/default/configmaps"]).ok();
     let list: serde_json::Value = serde_json::from_str(&list).expect("a list is JSON");
@@ -194,7 +195,7 @@ fn newest(server: &Server) -> u64 {
     version.expect("a list has a version")
 }
 
-/// SIGTERM, and waits for the end.
+/// Sends SIGTERM and waits for the exit.
 fn terminate(server: &mut Server) {
     run(Command::new("kill").args(["-TERM", &server.pid().to_string()]), "").ok();
     assert!(server.ended(), "it was asked to stop: {}", server.log());

@@ -1,4 +1,4 @@
-//! Pods of WebAssembly as their owners expect them: updates without loss, services that call each other, commands.
+//! WebAssembly workloads: updates without lost requests, services that call each other, commands.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -81,7 +81,7 @@ fn two_pods_do_not_get_one_host_port() {
         let words = "didn't have free ports for the requested pod ports";
         if message.contains(words) { Ok(()) } else { Err(message) }
     });
-    // When the first goes, the second comes.
+    // The second pod starts once the first is deleted.
     cluster.kubectl(&["delete", "pod", "first", "--timeout=60s"]).ok();
     cluster.await_ready("second");
 }
@@ -155,7 +155,7 @@ spec:
     {
         assert!(printed.lines().any(|own| own == line), "{line} is missing in:\n{printed}");
     }
-    // Nothing of the host's own environment gets in.
+    // None of the host's own environment variables leak in.
     assert!(!printed.contains("PATH=") && !printed.contains("HOME="), "{printed}");
 }
 

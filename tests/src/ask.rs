@@ -1,4 +1,4 @@
-//! What tests ask of a cluster again and again, in a word each.
+//! Shorthands for the cluster operations that tests use most.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -25,7 +25,7 @@ impl Cluster {
         self.kubectl_with(&["apply", "-f", "-"], manifest).ok();
     }
 
-    /// What a JSONPath gives of an object such as `pod/a`, of the namespace `default`.
+    /// The result of a JSONPath on an object such as `pod/a`, in the namespace `default`.
     #[track_caller]
     pub fn field(&self, object: &str, path: &str) -> String {
         self.kubectl(&["get", object, "-o", &format!("jsonpath={path}")]).ok()
@@ -58,7 +58,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until a Service of the namespace `default` answers 200 at `path`; returns the body.
+    /// Waits until a Service in the namespace `default` responds with 200 at `path`; returns the body.
     #[track_caller]
     pub fn await_answer(&self, service: &str, path: &str) -> String {
         eventually(&format!("{service} answers {path}"), || match self.curl(service, "default", path) {
@@ -67,7 +67,8 @@ impl Cluster {
         })
     }
 
-    /// Runs curl against a path of the API with the administrator's certificate and `args`; its standard output.
+    /// Runs curl against a path of the API with the administrator's certificate and `args`; returns its standard
+    /// output.
     #[track_caller]
     pub fn curl_api(&self, args: &[&str], path: &str) -> String {
         let identity = self.identity_file();
@@ -76,7 +77,7 @@ impl Cluster {
         run(curl.args(args).arg(format!("{}{path}", self.fact("api"))), "").ok()
     }
 
-    /// The administrator's certificate and key, as kubectl has them, in a file for other clients.
+    /// Writes the administrator's certificate and key from the kubeconfig to a file, for other clients.
     #[track_caller]
     pub fn identity_file(&self) -> PathBuf {
         let path = "{.users[0].user.client-certificate-data} {.users[0].user.client-key-data}";

@@ -1,4 +1,4 @@
-//! The Kubernetes client of Rust, for one member, without the retries that would hide what the member answered.
+//! A `kube` client for one member, without the retries that would hide the member's response.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,15 +6,15 @@ use std::time::Duration;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
-/// A member that was killed refuses at once; one that was stopped does not answer.
+/// A killed member refuses connections immediately; a paused one does not respond.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 
-/// A client as the kubeconfig says. To be called in the runtime that the client is used in.
+/// Creates a client from the kubeconfig. Call it in the runtime that the client is used in.
 pub async fn client(kubeconfig: &Path) -> Client {
     made(config(kubeconfig).await)
 }
 
-/// The same in the name of a user, which an administrator may.
+/// Like [`client()`], but impersonates `user`, which an administrator may do.
 pub async fn client_as(kubeconfig: &Path, user: &str) -> Client {
     let mut config = config(kubeconfig).await;
     config.auth_info.impersonate = Some(user.to_owned());

@@ -1,4 +1,4 @@
-//! A machine's clock that is wrong, or is set, for the processes that a test starts: what `faketime` does.
+//! An adjustable wall clock for the processes that a test starts, like `faketime`.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use crate::command::run;
 
-/// Adds what is in a file to the time of day. Clocks that only count stay as they are.
+/// A preload library that adds an offset from a file to the wall clock. Monotonic clocks are unaffected.
 const SOURCE: &str = "
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -37,7 +37,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// One that is right.
+    /// Creates a clock with no offset.
     #[track_caller]
     pub fn new() -> Clock {
         let clock = Clock { folder: tempfile::tempdir().expect("a temporary folder") };
@@ -50,14 +50,14 @@ impl Clock {
         clock
     }
 
-    /// Sets it to so many seconds from the right time, for all who use it.
+    /// Sets the offset from the real time, for all processes that use this clock.
     pub fn set(&self, seconds: i64) {
-        // Not made anew: it is mapped by those who use it.
+        // Write in place, because the processes have the file mapped.
         let mut file = File::options().write(true).open(self.shift()).expect("it was made above");
         file.write_all(&seconds.to_ne_bytes()).expect("it can be written");
     }
 
-    /// What a process has to have in its environment.
+    /// The environment variable that makes a process use this clock.
     pub fn variable(&self) -> (&'static str, PathBuf) {
         ("LD_PRELOAD", self.library())
     }

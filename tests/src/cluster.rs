@@ -14,17 +14,17 @@ use crate::command::{Outcome, isopod, run, tool};
 /// How to start a cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// Use this folder instead of a new one.
+    /// Use this directory instead of a new one.
     pub data_dir: Option<PathBuf>,
-    /// More arguments of `isopod dev`.
+    /// Extra arguments for `isopod dev`.
     pub args: Vec<String>,
-    /// More variables of its environment.
+    /// Extra environment variables.
     pub env: Vec<(String, String)>,
-    /// Run as a user without rights (with setpriv), when the test itself runs as root.
+    /// Run as an unprivileged user (with setpriv), if the test itself runs as root.
     pub unprivileged: bool,
 }
 
-/// A running `isopod dev`. Dropping it ends the process.
+/// A running `isopod dev`. Dropping it kills the process.
 pub struct Cluster {
     child: Child,
     folder: Option<TempDir>,
@@ -36,7 +36,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster with one node in a folder of its own.
+    /// Starts a cluster with one node in a temporary directory.
     #[track_caller]
     pub fn start() -> Cluster {
         Cluster::with(Options::default())
@@ -59,8 +59,7 @@ impl Cluster {
         Cluster { child, folder, data_dir, banner, ranges, args: options.args, env: options.env }
     }
 
-    /// Ends the process at once, as a power cut would, and starts it again on the same folder and addresses and with
-    /// the same arguments.
+    /// Kills the process, as a power cut would, and restarts it with the same directory, addresses and arguments.
     #[track_caller]
     pub fn kill_and_restart(&mut self) {
         self.kill();
@@ -70,19 +69,19 @@ impl Cluster {
         self.banner = read_banner(&mut self.child, &self.data_dir);
     }
 
-    /// SIGKILL, and waits until the process is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
-        // The process may have ended by itself, which is what was wanted.
+        // The process may have exited already.
         drop(self.child.kill());
         self.child.wait().expect("a child can be waited for");
     }
 
-    /// Folder of all state.
+    /// The data directory.
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
-    /// A fact of the banner, such as `api`, `ingress` or `kubeconfig`.
+    /// A field of the banner, such as `api`, `ingress` or `kubeconfig`.
     #[track_caller]
     pub fn fact(&self, name: &str) -> String {
         self.banner[name]
@@ -91,12 +90,12 @@ impl Cluster {
             .to_owned()
     }
 
-    /// The id of the process.
+    /// The process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Whether that process still runs.
+    /// Whether the process is still running.
     pub fn lives(&mut self) -> bool {
         self.child.try_wait().expect("a child can be asked").is_none()
     }
@@ -107,7 +106,7 @@ impl Cluster {
         self.kubectl_with(args, "")
     }
 
-    /// Runs the real kubectl with something on its standard input.
+    /// Runs the real kubectl with `stdin` as its standard input.
     #[track_caller]
     pub fn kubectl_with(&self, args: &[&str], stdin: &str) -> Outcome {
         run(self.kubectl_command().args(args), stdin)
@@ -122,13 +121,13 @@ impl Cluster {
         command
     }
 
-    /// Runs our own command line against this cluster.
+    /// Runs the `isopod` CLI against this cluster.
     #[track_caller]
     pub fn isopod(&self, args: &[&str]) -> Outcome {
         run(Command::new(isopod()).env("KUBECONFIG", self.fact("kubeconfig")).args(args), "")
     }
 
-    /// Requests a path of a Service through the ingress address with curl; the body, and the status on the last line.
+    /// Requests a path of a Service through the ingress address with curl; returns the status and the body.
     #[track_caller]
     pub fn curl(&self, service: &str, namespace: &str, path: &str) -> (u16, String) {
         let url = format!("{}{path}", self.fact("ingress"));
@@ -177,7 +176,8 @@ fn command(data_dir: &Path, ranges: &Ranges) -> Command {
 /// The user and group `nobody`.
 const NOBODY: u32 = 65534;
 
-/// The same command as `nobody`, who owns the folder and the one that it lies in, and runs a copy of the binary there.
+/// Wraps the command to run as `nobody`. That user is given `data_dir` and its parent, and runs a copy of the binary in
+/// the parent.
 pub fn without_rights(command: &Command, data_dir: &Path) -> Command {
     let folder = data_dir.parent().expect("the data folder lies in a folder of the test");
     let binary = folder.join("isopod");
@@ -202,14 +202,14 @@ pub fn without_rights(command: &Command, data_dir: &Path) -> Command {
 /// Pairs of /16 ranges that tests share: 127.60 and 127.61 up to 127.252 and 127.253.
 const PAIRS: u32 = 97;
 
-/// A pair of ranges that no other test has while this lives, so that clusters side by side do not meet.
+/// An exclusive lock on a pair of address ranges, so that concurrent clusters do not conflict.
 pub struct Ranges {
     args: [String; 4],
     _lock: File,
 }
 
 impl Ranges {
-    /// Takes a pair that is free.
+    /// Claims a free pair.
     pub fn claim() -> Ranges {
         // Per user, since one user cannot write to another's lock files.
         let user = std::fs::metadata("/proc/self").expect("/proc is mounted").uid();

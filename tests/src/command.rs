@@ -1,4 +1,4 @@
-//! Running a client program to its end.
+//! Runs client programs to completion.
 
 use std::io::{Read as _, Write as _};
 use std::path::PathBuf;
@@ -7,12 +7,12 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 
 use crate::wait::PATIENCE;
 
-/// What a program printed and how it ended.
+/// A program's output and exit status.
 #[derive(Debug, Clone)]
 pub struct Outcome {
     /// The command line, for messages.
     pub line: String,
-    /// Exit status 0.
+    /// Whether the exit status was 0.
     pub success: bool,
     /// Standard output.
     pub stdout: String,
@@ -40,7 +40,7 @@ impl Outcome {
     }
 }
 
-/// Runs a command with `stdin` and collects what it prints.
+/// Runs a command with `stdin` and collects its output.
 #[track_caller]
 pub fn run(command: &mut Command, stdin: &str) -> Outcome {
     let line = format!("{command:?}");
@@ -49,13 +49,12 @@ pub fn run(command: &mut Command, stdin: &str) -> Outcome {
     let text = stdin.to_owned();
     let writer = std::thread::spawn(move || pipe.write_all(text.as_bytes()));
     let output = child.wait_with_output().expect("a child can be waited for");
-    // A program that reads only part of its input is judged by what it prints.
+    // Ignore write errors: a program may read only part of its input.
     drop(writer.join());
     outcome(line, &output)
 }
 
-/// Runs a command as somebody at a terminal does: of each pair the first is typed, and the next one only when the second has
-/// been shown.
+/// Runs a command interactively. For each pair, sends the first string and waits until the output contains the second.
 #[track_caller]
 pub fn converse(command: &mut Command, turns: &[(&str, &str)]) -> Outcome {
     let line = format!("{command:?}");
@@ -71,7 +70,7 @@ pub fn converse(command: &mut Command, turns: &[(&str, &str)]) -> Outcome {
     });
     let mut shown = Vec::new();
     for (typed, wanted) in turns {
-        // One that has ended is judged by what it printed.
+        // Ignore write errors: the program may have exited, and its output is checked later.
         drop(keyboard.write_all(typed.as_bytes()));
         while !String::from_utf8_lossy(&shown).contains(wanted) {
             match pieces.recv_timeout(PATIENCE) {
@@ -114,7 +113,7 @@ pub fn tool(name: &str) -> PathBuf {
     installed.filter(|path| path.exists()).unwrap_or_else(|| PathBuf::from(name))
 }
 
-/// The Python that has the client: of `tests/run`'s tools, or the one on the path.
+/// The Python with the Kubernetes client: the one that `tests/run` installed, or the one on the path.
 pub fn python() -> PathBuf {
     let installed = std::env::var_os("ISOPOD_TEST_TOOLS")
         .map(|tools| PathBuf::from(tools).join("python").join("bin").join("python"));
@@ -127,7 +126,7 @@ pub fn isopod() -> PathBuf {
         return path.into();
     }
     let own = std::env::current_exe().expect("a test has a path");
-    // target/<profile>/deps/<test> is beside target/<profile>/isopod.
+    // From target/<profile>/deps/<test> to target/<profile>/isopod.
     own.ancestors().nth(2).expect("a test lies in target/<profile>/deps").join("isopod")
 }
 
@@ -137,7 +136,7 @@ pub fn is_root() -> bool {
     std::fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0)
 }
 
-/// A program that is ended whatever becomes of the test.
+/// A child process that is killed on drop, even if the test fails.
 pub struct Running(pub Child);
 
 impl Drop for Running {

@@ -10,29 +10,29 @@ use tempfile::TempDir;
 use crate::command::{Outcome, isopod, run, tool};
 use crate::wait::eventually;
 
-/// One `isopod server`. Dropping it ends the process.
+/// One `isopod server`. Dropping it kills the process.
 pub struct Server {
     child: Child,
     data_dir: PathBuf,
-    /// What it prints when it is ready.
+    /// The banner that it prints when it is ready.
     banner: Value,
 }
 
-/// How a server begins that is started for the first time.
+/// How a server starts.
 #[derive(Debug, Clone)]
 pub enum Begin {
-    /// With a new cluster.
+    /// Create a new cluster.
     Init,
-    /// With a new cluster, and more arguments.
+    /// Create a new cluster, with extra arguments.
     Found(Vec<String>),
-    /// In the cluster of which a member's API is at this address, with this token.
+    /// Join a cluster through the API at this address, with this token.
     Join(String, String),
-    /// As the folder says, with more arguments.
+    /// Resume from the data directory, with extra arguments.
     Again(Vec<String>),
 }
 
 impl Server {
-    /// Starts a server on free ports; what it prints when it does not start is the error.
+    /// Starts a server on free ports. If it fails to start, the error is its log output.
     pub fn start(data_dir: &Path, begin: &Begin) -> Result<Server, String> {
         Server::run(Command::new(isopod()), data_dir, begin, ["127.0.0.1:0", "127.0.0.1:0"])
     }
@@ -48,7 +48,7 @@ impl Server {
         Server::run(command, data_dir, begin, ["127.0.0.1:0", "127.0.0.1:0"])
     }
 
-    /// As [`start`](Self::start), with a standard error that fails as a file on a full disk does.
+    /// As [`start`](Self::start), with a standard error on which writes fail as on a full disk.
     pub fn start_with_full_log(data_dir: &Path, begin: &Begin) -> Result<Server, String> {
         let mut command = Command::new("sh");
         command.args(["-c", r#"exec "$0" "$@" 2>/dev/full"#]).arg(isopod());
@@ -106,42 +106,42 @@ impl Server {
         self.banner[name].as_str().unwrap_or_else(|| panic!("the banner has no {name}: {}", self.banner))
     }
 
-    /// Folder of its state.
+    /// The data directory.
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
-    /// What it wrote to its log, in all its lives.
+    /// Its log, across all restarts.
     pub fn log(&self) -> String {
         std::fs::read_to_string(log_of(&self.data_dir)).unwrap_or_default()
     }
 
-    /// The id of the process.
+    /// The process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// The most memory that the process has had so far.
+    /// The peak resident memory of the process.
     pub fn peak_memory_mib(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("it runs");
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("Linux says");
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") / 1024
     }
 
-    /// Sends it a signal by its name, as `STOP`.
+    /// Sends a signal by name, such as `STOP`.
     #[track_caller]
     pub fn signal(&self, name: &str) {
         run(Command::new("kill").args([&format!("-{name}"), &self.pid().to_string()]), "").ok();
     }
 
-    /// SIGKILL, and waits until the process is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
-        // The process may have ended by itself, which is what was wanted.
+        // The process may have exited already.
         drop(self.child.kill());
         self.child.wait().expect("a child can be waited for");
     }
 
-    /// Waits until the process ends by itself; returns whether it says that all was well.
+    /// Waits for the process to exit on its own; returns whether it exited successfully.
     #[track_caller]
     pub fn ended(&mut self) -> bool {
         eventually("the process ends by itself", || {
@@ -150,7 +150,7 @@ impl Server {
         })
     }
 
-    /// Starts it again at the same addresses, with more arguments.
+    /// Restarts it at the same addresses, with extra arguments.
     #[track_caller]
     pub fn restart(&mut self, args: &[&str]) {
         self.restart_by(Command::new(isopod()), args);
@@ -178,7 +178,7 @@ impl Server {
         run(self.kubectl_command().args(args), "")
     }
 
-    /// Runs the real kubectl with something on its standard input.
+    /// Runs the real kubectl with `stdin` as its standard input.
     #[track_caller]
     pub fn kubectl_with(&self, args: &[&str], stdin: &str) -> Outcome {
         run(self.kubectl_command().args(args), stdin)
@@ -191,7 +191,7 @@ impl Server {
         command
     }
 
-    /// Runs our own command line against this member.
+    /// Runs the `isopod` CLI against this member.
     #[track_caller]
     pub fn isopod(&self, args: &[&str]) -> Outcome {
         run(Command::new(isopod()).env("KUBECONFIG", self.kubeconfig()).args(args), "")
@@ -202,7 +202,7 @@ impl Server {
         self.data_dir.join("admin.kubeconfig")
     }
 
-    /// A new token that lets one server in.
+    /// Creates a join token for one server.
     #[track_caller]
     pub fn token(&self) -> String {
         self.isopod(&["token", "create", "--role", "server"]).ok().trim().to_owned()
@@ -227,7 +227,7 @@ impl Server {
         });
     }
 
-    /// Waits until this member lists so many voters that are well, and no other member.
+    /// Waits until this member lists `count` healthy voters and no other member.
     #[track_caller]
     pub fn await_voters(&self, count: usize) {
         eventually("all members vote and are well", || {
@@ -241,7 +241,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Its folder may not outlive the test. Who was killed has no exit code.
+        // Print the log, because the directory may not outlive the test. A killed process has no exit code.
         if std::thread::panicking()
             && let Some(code) = self.child.try_wait().ok().flatten().and_then(|status| status.code())
         {
@@ -251,20 +251,20 @@ impl Drop for Server {
     }
 }
 
-/// The log lies beside the folder, so that the folder can be removed.
+/// The log is outside the data directory, so that the directory can be removed.
 fn log_of(data_dir: &Path) -> PathBuf {
     data_dir.with_extension("log")
 }
 
-/// Several servers that are one cluster.
+/// Several servers that form one cluster.
 pub struct ControlPlane {
-    /// The members, the founder first.
+    /// The members; the first one created the cluster.
     pub servers: Vec<Server>,
     folder: Option<TempDir>,
 }
 
 impl ControlPlane {
-    /// Starts one, with more arguments.
+    /// Starts a single member, with extra arguments.
     #[track_caller]
     pub fn found(args: Vec<String>) -> ControlPlane {
         let folder = tempfile::tempdir().expect("a temporary folder");
@@ -275,7 +275,7 @@ impl ControlPlane {
         plane
     }
 
-    /// Starts so many, and waits until all vote.
+    /// Starts `count` members, and waits until all are voters.
     #[track_caller]
     pub fn start(count: usize) -> ControlPlane {
         let mut plane = ControlPlane::found(Vec::new());
@@ -294,7 +294,7 @@ impl ControlPlane {
         });
     }
 
-    /// One more member, which votes when this returns.
+    /// Adds a member, and waits until it is a voter.
     #[track_caller]
     pub fn grow(&mut self) {
         let dir = self.new_dir();
@@ -304,7 +304,7 @@ impl ControlPlane {
         self.servers[0].await_voters(self.servers.len());
     }
 
-    /// A folder for one more server.
+    /// A data directory for another server.
     pub fn new_dir(&self) -> PathBuf {
         let folder = self.folder.as_ref().expect("kept until the end").path();
         (1..)
@@ -313,7 +313,7 @@ impl ControlPlane {
             .expect("endless")
     }
 
-    /// Which of the servers leads, as a running one says.
+    /// The index of the leader, according to a running server.
     #[track_caller]
     pub fn leader(&self) -> usize {
         eventually("there is a leader", || {
@@ -344,7 +344,7 @@ impl Drop for ControlPlane {
     }
 }
 
-/// Reads a stream of lines until one satisfies; for watches.
+/// Reads a stream until the text so far satisfies `found`; for watches.
 #[track_caller]
 pub fn read_until(mut from: impl std::io::Read, found: impl Fn(&str) -> bool) -> String {
     let (mut text, mut byte) = (String::new(), [0]);

@@ -1,4 +1,4 @@
-//! Disks that fill up soon.
+//! Small file systems for full-disk tests.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,13 +7,13 @@ use tempfile::TempDir;
 
 use crate::command::run;
 
-/// A file system in memory, gone with this. Mounting it needs root.
+/// A tmpfs that is unmounted on drop. Mounting it needs root.
 pub struct SmallDisk {
     folder: TempDir,
 }
 
 impl SmallDisk {
-    /// Of so many bytes, as `mount` takes them: `160m`.
+    /// Mounts one of this size, in the syntax of `mount`, such as `160m`.
     #[track_caller]
     pub fn mount(size: &str) -> SmallDisk {
         let folder = tempfile::tempdir().expect("a temporary folder");
@@ -23,7 +23,7 @@ impl SmallDisk {
         SmallDisk { folder }
     }
 
-    /// Where it is.
+    /// The mount point.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
@@ -31,7 +31,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: the server may still have files open while the test fails.
+        // Unmount lazily: the server may still have files open when the test fails.
         let unmounted = Command::new("umount").arg("--lazy").arg(self.folder.path()).status();
         drop(unmounted);
     }

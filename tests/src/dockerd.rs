@@ -1,5 +1,5 @@
-//! A Docker daemon of a test's own: its socket, data and containers lie in a folder of the test, it touches neither the
-//! machine's firewall nor its bridges, and it ends with everything it runs when dropped.
+//! A private Docker daemon for one test. Its socket, data and containers are in a temporary directory, it touches
+//! neither the machine's firewall nor its bridges, and dropping it stops it and its containers.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -18,7 +18,7 @@ pub struct Dockerd {
     folder: TempDir,
 }
 
-/// The image that every daemon has: busybox as a static program.
+/// The image that every daemon has: a static busybox.
 pub const BUSYBOX: &str = "isopod.test/busybox:1";
 
 const PROGRAMS: &[&str] = &[
@@ -27,13 +27,13 @@ const PROGRAMS: &[&str] = &[
 ];
 
 impl Dockerd {
-    /// Starts one. Tests that call this are marked `#[ignore = "needs root"]`.
+    /// Starts a daemon. Tests that call this are marked `#[ignore = "needs root"]`.
     #[track_caller]
     pub fn start() -> Dockerd {
         Dockerd::start_with(false)
     }
 
-    /// Starts one with `--userns-remap` if `remaps_users`. The host's `/etc/subuid` stays as it is.
+    /// Starts a daemon, with `--userns-remap` if `remaps_users`. The host's `/etc/subuid` is not modified.
     #[track_caller]
     pub fn start_with(remaps_users: bool) -> Dockerd {
         let installed = Command::new("dockerd").arg("--version").stdout(Stdio::null()).status().is_ok();
@@ -53,12 +53,12 @@ impl Dockerd {
         docker
     }
 
-    /// Where it listens.
+    /// The path of its socket.
     pub fn socket(&self) -> PathBuf {
         self.folder.path().join("sock")
     }
 
-    /// Runs `docker` on it.
+    /// Runs `docker` against this daemon.
     #[track_caller]
     pub fn docker(&self, args: &[&str]) -> Outcome {
         run(
@@ -75,13 +75,13 @@ impl Dockerd {
         self.folder.path().join("busybox.tar")
     }
 
-    /// Bytes that its images and containers take.
+    /// The disk usage of its images and containers.
     pub fn disk_bytes(&self) -> u64 {
         let used = run(Command::new("du").args(["-sb"]).arg(self.folder.path().join("data")), "").stdout;
         used.split_whitespace().next().and_then(|bytes| bytes.parse().ok()).unwrap_or(0)
     }
 
-    /// Ends the daemon with what it runs, and starts it again after `meanwhile`.
+    /// Stops the daemon and its containers, runs `meanwhile`, and restarts the daemon.
     #[track_caller]
     pub fn restart(&mut self, meanwhile: impl FnOnce()) {
         self.end();
@@ -89,12 +89,13 @@ impl Dockerd {
         self.begin_again();
     }
 
-    /// SIGKILL: its containers and their shims run on. Starts it again after `meanwhile`, and it ends them then.
+    /// Kills the daemon, which leaves its containers and their shims running. Restarts it after `meanwhile`, and it
+    /// then stops them.
     #[track_caller]
     pub fn kill_and_restart(&mut self, meanwhile: impl FnOnce()) {
         self.child.kill().expect("a child can be killed");
         self.child.wait().expect("a child can be waited for");
-        // Only a daemon can clear away what this one has left, so one comes also if the test fails.
+        // Only a daemon can clean up after the killed one, so restart it even if the test fails.
         let outcome = catch_unwind(AssertUnwindSafe(meanwhile));
         self.begin_again();
         if let Err(failure) = outcome {
@@ -132,7 +133,7 @@ impl Dockerd {
         self.docker(&["import", "--change", "ENV PATH=/bin", "--change", "CMD [\"sh\"]", path, BUSYBOX]).ok();
     }
 
-    /// Asks the daemon to end, which ends its containers first.
+    /// Sends SIGTERM to the daemon, which stops its containers first.
     fn end(&mut self) {
         let pid = self.child.id().to_string();
         let asked = Command::new("kill").args(["-TERM", &pid]).status();
@@ -145,7 +146,7 @@ impl Dockerd {
 
 impl Drop for Dockerd {
     fn drop(&mut self) {
-        // A container that does not hear is not waited for.
+        // Force removal, to avoid waiting for containers that ignore SIGTERM.
         let all = self.docker(&["ps", "--all", "--quiet"]).stdout;
         let ids: Vec<&str> = all.split_whitespace().collect();
         if !ids.is_empty() {
@@ -154,7 +155,8 @@ impl Drop for Dockerd {
             self.docker(&args);
         }
         self.end();
-        // The daemon leaves the first behind, one that was killed both, and its folder could not be deleted.
+        // The daemon leaves the first mount behind, and a killed one leaves both. They would prevent deleting the
+        // directory.
         for mount in ["exec/netns/default", "data"] {
             let mount = self.folder.path().join(mount);
             Command::new("umount").arg("--lazy").arg(mount).stderr(Stdio::null()).status().ok();

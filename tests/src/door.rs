@@ -1,5 +1,5 @@
-//! A door between a node and its Docker daemon that closes at a request of one's choice, so that the node can be killed
-//! in that very moment.
+//! A proxy between a node and its Docker daemon that stalls at a chosen request, so that the node can be killed at
+//! exactly that point.
 
 use std::io::{Read as _, Write as _};
 use std::net::Shutdown;
@@ -12,16 +12,16 @@ use tempfile::TempDir;
 use crate::dockerd::Dockerd;
 use crate::wait::PATIENCE;
 
-/// When the door closes.
+/// The point at which the proxy stalls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// The daemon does not hear the request.
+    /// The daemon does not receive the request.
     Before,
-    /// The daemon has done it, and the node does not hear so.
+    /// The daemon executes the request, but the node does not receive the response.
     After,
 }
 
-/// A socket that leads to the daemon.
+/// A socket that forwards to the daemon.
 pub struct Door {
     folder: TempDir,
     trap: Arc<Trap>,
@@ -37,7 +37,7 @@ struct Trap {
 enum State {
     #[default]
     Open,
-    /// Closes at the request whose first line has all these words, once so many of them were let through.
+    /// Stalls at the request whose first line contains all `words`, after letting `first` matching requests through.
     Set {
         when: When,
         words: Vec<String>,
@@ -47,7 +47,7 @@ enum State {
 }
 
 impl Door {
-    /// An open door to this daemon.
+    /// Starts a proxy to this daemon that forwards everything.
     pub fn to(docker: &Dockerd) -> Door {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let listener = UnixListener::bind(folder.path().join("sock")).expect("a socket can be made");
@@ -56,25 +56,25 @@ impl Door {
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let (daemon, trap) = (daemon.clone(), of_thread.clone());
-                // Connections break off as they like.
+                // Errors are ignored, since connections may close at any time.
                 std::thread::spawn(move || pass(&client, &daemon, &trap));
             }
         });
         Door { folder, trap }
     }
 
-    /// Where the node finds it.
+    /// The socket path to give to the node.
     pub fn socket(&self) -> PathBuf {
         self.folder.path().join("sock")
     }
 
-    /// Closes at the next request with these words, after `first` others with them.
+    /// Stalls at the request that contains `words`, after letting `first` matching requests through.
     pub fn set(&self, when: When, words: &[&str], first: usize) {
         let words = words.iter().map(|word| (*word).to_owned()).collect();
         *self.trap.state.lock().expect("nobody panics with it") = State::Set { when, words, first };
     }
 
-    /// Waits until it has closed.
+    /// Waits until the proxy has stalled.
     #[track_caller]
     pub fn await_caught(&self) {
         let state = self.trap.state.lock().expect("nobody panics with it");
@@ -84,14 +84,14 @@ impl Door {
         assert!(!waited.timed_out(), "the request did not come");
     }
 
-    /// Lets everything through again.
+    /// Forwards everything again.
     pub fn open(&self) {
         *self.trap.state.lock().expect("nobody panics with it") = State::Open;
     }
 }
 
 impl Trap {
-    /// Whether the door closes at this request, and when.
+    /// Whether the proxy stalls at this request, and when.
     fn closes(&self, request: &str) -> Option<When> {
         let mut state = self.state.lock().expect("nobody panics with it");
         let State::Set { when, words, first } = &mut *state else { return None };
@@ -137,13 +137,13 @@ fn pass(client: &UnixStream, daemon: &Path, trap: &Trap) -> std::io::Result<()> 
             daemon.shutdown(Shutdown::Both)?;
             return Ok(());
         }
-        // A request begins with a write of its own.
+        // Each request starts with a separate write.
         let text = String::from_utf8_lossy(&bytes[..count]);
         match trap.closes(text.lines().next().unwrap_or_default()) {
             None => daemon.write_all(&bytes[..count])?,
             Some(When::Before) => {
                 trap.caught();
-                // The node waits for an answer until it is killed.
+                // The node waits for a response until it is killed.
                 while client.read(&mut bytes)? > 0 {}
                 return Ok(());
             }

@@ -117,7 +117,7 @@ impl Hosts {
         self.drop_incoming(host, &format!("numgen random mod 100 < {percent}"));
     }
 
-    /// Nothing passes between `host` and `others`.
+    /// Drops all packets between `host` and `others`.
     pub fn partition(&self, host: u8, others: &[u8]) {
         for &other in others {
             self.drop_incoming(host, &format!("ip saddr {}", address(other)));
@@ -125,7 +125,7 @@ impl Hosts {
         }
     }
 
-    /// Nothing passes between `host` and any other.
+    /// Drops all packets between `host` and every other host.
     pub fn isolate(&self, host: u8) {
         let others: Vec<u8> =
             self.0.keys().copied().filter(|other| ![SWITCH, host].contains(other)).collect();

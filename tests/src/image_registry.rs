@@ -1,4 +1,4 @@
-//! A registry of container images on this machine, which is honest until it is told otherwise.
+//! A local mock registry of container images, which can be configured to misbehave.
 
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, Write};
@@ -13,15 +13,15 @@ use serde_json::{Value, json};
 use crate::Cluster;
 use crate::command::run;
 
-/// How the registry answers.
+/// How the registry responds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Manner {
-    /// As it should.
+    /// Correctly.
     #[default]
     Honest,
-    /// Only those who show this, `Basic …`.
+    /// Only to requests with this Authorization header, `Basic …`.
     Guarded(String),
-    /// With other bytes than a layer has.
+    /// With layers whose content does not match their digest.
     Forged,
     /// With layers that take twenty seconds.
     Slow,
@@ -29,15 +29,15 @@ pub enum Manner {
     Endless,
     /// With the first half of a manifest.
     Truncated,
-    /// With nothing, until it is told otherwise.
+    /// Not at all, until the behavior is changed.
     Silent,
 }
 
-/// A slow layer comes in so many pieces, each after a pause.
+/// A slow layer is sent in this many chunks, each after a pause.
 const PIECES: usize = 100;
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A running registry. Dropping it ends it.
+/// A running registry. Dropping it stops it.
 pub struct ImageRegistry {
     address: SocketAddr,
     shared: Arc<Shared>,
@@ -54,7 +54,7 @@ struct State {
     /// Blobs by digest, manifests by tag and by digest.
     objects: HashMap<String, Vec<u8>>,
     manner: Manner,
-    /// Paths that were asked for.
+    /// The requested paths.
     asked: Vec<String>,
     is_over: bool,
 }
@@ -66,7 +66,7 @@ impl Shared {
 }
 
 impl ImageRegistry {
-    /// Starts one without images.
+    /// Starts an empty registry.
     pub fn start() -> ImageRegistry {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("it listens");
@@ -78,30 +78,30 @@ impl ImageRegistry {
                     return;
                 }
                 let shared = of_thread.clone();
-                // Who asks may go away at any time.
+                // The client may disconnect at any time.
                 std::thread::spawn(move || stream.and_then(|stream| answer(&shared, stream)));
             }
         });
         ImageRegistry { address, shared }
     }
 
-    /// The name of an image in it.
+    /// The reference of the image with this tag.
     pub fn image(&self, tag: &str) -> String {
         format!("{}/app:{tag}", self.address)
     }
 
-    /// From now on it answers so.
+    /// Sets how the registry responds from now on.
     pub fn answer(&self, manner: Manner) {
         self.shared.state().manner = manner;
         self.shared.changed.notify_all();
     }
 
-    /// What was asked for so far.
+    /// The paths requested so far.
     pub fn asked(&self) -> Vec<String> {
         self.shared.state().asked.clone()
     }
 
-    /// Adds an image of one layer, an archive, for a platform such as `amd64`.
+    /// Adds an image whose only layer is the archive `layer`, for an architecture such as `amd64`.
     #[track_caller]
     pub fn add(&self, tag: &str, architecture: &str, layer: &Path) {
         let LinuxImage { manifest, blobs } = LinuxImage::new(architecture, layer);
@@ -111,7 +111,7 @@ impl ImageRegistry {
         state.objects.extend(blobs);
     }
 
-    /// Adds an index that has such an image for this one platform.
+    /// Adds an index with one such image, for this architecture.
     #[track_caller]
     pub fn add_index(&self, tag: &str, architecture: &str, layer: &Path) {
         let only = format!("{tag}-{architecture}");
@@ -131,12 +131,12 @@ impl Drop for ImageRegistry {
     fn drop(&mut self) {
         self.shared.state().is_over = true;
         self.answer(Manner::Honest);
-        // Wakes the thread that accepts, which then ends.
+        // Wakes the accept thread, which then exits.
         drop(TcpStream::connect(self.address));
     }
 }
 
-/// An image of one layer, as a registry keeps it.
+/// A single-layer image, as a registry stores it.
 pub struct LinuxImage {
     manifest: Vec<u8>,
     /// By digest.
@@ -144,7 +144,7 @@ pub struct LinuxImage {
 }
 
 impl LinuxImage {
-    /// Of an archive, for a platform such as `amd64`.
+    /// Builds an image from an archive, for an architecture such as `amd64`.
     #[track_caller]
     pub fn new(architecture: &str, layer: &Path) -> LinuxImage {
         let content = std::fs::read(layer).expect("the layer is there");
@@ -162,7 +162,7 @@ impl LinuxImage {
         LinuxImage { manifest: manifest.to_string().into_bytes(), blobs }
     }
 
-    /// Puts it into the cluster's own registry as `name:latest`, as any tool would.
+    /// Pushes it to the cluster's own registry as `name:latest`, with the standard OCI API.
     #[track_caller]
     pub fn push(&self, cluster: &Cluster, name: &str) {
         let send = |method: &str, kind: &str, content: &[u8], path: &str| {
@@ -228,7 +228,7 @@ fn answer(shared: &Shared, mut stream: TcpStream) -> std::io::Result<()> {
             stream.write_all(&[b'x'; 1 << 16])?;
         }
     }
-    // Manifests and indexes name their type, blobs have none.
+    // Manifests and indexes declare their media type; blobs have none.
     let told: Value = serde_json::from_slice(&object).unwrap_or_default();
     let kind = told["mediaType"].as_str().unwrap_or("application/octet-stream");
     let more = format!(
@@ -246,7 +246,7 @@ fn answer(shared: &Shared, mut stream: TcpStream) -> std::io::Result<()> {
     }
     if manner == Manner::Slow && is_layer {
         for piece in object.chunks(object.len().div_ceil(PIECES)) {
-            // Whatever ends the pause.
+            // It does not matter whether the wait times out or is woken.
             drop(shared.changed.wait_timeout(shared.state(), PAUSE));
             stream.write_all(piece)?;
         }
@@ -259,7 +259,7 @@ fn last(path: &str) -> &str {
     path.split('?').next().and_then(|path| path.rsplit('/').next()).unwrap_or_default()
 }
 
-/// The digest of a file, by a tool that is not ours.
+/// The digest of a file, computed independently by `sha256sum`.
 #[track_caller]
 pub fn sha256(file: &Path) -> String {
     let printed = run(Command::new("sha256sum").arg(file), "").ok();

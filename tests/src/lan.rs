@@ -47,7 +47,7 @@ impl Lan {
         self.directory.path().join(name)
     }
 
-    /// What a process has printed.
+    /// A process's log.
     pub fn log(&self, name: &str) -> String {
         std::fs::read_to_string(self.path(&format!("{name}.log"))).unwrap_or_default()
     }
@@ -70,7 +70,7 @@ impl Lan {
         self.running.insert(name.to_owned(), Running(child));
     }
 
-    /// Starts a member and waits until it is ready. The one on host 1 founds the cluster.
+    /// Starts a member and waits until it is ready. The one on host 1 creates the cluster.
     #[track_caller]
     pub fn member(&mut self, host: u8, extra: &[&str]) {
         let entry = match host {
@@ -195,7 +195,7 @@ impl Lan {
         self.isopod(&["push", &file, &format!("registry.local/{name}:v1")]).ok();
     }
 
-    /// The body of a successful response to curl on a host, or what went wrong.
+    /// Runs curl on a host. Returns the body of a successful response, or the error.
     pub fn curl(&self, host: u8, args: &[&str]) -> Result<String, String> {
         succeeded(run(
             self.hosts.command(host, "curl").args(["-sS", "--fail-with-body", "-m", "10"]).args(args),

@@ -1,8 +1,8 @@
-//! What the end-to-end tests share: clusters of real processes ([`Cluster`]) and real clients.
+//! The harness of the end-to-end tests: clusters of real processes ([`Cluster`]) and real clients.
 //!
-//! Every cluster has its own folder, free ports and its own ranges of loopback addresses, so tests run side by
-//! side. Processes are ended by their id when a [`Cluster`] is dropped, also when its test fails; the folder of a
-//! failed test is kept and named.
+//! Every cluster has its own directory, free ports and its own ranges of loopback addresses, so tests run concurrently.
+//! Processes are killed by ID when a [`Cluster`] is dropped, even if its test fails. The directory of a failed test is
+//! kept, and its path is printed.
 
 pub mod ask;
 pub mod client;

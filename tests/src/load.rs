@@ -1,4 +1,4 @@
-//! Steady HTTP load from Python's `http.client`: one kept connection per target, GETs and POSTs, no retries.
+//! Steady HTTP load from Python's `http.client`: one keep-alive connection per target, GETs and POSTs, no retries.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{ChildStdout, Stdio};
@@ -13,7 +13,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts a client on `host` for each target, `ADDRESS:PORT` or `ADDRESS:PORT=HOST-HEADER`. All must answer already.
+    /// Starts a client on `host` for each target, `ADDRESS:PORT` or `ADDRESS:PORT=HOST-HEADER`. All must already be
+    /// serving.
     #[track_caller]
     pub fn start(hosts: &Hosts, host: u8, targets: &[&str]) -> Load {
         let mut command = hosts.command(host, python());

@@ -1,14 +1,14 @@
-//! Damage in the memory of a process that runs, as by a failing module of the machine.
+//! Corrupts the memory of a running process, as faulty RAM would.
 
 use std::fs::{File, read_to_string};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
-/// Read at a time.
+/// Bytes read at a time.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Flips a bit of the last byte of `wanted` wherever the process has it in memory that it may write to; returns in how many
-/// places.
+/// Flips a bit in the last byte of every occurrence of `wanted` in the process's writable memory; returns the number of
+/// occurrences.
 pub fn flip(process: u32, wanted: &[u8]) -> io::Result<usize> {
     let memory = File::options().read(true).write(true).open(format!("/proc/{process}/mem"))?;
     let mut places = 0;
@@ -16,9 +16,9 @@ pub fn flip(process: u32, wanted: &[u8]) -> io::Result<usize> {
         let Some((begin, end)) = writable(line) else { continue };
         let mut at = begin;
         while at < end {
-            // What lies across two pieces is found in the second.
+            // Chunks overlap, so a match that spans two is found in the second.
             let mut piece = vec![0; PIECE_BYTES.min(usize::try_from(end - at).unwrap_or(PIECE_BYTES))];
-            // Parts that are given back meanwhile cannot be read.
+            // Regions that were unmapped in the meantime cannot be read.
             let Ok(read @ 1..) = memory.read_at(&mut piece, at) else { break };
             for found in memchr::memmem::find_iter(&piece[..read], wanted) {
                 let last = found + wanted.len() - 1;
@@ -32,7 +32,7 @@ pub fn flip(process: u32, wanted: &[u8]) -> io::Result<usize> {
     Ok(places)
 }
 
-/// The bounds of a part of the memory that the process may write to, from a line of its `maps`.
+/// Parses the bounds of a writable region from a line of the process's `maps`.
 fn writable(line: &str) -> Option<(u64, u64)> {
     let (bounds, rest) = line.split_once(' ')?;
     let (begin, end) = bounds.split_once('-')?;

@@ -8,7 +8,7 @@ use crate::command::{isopod, run};
 use crate::control_plane::Server;
 use crate::wait::eventually;
 
-/// One `isopod node` on free ports. Dropping it ends the process.
+/// One `isopod node` on free ports. Dropping it kills the process.
 pub struct Node(Child);
 
 impl Node {
@@ -25,12 +25,12 @@ impl Node {
         Node(child)
     }
 
-    /// Asks the process to end, as `systemctl stop` does.
+    /// Sends SIGTERM, as `systemctl stop` does.
     pub fn terminate(&self) {
         run(Command::new("kill").arg(self.0.id().to_string()), "").ok();
     }
 
-    /// Waits until the process has ended by itself; returns whether it says that all was well.
+    /// Waits for the process to exit on its own; returns whether it exited successfully.
     #[track_caller]
     pub fn ended(&mut self) -> bool {
         eventually("the node ends by itself", || {
@@ -39,7 +39,7 @@ impl Node {
         })
     }
 
-    /// The command that starts one, for those that are refused.
+    /// The command that starts a node, for tests that expect it to be rejected.
     pub fn command(data_dir: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(isopod());
         command.args(["node", "-o", "json", "--data-dir"]).arg(data_dir).args(args);
@@ -50,19 +50,19 @@ impl Node {
 impl Drop for Node {
     /// SIGKILL.
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         drop(self.0.kill());
         self.0.wait().expect("a child can be waited for");
     }
 }
 
-/// A token that lets in servers or nodes.
+/// Creates a join token for the role `server` or `node`.
 #[track_caller]
 pub fn token(server: &Server, role: &str) -> String {
     server.isopod(&["token", "create", "--role", role]).ok().trim().to_owned()
 }
 
-/// Waits until the node's condition `Ready` is this.
+/// Waits until the node's `Ready` condition has the status `wanted`.
 #[track_caller]
 pub fn await_ready(server: &Server, node: &str, wanted: &str) {
     eventually(&format!("the condition Ready of {node} is {wanted}"), || {

@@ -1,5 +1,5 @@
-//! Somebody who watches the ConfigMaps of the namespace `default`, and goes on at the next member whenever a watch ends,
-//! and, if it is told so, of its own accord: it must see every change once and in order, or be told that it cannot.
+//! A watcher of the ConfigMaps in the namespace `default`. It moves to the next member whenever a watch ends, and
+//! optionally after a number of events. It must see every change once and in order, or get 410 Gone.
 
 use std::path::PathBuf;
 use std::pin::pin;
@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use crate::client::client;
 use crate::wait::eventually;
 
-/// Between two attempts, when a member is gone.
+/// The delay between attempts when a member is down.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The code of "too old resource version".
@@ -29,42 +29,43 @@ pub struct Change {
     pub revision: u64,
     /// The object's name.
     pub name: String,
-    /// What it has under `v`.
+    /// The value of its key `v`.
     pub value: Option<String>,
-    /// It was deleted.
+    /// Whether it was deleted.
     pub deleted: bool,
 }
 
-/// What was seen.
+/// The observer's results.
 #[derive(Debug, Default, Clone)]
 pub struct Seen {
-    /// In the order in which it came.
+    /// The changes, in order of arrival.
     pub changes: Vec<Change>,
-    /// Everything up to here.
+    /// All changes up to this revision have been seen.
     pub revision: u64,
-    /// How often it went on at another member, for whatever reason.
+    /// How often it switched to another member, for any reason.
     pub moves: usize,
-    /// How often all members said that its place is gone, and it listed anew.
+    /// How often all members responded with 410 Gone, so that it had to relist.
     pub compacted: usize,
-    /// What must not be.
+    /// The first ordering violation.
     wrong: Option<String>,
 }
 
-/// A watcher that runs until it is told to end.
+/// A watcher that runs until it is stopped.
 pub struct Observer {
     seen: Arc<Mutex<Seen>>,
     task: JoinHandle<()>,
 }
 
 impl Observer {
-    /// Watches from this revision on, the members in turn: each until its watch ends, or has shown `patience` events.
+    /// Watches from revision `from`, rotating through the members. It switches when a watch ends or has delivered
+    /// `patience` events.
     pub fn start(runtime: &Handle, kubeconfigs: Vec<PathBuf>, from: u64, patience: usize) -> Observer {
         let seen = Arc::new(Mutex::new(Seen { revision: from, ..Seen::default() }));
         let task = runtime.spawn(follow(kubeconfigs, seen.clone(), patience));
         Observer { seen, task }
     }
 
-    /// Waits until everything up to `revision` was seen, and returns it.
+    /// Waits until everything up to `revision` has been seen, then stops and returns the results.
     #[track_caller]
     pub fn end_at(self, revision: u64) -> Seen {
         eventually("the watch comes to the last change", || {
@@ -95,7 +96,7 @@ async fn follow(kubeconfigs: Vec<PathBuf>, seen: Arc<Mutex<Seen>>, patience: usi
     for kubeconfig in &kubeconfigs {
         members.push(Api::<ConfigMap>::namespaced(client(kubeconfig).await, "default"));
     }
-    // A member that was sent the state a moment ago has no history from before: the others may.
+    // A member that has just received a snapshot has no earlier history, but the others may.
     let mut refusals = 0;
     for api in members.iter().cycle() {
         let from = lock(&seen).revision;
@@ -120,7 +121,7 @@ async fn follow(kubeconfigs: Vec<PathBuf>, seen: Arc<Mutex<Seen>>, patience: usi
     }
 }
 
-/// Watches on one member until it is time to go on, or the watch ends.
+/// Watches one member until the watch ends or has delivered `patience` events.
 async fn watch(
     api: &Api<ConfigMap>,
     from: u64,
@@ -158,7 +159,7 @@ fn note(seen: &Mutex<Seen>, object: &ConfigMap, deleted: bool) {
     seen.revision = revision.max(seen.revision);
 }
 
-/// What lies between is gone: reads everything and goes on from there.
+/// Relists after the history was compacted, and continues from the list's revision.
 async fn begin_anew(api: &Api<ConfigMap>, seen: &Mutex<Seen>) {
     let Ok(list) = api.list(&ListParams::default()).await else { return };
     let revision = list.metadata.resource_version.and_then(|version| version.parse().ok());

@@ -1,11 +1,11 @@
-//! Waiting for a condition with a deadline: the only way a test waits.
+//! Polling for a condition with a deadline, which is the only way that tests wait.
 
 use std::time::{Duration, Instant};
 
-/// How long "it happens at all" may take on a busy machine.
+/// The timeout for anything that must happen eventually, even on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Asks `condition` until it gives a value; panics with `what` and the last refusal after [`PATIENCE`].
+/// Polls `condition` until it returns a value; panics with `what` and the last error after [`PATIENCE`].
 #[track_caller]
 pub fn eventually<T>(what: &str, mut condition: impl FnMut() -> Result<T, String>) -> T {
     let deadline = Instant::now() + PATIENCE;

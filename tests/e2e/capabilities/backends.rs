@@ -10,9 +10,9 @@ use isopod_tests::hosts::Hosts;
 use isopod_tests::{Cluster, eventually, run};
 use serde_json::json;
 
-/// Where the servers listen. The Service `servers` leads there too.
+/// The address of the servers. The Service `servers` also routes there.
 const ADDRESS: &str = "192.0.2.1";
-/// Another address of Redis. No Service leads there, so it needs an egress rule.
+/// Another address of Redis. No Service routes there, so it needs an egress rule.
 pub(super) const EXTERNAL: &str = "192.0.2.2";
 pub(super) const PASSWORD: &str = "correct-horse";
 pub(super) const WRONG_PASSWORD: &str = "battery-staple";
@@ -77,7 +77,7 @@ impl Backends<'_> {
         fs::set_permissions(self.directory.join("server.key"), fs::Permissions::from_mode(0o600)).unwrap();
     }
 
-    /// The authority of the servers' certificate, in PEM.
+    /// The CA of the servers' certificate, in PEM.
     pub(super) fn authority(&self) -> String {
         fs::read_to_string(self.directory.join("ca.crt")).unwrap()
     }
@@ -99,7 +99,7 @@ impl Backends<'_> {
 
     /// Starts PostgreSQL with TLS and the user `app`.
     pub(super) fn postgres(&self) -> Running {
-        // It refuses to run as root. The namespaces end its children and its shared memory with it.
+        // It refuses to run as root. The namespaces ensure that its children and shared memory go away when it exits.
         let unprivileged = |name: &str, arguments: &str| {
             let mut command =
                 self.command("unshare", "--map-user=65534 --map-group=65534 --ipc --pid --kill-child");

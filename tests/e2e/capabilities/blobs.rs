@@ -6,7 +6,7 @@ use serde_json::json;
 use super::backends::{PASSWORD, WRONG_PASSWORD, isolated};
 use super::{App, secret};
 
-/// Exercises the store `tested`, which is empty, beside the store `local`.
+/// Exercises the store `tested`, which is empty, together with the store `local`.
 fn objects_are_stored_whole_or_not_at_all(app: &App<'_>) {
     for (words, expected) in [
         ("exists", "true"),
@@ -21,7 +21,7 @@ fn objects_are_stored_whole_or_not_at_all(app: &App<'_>) {
         ("abandon late y 300000", "ok"),
         ("get late 0 99", "xxx"),
         ("stream empty", "0 0 0"),
-        // More than one part of S3.
+        // Larger than one part of an S3 multipart upload.
         ("put large ab 3000000", "ok"),
         ("size large", "6000000"),
         ("move large local moved", "ok"),

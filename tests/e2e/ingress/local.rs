@@ -56,10 +56,10 @@ fn connect(cluster: &Cluster, listener: &str) -> TcpStream {
     stream
 }
 
-/// All that the listener sends until it closes the connection.
+/// Sends `request` and returns everything that the listener sends until it closes the connection.
 fn exchange(cluster: &Cluster, request: &str) -> String {
     let (mut stream, mut response) = (connect(cluster, "httpListen"), Vec::new());
-    // A refusal may come, with a reset, before all is written or read.
+    // The server may reject the request and reset the connection before everything is written or read.
     drop(stream.write_all(request.as_bytes()));
     let ended = stream.read_to_end(&mut response);
     assert!(!ended.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "still open: {request:.80}");
@@ -84,7 +84,7 @@ fn conflicts_and_classes(cluster: &Cluster) {
         &["It stops here: Service other/absent does not exist"],
     );
 
-    // The older object gains the host later, and forges the record of when.
+    // The older object adds the host later, and forges the claim's timestamp.
     let mut takeover = ingress("other/old", "shop.test", &[("/login", "absent", 80)], None);
     takeover["metadata"]["annotations"] = json!({"isopod.dev/claimed-at": "shop.test=0"});
     cluster.apply(&takeover.to_string());

@@ -134,7 +134,7 @@ fn changes(lan: &Lan, ca: &str) -> String {
     converse("before");
     let mut load = Load::start(&lan.hosts, CLIENT, &["192.0.2.2:80=app.test", "192.0.2.3:80=app.test"]);
     let last = std::thread::scope(|scope| {
-        // Dropping the sender, also by a panic, ends the load.
+        // Dropping the sender, also during a panic, stops the load.
         let (_running, ended) = channel::<()>();
         scope.spawn(move || {
             while ended.try_recv() == Err(TryRecvError::Empty) {

@@ -1,12 +1,12 @@
-//! The smallest object of each kind that is served: none of them has to work, only to be stored.
+//! A minimal object of each served kind. They only have to be stored, not to work.
 
-/// A kind and what an object of it needs beside its name.
+/// A kind and the fields that its objects need besides a name.
 pub(super) struct Sample {
     /// As kubectl lists it: `deployments.apps`.
     pub(super) resource: &'static str,
     /// `apiVersion` and `kind`.
     pub(super) is: [&'static str; 2],
-    /// The fields below, in YAML. `NAME` stands for one of the names `one`, `two` and `three`.
+    /// The remaining fields, in YAML. `NAME` stands for one of the names `one`, `two` and `three`.
     pub(super) fields: &'static str,
 }
 

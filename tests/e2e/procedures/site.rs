@@ -38,7 +38,8 @@ mount --bind "$1/etc" /etc
 echo
 exec cat"#;
 
-/// The `sh` and `toml` blocks of a section of a page. A block that no test runs yet changes their number.
+/// The `sh` and `toml` blocks of a section of a page. Panics unless there are `N`, so that a new, untested block is
+/// noticed.
 #[track_caller]
 pub(super) fn blocks<const N: usize>(page: &str, heading: &str) -> [String; N] {
     let found = sections(page).remove(heading).unwrap_or_default();
@@ -195,7 +196,7 @@ impl Site {
         self.directory.path().join(format!("m{host}"))
     }
 
-    /// Starts no service.
+    /// Boots the machine without starting any service.
     pub(super) fn boot(&mut self, host: u8) {
         let mut command = self.hosts.command(host, "unshare");
         command.args([
