@@ -1,4 +1,4 @@
-//! Answers the control plane's questions about traffic: counters, waiting requests and idle Services.
+//! Serves the control plane's queries about traffic: counters, waiting requests and idle Services.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::data_path::DataPath;
 /// leader that fails in between.
 const RETIREMENT_MS: u64 = 10_000;
 
-/// The traffic of one proxy. A cheap clone.
+/// A handle to one proxy's traffic statistics. Cheap to clone.
 #[derive(Clone)]
 pub struct Activity(pub(crate) Arc<DataPath>);
 
@@ -21,13 +21,13 @@ impl Activity {
         self.0.metrics.report(namespace)
     }
 
-    /// The Services for which requests wait. With the version of an earlier answer, waits for news.
+    /// The Services that have waiting requests. Given the version of an earlier response, waits for a change.
     pub async fn demand(&self, after: Option<u64>) -> Demand {
         self.0.wakes.demand(after).await
     }
 
-    /// Carries out a check, and returns the milliseconds since the last traffic to any of its Services. That is 0 for a
-    /// Service whose requests this node would not hold yet.
+    /// Performs an idle check, and returns the milliseconds since the last traffic to any of its Services. That is 0
+    /// for a Service whose requests this node would not hold yet.
     pub fn check(&self, check: &IdleCheck) -> u64 {
         let routes = self.0.routes();
         let services: Vec<_> =
@@ -40,7 +40,7 @@ impl Activity {
                 .filter(|endpoint| check.pods.contains(&endpoint.addr.ip()))
                 .for_each(|own| own.retire(until_ms));
         };
-        // Before the load is read: a request that is not seen there sees this.
+        // Retire before reading the load, so that a request missed by that read sees the retirement.
         if check.action == Action::Retire {
             retire_until(self.0.clock.now_ms() + RETIREMENT_MS);
         }

@@ -7,14 +7,14 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 
-/// An endpoint as the balancer sees it; the order is that of preference.
+/// An endpoint's state for the balancer, ordered by preference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum State {
-    /// Has this many requests.
+    /// Healthy, with this many requests in flight.
     Fit(u32),
-    /// Has failed lately, and this many requests: taken only where no other is fit.
+    /// Recently failed, with this many requests in flight. Used only if no endpoint is fit.
     Ejected(u32),
-    /// Cannot be taken: gone, or tried before.
+    /// Gone, or already tried.
     Unusable,
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn least_loaded(len: usize, random: u64, state: impl Fn(usize) -> Sta
     if let State::Fit(_) = a.min(b) {
         return Some(if b < a { second } else { first });
     }
-    // Both drawn are ejected or gone, which is rare: look at all, from a random one on.
+    // Both candidates are ejected or gone, which is rare: scan all endpoints, starting at a random one.
     best(len, first, state)
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn by_client(
         State::Ejected(_) => Some(0),
         State::Unusable => None,
     };
-    // With the keys the standard library gives a new `DefaultHasher`, all nodes of a version agree.
+    // `DefaultHasher::new` uses fixed keys, so all nodes of one version agree.
     let hash = |index| {
         let mut hasher = DefaultHasher::new();
         (client, addr(index)).hash(&mut hasher);
@@ -53,7 +53,7 @@ pub(crate) fn by_client(
         .map(|(_, _, index)| index)
 }
 
-/// Two different indexes below `len`, or twice the same if there is but one.
+/// Two distinct indexes below `len`, or the same index twice if `len` is 1.
 fn two_of(len: usize, random: u64) -> Option<(usize, usize)> {
     let count = u32::try_from(len).unwrap_or(u32::MAX);
     if count == 0 {
@@ -102,7 +102,7 @@ mod tests {
             // The most loaded is never the better of two.
             (&[Fit(1), Fit(9), Fit(2)], &[0, 2]),
             (&[Fit(3), Ejected(0)], &[0]),
-            // None of them fit: rather one that failed lately than none.
+            // With no fit endpoint, a recently failed one is better than none.
             (&[Ejected(2), Ejected(1)], &[1]),
             (&[Unusable, Unusable, Unusable, Fit(9)], &[3]),
             (&[Unusable, Ejected(1), Unusable], &[1]),

@@ -16,7 +16,7 @@ use crate::facts::{
 };
 use crate::metrics::ServiceStats;
 
-/// Compiles the route of one Service for a node in `zone`. `intern` gives the live endpoint of an address.
+/// Compiles the route of one Service for a node in `zone`. `intern` returns the live endpoint of an address.
 pub(crate) fn compile(
     name: &Arc<ServiceName>,
     service: &ServiceFacts,
@@ -97,8 +97,8 @@ fn datagrams(
     }
 }
 
-/// The endpoints of a port by address. One that is in two slices for a moment, as it moves from one to the
-/// other, counts once, in its better state.
+/// The endpoints of a port by address. One that is briefly in two slices while it moves between them counts once, in
+/// its better state.
 type Candidates = BTreeMap<SocketAddr, (EndpointState, Locality, Distance)>;
 
 fn candidates(
@@ -123,7 +123,7 @@ fn candidates(
     (protocol, all)
 }
 
-/// Distances that the Service does not tell apart count as the same.
+/// Distances that the Service does not distinguish count as equal.
 fn distance(endpoint: &EndpointFacts, service: &ServiceFacts, zone: Option<&str>) -> Distance {
     let is_same_zone = zone.is_some() && endpoint.zone.as_deref() == zone;
     match service.preferred {

@@ -25,14 +25,14 @@ use crate::data_path::{DataPath, Source, client_of};
 use crate::facts::AppProtocol;
 use crate::ingress;
 
-/// What a listener's connections are for.
+/// The target of a listener's connections.
 #[derive(Clone)]
 pub(crate) enum Target {
-    /// Whatever Service has the address.
+    /// The Service that currently has this address.
     Service(SocketAddr),
     /// One pod of this node.
     Pod(Arc<Endpoint>),
-    /// The Service that the host name says.
+    /// The Service selected by the request's host name.
     Ingress,
 }
 
@@ -41,13 +41,13 @@ struct Dispatcher {
     path: Arc<DataPath>,
     target: Target,
     caller: Source,
-    /// Of the calling pod, if the caller is one.
+    /// The calling pod's counters, if the caller is a pod.
     traffic: Option<Arc<Traffic>>,
-    /// Why the Service did not scale up while the connection waited. Its request is answered with this.
+    /// Why the Service did not scale up while the connection waited. Sent as the response to its request.
     wake_error: Option<String>,
 }
 
-/// Serves a connection to its end, or gracefully to an earlier one once `stop` is cancelled.
+/// Serves a connection until it ends, or shuts it down gracefully once `stop` is cancelled.
 pub(crate) async fn serve(
     path: Arc<DataPath>,
     server: &Server,
@@ -56,7 +56,7 @@ pub(crate) async fn serve(
     target: Target,
     stop: CancellationToken,
 ) {
-    // Answers are written whole; waiting for more to send would only delay them.
+    // Responses are written whole, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay();
     let route = |addr| path.routes().by_addr(addr).cloned();
     let mut wake_error = None;
@@ -64,7 +64,7 @@ pub(crate) async fn serve(
         && let Some(first) = route(addr)
     {
         let (mut is_bytes, protocol) = (passes_bytes(&first), first.port.protocol);
-        // `appProtocol: grpc` is also written on ports that speak TLS.
+        // `appProtocol: grpc` is also set on ports that use TLS.
         if matches!(protocol, AppProtocol::Http | AppProtocol::Http2) {
             let Some(is_tls) = stop.run_until_cancelled(begins_tls(&stream)).await.flatten() else { return };
             is_bytes = is_tls;
@@ -96,15 +96,15 @@ async fn begins_tls(stream: &Stream) -> Option<bool> {
     Some(first == [HANDSHAKE_RECORD])
 }
 
-/// Whether the bytes of a connection are to be passed on unread.
+/// Whether a connection is relayed as raw bytes instead of being parsed as HTTP.
 pub(crate) fn passes_bytes(route: &Route) -> bool {
     let endpoints = &route.backends().endpoints;
     match route.port.protocol {
         AppProtocol::Http | AppProtocol::Http2 => false,
         AppProtocol::Opaque | AppProtocol::Tls => true,
-        // The pod that starts decides. Without any, HTTP can at least say so.
+        // The pod that starts up determines the protocol. If none will, HTTP can at least report the error.
         AppProtocol::Unsaid if endpoints.is_empty() => route.port.wake_timeout.is_some(),
-        // HTTP if any pod answers in process, or may do so in a moment.
+        // HTTP if any pod is served in process, or soon may be.
         AppProtocol::Unsaid => endpoints.iter().all(|endpoint| {
             endpoint.is_connected_to() && !endpoint.answers_in_process() && !endpoint.is_remote_handler()
         }),

@@ -39,10 +39,10 @@ use crate::facts::{Affinity, AppProtocol, Locality};
 use crate::metrics::Metrics;
 use crate::sessions::Sessions;
 
-/// How long a request waits for the first routes after a start.
+/// How long a request waits for the first routes after startup.
 const STARTUP_WAIT: Duration = Duration::from_secs(5);
 
-/// Who sends a request or opens a connection.
+/// The origin of a request or connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Source {
     /// The calling pod's address, or the client's.
@@ -57,13 +57,13 @@ impl From<Caller> for Source {
     }
 }
 
-/// How statistics name a caller, given its counters if it is a pod of this node.
+/// The caller's name in statistics, given its counters if it is a pod of this node.
 pub(crate) fn client_of(pod: Option<&Traffic>) -> &Client {
     static EXTERNAL: Client = Client::External;
     pod.and_then(Traffic::workload).unwrap_or(&EXTERNAL)
 }
 
-/// What the data path works with. Reading the routes takes no lock.
+/// The shared state of the data path. Reading the routes takes no lock.
 pub(crate) struct DataPath {
     pub(crate) local: LocalPods,
     pub(crate) endpoints: Endpoints,
@@ -74,18 +74,18 @@ pub(crate) struct DataPath {
     pub(crate) clock: Clock,
     pub(crate) sessions: Sessions,
     pub(crate) wakes: WakeQueue,
-    /// With the node's name.
+    /// The telemetry, and the node's name.
     pub(crate) telemetry: OnceLock<(Telemetry, Arc<str>)>,
     /// Owns the tasks that shutdown waits for.
     pub(crate) tasks: TaskTracker,
     /// Owns the tasks of outgoing connections, which may be idle.
     pub(crate) pooled: TaskTracker,
-    /// Addresses of this node's pods, from which connections to others are made.
+    /// The addresses of this node's pods, which are also the source addresses of their connections.
     pod_range: Option<Range>,
     routes: ArcSwap<Routes>,
-    /// Counts the swaps.
+    /// Incremented by each swap of the routes.
     swaps: watch::Sender<u64>,
-    /// Addresses whose route has changed since the listeners last asked.
+    /// Addresses whose route has changed since the last `take_changed`.
     changed: Mutex<HashSet<SocketAddr>>,
 }
 
@@ -118,12 +118,12 @@ impl DataPath {
         }
     }
 
-    /// The routes of now.
+    /// The current routes.
     pub(crate) fn routes(&self) -> arc_swap::Guard<Arc<Routes>> {
         self.routes.load()
     }
 
-    /// Puts new routes in the place of the old, from which they differ at the `changed` addresses.
+    /// Replaces the routes. `changed` lists the addresses at which they differ.
     pub(crate) fn swap(&self, routes: Routes, changed: Vec<SocketAddr>) {
         self.routes.store(Arc::new(routes));
         self.changed.lock().unwrap_or_else(PoisonError::into_inner).extend(changed);
@@ -135,13 +135,13 @@ impl DataPath {
         std::mem::take(&mut self.changed.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Waits some seconds for the first routes; false if there are none yet.
+    /// Waits a few seconds for the first routes; false if there are none yet.
     pub(crate) async fn first_routes(&self) -> bool {
         let mut swaps = self.swaps();
         tokio::time::timeout(STARTUP_WAIT, swaps.wait_for(|swaps| *swaps > 0)).await.is_ok()
     }
 
-    /// Starts the span and the access log's line of one hop, if either is on.
+    /// Starts the span and the access log line of one hop, if either is enabled.
     pub(crate) fn record<B>(
         &self,
         hop: Hop,
@@ -152,12 +152,12 @@ impl DataPath {
         telemetry.begin(node, hop, client, request)
     }
 
-    /// Tells of each swap from now on.
+    /// Notifies of each later swap of the routes.
     pub(crate) fn swaps(&self) -> watch::Receiver<u64> {
         self.swaps.subscribe()
     }
 
-    /// Picks the endpoint for a request, leaving out those tried before.
+    /// Picks the endpoint for a request, skipping those already tried.
     pub(crate) fn pick(&self, route: &Route, caller: Source, tried: &[SocketAddr]) -> Option<Arc<Endpoint>> {
         let Backends { endpoints, preferred, .. } = route.backends();
         let state = |index: usize| {
@@ -184,7 +184,7 @@ impl DataPath {
         Some(Arc::clone(&endpoints[index]))
     }
 
-    /// Notes that an endpoint could not be reached.
+    /// Records that an endpoint could not be reached.
     pub(crate) fn eject(&self, endpoint: &Endpoint) {
         endpoint.failed(self.clock.now_ms());
         self.metrics.ejections.inc();
@@ -200,8 +200,8 @@ impl DataPath {
         }
     }
 
-    /// Whether the address is one that the proxy itself answers for a Service: never an endpoint, or
-    /// requests would go round in circles.
+    /// Whether the proxy itself serves this address for a Service. Such an address must not be used as an endpoint, or
+    /// requests would loop.
     pub(crate) fn is_service_address(&self, addr: SocketAddr) -> bool {
         self.routes().by_addr(addr).is_some()
     }
@@ -213,7 +213,7 @@ impl DataPath {
 }
 
 impl PortRoute {
-    /// How requests travel to its endpoints.
+    /// The HTTP version used towards its endpoints.
     pub(crate) fn wire(&self) -> Wire {
         if self.protocol == AppProtocol::Http2 { Wire::Http2 } else { Wire::Http1 }
     }

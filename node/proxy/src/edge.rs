@@ -1,4 +1,4 @@
-//! What a public listener needs of the proxy: an HTTP server, a way to Services, and the accounting of routes.
+//! The proxy's interface for public listeners: an HTTP server, forwarding to Services, and per-route metrics.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -20,7 +20,7 @@ use crate::data_path::{DataPath, Source};
 use crate::ingress::refuse_tls_port;
 use crate::metrics::RouteStats;
 
-/// The proxy as a public listener uses it. A cheap clone.
+/// A public listener's handle to the proxy. Cheap to clone.
 #[derive(Clone)]
 pub struct Edge {
     pub(crate) path: Arc<DataPath>,
@@ -34,7 +34,7 @@ pub struct Backend {
     pub namespace: String,
     /// The Service's name.
     pub service: String,
-    /// Which of its ports.
+    /// The port.
     pub port: Port,
 }
 
@@ -67,7 +67,7 @@ pub struct Visit {
 }
 
 impl Edge {
-    /// Serves HTTP/1 or HTTP/2 on a connection to its end, or gracefully to an earlier one once `stop` is cancelled.
+    /// Serves HTTP/1 or HTTP/2 on a connection until it ends, or shuts it down gracefully once `stop` is cancelled.
     /// Upgrades are relayed and CONNECT is refused.
     pub async fn serve<S, H>(&self, stream: S, peer: SocketAddr, handler: H, stop: CancellationToken)
     where
@@ -87,7 +87,7 @@ impl Edge {
         Visit { started: self.path.metrics.now(), record: self.path.record(Hop::Ingress, client, request) }
     }
 
-    /// Has an endpoint of the Service answer a request, and scales its Deployment up from zero if need be.
+    /// Forwards a request to an endpoint of the Service, and scales its Deployment up from zero if necessary.
     pub async fn send(
         &self,
         backend: &Backend,

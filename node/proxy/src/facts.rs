@@ -35,7 +35,7 @@ impl fmt::Display for ServiceName {
     }
 }
 
-/// The FNV-1a hash of a pod's uid. It keeps a stale route from reaching a newer pod at the same address.
+/// The FNV-1a hash of a pod's uid. It prevents a stale route from reaching a newer pod at the same address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct PodId(pub(crate) u64);
 
@@ -46,13 +46,13 @@ impl PodId {
     }
 }
 
-/// A Service, as far as routing goes.
+/// The fields of a Service that routing uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServiceFacts {
     pub(crate) uid: Box<str>,
     pub(crate) reach: Addressing,
     pub(crate) ports: Vec<PortFacts>,
-    /// Its ports of protocol UDP; they may have the numbers of others.
+    /// Its UDP ports, whose numbers may equal those of TCP ports.
     pub(crate) datagrams: Vec<PortFacts>,
     pub(crate) affinity: Affinity,
     /// Which endpoints serve requests from inside the cluster.
@@ -62,14 +62,14 @@ pub(crate) struct ServiceFacts {
     /// Endpoints within this distance are preferred (`trafficDistribution`).
     pub(crate) preferred: Distance,
     pub(crate) not_ready: NotReady,
-    /// It is a load balancer that was given its ports at the nodes' addresses.
+    /// It is a load balancer that has been assigned its ports at the nodes' addresses.
     pub(crate) is_balanced: bool,
 }
 
 /// How a Service is reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Addressing {
-    /// By addresses of its own.
+    /// By its own addresses.
     Addresses(Vec<IpAddr>),
     /// By its pods' addresses.
     Headless,
@@ -87,30 +87,30 @@ pub(crate) struct PortFacts {
     pub(crate) protocol: AppProtocol,
 }
 
-/// What is spoken on a port, as `appProtocol` says.
+/// A port's protocol, from `appProtocol`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AppProtocol {
-    /// Not said: HTTP where a pod answers in process, else bytes.
+    /// Not set: HTTP if a pod is served in process, else raw bytes.
     Unsaid,
     /// HTTP, balanced per request.
     Http,
     /// HTTP/2 without TLS, balanced per request.
     Http2,
-    /// Bytes, balanced per connection.
+    /// Raw bytes, balanced per connection.
     Opaque,
-    /// TLS, balanced per connection. Listeners that speak HTTP to pods do not use such a port.
+    /// TLS, balanced per connection. Listeners that send HTTP to pods do not use such a port.
     Tls,
 }
 
-/// Whether a client keeps its endpoint.
+/// Session affinity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Affinity {
     None,
-    /// For as long as it is not away for longer than this.
+    /// By client address, until the client has been idle for this long.
     ClientIp(Duration),
 }
 
-/// Which endpoints may serve.
+/// The traffic policy: which endpoints may be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Policy {
     Cluster,
@@ -118,18 +118,18 @@ pub(crate) enum Policy {
     Local,
 }
 
-/// What becomes of endpoints that are not ready (`publishNotReadyAddresses`).
+/// The treatment of endpoints that are not ready (`publishNotReadyAddresses`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NotReady {
     Hidden,
     Published,
 }
 
-/// An EndpointSlice, as far as routing goes.
+/// The fields of an EndpointSlice that routing uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SliceFacts {
     pub(crate) ports: Vec<SlicePort>,
-    /// Those of protocol UDP.
+    /// Its UDP ports.
     pub(crate) datagrams: Vec<SlicePort>,
     pub(crate) endpoints: Vec<EndpointFacts>,
     /// Set if the Service selects a Deployment that scales to zero.
@@ -154,13 +154,13 @@ pub(crate) struct EndpointFacts {
     pub(crate) state: EndpointState,
 }
 
-/// Where an endpoint is, seen from this node.
+/// An endpoint's location relative to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Locality {
     Here,
     /// A particular pod of another node.
     Pod(PodId),
-    /// Whatever has the address: a pod of another node, or a host outside the cluster.
+    /// An address without a known pod: a pod of another node, or a host outside the cluster.
     Elsewhere,
 }
 
@@ -178,17 +178,16 @@ pub(crate) enum Distance {
     Cluster,
 }
 
-/// Whether an endpoint takes new requests. The order is that of preference.
+/// Whether an endpoint accepts new requests, ordered by preference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum EndpointState {
     Ready,
-    /// Terminating and still serving: used only where no endpoint is ready.
+    /// Terminating and still serving: used only if no endpoint is ready.
     Draining,
     NotReady,
 }
 
 impl ServiceFacts {
-    /// The facts of a Service.
     pub(crate) fn of(service: &Service) -> ServiceFacts {
         let no_spec = ServiceSpec::default();
         let spec = service.spec.as_ref().unwrap_or(&no_spec);
@@ -237,7 +236,7 @@ impl PortFacts {
 }
 
 impl SliceFacts {
-    /// The facts of a slice, for the node of this name; the Service it belongs to is [`service_of`].
+    /// Extracts the fields of a slice for the node with this name. [`service_of`] returns its Service.
     pub(crate) fn of(slice: &EndpointSlice, node: &str) -> SliceFacts {
         let ports = |is_wanted: fn(Option<&str>) -> bool| {
             let all = slice.ports.iter().flatten();
@@ -311,7 +310,7 @@ impl AppProtocol {
         }
     }
 
-    /// This one, or the other where this one says nothing.
+    /// This protocol, or `other` if this one is not set.
     pub(crate) fn or(self, other: AppProtocol) -> AppProtocol {
         if self == AppProtocol::Unsaid { other } else { self }
     }
@@ -323,7 +322,7 @@ impl Policy {
     }
 }
 
-/// How long a client may be away and keep its endpoint.
+/// The idle timeout of session affinity.
 fn idle(spec: &ServiceSpec) -> Duration {
     const DEFAULT_SECONDS: u64 = 10_800;
     let said =

@@ -15,7 +15,8 @@ use http_body_util::{BodyExt, BodyStream, StreamBody};
 use isopod_node_net::body::{Body, empty_body};
 use isopod_node_net::hop_headers::strip_connection;
 
-/// How long a GET waits for its body to begin or to end. Some guests leave an empty one open until they are answered.
+/// How long a GET waits for its body to begin or to end. Some guests leave an empty body open until they get a
+/// response.
 const FIRST_FRAME: Duration = Duration::from_millis(250);
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -26,7 +27,8 @@ const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto
 #[derive(Clone, Copy)]
 struct Chunked;
 
-/// The same for a request that is handed on. It remembers how its body came, and has its cookies in one line.
+/// [`strip_connection`] for a forwarded request. Also marks a GET with a streamed body, and joins HTTP/2 cookies into
+/// one header.
 pub(crate) fn strip_request<B: http_body::Body>(request: &mut Request<B>) {
     let is_http_2 = request.version() == Version::HTTP_2;
     if is_http_2 {
@@ -44,11 +46,11 @@ pub(crate) fn strip_request<B: http_body::Body>(request: &mut Request<B>) {
     strip_except(request.headers_mut(), is_for_proxy.then_some(PROXY_AUTHORIZATION));
 }
 
-/// Marks a request whose client takes the pod for a forward proxy. Its target and credentials are for the pod.
+/// Marks a request whose client uses the pod as a forward proxy. Its target and credentials are for the pod.
 #[derive(Clone, Copy)]
 pub(crate) struct ForProxy;
 
-/// [`strip_connection`] for a response that is handed on.
+/// [`strip_connection`] for a forwarded response.
 pub(crate) fn strip_response<B>(response: &mut Response<B>) {
     match response.status() {
         StatusCode::SWITCHING_PROTOCOLS => {}
@@ -72,8 +74,8 @@ pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
     request.version() == Version::HTTP_2 && subtype().is_some_and(|rest| !rest.starts_with(b"-"))
 }
 
-/// Whether the client asks to leave HTTP. An offer of HTTP/2 (`upgrade: h2c`), which some clients add to
-/// every first request, may be passed over and is not meant.
+/// Whether the client requests CONNECT or a protocol upgrade. An offer of HTTP/2 (`upgrade: h2c`), which some clients
+/// add to every first request, may be ignored and does not count.
 pub(crate) fn asks_to_leave_http<B>(request: &Request<B>) -> bool {
     if request.method() == Method::CONNECT {
         return true;
@@ -88,7 +90,7 @@ pub(crate) fn asks_to_leave_http<B>(request: &Request<B>) -> bool {
     })
 }
 
-/// Says at the edge of the cluster who asked for what.
+/// Adds the `X-Forwarded-*` headers at the edge of the cluster.
 pub(crate) fn add_forwarded(headers: &mut HeaderMap, client: IpAddr, host: Option<&str>) {
     let earlier = headers.get_all(X_FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok());
     let mut chain = String::new();
@@ -106,9 +108,9 @@ pub(crate) fn add_forwarded(headers: &mut HeaderMap, client: IpAddr, host: Optio
     }
 }
 
-/// Makes a request fit for an HTTP/1.1 connection to a server: a path alone, and a `host`.
+/// Converts a request to HTTP/1.1 origin form: a bare path and a `host` header.
 pub(crate) fn to_origin_form<B>(request: &mut Request<B>) {
-    // Unless it is said, hyper takes it that a GET has no body, and drops the one that it has.
+    // Without this header, hyper assumes that a GET has no body, and drops it.
     if request.extensions().get::<Chunked>().is_some() {
         request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
@@ -124,8 +126,9 @@ pub(crate) fn to_origin_form<B>(request: &mut Request<B>) {
     *request.version_mut() = Version::HTTP_11;
 }
 
-/// Has a guest's GET keep a body whose length it does not tell, which hyper would drop. Guests cannot ask for chunks. Many open
-/// a body and write nothing, and some servers refuse a GET in chunks: so the first frame that holds anything decides.
+/// Preserves the body of a guest's GET if its length is unknown; hyper would drop it. Guests cannot request chunked
+/// encoding. Many open a body and write nothing, and some servers refuse a chunked GET, so the first non-empty frame
+/// decides.
 pub(crate) async fn keep_body_of_get(request: &mut Request<Body>) {
     let is_told = [CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|name| request.headers().contains_key(name));
     if request.method() != Method::GET || is_told || request.body().size_hint().exact().is_some() {
@@ -134,7 +137,7 @@ pub(crate) async fn keep_body_of_get(request: &mut Request<Body>) {
     let first = tokio::time::timeout(FIRST_FRAME, first_filled(request.body_mut())).await;
     let Ok(first) = first else { return };
     let rest = std::mem::replace(request.body_mut(), empty_body());
-    // One that is given up before its first byte counts as none.
+    // A body that is aborted before its first byte counts as empty.
     if let Some(first) = first {
         let frames = stream::iter([Ok(first)]).chain(BodyStream::new(rest));
         *request.body_mut() = StreamBody::new(frames).boxed_unsync();
@@ -142,7 +145,7 @@ pub(crate) async fn keep_body_of_get(request: &mut Request<Body>) {
     }
 }
 
-/// The first frame that is not empty: wstd, for one, writes an empty body as a frame of no bytes.
+/// The first non-empty frame. wstd, for example, writes an empty body as a zero-length frame.
 async fn first_filled(body: &mut Body) -> Option<Frame<Bytes>> {
     loop {
         let frame = body.frame().await?.ok()?;
@@ -153,8 +156,8 @@ async fn first_filled(body: &mut Body) -> Option<Frame<Bytes>> {
     }
 }
 
-/// Says for a guest that it takes trailers: over HTTP/1.1 another node sends none otherwise. A guest's request is known by its
-/// whole URI; clients of HTTP/1.1 send a path, and speak for themselves.
+/// Adds `te: trailers` to a guest's request; otherwise another node sends no trailers over HTTP/1.1. A guest's request
+/// is recognized by its absolute URI; HTTP/1.1 clients send a path, and set the header themselves.
 pub(crate) fn ask_for_trailers<B>(request: &mut Request<B>) {
     if request.version() == Version::HTTP_11
         && request.uri().scheme().is_some()
@@ -172,7 +175,7 @@ pub(crate) fn drop_repeated_host<B>(request: &mut Request<B>) {
     }
 }
 
-/// HTTP/2 may send each on a line of its own (RFC 9113 §8.2.3).
+/// HTTP/2 may send each cookie as a separate header (RFC 9113 §8.2.3).
 fn join_cookies(headers: &mut HeaderMap) {
     let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
     if cookies.len() > 1

@@ -15,28 +15,28 @@ use tokio_util::sync::CancellationToken;
 
 use crate::data_path::DataPath;
 
-/// Such connections at once; more wait in the kernel.
+/// Maximum concurrent connections; more wait in the accept queue.
 const CONNECTIONS: usize = 2048;
-/// When accepting fails, it rests this long.
+/// The pause after an accept error.
 const REST: Duration = Duration::from_millis(50);
 
-/// Leads them there. Dropped, it leaves them to the ports that containers declare.
+/// Steers the host's connections to pods. After it is dropped, only the ports that containers declare are reachable.
 pub(crate) struct HostAccess {
     steering: Steering,
     listener: Arc<TcpListener>,
 }
 
 impl HostAccess {
-    /// Fails where the kernel cannot do it, or this process may not ask for it.
+    /// Fails if the kernel lacks support or this process lacks permission.
     pub(crate) fn open(path: &Arc<DataPath>, stop: &CancellationToken) -> io::Result<HostAccess> {
-        // Nothing on the machine's network is a pod itself.
+        // The host's namespace has no pod address of its own.
         let steering = NetNs::of_process(std::process::id())?.steering(Ipv4Addr::UNSPECIFIED)?;
         let listener = Arc::new(bind(SocketAddr::new(LOCALHOST, 0), Sharing::Alone)?);
         path.tasks.spawn(accept(Arc::clone(path), Arc::clone(&listener), stop.clone()));
         Ok(HostAccess { steering, listener })
     }
 
-    /// Leads to the pod with this address.
+    /// Steers connections to the pod with this address.
     pub(crate) fn lead(&self, pod: IpAddr) {
         if let IpAddr::V4(pod) = pod
             && let Err(error) = self.steering.lead_all(pod, &self.listener)
@@ -45,7 +45,7 @@ impl HostAccess {
         }
     }
 
-    /// The address may be another pod's from now on.
+    /// Stops steering this address, which another pod may then get.
     pub(crate) fn forget(&self, pod: IpAddr) {
         if let IpAddr::V4(pod) = pod {
             self.steering.forget(pod);

@@ -16,18 +16,18 @@ use crate::data_path::{DataPath, Source};
 use crate::facts::{Addressing, AppProtocol};
 use crate::headers::add_forwarded;
 
-/// Hosts listed to a caller that named none of them; a page, not a dump.
+/// Maximum hosts listed in the error for an unknown host.
 const MAX_LISTED: usize = 100;
 
-/// Where a host name leads.
+/// The result of looking up a host name.
 #[derive(Debug)]
 enum Found {
     Route(Route),
-    /// The answer to give instead.
+    /// The error response to send instead.
     Nothing(StatusCode, String),
 }
 
-/// Answers a request that came in at the ingress address.
+/// Handles a request that arrived at the ingress address.
 pub(crate) async fn answer(
     path: &DataPath,
     caller: Source,
@@ -68,7 +68,7 @@ pub(crate) fn refuse_tls_port(route: &Route) -> Option<Response<ResponseBody>> {
     })
 }
 
-/// The host that a request is for: of its URI where that is absolute (RFC 9112 §3.2.2), else of its header.
+/// The request's host: from its URI if that is absolute (RFC 9112 §3.2.2), else from its header.
 fn host(request: &Request<Body>) -> Option<&str> {
     match request.uri().authority() {
         Some(authority) => Some(authority.as_str()),
@@ -136,7 +136,7 @@ fn port_of(service: &ServiceRoute, wanted: Option<&str>) -> Found {
     }
 }
 
-/// A sentence of the hosts there are.
+/// Lists the available hosts, for an error message.
 fn hosts(routes: &Routes) -> String {
     let mut hosts: Vec<_> = routes
         .services()

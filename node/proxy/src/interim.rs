@@ -1,7 +1,7 @@
-//! Passes the 1xx responses of an HTTP/1 backend on to the client (RFC 9110 §15.2).
+//! Forwards the 1xx responses of an HTTP/1 backend to the client (RFC 9110 §15.2).
 //!
-//! The backend's connection is read in the task of the client's, so the queue is a task-local value and a request
-//! without interim responses pays nothing for it.
+//! The backend's connection is read in the client connection's task, so the queue is a task-local value and costs
+//! nothing for a request without interim responses.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,7 +16,7 @@ tokio::task_local! {
     static CLIENT: Option<Arc<Interim>>;
 }
 
-/// The interim responses that wait to be written to one client.
+/// The interim responses queued for one client.
 #[derive(Default)]
 pub(crate) struct Interim {
     is_understood: AtomicBool,
@@ -49,12 +49,12 @@ impl Interim {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Says whether the client of the current request understands interim responses.
+    /// Sets whether the client of the current request supports interim responses.
     pub(crate) fn set_understood(&self, is_understood: bool) {
         self.is_understood.store(is_understood, Ordering::Relaxed);
     }
 
-    /// Takes what waits.
+    /// Takes the queued bytes.
     pub(crate) fn take(&self) -> Option<Bytes> {
         self.is_pending.load(Ordering::Relaxed).then(|| {
             self.is_pending.store(false, Ordering::Relaxed);
@@ -62,7 +62,7 @@ impl Interim {
         })
     }
 
-    /// Lets the connection write what waits, and drops what it cannot: nothing may follow the final response.
+    /// Lets the connection write the queued responses, and drops the rest: nothing may follow the final response.
     pub(crate) async fn finish(&self) {
         if self.is_pending.load(Ordering::Relaxed) {
             tokio::task::yield_now().await;

@@ -1,12 +1,12 @@
-//! The service proxy: carries traffic between pods, Services and clients.
+//! The service proxy: forwards traffic between pods, Services and clients.
 //!
-//! [`Proxy`] watches Services and EndpointSlices and compiles them into a routing table that is replaced atomically.
-//! It listens on every address of a Service or a local pod, and on the ingress address. A request passes through
-//! `listen`, `connection`, `ingress` or `outbound`, and then `data_path`, which picks an endpoint and calls it: in
-//! process, over the link to another node, or over a socket.
+//! [`Proxy`] watches Services and EndpointSlices and compiles them into a routing table that is replaced atomically. It
+//! listens on every address of a Service or a local pod, and on the ingress address. A request passes through `listen`,
+//! `connection`, `ingress` or `outbound`, and then `data_path`, which picks an endpoint and calls it: in process, over
+//! the link to another node, or over a socket.
 //!
-//! Invariants: requests share no lock but that of an endpoint's pool; only single addresses are bound; a request is retried only if none of it was
-//! delivered; all of the proxy's tasks end before [`Proxy::run`] returns.
+//! Invariants: requests share no lock but that of an endpoint's pool; only single addresses are bound; a request is
+//! retried only if none of it was delivered; all of the proxy's tasks end before [`Proxy::run`] returns.
 
 pub mod activity;
 mod balance;
@@ -69,23 +69,24 @@ use self::report::Reporter;
 use self::spawn::Spawn;
 use self::watches::Watches;
 
-/// How long requests may take to end once the proxy is told to.
+/// How long open requests may take to finish after shutdown begins.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// What a proxy needs to know.
+/// The proxy's configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The node whose pods are registered in process.
     pub node_name: String,
-    /// Where any Service answers by host name; port 0 lets the kernel choose. None: nowhere.
+    /// The address that serves all Services by host name; port 0 lets the kernel choose. None disables it.
     pub ingress: Option<SocketAddr>,
     /// The addresses of this node's pods.
     pub pod_range: Option<Range>,
     /// The node's own address, where node ports and the ports of load balancers listen.
     pub node_addr: IpAddr,
-    /// Whether other nodes in this host listen on the same Service addresses.
+    /// Whether other nodes on this host listen on the same Service addresses.
     pub sharing: Sharing,
-    /// The most client connections at once, of all listeners. They are shared between Services, and more are closed.
+    /// Maximum concurrent client connections across all listeners. They are shared between Services, and more are
+    /// closed.
     pub max_connections: usize,
     /// Which hosts outside the cluster pods may reach.
     pub egress: Egress,
@@ -107,7 +108,7 @@ impl Config {
     }
 }
 
-/// What a proxy needs to exchange traffic with other nodes.
+/// The settings for exchanging traffic with other nodes.
 pub struct Network {
     /// The port of the link; 0 takes any free one. None: 15008, or any free one on a loopback address.
     pub link_port: Option<u16>,
@@ -121,13 +122,13 @@ pub struct Network {
     pub server: Arc<CertResolver>,
 }
 
-/// Why a proxy could not be made.
+/// Why a proxy could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The ingress address is taken or not ours.
+    /// The ingress address is in use or not local.
     #[error("cannot listen on {address}, the ingress address")]
     Ingress {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
         /// The cause.
         #[source]
@@ -160,13 +161,13 @@ pub struct Proxy {
     ingress: Option<TcpListener>,
     host_routes: Option<HostRoutes>,
     link: Option<link::Listener>,
-    /// What is wrong with the links to other nodes.
+    /// The current problems with the links to other nodes.
     problems: watch::Sender<Option<String>>,
     handle: Handle,
     synced: watch::Sender<bool>,
 }
 
-/// What others need of a proxy. A cheap clone.
+/// A handle to a proxy. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     ingress_addr: Option<SocketAddr>,
@@ -177,8 +178,8 @@ pub struct Handle {
 }
 
 impl Proxy {
-    /// Makes a proxy that answers for the pods in `local`, and opens its ingress address. Its metrics go to
-    /// `registry`, under names without a prefix of their own. Needs a tokio runtime.
+    /// Creates a proxy that serves the pods in `local`, and opens its ingress address. Its metrics go to `registry`,
+    /// under names without a prefix of their own. Needs a tokio runtime.
     pub fn new(config: Config, local: LocalPods, registry: &mut Registry) -> Result<Proxy, Error> {
         let ingress = config.ingress.map(open_ingress).transpose()?;
         let ingress_addr = ingress.as_ref().and_then(|listener| listener.local_addr().ok());
@@ -250,12 +251,12 @@ impl Proxy {
         self.path.telemetry.get_or_init(|| (telemetry, self.config.node_name.as_str().into()));
     }
 
-    /// What others need of it.
+    /// Returns a handle to the proxy.
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    /// Follows the cluster's Services until `shutdown`, then lets open requests end for some seconds.
+    /// Watches the cluster's Services and serves until `shutdown`, then gives open requests a few seconds to finish.
     pub async fn run(self, client: kube::Client, shutdown: CancellationToken) {
         let changes = Watches::of_cluster(&client);
         Box::pin(self.run_on(changes, client, shutdown)).await;
@@ -324,7 +325,7 @@ fn open_ingress(address: SocketAddr) -> Result<TcpListener, Error> {
 }
 
 impl Handle {
-    /// Where the ingress listens, with the port that the kernel chose if it was to.
+    /// The ingress address, with the port that the kernel chose if port 0 was configured.
     pub fn ingress_addr(&self) -> Option<SocketAddr> {
         self.ingress_addr
     }
@@ -334,27 +335,28 @@ impl Handle {
         self.link_port
     }
 
-    /// The way out for requests of this node's pods.
+    /// The outbound interface for this node's pods.
     pub fn outbound(&self) -> Arc<dyn Outbound> {
         Arc::clone(&self.outbound)
     }
 
-    /// What the proxy asks before it carries traffic. It allows everything until it is given rules and pods.
+    /// The policy enforcer that checks the proxy's traffic. It allows everything until it is given rules and pods.
     pub fn policy(&self) -> Enforcer {
         self.edge.path.policy.clone()
     }
 
-    /// The way in for public listeners.
+    /// The interface for public listeners.
     pub fn edge(&self) -> Edge {
         self.edge.clone()
     }
 
-    /// What the control plane asks about traffic.
+    /// The traffic statistics that the control plane queries.
     pub fn activity(&self) -> Activity {
         Activity(Arc::clone(&self.edge.path))
     }
 
-    /// Waits until the routes are those of the cluster for the first time; never, if the proxy has ended.
+    /// Waits until the cluster's routes have been loaded for the first time. Never returns if the proxy ends before
+    /// that.
     pub async fn synced(&self) {
         let mut synced = self.synced.clone();
         if synced.wait_for(|synced| *synced).await.is_err() {

@@ -9,10 +9,10 @@ use crate::connection::Target;
 use crate::data_path::DataPath;
 use crate::facts::ServiceName;
 
-/// A client may have the total divided by this, which is half of the most that a Service gets.
+/// A client's limit is the total divided by this, which is half of a Service's maximum.
 const CLIENT_DIVISOR: usize = 4;
 
-/// The holder of one share, whichever of its addresses and ports is used.
+/// The holder of one share, across all its addresses and ports.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Owner {
     Service(Arc<ServiceName>),
@@ -36,7 +36,7 @@ impl Connections {
 
     /// Counts a connection until the permits are dropped. `None` at a limit.
     pub(crate) fn admit(&self, owner: Owner, client: IpAddr) -> Option<Permits> {
-        // All programs of the host, such as a reverse proxy, have one address.
+        // All programs on the host, such as a reverse proxy, share one address.
         let share = Share::Fraction(if client.is_loopback() { 1 } else { CLIENT_DIVISOR });
         let of_client = self.by_client.admit((owner.clone(), client_key(client)), share)?;
         Some((self.by_owner.admit(owner, Share::Fair)?, of_client))

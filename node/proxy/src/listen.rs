@@ -25,20 +25,20 @@ use crate::limits::{Connections, Owner};
 use crate::listener_permit::{ListenerPermit, limit_at_zero};
 use crate::report::{Report, Reporter, Subject};
 
-/// How often an address that could not be had is tried again.
+/// The retry interval for an address that could not be bound.
 pub(crate) const RETRY: Duration =
     if cfg!(test) { Duration::from_millis(50) } else { Duration::from_secs(5) };
 
-/// A failure that lasts is reported again this often: events are kept for an hour.
+/// A persistent failure is reported again this often, because events expire after an hour.
 const REPORT_AGAIN: Duration = Duration::from_secs(50 * 60);
 
-/// How long an accept loop rests when the process has no file descriptor left.
+/// The pause after an accept error, such as running out of file descriptors.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
 
-/// New listeners opened before other tasks of the thread get their turn: some hundred microseconds.
+/// Listeners opened between yields to other tasks, which takes a few hundred microseconds.
 const OPENED_AT_ONCE: usize = 64;
 
-/// Keeps the listeners as the routes and the table of pods want them.
+/// Reconciles the listeners with the routes and the table of pods.
 pub(crate) struct Listeners {
     path: Arc<DataPath>,
     server: Arc<Server>,
@@ -54,7 +54,8 @@ pub(crate) struct Listeners {
     skipped: HashSet<SocketAddr>,
 }
 
-/// The addresses that are wanted. Those that failed are few, and are counted and tried again without a look at the others.
+/// The addresses that need a listener. The few that failed are indexed separately, so that they are counted and retried
+/// without a full scan.
 #[derive(Default)]
 struct Table {
     all: HashMap<SocketAddr, Listener>,
@@ -75,7 +76,7 @@ impl Table {
     }
 }
 
-/// What became of an address that is wanted.
+/// The state of an address that needs a listener.
 enum Listener {
     /// Dropping it closes the listener, and ends its connections gracefully.
     Open {
@@ -110,7 +111,7 @@ impl Listeners {
         }
     }
 
-    /// Follows the changes until stopped.
+    /// Applies changes until stopped.
     pub(crate) async fn run(mut self) {
         let mut swaps = self.path.swaps();
         swaps.mark_changed();
@@ -119,7 +120,7 @@ impl Listeners {
         let path = Arc::clone(&self.path);
         let stop = self.stop.clone();
         loop {
-            // Cancel-safe: a change is taken only by the branch that then handles it.
+            // Cancel-safe: a change is consumed only by the branch that then handles it.
             tokio::select! {
                 changed = path.local.changed() => self.follow_pods(changed).await,
                 swapped = swaps.changed() => match swapped {
@@ -155,7 +156,7 @@ impl Listeners {
         let before = self.pods.remove(addr);
         let listener = match before {
             Some(open @ Listener::Open { .. }) => open,
-            // The socket of its former life is about to close, and tells when it has.
+            // The address's previous socket is about to close, and signals a change when it has.
             _ if slot.is_opened() => return,
             failed => {
                 let endpoint = self.path.endpoints.intern(addr, Locality::Here);
@@ -195,7 +196,7 @@ impl Listeners {
         }
         match route {
             None => drop(self.services.remove(addr)),
-            // What failed has its own timer: there may be many, and routes change often.
+            // Failed addresses are retried by a timer: there may be many, and routes change often.
             Some(_) if self.services.all.contains_key(&addr) => {}
             Some(route) => self.open_service(addr, route, &routes),
         }
@@ -223,7 +224,7 @@ impl Listeners {
         }
     }
 
-    /// Opens an address, or says why not: once, and again if the reason changes or lasts.
+    /// Binds an address. A failure is reported once, and again if its cause changes or it persists.
     fn listen(
         &self,
         addr: SocketAddr,
@@ -231,7 +232,7 @@ impl Listeners {
         subject: &Subject,
         before: Option<Listener>,
     ) -> Listener {
-        // Whoever else has the address of a pod is of another cluster.
+        // Any other holder of a pod's address belongs to another cluster.
         let sharing = if matches!(target, Target::Pod(_)) { Sharing::Alone } else { self.sharing };
         match ListenerPermit::take().and_then(|seat| Ok((seat, bind(addr, sharing)?))) {
             Ok((seat, listener)) => {
@@ -290,14 +291,14 @@ impl Listeners {
     }
 }
 
-/// Lets other tasks run now and then in a long loop.
+/// Yields to other tasks periodically in a long loop.
 async fn rest(count: usize) {
     if count % OPENED_AT_ONCE == OPENED_AT_ONCE - 1 {
         tokio::task::yield_now().await;
     }
 }
 
-/// Says what stands in the way of listening, and what to do about it.
+/// Describes why listening failed, and the remedy.
 pub(crate) fn explain(addr: SocketAddr, error: &io::Error) -> String {
     let advice = match error.kind() {
         io::ErrorKind::PermissionDenied => format!(
@@ -319,7 +320,7 @@ pub(crate) fn explain(addr: SocketAddr, error: &io::Error) -> String {
     format!("Cannot listen on {addr}: {advice}")
 }
 
-/// Takes the connections of one listener. There is one for each pod, so it is small.
+/// The accept loop of one listener. Kept small, because there is one per pod.
 struct Accept {
     path: Arc<DataPath>,
     server: Arc<Server>,
@@ -332,7 +333,7 @@ struct Accept {
 }
 
 impl Accept {
-    /// Not an `async fn`, which would hold all of it twice.
+    /// Not an `async fn`, whose future would store `self` twice.
     #[expect(clippy::manual_async_fn, reason = "it is smaller")]
     fn run(self) -> impl Future<Output = ()> {
         async move {
@@ -377,7 +378,7 @@ impl Accept {
     }
 }
 
-/// Errors that concern the one connection that was to be accepted.
+/// Errors that affect only the connection being accepted.
 fn is_of_the_connection(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)

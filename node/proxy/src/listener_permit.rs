@@ -6,20 +6,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::process::{Resource, getrlimit};
 
-/// By all nodes of this process, which have one limit together.
+/// Permits taken by all nodes of this process, which share one limit.
 static TAKEN: AtomicU64 = AtomicU64::new(0);
 
-/// How many Services at zero keep a listener on their cluster address, which only programs of the host need.
+/// How many Services at zero keep a listener on their cluster address, which only programs on the host need.
 pub(crate) fn limit_at_zero() -> usize {
     const MOST: u64 = if cfg!(test) { 2 } else { 256 };
     getrlimit(Resource::Nofile).current.map_or(MOST, |files| (files / 16).min(MOST)) as usize
 }
 
-/// Room for the socket of one address, until it is dropped.
+/// A permit for the socket of one address, released on drop.
 pub(crate) struct ListenerPermit(());
 
 impl ListenerPermit {
-    /// Fails with [`io::ErrorKind::QuotaExceeded`] at two thirds of the limit of open files, as it is now. Guests may take a quarter.
+    /// Fails with [`io::ErrorKind::QuotaExceeded`] at two thirds of the current limit on open files. Guests may use a
+    /// quarter.
     pub(crate) fn take() -> io::Result<ListenerPermit> {
         let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let (before, seat) = (TAKEN.fetch_add(1, Ordering::Relaxed), ListenerPermit(()));

@@ -20,21 +20,21 @@ use prometheus_client::registry::Registry;
 use self::counters::{Codes, Edges, Latencies, Load};
 use crate::facts::ServiceName;
 
-/// The proxy's metrics; a clone counts into the same.
+/// The proxy's metrics. Clones share the counters.
 #[derive(Clone, Default)]
 pub(crate) struct Metrics {
     tables: Arc<Tables>,
     /// Requests and connections that were tried on another endpoint.
     pub(crate) retries: Counter,
-    /// Endpoints left alone for a while after a failure.
+    /// Endpoints temporarily ejected after a failure.
     pub(crate) ejections: Counter,
-    /// Connections that clients have to the proxy.
+    /// Open client connections.
     pub(crate) connections: Gauge,
     /// Connections that were closed because of a limit.
     pub(crate) refused: Counter,
-    /// Addresses that are listened on.
+    /// Addresses with an open listener.
     pub(crate) listeners: Gauge,
-    /// Addresses that should be listened on and cannot be.
+    /// Addresses whose listener could not be opened.
     pub(crate) listeners_failed: Gauge,
     /// Cluster addresses of Services at zero that have no listener.
     pub(crate) listeners_skipped: Gauge,
@@ -42,7 +42,7 @@ pub(crate) struct Metrics {
     pub(crate) peers_down: Gauge,
     /// Requests and connections that wait for a Deployment to scale up from zero.
     pub(crate) wake_waiting: Gauge,
-    /// Those that were refused or timed out.
+    /// Waiting requests and connections that were refused or timed out.
     pub(crate) wake_failures: Counter,
 }
 
@@ -67,14 +67,14 @@ impl Default for Tables {
 }
 
 impl Tables {
-    /// Microseconds since the proxy was made.
+    /// Microseconds since the proxy was created.
     fn now(&self) -> u64 {
         let elapsed = self.started.elapsed();
         elapsed.as_secs() * 1_000_000 + u64::from(elapsed.subsec_micros())
     }
 }
 
-/// Counters by name, for as long as anybody holds them.
+/// Counters by name, held weakly.
 struct Table<K, V>(Mutex<HashMap<K, Weak<V>>>);
 
 impl<K: Hash + Eq, V> Table<K, V> {
@@ -91,7 +91,7 @@ impl<K: Hash + Eq, V> Table<K, V> {
         })
     }
 
-    /// Removes a dropped value, unless it has a successor already.
+    /// Removes a dropped value, unless it has already been replaced.
     fn release(&self, key: &K) {
         let mut all = self.lock();
         if all.get(key).is_some_and(|value| value.strong_count() == 0) {
@@ -138,7 +138,7 @@ impl Metrics {
         all
     }
 
-    /// Microseconds since the proxy was made.
+    /// Microseconds since the proxy was created.
     pub(crate) fn now(&self) -> u64 {
         self.tables.now()
     }
@@ -153,7 +153,7 @@ impl Metrics {
         self.tables.services.get_or_insert(Arc::clone(name), make)
     }
 
-    /// The same for an Ingress or an HTTPRoute.
+    /// As [`Self::service`], for an Ingress or an HTTPRoute.
     pub(crate) fn route(&self, kind: &'static str, namespace: &str, name: &str) -> Arc<RouteStats> {
         let name = RouteName { kind, namespace: namespace.into(), name: name.into() };
         let make =
@@ -197,7 +197,7 @@ impl ServiceStats {
         Active { stats: Arc::clone(self), started }
     }
 
-    /// Microseconds since the last traffic ended, or since the proxy was made.
+    /// Microseconds since the last traffic ended, or since the proxy was created.
     pub(crate) fn idle_micros(&self) -> u64 {
         let now = self.tables.now();
         self.used.get().map_or(now, |used| used.load.idle(now))

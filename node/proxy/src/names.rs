@@ -9,7 +9,7 @@ pub(crate) mod dns;
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The domain all cluster names end in.
+/// The suffix of all cluster names.
 pub const CLUSTER_DOMAIN: &str = "cluster.local";
 
 /// Names of fewer dots than this are tried under the search domains first (`ndots:5`).
@@ -18,9 +18,9 @@ const NDOTS: usize = 5;
 /// No cluster name has more labels: `host.service.namespace.svc.cluster.local`.
 const MAX_LABELS: usize = 6;
 
-/// What a cluster knows by name.
+/// The cluster's Services and hosts, by name.
 pub trait Directory {
-    /// A service, as the caller wants it back; cheap to clone.
+    /// The caller's representation of a service; cheap to clone.
     type Service;
     /// The service of this name.
     fn service(&self, namespace: &str, name: &str) -> Option<Self::Service>;
@@ -28,7 +28,7 @@ pub trait Directory {
     fn host(&self, service: &Self::Service, hostname: &str) -> Option<IpAddr>;
 }
 
-/// What a name stands for.
+/// The result of a name lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Lookup<S> {
     /// A service: its addresses, or its pods' if it is headless.
@@ -37,9 +37,9 @@ pub enum Lookup<S> {
     Host(S, IpAddr),
     /// An address spelled as a name (`10-42-0-5.shop.pod`).
     Pod(IpAddr),
-    /// A name only the cluster could answer, and it does not.
+    /// A cluster name that does not exist.
     NoSuchName,
-    /// A name of the world outside.
+    /// An external name.
     Foreign,
 }
 
@@ -64,13 +64,13 @@ pub fn lookup<D: Directory>(name: &str, namespace: &str, directory: &D) -> Looku
     }
     match labels.as_slice() {
         [inside @ .., "cluster", "local"] => in_cluster(inside, directory).unwrap_or(Lookup::NoSuchName),
-        // No host outside has a name of one label, and `svc` is no top-level domain.
+        // No external host has a single-label name, and `svc` is not a top-level domain.
         [_] | [.., "svc"] => Lookup::NoSuchName,
         _ => Lookup::Foreign,
     }
 }
 
-/// Looks up a name whose labels stand before `cluster.local`.
+/// Looks up a name, given its labels before `cluster.local`.
 fn in_cluster<D: Directory>(labels: &[&str], directory: &D) -> Option<Lookup<D::Service>> {
     match *labels {
         [service, namespace, "svc"] => directory.service(namespace, service).map(Lookup::Service),
@@ -97,14 +97,14 @@ fn lower_case(name: &str) -> Cow<'_, str> {
     }
 }
 
-/// The labels of a name, leftmost first, without allocating: a request of a pod passes here.
+/// The labels of a name, leftmost first. Does not allocate, because it is on the path of pods' requests.
 struct Labels<'a> {
     labels: [&'a str; MAX_LABELS],
     len: usize,
 }
 
 impl<'a> Labels<'a> {
-    /// `None` for what cannot name anything in the cluster: too many labels, or an empty one.
+    /// `None` if the name cannot be a cluster name: it has too many labels, or an empty one.
     fn of(name: &'a str) -> Option<Labels<'a>> {
         let mut all = Labels { labels: [""; MAX_LABELS], len: 0 };
         for label in name.split('.') {

@@ -22,21 +22,21 @@ use crate::facts::{ServiceFacts, ServiceName, SliceFacts, service_of};
 use crate::metrics::ServiceStats;
 use crate::watches::Watches;
 
-/// After a compilation, the next waits this many times as long as the last took.
+/// The pause after a compilation, as a multiple of its duration.
 const REST_FACTOR: u32 = 9;
 
-/// The longest such rest: news is never older.
+/// The maximum pause, which bounds how stale the routes can be.
 const LONGEST_REST: Duration = Duration::from_millis(250);
 
-/// How often endpoints that nobody names any more are forgotten, and idle connections closed.
+/// How often unreferenced endpoints are removed, and idle connections closed.
 const SWEEP: Duration = Duration::from_secs(30);
 
-/// Connections to endpoints that nobody used between two sweeps are closed: sooner than servers commonly do.
+/// Connections that were unused between two sweeps are closed, which is sooner than servers commonly do.
 const POOL_IDLE: Duration = Duration::from_secs(20);
 
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
-/// Keeps the routes of a data path.
+/// Keeps the routes of a data path up to date.
 pub(crate) struct Observer {
     path: Arc<DataPath>,
     node: String,
@@ -47,7 +47,7 @@ pub(crate) struct Observer {
     have_nodes_changed: bool,
     services: Listed<Arc<ServiceName>, ObservedState>,
     slices: Listed<SliceKey, (Arc<ServiceName>, SliceFacts)>,
-    /// The slices of each Service, also of one that is not known (yet).
+    /// The slices of each Service, including Services that are not known (yet).
     of_service: HashMap<Arc<ServiceName>, HashSet<SliceKey>>,
     /// Services to compile.
     dirty: HashSet<Arc<ServiceName>>,
@@ -62,7 +62,7 @@ struct ObservedState {
     stats: Arc<ServiceStats>,
 }
 
-/// Objects by key, and which of them a list that is being read has shown so far.
+/// Objects by key, and the keys that the list in progress has returned so far.
 struct Listed<K, V> {
     all: HashMap<K, V>,
     shown: Option<HashSet<K>>,
@@ -84,7 +84,7 @@ impl<K: Clone + Eq + std::hash::Hash, V> Listed<K, V> {
         }
     }
 
-    /// Ends the list: what it did not show is no more.
+    /// Ends the list, and returns the keys that it did not contain.
     fn end(&mut self) -> Vec<K> {
         self.complete = true;
         let shown = self.shown.take().unwrap_or_default();
@@ -114,7 +114,7 @@ impl Observer {
         }
     }
 
-    /// Follows the changes until a stream ends.
+    /// Applies changes until a stream ends.
     pub(crate) async fn run(mut self, mut changes: Watches) {
         let mut next_compile = Instant::now();
         let mut sweep = tokio::time::interval(SWEEP);
@@ -134,7 +134,7 @@ impl Observer {
                     Some(event) => self.node_event(event),
                     None => return,
                 },
-                // Comes after the streams: all that is there goes into one table.
+                // Polled after the streams, so that all pending events go into one table.
                 () = sleep_until(next_compile), if self.has_work() => {
                     let started = Instant::now();
                     self.compile();
@@ -145,7 +145,7 @@ impl Observer {
         }
     }
 
-    /// Nothing is compiled from a part: a Service without its slices would look as if it had no endpoints.
+    /// Waits for complete lists: a Service without its slices would appear to have no endpoints.
     fn has_work(&self) -> bool {
         let complete = self.services.complete && self.slices.complete;
         complete && (!self.dirty.is_empty() || self.have_nodes_changed || !*self.synced.borrow())

@@ -29,25 +29,25 @@ use crate::headers::strip_request;
 use crate::interim;
 use crate::names::{Lookup, lookup};
 
-/// External names followed for one request: a chain that is longer goes in circles.
+/// Maximum external names followed for one request; a longer chain is treated as a loop.
 pub(crate) const MAX_ALIASES: usize = 8;
 
-/// The way out for this node's pods.
+/// Handles the outbound traffic of this node's pods.
 #[derive(Clone)]
 pub(crate) struct OutboundProxy {
     pub(crate) path: Arc<DataPath>,
     pub(crate) outside: Arc<EgressClient>,
-    /// Speaks HTTP with pods that open a connection by themselves.
+    /// Serves HTTP on connections that pods open themselves.
     pub(crate) server: Arc<Server>,
     pub(crate) doors: Arc<Relays>,
     pub(crate) relays: Arc<Relays>,
 }
 
-/// Where a request or a connection goes.
+/// The destination of a request or a connection.
 pub(crate) enum Destination {
     Service(Route),
     Pod(Arc<Endpoint>),
-    /// A host outside.
+    /// An external host.
     Outside {
         host: String,
         port: u16,
@@ -62,7 +62,7 @@ impl Outbound for OutboundProxy {
     ) -> BoxFuture<'static, Result<Response<Body>, OutboundError>> {
         let destination = self.destination(from, &request);
         let path = Arc::clone(&self.path);
-        // Shared by all threads: a call in process does not touch it.
+        // The proxy is shared by all threads, so an in-process call avoids cloning it.
         let is_outside = matches!(destination, Ok(Destination::Outside { .. }));
         let outside = is_outside.then(|| Box::new((self.clone(), from.clone())));
         if !is_outside {
@@ -125,7 +125,7 @@ impl Outbound for OutboundProxy {
     }
 }
 
-/// What a name leads to, behind all external names.
+/// The result of resolving a name, after following all external names.
 enum ResolvedName {
     Service(Arc<ServiceRoute>),
     Addr(IpAddr),
@@ -181,7 +181,7 @@ impl OutboundProxy {
         if let Some(route) = self.path.routes().by_addr(addr) {
             return Destination::Service(route.clone());
         }
-        // No Service may name it, and it may answer all the same.
+        // The address may be served even if no Service lists it.
         let unnamed = || Some(self.path.endpoints.intern(addr, self.path.place_of(addr.ip())?));
         match self.path.endpoints.get(addr).or_else(unnamed) {
             Some(endpoint) => Destination::Pod(endpoint),
@@ -199,7 +199,7 @@ impl OutboundProxy {
     }
 }
 
-/// A port of a Service. A headless one has no address of its own: its name leads to its pods, at their ports.
+/// A port of a Service. A headless Service has no address: its name resolves to its pods, so their ports apply.
 fn to_service(service: &ServiceRoute, name: &str, port: u16) -> Result<Destination, OutboundError> {
     let found = match service.reach {
         Addressing::Headless => {

@@ -36,31 +36,32 @@ use crate::outbound::OutboundProxy;
 use crate::outbound::name_server::NameServer;
 use crate::outbound::udp::to_service;
 
-/// What could not be opened is tried again after this, and containers of the same pod are looked for.
+/// The interval for retrying failed listeners, and for checking for containers of the same pod.
 const AGAIN: Duration = Duration::from_millis(500);
-/// When accepting fails, it rests this long.
+/// The pause after an accept error.
 const REST: Duration = Duration::from_millis(50);
-/// Connections of one pod at once; more wait in the kernel.
+/// Maximum concurrent connections per pod; more wait in the accept queue.
 const CONNECTIONS: usize = 1024;
-/// The port of name servers.
+/// The DNS port.
 const NAMES: u16 = 53;
-/// Where listeners are bound that connections are led to. Not localhost: who may forward a port of the pod would reach every Service.
+/// The bind address of listeners that connections are steered to. Not localhost, or permission to port-forward to the
+/// pod would give access to every Service.
 const UNLISTED: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 54)), 0);
 
-/// Keeps the listeners inside.
+/// Maintains the listeners inside pods' network namespaces.
 pub(crate) struct PodListeners {
     pub(crate) out: OutboundProxy,
     pub(crate) stop: CancellationToken,
 }
 
-/// The addresses of Services, by what a network needs for them.
+/// The addresses of Services, grouped by how a namespace handles them.
 #[derive(Default)]
 struct Services {
-    /// Those that the listener for all others takes, where there is one.
+    /// Addresses that the catch-all listener covers, if there is one.
     led: Vec<SocketAddr>,
-    /// Those that it does not, as node ports at a loopback address.
+    /// Addresses that it does not cover, such as node ports on a loopback address.
     apart: Vec<SocketAddr>,
-    /// Those without a pod that could answer.
+    /// Addresses without an endpoint.
     refused: HashSet<SocketAddr>,
 }
 
@@ -70,7 +71,7 @@ impl Services {
         for (addr, route) in routes.addresses() {
             match (route.side, route.backends().endpoints.is_empty() && route.port.wake_timeout.is_none()) {
                 (Side::Inside, true) => _ = all.refused.insert(addr),
-                // The node's address may be the pod's own too: its programs may have the port.
+                // The node's address may also be the pod's own, and the pod's programs may use the port.
                 (Side::Outside, true) => {}
                 (_, false) if Steering::is_other(addr.ip()) => all.led.push(addr),
                 (_, false) => all.apart.push(addr),
@@ -80,21 +81,21 @@ impl Services {
     }
 }
 
-/// One network and what is open in it.
+/// One network namespace, and the sockets that are open in it.
 struct PodNetwork {
     pod: Arc<PodIdentity>,
     network: Arc<NetNs>,
     steering: Option<Arc<Steering>>,
     room: Arc<Semaphore>,
     open: HashMap<SocketAddr, (DropGuard, Option<ListenerPermit>)>,
-    /// Addresses of Services without a pod that could answer.
+    /// Addresses of Services without an endpoint.
     refused: HashSet<SocketAddr>,
     /// Sockets for the UDP Services that the relay does not cover.
     datagrams: HashMap<SocketAddr, (AbortOnDropHandle<()>, ListenerPermit)>,
     guests: Guests,
     names: Option<[AbortOnDropHandle<()>; 2]>,
     others: Option<DropGuard>,
-    /// The sender of replies and the relay, where datagrams are steered.
+    /// The reply sender and the relay, if datagrams are steered.
     udp: Option<(Arc<RawUdp>, AbortOnDropHandle<()>)>,
 }
 
@@ -123,7 +124,7 @@ impl PodNetwork {
         }
     }
 
-    /// Listens at the address of a Service, and leaves its port to the programs of the pod where the kernel can.
+    /// Listens for a Service's address. With steering, the port stays free for the pod's programs.
     async fn listen_as_service(&self, addr: SocketAddr) -> io::Result<(TcpListener, ListenerPermit)> {
         let seat = ListenerPermit::take()?;
         if let (Some(steering), SocketAddr::V4(at)) = (&self.steering, addr) {
@@ -135,7 +136,7 @@ impl PodNetwork {
         Ok((self.network.listen(addr).await?, seat))
     }
 
-    /// Takes the connections that go to none of these, if the kernel can lead them.
+    /// Opens the catch-all listener, if the kernel supports steering.
     async fn listen_for_others(&mut self, out: &OutboundProxy) -> io::Result<Option<TcpListener>> {
         let IpAddr::V4(own) = self.pod.addr else { return Ok(None) };
         self.network.route_all_locally(own).await?;
@@ -160,7 +161,7 @@ impl PodNetwork {
         Ok(Some(listener))
     }
 
-    /// Opens the name server's sockets. Where traffic is steered, port 53 stays free for the pod's own programs.
+    /// Opens the name server's sockets. If traffic is steered, port 53 stays free for the pod's own programs.
     async fn listen_for_dns(&self, addr: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
         let (Some(steering), Some(_), SocketAddr::V4(at)) = (&self.steering, &self.udp, addr) else {
             return Ok((self.network.datagrams(addr).await?, self.network.listen(addr).await?));
@@ -172,7 +173,7 @@ impl PodNetwork {
         Ok((socket, listener))
     }
 
-    /// Takes datagrams at the address of a Service.
+    /// Binds a UDP socket to the address of a Service.
     async fn datagrams_as_service(&self, addr: SocketAddr) -> io::Result<(UdpSocket, ListenerPermit)> {
         let seat = ListenerPermit::take()?;
         let socket = self.network.datagrams(addr).await?;
@@ -182,7 +183,7 @@ impl PodNetwork {
         Ok((socket, seat))
     }
 
-    /// Has connections to these addresses refused, and to no others.
+    /// Refuses connections to exactly these addresses.
     fn refuse(&mut self, wanted: &HashSet<SocketAddr>) {
         let Some(steering) = self.steering.as_ref().filter(|_| self.refused != *wanted) else { return };
         for addr in self.refused.difference(wanted) {
@@ -197,7 +198,7 @@ impl PodNetwork {
 }
 
 impl PodListeners {
-    /// Follows the changes until stopped.
+    /// Applies changes until stopped.
     pub(crate) async fn run(self) {
         let (mut houses, mut front) = (HashMap::new(), None);
         let path = Arc::clone(&self.out.path);
@@ -205,7 +206,7 @@ impl PodListeners {
         let mut again = interval(AGAIN);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            // Cancel-safe: each branch only says that it is time to look.
+            // Cancel-safe: each branch only triggers a reconciliation.
             tokio::select! {
                 swapped = swaps.changed() => if swapped.is_err() { return },
                 // The sender is in `path`.
@@ -219,7 +220,7 @@ impl PodListeners {
         }
     }
 
-    /// `front` is made for the first network, if the kernel can have one.
+    /// `front` is created with the first namespace, if the kernel supports it.
     async fn follow(&self, houses: &mut HashMap<IpAddr, PodNetwork>, front: &mut Option<Option<HostAccess>>) {
         let now = self.out.path.local.networks();
         if now.is_empty() && houses.is_empty() {
@@ -249,7 +250,7 @@ impl PodListeners {
         }
     }
 
-    /// Opens what is to be open in one network, and closes the rest.
+    /// Opens the sockets that one namespace needs, and closes the rest.
     async fn furnish(&self, house: &mut PodNetwork, services: &Services) {
         house.refuse(&services.refused);
         self.take_others(house).await;
@@ -275,7 +276,7 @@ impl PodListeners {
                         });
                     house.open.insert(addr, (guard, seat));
                 }
-                // The pod has the port itself, perhaps on all addresses.
+                // The pod has bound the port itself, perhaps on the wildcard address.
                 Err(error) => {
                     tracing::debug!(pod = house.pod.name, %addr, %error, "failed to listen in the pod's network namespace")
                 }
@@ -319,7 +320,7 @@ impl PodListeners {
         ]);
     }
 
-    /// Takes connections to Services, other pods and hosts outside.
+    /// Accepts connections to Services, other pods and external hosts.
     async fn take_others(&self, house: &mut PodNetwork) {
         if house.others.is_some() {
             return;
@@ -350,13 +351,14 @@ impl PodListeners {
         house.others = Some(connections);
     }
 
-    /// What needs a listener of its own: some addresses of Services, and those of WebAssembly containers of the same pod.
+    /// The addresses that need their own listener: some of the Services', and those of WebAssembly containers in the
+    /// same pod.
     fn wanted(&self, house: &PodNetwork, services: &Services) -> Vec<(SocketAddr, Target)> {
         let (path, pod) = (&self.out.path, house.pod.addr);
         let not_led = if house.others.is_some() { &[] } else { services.led.as_slice() };
         let mut wanted: Vec<_> =
             services.apart.iter().chain(not_led).map(|addr| (*addr, Target::Service(*addr))).collect();
-        // Not at all addresses: Services have the same port at theirs.
+        // Not on the wildcard address: Services use the same port on their addresses.
         wanted.extend(path.local.registered_at(pod).into_iter().flat_map(|addr| {
             let target = Target::Pod(path.endpoints.intern(addr, Locality::Here));
             let localhost = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), addr.port());
@@ -365,8 +367,8 @@ impl PodListeners {
         wanted
     }
 
-    /// Takes the connections of one listener until the guard is dropped. Whatever address the kernel chose for it, the caller is
-    /// the pod.
+    /// Accepts connections on one listener until the guard is dropped. The caller is always the pod, whichever source
+    /// address the kernel chose.
     fn accept<F>(
         &self,
         house: &PodNetwork,

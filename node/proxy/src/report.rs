@@ -13,10 +13,10 @@ use tokio::sync::mpsc;
 
 use crate::facts::ServiceName;
 
-/// Reports that wait to be written; more are dropped, as each is repeated while it is true.
+/// Capacity of the report queue. More are dropped, since each is repeated while the problem persists.
 const QUEUE: usize = 256;
 
-/// What a report is about.
+/// The object that a report is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Subject {
     kind: &'static str,
@@ -25,7 +25,7 @@ pub(crate) struct Subject {
     uid: String,
 }
 
-/// Something that a person may have to act on.
+/// A problem that may need an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Report {
     pub(crate) subject: Subject,
@@ -33,7 +33,7 @@ pub(crate) struct Report {
     pub(crate) message: String,
 }
 
-/// Takes reports, without waiting.
+/// Accepts reports without blocking.
 pub(crate) trait Reporter: Send + Sync {
     fn report(&self, report: Report);
 }
@@ -88,7 +88,7 @@ pub(crate) struct EventWriter {
 }
 
 impl EventWriter {
-    /// Writes what is reported, one after the other, until all reporters are gone.
+    /// Writes the reports sequentially until all reporters are dropped.
     pub(crate) async fn run(mut self) {
         while let Some(report) = self.receiver.recv().await {
             let event = event(&report, &self.node, Timestamp::now());

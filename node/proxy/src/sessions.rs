@@ -9,14 +9,14 @@ use moka::sync::Cache;
 
 use crate::facts::ServiceName;
 
-/// Sessions of one node. Beyond, clients that have not come for long may find another endpoint.
+/// Maximum sessions per node. Beyond that, long-idle clients may get another endpoint.
 const SESSIONS: u64 = 65_536;
 
 type Key = (Arc<ServiceName>, IpAddr);
 
 #[derive(Clone, Copy)]
 struct Session {
-    /// Sets it apart from the client's earlier ones.
+    /// Distinguishes it from the client's earlier sessions.
     number: u64,
     idle: Duration,
 }
@@ -29,8 +29,8 @@ impl Sessions {
         Sessions(Cache::builder().max_capacity(SESSIONS).expire_after(WhenIdle).build())
     }
 
-    /// The number of the client's session with this Service, which ends when the client has not come for `idle`. Nodes mostly
-    /// agree on it: it says when the session began.
+    /// The number of the client's session with this Service, which ends when the client has been idle for `idle`. It is
+    /// derived from the session's start time, so nodes mostly agree on it.
     pub(crate) fn number(&self, service: &Arc<ServiceName>, client: IpAddr, idle: Duration) -> u64 {
         let begin = || {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use tokio_util::task::TaskTracker;
 
-/// Starts hyper's tasks among the proxy's own, which end before the proxy does.
+/// Spawns hyper's tasks on the proxy's tracker, so that they end before the proxy does.
 #[derive(Clone)]
 pub(crate) struct Spawn(pub(crate) TaskTracker);
 

@@ -41,10 +41,10 @@ use tokio::task::JoinHandle;
 use super::*;
 use crate::report::Report;
 
-/// The node that the proxy under test is of.
+/// The node of the proxy under test.
 const NODE: &str = "here";
 
-/// How long something that must happen may take on a busy machine.
+/// The timeout for expected events, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A proxy with its cluster. Each has a network of its own: 127.x.y.0/25 for pods, the rest for Services.
@@ -73,7 +73,7 @@ impl Reporter for Reports {
 }
 
 impl Cluster {
-    /// A running proxy, of a cluster with nothing in it.
+    /// Starts a proxy with an empty cluster.
     async fn start() -> Cluster {
         Cluster::start_with(|_| {}).await
     }
@@ -133,7 +133,7 @@ impl Cluster {
         cluster
     }
 
-    /// All objects anew, as after a broken watch.
+    /// Lists all objects again, as after a broken watch.
     fn list(&self, services: Vec<Service>, slices: Vec<EndpointSlice>) {
         self.services.send(Event::Init).unwrap();
         self.slices.send(Event::Init).unwrap();
@@ -184,7 +184,7 @@ impl Cluster {
         self.local.register(self.identity(last), port, handler)
     }
 
-    /// Waits until Service `web` has this many endpoints to give requests to.
+    /// Waits until Service `web` has this many usable endpoints.
     async fn routes_to(&self, count: usize) {
         eventually("the routes are as told", || {
             let routes = self.path.routes();
@@ -283,7 +283,7 @@ where
     Arc::new(Pod(answer))
 }
 
-/// A pod that answers with its name.
+/// A pod that responds with its name.
 fn named(name: impl Into<Bytes>) -> Arc<dyn HttpHandler> {
     let name = name.into();
     pod(move |_, _| {
@@ -294,7 +294,7 @@ fn named(name: impl Into<Bytes>) -> Arc<dyn HttpHandler> {
 
 type Client = HttpClient<HttpConnector, Full<Bytes>>;
 
-/// A client that keeps its connections.
+/// A client that pools its connections.
 fn client() -> Client {
     HttpClient::builder(TokioExecutor::new()).build_http()
 }

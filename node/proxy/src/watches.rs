@@ -9,7 +9,7 @@ use kube::runtime::watcher::Config;
 use kube::{Api, Client};
 use serde::Serialize;
 
-/// The objects, as they change.
+/// The event streams of Services, EndpointSlices and Nodes.
 pub struct Watches {
     pub(crate) services: Watch<Service>,
     pub(crate) slices: Watch<EndpointSlice>,
@@ -22,7 +22,7 @@ impl Watches {
         Watches::cached(client, &Cache::default())
     }
 
-    /// The same, starting from `cache` if no member is reachable.
+    /// Watches all namespaces of a cluster, starting from `cache` if no member is reachable.
     pub fn cached(client: &Client, cache: &Cache) -> Watches {
         Watches {
             services: all(client, cache, |_| {}),

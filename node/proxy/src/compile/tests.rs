@@ -13,7 +13,7 @@ use crate::data_path::endpoint::Endpoints;
 use crate::data_path::routes::{Routes, Side};
 use crate::metrics::Metrics;
 
-/// Compiles a Service of this spec with these slices on node `here`, and renders all that was made of it.
+/// Compiles a Service with this spec and these slices on node `here`, and compares the rendered routes.
 fn check(spec: Value, slices: &[Value], expected: Expect) {
     let routes = table([compiled("web", spec, json!({}), slices)], [127, 0, 0, 1].into());
     expected.assert_eq(&render(&routes));

@@ -1,4 +1,5 @@
-//! The body of an HTTP/1 request. What a pod leaves unread is discarded, so that the connection can be used again.
+//! The body of an HTTP/1 request. Any part that the pod leaves unread is discarded, so that the connection can be
+//! reused.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -30,34 +30,34 @@ use crate::headers::{ForProxy, asks_to_leave_http, strip_request};
 use crate::interim::{self, Interim};
 use crate::spawn::Spawn;
 
-/// A connection that has not brought a whole request head by now is closed.
+/// A connection is closed if no complete request head arrives in this time.
 pub(super) const FIRST_REQUEST: Duration = Duration::from_secs(10);
 
-/// A connection without a request for this long, and at most twice as long, is closed. Longer than the
-/// minute and a half that common clients keep theirs, so that it is they who close.
+/// A connection is closed after being idle for one to two of these periods. Longer than the 90 seconds of common
+/// clients, so that they close first.
 const IDLE: Duration = Duration::from_secs(100);
 
-/// How long a connection may take to end once asked to.
+/// The timeout of a graceful shutdown.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// The most bytes a request's head may have; the number of headers is limited to hyper's 100.
+/// The maximum size of a request's head; the number of headers is limited to hyper's 100.
 const MAX_HEAD_BYTES: usize = 64 * 1024;
 
-/// The most requests that one HTTP/2 connection may have open.
+/// Maximum concurrent requests per HTTP/2 connection.
 const MAX_STREAMS: u32 = 256;
 
-/// Answers the requests of one connection.
+/// Handles the requests of one connection.
 pub trait Handler: Send + Sync + 'static {
-    /// Answers a request whose hop-by-hop headers have been removed.
+    /// Handles a request whose hop-by-hop headers have been removed.
     fn handle(&self, request: Request<Body>) -> impl Future<Output = Response<ResponseBody>> + Send;
 }
 
-/// What a listener stands for.
+/// The kind of listener.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     /// One Service or pod, which may itself be a forward proxy.
     Address,
-    /// Many Services, told apart by host name.
+    /// Many Services, distinguished by host name.
     Edge,
 }
 
@@ -67,17 +67,17 @@ pub(crate) struct Server {
     tasks: TaskTracker,
 }
 
-/// What a connection's requests have in common.
+/// State shared by a connection's requests.
 struct Connection<H> {
     handler: H,
     role: Role,
     tasks: TaskTracker,
-    /// Requests whose answers are not all sent.
+    /// Requests whose responses have not been fully sent.
     open: Arc<AtomicU32>,
     /// Whether there was a request since the timer last fired.
     was_used: AtomicBool,
     interim: Arc<Interim>,
-    /// Set by the response with which the connection leaves HTTP.
+    /// Set by the response that switches the connection to another protocol.
     switched: OnceLock<Switched>,
 }
 
@@ -92,7 +92,7 @@ impl Server {
         Server { builder, tasks: path.tasks.clone() }
     }
 
-    /// Serves a connection to its end, or gracefully to an earlier one once `stop` is cancelled.
+    /// Serves a connection until it ends, or shuts it down gracefully once `stop` is cancelled.
     pub(crate) async fn serve<S, H>(
         &self,
         stream: S,
@@ -144,7 +144,7 @@ impl Server {
         let mut timer = std::pin::pin!(tokio::time::sleep(FIRST_REQUEST));
         let (mut ending, mut is_first_period) = (false, true);
         loop {
-            // All branches are polled in place and lose nothing when another comes first.
+            // Cancel-safe: all branches are polled in place.
             tokio::select! {
                 biased;
                 ended = serving.as_mut() => {
@@ -210,7 +210,8 @@ impl<H: Handler> Connection<H> {
         Ok(response)
     }
 
-    /// Notes what the hop-by-hop headers ask for, and removes them. False for a CONNECT that cannot be forwarded.
+    /// Saves the meaning of the hop-by-hop headers in extensions, and removes them. False for a CONNECT that cannot be
+    /// forwarded.
     fn prepare(&self, request: &mut Request<Body>) -> bool {
         let may_be_proxy = request.version() != Version::HTTP_2 && self.role == Role::Address;
         if may_be_proxy && request.uri().authority().is_some() {

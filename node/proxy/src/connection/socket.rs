@@ -25,7 +25,7 @@ pub(super) struct ClientSocket<S> {
     interim: Arc<Interim>,
     /// The unwritten part of an interim response.
     unwritten: Bytes,
-    /// hyper has written since it last flushed, so it may hold more.
+    /// hyper has written since it last flushed, so it may have more data buffered.
     is_writing: bool,
     /// Runs while the end of input is withheld from hyper.
     half_closed: Option<Pin<Box<Sleep>>>,

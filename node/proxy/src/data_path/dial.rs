@@ -18,9 +18,9 @@ use super::remote::ConnectError;
 use super::{DataPath, Source};
 use crate::facts::Locality;
 
-/// A connection that is not made in this time is tried elsewhere.
+/// After this connect timeout, another endpoint is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Off the machine, there is time for one lost SYN.
+/// For other machines, allows for one lost SYN.
 const EXTERNAL_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A pod's own keepalives end at the proxy, so connections that leave the machine send their own.
 const KEEPALIVE: Duration = Duration::from_secs(30);
@@ -108,8 +108,8 @@ impl DataPath {
         }
     }
 
-    /// The address to bind in the machine's own network. Pod addresses never leave the machine, and a pod never sees
-    /// 127.0.0.1: where the caller's address cannot be bound, it sees the node's.
+    /// The source address to bind in the host's network. Pod addresses never leave the machine, and a pod never sees
+    /// 127.0.0.1: if the caller's address cannot be bound, it sees the node's.
     fn source_for(&self, to: IpAddr, Source { addr: caller, .. }: Source) -> Option<IpAddr> {
         let fits = |source: &IpAddr| *source != LOCALHOST && source.is_ipv4() == to.is_ipv4();
         if !self.is_pod_address(to) {
@@ -130,7 +130,7 @@ async fn connect(to: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream
     Ok(stream)
 }
 
-/// A socket that sends to `to`, from an address if one is given.
+/// A socket connected to `to`, and bound to `source` if given.
 pub(crate) async fn connected(source: Option<IpAddr>, to: SocketAddr) -> io::Result<UdpSocket> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((source.unwrap_or(any), 0)).await?;

@@ -18,13 +18,13 @@ use super::remote::Pool;
 use crate::balance::State;
 use crate::facts::Locality;
 
-/// The first ejection lasts this long; each further failure in a row doubles it.
+/// The duration of the first ejection; each consecutive failure doubles it.
 const FIRST_EJECTION: Duration = Duration::from_millis(500);
 
-/// No ejection lasts longer, so that an endpoint that is well again is soon found.
+/// The longest ejection, so that a recovered endpoint is soon used again.
 const LONGEST_EJECTION: Duration = Duration::from_secs(30);
 
-/// Milliseconds since the proxy was made; never 0, which stands for "not ejected".
+/// Milliseconds since the proxy was created; never 0, which means "not ejected".
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock(Instant);
 
@@ -43,16 +43,16 @@ impl Clock {
 pub(crate) struct Endpoint {
     pub(crate) addr: SocketAddr,
     pub(crate) place: Locality,
-    /// Who answers in process, if anyone.
+    /// The in-process handler's slot, which may be empty.
     pub(crate) slot: Arc<Slot>,
-    /// Connections to it that wait for a request.
+    /// Its idle connections.
     pub(crate) pool: Pool,
-    /// Its node, another one, has said that it is a `wasi:http` handler.
+    /// It is on another node, which has reported that it is a `wasi:http` handler.
     is_remote_handler: AtomicBool,
     in_flight: AtomicU32,
     failures: AtomicU32,
     ejected_until_ms: AtomicU64,
-    /// Until then it gets no traffic through a Service, because its Deployment is scaling to zero.
+    /// Until this time it gets no traffic through a Service, because its Deployment is scaling to zero.
     retired_until_ms: AtomicU64,
     was_reached: AtomicBool,
 }
@@ -79,7 +79,7 @@ impl Endpoint {
         InFlight(Arc::clone(self))
     }
 
-    /// What the balancer needs to know. The clock is read only where something was ejected.
+    /// Its state for the balancer. The clock is read only if it was ejected or retired.
     pub(crate) fn state(&self, now_ms: impl Fn() -> u64) -> State {
         let retired_until = self.retired_until_ms.load(Ordering::SeqCst);
         if self.is_silent() || (retired_until != 0 && now_ms() < retired_until) {
@@ -93,35 +93,35 @@ impl Endpoint {
         }
     }
 
-    /// Keeps traffic away from it until then; 0 ends that.
+    /// Excludes it from balancing until `until_ms`; 0 cancels that.
     pub(crate) fn retire(&self, until_ms: u64) {
         self.retired_until_ms.store(until_ms, Ordering::SeqCst);
     }
 
-    /// Whether it has taken traffic and may take more, as opposed to starting or stopping.
+    /// Whether it has served traffic and can serve more, as opposed to starting or stopping.
     pub(crate) fn is_serving(&self, now_ms: impl Fn() -> u64) -> bool {
         self.was_reached.load(Ordering::Relaxed) && self.state(now_ms) != State::Unusable
     }
 
-    /// Whether it is a pod of this node that answers nobody: it is starting or gone. Its address must not be tried
-    /// over TCP, where a listener about to close could take the request and lose it, or another program answer.
+    /// Whether it is a pod of this node that serves nothing, because it is starting or gone. Its address must not be
+    /// tried over TCP, where a closing listener could accept the request and lose it, or another program could respond.
     pub(crate) fn is_silent(&self) -> bool {
         let slot = &self.slot;
         self.place == Locality::Here && !slot.is_registered() && !slot.is_housed() && !slot.is_listening()
     }
 
-    /// Whether it is reached over TCP: it is on another node, or has a network or a socket of its own on this one.
+    /// Whether it is reached over TCP: it is on another node, or has its own network namespace or socket on this one.
     pub(crate) fn is_connected_to(&self) -> bool {
         self.place != Locality::Here || self.slot.is_housed() || self.slot.is_claimed()
     }
 
-    /// Whether something in this process answers its requests.
+    /// Whether an in-process handler serves its requests.
     pub(crate) fn answers_in_process(&self) -> bool {
         self.slot.is_registered()
     }
 
-    /// Whether a request to it is a call in this process. It is also one if nobody answers any more, as may have come about
-    /// since the endpoint was chosen.
+    /// Whether a request to it is an in-process call. Also true if it serves nothing, which may have become the case
+    /// since it was picked.
     pub(crate) fn is_called_in_process(&self) -> bool {
         self.answers_in_process() || !self.is_connected_to() || self.is_silent()
     }
@@ -135,13 +135,13 @@ impl Endpoint {
         self.is_remote_handler.store(is_handler, Ordering::Relaxed);
     }
 
-    /// Notes that the endpoint could not be reached: it is left alone for a while.
+    /// Records that the endpoint could not be reached, which ejects it for a while.
     pub(crate) fn failed(&self, now_ms: u64) {
         let failures = self.failures.fetch_add(1, Ordering::Relaxed);
         self.ejected_until_ms.store(now_ms + ejection(failures), Ordering::Relaxed);
     }
 
-    /// Notes that the endpoint was reached.
+    /// Records that the endpoint was reached.
     pub(crate) fn reached(&self) {
         if !self.was_reached.load(Ordering::Relaxed) {
             self.was_reached.store(true, Ordering::Relaxed);
@@ -152,7 +152,7 @@ impl Endpoint {
         }
     }
 
-    /// Requests and connections it has now.
+    /// The number of its requests and connections in flight.
     #[cfg(test)]
     pub(crate) fn in_flight(&self) -> u32 {
         self.in_flight.load(Ordering::Relaxed)
@@ -165,12 +165,12 @@ impl fmt::Debug for Endpoint {
     }
 }
 
-/// How long an endpoint is left alone after this many earlier failures in a row, in milliseconds.
+/// The duration of an ejection after this many earlier consecutive failures, in milliseconds.
 fn ejection(failures: u32) -> u64 {
     backoff::exponential(FIRST_EJECTION, LONGEST_EJECTION, failures.saturating_add(1)).as_millis() as u64
 }
 
-/// A request or connection an endpoint has.
+/// Counts one request or connection of an endpoint, until dropped.
 pub(crate) struct InFlight(Arc<Endpoint>);
 
 impl InFlight {
@@ -185,8 +185,8 @@ impl Drop for InFlight {
     }
 }
 
-/// All endpoints that a route names, by address and whether it is here: one address is not in two places for longer
-/// than news of a move takes.
+/// All endpoints that routes refer to, keyed by address and by whether they are on this node. An address has both
+/// entries only while a move propagates.
 pub(crate) struct Endpoints {
     local: LocalPods,
     known: Mutex<HashMap<(SocketAddr, bool), Weak<Endpoint>>>,
@@ -197,7 +197,7 @@ impl Endpoints {
         Endpoints { local, known: Mutex::default() }
     }
 
-    /// The endpoint of this address; the same one as long as anybody holds it.
+    /// The endpoint of this address. Returns the same instance as long as a reference to it exists.
     pub(crate) fn intern(&self, addr: SocketAddr, place: Locality) -> Arc<Endpoint> {
         let mut known = self.known();
         let key = (addr, place == Locality::Here);
@@ -215,7 +215,7 @@ impl Endpoints {
         [true, false].iter().find_map(|is_here| known.get(&(addr, *is_here))?.upgrade())
     }
 
-    /// Forgets endpoints that no route names any more, and closes connections that nobody used for `idle`.
+    /// Removes endpoints that no route refers to, and closes connections that have been unused for `idle`.
     pub(crate) fn sweep(&self, idle: Duration) {
         self.known().retain(|_, endpoint| {
             endpoint.upgrade().is_some_and(|endpoint| {

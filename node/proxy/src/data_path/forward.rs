@@ -25,12 +25,12 @@ use super::{DataPath, Source};
 use crate::facts::Policy;
 use crate::headers::{is_grpc, strip_response};
 
-/// Endpoints tried for one request before the client hears of it.
+/// Endpoints tried for one request before it waits for new routes or fails.
 const MAX_ATTEMPTS: usize = 3;
 
-/// Why an attempt gave no answer.
+/// Why an attempt produced no response.
 enum AttemptError {
-    /// The endpoint is gone or refuses; another, or the same a moment later, may take it.
+    /// The endpoint is gone or refused the request; another endpoint, or a later retry, may accept it.
     Refused,
     /// No connection could be made.
     Connect(ConnectError),
@@ -38,12 +38,12 @@ enum AttemptError {
 
 enum Outcome {
     Answered(Response<ResponseBody>),
-    /// The request is whole, and may be tried elsewhere.
+    /// The request is intact, and may be retried elsewhere.
     Unsent(Request<Body>, AttemptError),
 }
 
 impl DataPath {
-    /// Has an endpoint of the route answer a request without hop-by-hop headers, and counts the response for `client`.
+    /// Forwards a request without hop-by-hop headers to an endpoint of the route, and counts the response for `client`.
     pub(crate) async fn forward(
         &self,
         mut route: Route,
@@ -127,7 +127,7 @@ impl DataPath {
         Box::pin(self.call_remote(endpoint, route.port.wire(), about, caller, request)).await
     }
 
-    /// One request to one pod, whatever Services there are.
+    /// Sends one request directly to a pod, bypassing Services.
     pub(crate) async fn call_pod(
         &self,
         endpoint: &Arc<Endpoint>,
@@ -155,7 +155,7 @@ impl DataPath {
         response
     }
 
-    /// One request from another node to a handler of this one. None if the handler did not take it.
+    /// Passes a request from another node to a local handler. None if the handler did not accept it.
     pub(crate) async fn call_handler(
         &self,
         endpoint: &Arc<Endpoint>,
@@ -223,7 +223,7 @@ impl DataPath {
                 Outcome::Answered(response)
             }
             Err(Failed::Connect(request, ConnectError::Unavailable)) => {
-                // What takes the port next may not be a handler.
+                // The next owner of the port may not be a handler.
                 endpoint.set_remote_handler(false);
                 Outcome::Unsent(*request, AttemptError::Refused)
             }
@@ -244,7 +244,7 @@ impl DataPath {
         }
     }
 
-    /// Sends over a connection to the pod, or as a request on the link once its node has said that it is a handler.
+    /// Sends over a connection to the pod, or as a request on the link once its node has reported that it is a handler.
     async fn send(
         &self,
         endpoint: &Arc<Endpoint>,
@@ -277,7 +277,7 @@ impl DataPath {
     }
 }
 
-/// Whether waiting may help: there are endpoints, and not just some that cannot be connected to.
+/// Whether waiting may help: there are endpoints, and not only ones that fail to connect.
 fn may_hold(route: &Route, setback: &AttemptError) -> bool {
     let endpoints = &route.backends().endpoints;
     match setback {
@@ -286,7 +286,7 @@ fn may_hold(route: &Route, setback: &AttemptError) -> bool {
     }
 }
 
-/// What an error is about, as its text names it.
+/// The subject named in an error message.
 #[derive(Clone, Copy)]
 enum ErrorSubject<'a> {
     Service(&'a Route, &'a Endpoint),
@@ -304,7 +304,7 @@ impl fmt::Display for ErrorSubject<'_> {
     }
 }
 
-/// The answer for a call that gave none. What a guest trapped on is for its log, not for its clients.
+/// The response for a failed call. The details of a trap go to the guest's log, not to its clients.
 fn failed_call(about: ErrorSubject<'_>, error: &CallError) -> Response<ResponseBody> {
     let (status, what) = match error {
         CallError::Refused(_) | CallError::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "is unavailable"),
@@ -339,7 +339,7 @@ fn no_connection(about: &str, error: &ConnectError) -> Response<ResponseBody> {
     }
 }
 
-/// The answer where no endpoint took the request.
+/// The response when no endpoint accepted the request.
 fn no_endpoint(route: &Route, setback: &AttemptError) -> Response<ResponseBody> {
     let service = &route.port.service;
     let backends = route.backends();

@@ -29,7 +29,7 @@ use self::head::Head;
 use self::upload::Upload;
 use crate::interim;
 
-/// Each read has at least this much room, and an idle connection no larger buffers than twice this.
+/// The minimum buffer size of a read. An idle connection keeps buffers of at most twice this size.
 const SMALL_BUFFER: usize = 4 * 1024;
 /// The read buffer grows to this while reads fill it.
 const LARGE_BUFFER: usize = 256 * 1024;
@@ -37,7 +37,7 @@ const LARGE_BUFFER: usize = 256 * 1024;
 /// Why there is no response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// The connection ended before the first byte of a response, as one does that the server had closed while idle.
+    /// The connection ended before the first byte of a response, as happens when the server has closed it while idle.
     #[error("the connection was closed")]
     Closed,
     #[error(transparent)]
@@ -70,7 +70,7 @@ pub(crate) struct Connection {
     stream: Stream,
     /// Received and not yet parsed.
     unread: Bytes,
-    /// Where the next read goes. It holds bytes only while a read that is to complete them is pending.
+    /// The buffer of the next read. It holds unparsed bytes only while a read that will extend them is pending.
     spare: BytesMut,
     read_size: usize,
     output: BytesMut,
@@ -82,8 +82,8 @@ impl Connection {
         Box::new(Connection { stream, unread, spare, read_size: SMALL_BUFFER, output })
     }
 
-    /// Whether an idle connection can take a request: the server has neither closed it nor sent anything. Makes no
-    /// system call while the socket has had no event.
+    /// Whether an idle connection can be reused: the server has neither closed it nor sent anything. Makes no system
+    /// call while the socket has had no event.
     pub(crate) fn is_usable(&mut self) -> bool {
         self.poll_fill(&mut Context::from_waker(Waker::noop())).is_pending()
     }
@@ -100,7 +100,7 @@ impl Connection {
         Poll::Ready(Ok(length))
     }
 
-    /// Frees what a large message has made the buffers grow to.
+    /// Frees buffers that a large message has grown.
     fn shrink(&mut self) {
         self.unread = Bytes::new();
         if self.read_size > SMALL_BUFFER {

@@ -1,4 +1,4 @@
-//! Asks the policy enforcer before traffic goes to an endpoint.
+//! Checks traffic with the policy enforcer before it goes to an endpoint.
 //!
 //! Traffic for a pod of another node is checked there, when the link delivers it.
 
@@ -13,7 +13,7 @@ use nix::sys::socket::SockaddrStorage;
 use super::{DataPath, Source};
 use crate::facts::{Locality, ServiceName};
 
-/// Whether this machine has an address. Listing its interfaces is too slow to do for each datagram.
+/// Caches whether an address belongs to this machine. Listing the interfaces is too slow to do for each datagram.
 static OWN_ADDRESSES: LazyLock<Cache<IpAddr, bool>> =
     LazyLock::new(|| Cache::builder().max_capacity(4096).time_to_live(Duration::from_secs(1)).build());
 
@@ -43,7 +43,7 @@ impl DataPath {
             return if is_node { Ok(()) } else { self.policy.check(attempt) };
         }
         if place == Locality::Here {
-            // A host port of a `wasi:http` pod, or nothing that would be connected to.
+            // Either a host port of a `wasi:http` pod, or an address that will not be dialled.
             let uid = self.local.slot(addr).registered().as_ref().map(|local| local.pod.uid.clone());
             if let Some(to) = uid.and_then(|uid| self.policy.behind_host_port(&uid, addr.port())) {
                 return self.policy.check(Attempt { to, ..attempt });
@@ -66,14 +66,14 @@ impl DataPath {
         }
     }
 
-    /// Applies to an endpoint that is not a pod the limits of its Service's namespace, or else of the caller's.
+    /// Checks an endpoint that is not a pod against the limits of its Service's namespace, or else of the caller's.
     fn limit_endpoint(&self, attempt: Attempt<'_>, service: Option<&ServiceName>) -> Result<(), Denied> {
         match (service, attempt.from) {
             (Some(service), _) if is_api_service(&service.namespace, &service.name) => Ok(()),
             (Some(service), _) => self
                 .within_limits(&service.namespace, attempt.to)
                 .inspect_err(|denied| self.policy.count(&service.namespace, *denied)),
-            // An address does not open to a limited pod just because some Service names it.
+            // A restricted pod does not gain access to an address just because some Service lists it.
             (None, Origin::Pod(addr)) => self
                 .within_limits(&self.policy.namespace(addr).unwrap_or_default(), attempt.to)
                 .inspect_err(|denied| self.policy.record(attempt, *denied)),
@@ -130,7 +130,7 @@ impl DataPath {
     }
 }
 
-/// True if the kernel cannot be asked.
+/// True if the kernel cannot be queried.
 fn is_own(addr: IpAddr) -> bool {
     let ip = |own: SockaddrStorage| {
         let v4 = own.as_sockaddr_in().map(|own| IpAddr::V4(own.ip()));

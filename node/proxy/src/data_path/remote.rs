@@ -25,11 +25,11 @@ use super::{DataPath, Source};
 use crate::headers::{ask_for_trailers, drop_repeated_host, keep_body_of_get, to_origin_form};
 use crate::spawn::Spawn;
 
-/// Connections an endpoint keeps idle; beyond, the oldest is closed. A caller with more requests at once than this opens
-/// some anew.
+/// Maximum idle connections per endpoint; beyond that, the oldest is closed. A caller with more concurrent requests
+/// than this has to open new ones.
 const MAX_IDLE: usize = 128;
 
-/// How requests travel over a connection.
+/// The HTTP version of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wire {
     Http1,
@@ -37,7 +37,7 @@ pub(crate) enum Wire {
     Http2,
 }
 
-/// The idle connections to one endpoint. Those of HTTP/2 stay here while they are used.
+/// The idle connections to one endpoint. HTTP/2 connections stay in the pool while in use.
 #[derive(Default)]
 pub(crate) struct Pool {
     http1: IdleList<Box<Connection>>,
@@ -58,7 +58,7 @@ struct Idle<C> {
 pub(crate) enum Failed {
     /// No connection: nothing was sent.
     Connect(Box<Request<Body>>, ConnectError),
-    /// The connection ended early: what was sent may have been acted on.
+    /// The connection ended early; the request may have been processed.
     Lost(BoxError),
 }
 
@@ -78,13 +78,13 @@ pub(crate) enum ConnectError {
     Unavailable,
     #[error("the pod accepts only HTTP requests")]
     HttpOnly,
-    /// By the endpoint's node.
+    /// Denied by the endpoint's node.
     #[error("{0}")]
     Denied(isopod_node_policy::Denied),
 }
 
 impl ConnectError {
-    /// Whether it counts against the endpoint's health. That of its node is tracked by the link.
+    /// Whether it counts against the endpoint's health. The link tracks the health of its node.
     pub(crate) fn ejects(&self) -> bool {
         matches!(self, ConnectError::Timeout | ConnectError::Io(_) | ConnectError::Handshake(_))
     }
@@ -117,7 +117,7 @@ impl<C> IdleList<C> {
 }
 
 impl Pool {
-    /// Closes what the server has closed, and what nobody has used since a call that was at least `unused` ago.
+    /// Drops connections that the server has closed, and those unused since a call at least `unused` ago.
     pub(crate) fn close_idle(&self, unused: Duration) {
         self.http1.sweep(unused, |connection| connection.is_usable());
         self.http2.sweep(unused, |sender| !sender.is_closed());
@@ -237,7 +237,7 @@ impl DataPath {
     }
 }
 
-/// Whether a used connection ended as one does that the server had closed already.
+/// Whether the error indicates that the server had already closed a reused connection.
 fn is_closed_by_server(error: &hyper::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionReset};
     let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<io::Error>());

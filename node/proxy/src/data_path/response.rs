@@ -16,7 +16,7 @@ use super::endpoint::InFlight;
 use super::remote::Received;
 use crate::metrics::Active;
 
-/// The body of a response. It holds what the request occupies until it is dropped.
+/// The body of a response. It holds the request's counters and records until it is dropped.
 pub struct ResponseBody {
     content: Content,
     active: Option<Active>,
@@ -35,7 +35,7 @@ enum Content {
 pub(crate) struct OpenRequests(Arc<AtomicU32>);
 
 impl OpenRequests {
-    /// One more, until dropped.
+    /// Increments the count until dropped.
     pub(crate) fn new(count: Arc<AtomicU32>) -> OpenRequests {
         count.fetch_add(1, Ordering::Relaxed);
         OpenRequests(count)
@@ -53,7 +53,7 @@ impl ResponseBody {
         ResponseBody { content, active: None, open: None, records: Vec::new() }
     }
 
-    /// Any body.
+    /// Wraps any body.
     pub fn boxed(body: Body) -> ResponseBody {
         ResponseBody::new(Content::Boxed { body, _in_flight: None })
     }
@@ -85,7 +85,7 @@ impl From<Body> for ResponseBody {
     }
 }
 
-/// Notes a response in the record of its request, which then ends with the response's body.
+/// Adds a response to its request's record, which then ends with the response's body.
 pub(crate) fn attach(record: Option<Box<Record>>, response: &mut Response<ResponseBody>) {
     if let Some(mut record) = record {
         record.responded(response);
@@ -93,7 +93,7 @@ pub(crate) fn attach(record: Option<Box<Record>>, response: &mut Response<Respon
     }
 }
 
-/// A response of the proxy itself: one line that says what is wrong.
+/// A response from the proxy itself: a one-line error message.
 pub fn text(status: StatusCode, mut line: String) -> Response<ResponseBody> {
     line.push('\n');
     let mut response = Response::new(ResponseBody::new(Content::Text(Some(line.into()))));

@@ -13,7 +13,7 @@ use crate::facts::{Addressing, Affinity, AppProtocol, Locality, Policy, ServiceN
 use crate::metrics::ServiceStats;
 use crate::names::{Directory, spelled_address};
 
-/// Everything the proxy knows of where requests go.
+/// The proxy's routing table.
 #[derive(Default, Clone)]
 pub(crate) struct Routes {
     by_addr: imbl::HashMap<SocketAddr, Route>,
@@ -29,13 +29,13 @@ pub(crate) struct Routes {
 struct Derived {
     /// The ports of load balancers, at the node's address.
     balanced: HashMap<SocketAddr, Route>,
-    /// Where Services take datagrams.
+    /// The UDP addresses of Services.
     datagrams: HashMap<SocketAddr, (Arc<DatagramRoute>, Side)>,
-    /// The pods behind them, by address and port.
+    /// Their endpoints, by address and port.
     takers: HashMap<SocketAddr, Locality>,
 }
 
-/// A Service's port, as seen by who calls it.
+/// A Service's port, and the side from which it is called.
 #[derive(Debug, Clone)]
 pub(crate) struct Route {
     pub(crate) port: Arc<PortRoute>,
@@ -60,9 +60,9 @@ pub(crate) struct ServiceRoute {
     /// Its ports are open at the node's address too.
     pub(crate) is_balanced: bool,
     pub(crate) ports: Vec<Arc<PortRoute>>,
-    /// Its ports of protocol UDP.
+    /// Its UDP ports.
     pub(crate) datagrams: Vec<Arc<DatagramRoute>>,
-    /// Its pods as names see them: those that are ready, or published before they are.
+    /// The pods that DNS returns: those that are ready, or published before they are.
     pub(crate) hosts: Vec<Host>,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Host {
     pub(crate) hostname: Option<Box<str>>,
 }
 
-/// One port of a Service, and who serves it.
+/// One port of a Service, and its endpoints.
 #[derive(Debug)]
 pub(crate) struct PortRoute {
     pub(crate) service: Arc<ServiceName>,
@@ -89,7 +89,7 @@ pub(crate) struct PortRoute {
     pub(crate) outside: Backends,
 }
 
-/// One port of a Service that takes datagrams, and the pods that do.
+/// One UDP port of a Service, and its endpoints.
 #[derive(Debug)]
 pub(crate) struct DatagramRoute {
     pub(crate) service: Arc<ServiceName>,
@@ -101,17 +101,17 @@ pub(crate) struct DatagramRoute {
     pub(crate) outside: UdpBackends,
 }
 
-/// Where datagrams go, in the order of the addresses.
+/// The endpoints of a UDP port, sorted by address.
 pub(crate) type UdpBackends = Arc<[(SocketAddr, Locality)]>;
 
 /// The endpoints that new requests go to.
 #[derive(Debug, Clone)]
 pub(crate) struct Backends {
-    /// The preferred ones first, then in the order of their addresses.
+    /// The preferred ones first, then sorted by address.
     pub(crate) endpoints: Arc<[Arc<Endpoint>]>,
-    /// How many of the first are preferred for being on this node, and for being in its zone.
+    /// The lengths of the preferred prefixes: endpoints on this node, and endpoints in its zone.
     pub(crate) preferred: [usize; 2],
-    /// How many endpoints there are in all, ready or not, here or not.
+    /// The total number of endpoints, including unready and remote ones.
     pub(crate) of: usize,
     pub(crate) policy: Policy,
 }
@@ -171,7 +171,7 @@ impl Routes {
                 }
             }
         }
-        // A load balancer gets the ports that are free. One with the API's port would cut pods off from the API.
+        // A load balancer gets only free ports. Taking the API's port would cut pods off from the API.
         let mut taken: HashSet<_> =
             self.contributors.values().flat_map(|service| service.tcp_at(node)).collect();
         for service in
@@ -193,7 +193,7 @@ impl Routes {
         derived
     }
 
-    /// The route that an address stands for.
+    /// The route of an address.
     pub(crate) fn by_addr(&self, addr: SocketAddr) -> Option<&Route> {
         self.by_addr.get(&addr).or_else(|| self.derived.balanced.get(&addr))
     }
@@ -204,18 +204,18 @@ impl Routes {
         self.by_addr.iter().map(|(addr, route)| (*addr, route))
     }
 
-    /// Where datagrams to this address go, if a Service has it.
+    /// The endpoints for datagrams to this address, if a Service has it.
     pub(crate) fn takers(&self, addr: SocketAddr) -> Option<(&UdpBackends, &DatagramRoute)> {
         let (port, side) = self.derived.datagrams.get(&addr)?;
         Some((if *side == Side::Inside { &port.inside } else { &port.outside }, port))
     }
 
-    /// Every address at which a Service takes datagrams.
+    /// All UDP addresses of Services.
     pub(crate) fn datagrams(&self) -> impl Iterator<Item = (SocketAddr, &DatagramRoute, Side)> {
         self.derived.datagrams.iter().map(|(addr, (port, side))| (*addr, &**port, *side))
     }
 
-    /// Where the pod is that takes datagrams at this address, if one of a Service does.
+    /// The location of the UDP endpoint with this address, if it belongs to a Service.
     pub(crate) fn taker(&self, addr: SocketAddr) -> Option<Locality> {
         self.derived.takers.get(&addr).copied()
     }
@@ -247,7 +247,7 @@ impl Directory for Routes {
 
     fn host(&self, service: &Arc<ServiceRoute>, hostname: &str) -> Option<IpAddr> {
         let named = service.hosts.iter().find(|host| host.hostname.as_deref() == Some(hostname));
-        // Those without a name have that of their address.
+        // A pod without a hostname is named after its address.
         let spelled = || service.hosts.iter().find(|host| Some(host.addr) == spelled_address(hostname));
         named.or_else(spelled).map(|host| host.addr)
     }
@@ -259,7 +259,7 @@ impl ServiceRoute {
         self.ports.iter().find(|known| known.port == port)
     }
 
-    /// What its name resolves to: its own addresses, or those of its pods.
+    /// The addresses that its name resolves to: its own, or those of its pods.
     pub(crate) fn resolved(&self) -> Vec<IpAddr> {
         match &self.reach {
             Addressing::Addresses(addrs) => addrs.clone(),
@@ -267,7 +267,7 @@ impl ServiceRoute {
         }
     }
 
-    /// Its port for people who name none: the one called or said to be HTTP, else the first.
+    /// Its default port: the one named `http` or declared as HTTP, else the first.
     pub(crate) fn main_port(&self) -> Option<&Arc<PortRoute>> {
         let http =
             |port: &&Arc<PortRoute>| &*port.name == "http" || matches!(port.protocol, AppProtocol::Http);
@@ -294,7 +294,7 @@ impl ServiceRoute {
 }
 
 impl Addressing {
-    /// The addresses of a port: its number at the Service's own, and its node port.
+    /// The addresses of a port: the Service's own addresses with its number, and its node port.
     fn addresses(
         &self,
         port: u16,
@@ -327,7 +327,7 @@ impl PortRoute {
         self.wake_timeout.is_some() && self.inside.endpoints.is_empty()
     }
 
-    /// Whether pods serve it at this port of theirs.
+    /// Whether any of its endpoints uses this target port.
     pub(crate) fn is_served_at(&self, port: u16) -> bool {
         self.inside.endpoints.iter().any(|endpoint| endpoint.addr.port() == port)
     }

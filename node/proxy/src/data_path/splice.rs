@@ -17,7 +17,7 @@ use crate::metrics::Active;
 /// Endpoints tried before the client's connection is closed.
 const MAX_ATTEMPTS: usize = 3;
 
-/// How long a connection goes on once its listener is gone.
+/// How long a connection may continue after its listener is closed.
 const GRACE: Duration = Duration::from_secs(30);
 
 /// Runs a relay to its end, or until some time after `stop`.
@@ -25,7 +25,7 @@ pub(crate) async fn until_stopped<E: std::fmt::Display>(
     relay: impl Future<Output = Result<(), E>>,
     stop: CancellationToken,
 ) {
-    // Dropping it closes both connections, which is what an end by force means.
+    // Dropping the relay closes both connections, which forces the end.
     tokio::select! {
         ended = relay => {
             if let Err(error) = ended {
@@ -36,12 +36,12 @@ pub(crate) async fn until_stopped<E: std::fmt::Display>(
     }
 }
 
-/// What connecting to a Service found.
+/// The result of connecting to a Service.
 pub(crate) enum Backend {
     Socket(Stream, (InFlight, Active)),
     /// A `wasi:http` handler: the connection is to be served as HTTP.
     Handler,
-    /// The Service is at zero and got no pod, for this reason.
+    /// The Service is scaled to zero and got no pod, for this reason.
     NotWoken(String),
     Denied(Denied),
     None,

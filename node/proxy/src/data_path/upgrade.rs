@@ -25,7 +25,7 @@ pub(crate) struct Switched {
     client: OnUpgrade,
     pod: OnUpgrade,
     _in_flight: Arc<InFlight>,
-    /// Keeps the Service from counting as idle.
+    /// Prevents the Service from counting as idle.
     pub(super) _active: Option<Arc<Active>>,
 }
 
@@ -39,7 +39,7 @@ impl Switched {
 }
 
 impl DataPath {
-    /// Sends the request on a connection of its own.
+    /// Sends the request on a dedicated connection.
     pub(crate) async fn upgrade(
         &self,
         endpoint: &Arc<Endpoint>,

@@ -1,7 +1,7 @@
-//! Holds requests and connections that no endpoint can take yet.
+//! Holds requests and connections that no endpoint can accept yet.
 //!
 //! Any Service gets a short wait, for routes that are about to change. One whose Deployment scales to zero gets a long
-//! one, in a bounded queue that the leader polls to learn what to scale up.
+//! wait, in a bounded queue that the leader polls to decide what to scale up.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -16,19 +16,19 @@ use super::DataPath;
 use super::routes::Route;
 use crate::facts::ServiceName;
 
-/// The short wait: longer than a change of routes takes to arrive, shorter than a client's patience.
+/// The short wait: longer than a route change takes to arrive, shorter than a client's timeout.
 const LONGEST_HOLD: Duration = Duration::from_secs(1);
 
-/// How often a waiting request retries, besides at each change of the routes: a container that starts to listen changes
-/// no route. The interval grows with the wait.
+/// How often a waiting request retries, in addition to each route change: a container that starts to listen changes no
+/// route. The interval grows with the wait.
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(500);
 
-/// Requests and connections that wait for one Service, and for all Services of a node.
+/// Maximum waiting requests and connections, per Service and per node.
 pub(crate) const QUEUE_PER_SERVICE: usize = if cfg!(test) { 8 } else { 1024 };
 const QUEUE_PER_NODE: usize = 4096;
 
-/// While requests wait, the leader is reminded this often.
+/// While requests are waiting, the leader's long poll returns at least this often.
 const REMINDER: Duration = Duration::from_secs(1);
 
 /// The requests that wait for a scale-up from zero.
@@ -55,7 +55,7 @@ impl WakeQueue {
         self.version.send_modify(|version| *version += 1);
     }
 
-    /// The Services that are wanted, once that differs from version `after` or some time has passed.
+    /// The Services that have waiting requests. Returns once the version differs from `after`, or after a timeout.
     pub(crate) async fn demand(&self, after: Option<u64>) -> Demand {
         let mut versions = self.version.subscribe();
         let wait = if self.state().total > 0 { REMINDER } else { DEMAND_WAIT };
@@ -147,8 +147,8 @@ pub(crate) struct Wait<'a> {
 }
 
 impl<'a> Wait<'a> {
-    /// Waits until it is worth trying again, and returns the route as it is then. None if waiting longer cannot help.
-    /// `may_hold` says whether the last failure deserves the short wait.
+    /// Waits until a retry is worthwhile, and returns the then current route. None if waiting longer cannot help.
+    /// `may_hold` says whether the last failure qualifies for the short wait.
     pub(crate) async fn next(
         &mut self,
         path: &'a DataPath,

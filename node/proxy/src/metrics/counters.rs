@@ -14,7 +14,7 @@ const COMMON_CODES: [u16; 24] = [
     502, 503, 504,
 ];
 
-/// Calling workloads that are told apart for one Service.
+/// Maximum calling workloads that are counted separately per Service.
 pub(super) const WORKLOADS: usize = 28;
 
 /// Responses by status code.
@@ -76,7 +76,7 @@ impl Latencies {
     }
 }
 
-/// What is in flight.
+/// The requests and connections in flight.
 #[derive(Default)]
 pub(super) struct Load {
     /// The number in flight in the low bits; above them, the sum of end times minus the sum of start times. One word, so
@@ -88,7 +88,8 @@ pub(super) struct Load {
 const COUNT_BITS: u32 = u64::BITS - BUSY_MODULUS.trailing_zeros();
 
 impl Load {
-    /// Sequentially consistent: either a request sees that its endpoint is retired, or whoever retires it sees the request.
+    /// Sequentially consistent: either a request sees that its endpoint is retired, or the retiring task sees the
+    /// request.
     pub(super) fn enter(&self, now: u64) {
         self.packed.fetch_add(1_u64.wrapping_sub(now << COUNT_BITS), SeqCst);
     }

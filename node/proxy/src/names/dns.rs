@@ -3,22 +3,22 @@
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::Record;
 
-/// The longest answer in one datagram, for clients that take more than the 512 bytes of RFC 1035: larger ones may be lost on
-/// their way (as of the DNS flag day of 2020).
+/// The maximum size of a UDP response, for clients that accept more than the 512 bytes of RFC 1035. Larger ones may be
+/// lost in transit (DNS Flag Day 2020).
 const DATAGRAM_BYTES: u16 = 1232;
 
-/// What there is to say to a question.
+/// The contents of a DNS response.
 #[derive(Debug, Default)]
 pub(crate) struct Answer {
     pub(crate) code: ResponseCode,
     pub(crate) records: Vec<Record>,
     /// The SOA record of a negative answer, which lets clients cache it (RFC 2308).
     pub(crate) soa: Option<Box<Record>>,
-    /// What who asked will ask next.
+    /// Records that the client will probably query next.
     pub(crate) additionals: Vec<Record>,
 }
 
-/// How a packet came, and its answer goes.
+/// The transport of a query and its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transport {
     Datagram,
@@ -26,18 +26,18 @@ pub(crate) enum Transport {
 }
 
 impl Answer {
-    /// A temporary failure, after which clients ask again.
+    /// A temporary failure, after which clients retry.
     pub(crate) fn server_failure() -> Answer {
         Answer { code: ResponseCode::ServFail, ..Answer::default() }
     }
 
-    /// That the name does not exist.
+    /// NXDOMAIN.
     pub(crate) fn no_such_name() -> Answer {
         Answer { code: ResponseCode::NXDomain, ..Answer::default() }
     }
 }
 
-/// The answer to a packet; `None` for what is no question at all.
+/// The response to a packet; `None` if the packet is not a query.
 pub(crate) async fn answer<F: Future<Output = Answer>>(
     packet: &[u8],
     transport: Transport,
@@ -45,7 +45,7 @@ pub(crate) async fn answer<F: Future<Output = Answer>>(
 ) -> Option<Vec<u8>> {
     const IS_ANSWER: u8 = 0x80;
     let id = u16::from_be_bytes([*packet.first()?, *packet.get(1)?]);
-    // An answer must not be answered, or two servers could keep each other busy.
+    // Never respond to a response, or two servers could loop forever.
     if packet.get(2)? & IS_ANSWER != 0 {
         return None;
     }
@@ -82,7 +82,7 @@ pub(crate) async fn answer<F: Future<Output = Answer>>(
     within(reply, usize::from(room))
 }
 
-/// The reply with as many records as there is room for. Who misses some may ask again over a connection.
+/// Encodes the reply with as many records as fit. A client that gets a truncated reply may retry over TCP.
 fn within(mut reply: Message, room: usize) -> Option<Vec<u8>> {
     loop {
         let bytes = reply.to_vec().ok()?;
@@ -94,7 +94,7 @@ fn within(mut reply: Message, room: usize) -> Option<Vec<u8>> {
             let all = reply.answers.len();
             reply.answers.truncate((all * room / bytes.len()).min(all - 1));
         }
-        // They are extras.
+        // Additional records are optional.
         reply.additionals.clear();
     }
 }
@@ -113,7 +113,7 @@ mod tests {
         message
     }
 
-    /// As many addresses as the name says.
+    /// Responds with as many addresses as the name specifies.
     async fn known(query: Query) -> Answer {
         let name = query.name().clone();
         let Ok(count) = name.to_ascii().trim_end_matches('.').parse::<u8>() else {

@@ -37,7 +37,7 @@ fn found(name: &str, namespace: &str) -> String {
 #[test]
 fn names_resolve_as_under_kubernetes() {
     let table = [
-        // Unqualified names are of the caller's namespace.
+        // Unqualified names resolve in the caller's namespace.
         ("web", "shop", "shop/web"),
         ("web", "blog", "blog/web"),
         ("WEB", "shop", "shop/web"),
@@ -61,7 +61,7 @@ fn names_resolve_as_under_kubernetes() {
         ("127-42-0-5.shop.pod", "default", "127.42.0.5"),
         ("127-42-0-5.shop.pod.cluster.local", "default", "127.42.0.5"),
         ("127-42-0-500.shop.pod.cluster.local", "default", "no such name"),
-        // The world outside.
+        // External names.
         ("example.com", "shop", "foreign"),
         ("web.shop.example.com", "shop", "foreign"),
         ("a.b.c.d.e.f.g.h", "shop", "foreign"),
@@ -70,7 +70,7 @@ fn names_resolve_as_under_kubernetes() {
         ("", "shop", "foreign"),
         (".", "shop", "foreign"),
         ("web..shop", "shop", "foreign"),
-        // Questions for other records than addresses.
+        // Names of record types other than addresses.
         ("_http._tcp.web.shop.svc.cluster.local", "shop", "no such name"),
     ];
     for (name, namespace, expected) in table {

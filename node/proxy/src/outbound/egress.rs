@@ -37,48 +37,47 @@ use crate::names::dns::Answer;
 use crate::report::{Report, Reporter, Subject};
 use crate::spawn::Spawn;
 
-/// Time for the connection to a host that may be far away.
+/// Generous, because the host may be far away.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Idle time before the first TCP keepalive probe, and between probes. A pod's own keepalive ends at the node, and NAT
 /// gateways forget a silent connection after a few minutes.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// How long a name may take to be found.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Addresses whose names are remembered, and for how long: programs keep an address for as long as they run, and few for longer
-/// than this without a connection.
+/// Capacity and TTL of the cache of names by address. Programs may cache an address for their whole lifetime, but few
+/// for longer than this without a connection.
 const ADDRESSES: u64 = 4096;
 const REMEMBERED: Duration = Duration::from_secs(60 * 60);
-/// Names that one address may have at a time.
+/// Maximum names cached per address.
 const NAMES: usize = 64;
 
-/// Refusals that were told lately, and are not told again so soon: of so many pods, and of each so many hosts.
+/// Limits of the cache that suppresses repeated denial events: pods, hosts per pod, and TTL.
 const TOLD_PODS: u64 = 1024;
 const TOLD_HOSTS: usize = 16;
 const TELL_AGAIN: Duration = Duration::from_secs(10 * 60);
 
-/// Lookups, and sets of addresses with a connection pool of their own, that are kept; and for how long.
+/// Capacity and lifetimes of the caches of lookups, and of clients that are pinned to a set of addresses.
 const PINNED: u64 = 1024;
 const RESOLVED_TTL: Duration = Duration::from_secs(5);
 const PINNED_IDLE: Duration = Duration::from_secs(90);
 
-/// The client for the world outside, by the rules.
+/// The client for external hosts, which enforces the egress rules.
 pub(crate) struct EgressClient {
-    /// What all pods of the node may reach.
+    /// The destinations that all pods of the node may reach.
     pub(super) egress: Egress,
-    /// Knows the ceilings of namespaces.
+    /// Provides the egress ceilings of namespaces.
     policy: Enforcer,
-    /// The names that pods asked for, by the addresses they were told: where a rule allows a name, it allows those.
+    /// The names that pods resolved, by returned address. A rule that allows a name also allows its addresses.
     names: Cache<IpAddr, Arc<[Box<str>]>>,
-    /// Who is told of refusals, and the hosts that were told lately, by the uid of the pod.
+    /// Receives denials. The next field holds the recently reported hosts, by pod uid.
     reporter: OnceLock<Arc<dyn Reporter>>,
     told: Cache<String, Arc<[Box<str>]>>,
-    /// Asks for other records than addresses. Made for the first question, by the host's configuration.
+    /// Resolves record types other than addresses. Created on first use, from the host's configuration.
     resolver: OnceCell<TokioResolver>,
     spawn: Spawn,
-    /// Made for the first request that is allowed: it reads the host's root certificates.
+    /// Created for the first allowed request, because it reads the host's root certificates.
     clients: OnceLock<Clients>,
     trust: OnceLock<ClientConfig>,
     /// For pods whose destinations are checked by address: recent lookups, and clients that connect to given addresses.
@@ -112,10 +111,10 @@ impl EgressClient {
         }
     }
 
-    /// Fails unless the pod may reach this host: because a rule allows it, or because it is the address of a name that one allows.
+    /// Fails unless the pod may reach this host: a rule allows it, or it is the address of an allowed name.
     pub(crate) fn check(&self, from: &PodIdentity, host: &str, port: u16) -> Result<(), OutboundError> {
         if host.parse().is_ok_and(HostRoutes::cover) {
-            // A host program that listens on all addresses would answer.
+            // A host program that listens on the wildcard address would receive it.
             let source = "no pod or Service has this cluster address and port".into();
             return Err(OutboundError::Connect { host: format!("{host}:{port}"), source });
         }
@@ -134,15 +133,16 @@ impl EgressClient {
         }
     }
 
-    /// Renews what a DNS answer allowed this pod: like a connection, a UDP flow in use outlives that answer.
+    /// Renews the permission that a DNS response gave this pod: like a connection, an active UDP flow outlives that
+    /// response.
     pub(crate) fn renew(&self, from: &PodIdentity, addr: IpAddr) {
         let names = self.names.get(&addr).unwrap_or_default();
         names.iter().filter(|name| self.knows(from, name)).for_each(|name| self.remember(addr, name));
     }
 
-    /// From now on, refusals become events of their pods.
+    /// Reports subsequent denials as events of their pods.
     pub(crate) fn report_to(&self, reporter: Arc<dyn Reporter>) {
-        // There is one for the life of a proxy.
+        // A proxy has only one reporter.
         self.reporter.set(reporter).ok();
     }
 
@@ -165,7 +165,7 @@ impl EgressClient {
         }
     }
 
-    /// Whether the pod may know where this host is.
+    /// Whether the pod may resolve this host.
     fn knows(&self, from: &PodIdentity, host: &str) -> bool {
         (self.egress.knows(host) || from.egress.knows(host))
             && self.policy.is_below_ceiling(&from.namespace, host, None)
@@ -196,7 +196,7 @@ impl EgressClient {
         Some(addrs)
     }
 
-    /// [`Self::resolve`], in order and without a lookup for each request. The pod was [checked](Self::check).
+    /// [`Self::resolve`], sorted and cached. The pod must have been [checked](Self::check).
     pub(super) async fn resolve_cached(&self, from: &PodIdentity, host: &str) -> Vec<IpAddr> {
         if let Some(addrs) = self.resolved.get(host) {
             return addrs;
@@ -207,7 +207,8 @@ impl EgressClient {
         addrs
     }
 
-    /// What the world outside has of a name. Of its addresses those of IPv4, as pods with a network of their own reach no others.
+    /// The records of an external name. Addresses are limited to IPv4, because pods with their own network namespace
+    /// reach no others.
     pub(crate) async fn records(&self, from: &PodIdentity, name: &Name, kind: RecordType) -> Answer {
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, self.query(from, name, kind)).await;
         found.unwrap_or_else(|_| Answer::server_failure())
@@ -221,7 +222,7 @@ impl EgressClient {
         if wants_address && let Some(found) = self.resolve(from, host).await {
             return addresses(name, kind, found.into_iter().filter(IpAddr::is_ipv4).collect());
         }
-        // The name of an address is known by who may reach the address.
+        // A reverse lookup is allowed for pods that may reach the address.
         let subject =
             name.parse_arpa_name().map_or_else(|_| host.to_owned(), |range| range.addr().to_string());
         if !self.knows(from, &subject) {
@@ -233,7 +234,7 @@ impl EgressClient {
             Err(error) => Err(error),
         };
         match found {
-            // The failure was transient. These addresses have not been checked, so the client has to ask again.
+            // The failure was transient. These addresses have not been checked, so the client has to retry.
             Ok(_) if wants_address => Answer::server_failure(),
             Ok(found) => Answer { records: found.answers().to_vec(), ..Answer::default() },
             Err(error) if error.is_no_records_found() => {
@@ -251,14 +252,14 @@ impl EgressClient {
         let host = host.strip_suffix('.').unwrap_or(host);
         self.names.entry(addr).and_upsert_with(|before| {
             let before = before.map(moka::Entry::into_value).unwrap_or_default();
-            // The newest is the first.
+            // Newest first.
             let others = before.iter().filter(|name| ***name != *host).take(NAMES - 1).cloned();
             std::iter::once(host.into()).chain(others).collect()
         });
     }
 
-    /// Sends a request to this host, whatever host its URI names. Whether it may be reached was [checked](Self::check).
-    /// With `only`, a name is not resolved, and leads to those addresses.
+    /// Sends a request to this host, regardless of the host in its URI. The host must have been [checked](Self::check).
+    /// If `only` is given, those addresses are used instead of resolving the name.
     pub(crate) async fn send(
         &self,
         host: &str,
@@ -285,7 +286,7 @@ impl EgressClient {
         }
     }
 
-    /// Connects to a host. Whether it may be reached was [checked](Self::check).
+    /// Connects to a host, which must have been [checked](Self::check).
     pub(crate) async fn connect(host: &str, port: u16) -> Result<TcpStream, OutboundError> {
         let shown = format!("{host}:{port}");
         let host = if is_node_host(host) { "127.0.0.1" } else { host };
@@ -334,8 +335,8 @@ fn trust_of_host() -> ClientConfig {
     roots.with_no_client_auth()
 }
 
-/// Has a request go to this host. The host it was made for stays in its `host` header, unless HTTP/2 may carry it and the URI
-/// says the same.
+/// Redirects a request to this host. The original host stays in the `host` header, unless the request may use HTTP/2
+/// and the header equals the URI's authority.
 fn readdress(request: &mut Request<Body>, host: &str, port: u16) -> Result<(), OutboundError> {
     let invalid = OutboundError::BadRequest("its URI has no valid host");
     let mut parts = std::mem::take(request.uri_mut()).into_parts();
@@ -347,7 +348,7 @@ fn readdress(request: &mut Request<Body>, host: &str, port: u16) -> Result<(), O
     }
     let invalid = |_| OutboundError::BadRequest("its URI has no valid host");
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-    // A port that was left out is that of the scheme, and stays out.
+    // An omitted port means the scheme's default, and stays omitted.
     let authority = if made_for.port().is_some() { format!("{host}:{port}") } else { host };
     let authority: Authority = authority.parse().map_err(invalid)?;
     parts.authority = Some(authority);
@@ -361,8 +362,9 @@ fn readdress(request: &mut Request<Body>, host: &str, port: u16) -> Result<(), O
     Ok(())
 }
 
-/// Resolves names by the host's resolver, and leaves out addresses that a name may not lead to: this host, and
-/// its link. The connection is made to an address that was checked. If it holds addresses, every name leads to those.
+/// Resolves names with the host's resolver, and filters out addresses that a name must not resolve to: loopback,
+/// link-local and cluster addresses. So the connection goes to a checked address. If it holds addresses, every name
+/// resolves to those.
 #[derive(Clone)]
 struct Resolver(Option<Arc<[IpAddr]>>);
 
@@ -411,7 +413,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers with the version and the `host` of each request.
+    /// Responds with the version and the `host` of each request.
     async fn serve(listener: TcpListener, tls: TlsAcceptor) {
         let mut serving = tokio::task::JoinSet::new();
         loop {

@@ -23,20 +23,20 @@ use crate::facts::Addressing;
 use crate::names::dns::{Answer, Transport, answer};
 use crate::names::{CLUSTER_DOMAIN, Lookup, lookup};
 
-/// The time that an answer may be kept, in seconds: a Service's pods come and go.
+/// The TTL of records, in seconds. Short, because a Service's pods change.
 const TTL: u32 = 5;
 /// The version of the Kubernetes DNS specification that is served.
 const SCHEMA_VERSION: &str = "1.1.0";
-/// Questions are small; what is longer is none.
+/// The maximum size of a query.
 const QUESTION_BYTES: usize = 1024;
-/// Questions, and connections for questions, of one pod at a time; more wait.
+/// Maximum concurrent queries, and TCP connections, per pod; more wait.
 const AT_A_TIME: usize = 64;
-/// A connection on which no question comes for this long is closed.
+/// A connection is closed after this long without a query.
 const IDLE: Duration = Duration::from_secs(10);
-/// When receiving fails, it rests this long.
+/// The pause after a receive or accept error.
 const REST: Duration = Duration::from_millis(50);
 
-/// Answers the questions of one pod, for as long as it is polled.
+/// The DNS server of one pod.
 #[derive(Clone)]
 pub(crate) struct NameServer {
     pub(crate) out: OutboundProxy,
@@ -44,7 +44,7 @@ pub(crate) struct NameServer {
 }
 
 impl NameServer {
-    /// Takes questions as datagrams. If they are steered to `socket`, `steered` sends the replies, from that address.
+    /// Serves queries over UDP. If they are steered to `socket`, `steered` sends the replies from its address.
     pub(crate) async fn answer_datagrams(
         self,
         socket: UdpSocket,
@@ -62,7 +62,7 @@ impl NameServer {
             let (server, socket, steered) = (self.clone(), socket.clone(), steered.clone());
             asked.spawn(async move {
                 if let Some(answer) = server.answer(&question, Transport::Datagram).await {
-                    // Who asked may be gone; then nobody misses it.
+                    // The client may be gone; ignore errors.
                     match steered {
                         Some((replies, from)) => _ = replies.send(&answer, from, asker),
                         None => _ = socket.send_to(&answer, asker).await,
@@ -72,7 +72,7 @@ impl NameServer {
         }
     }
 
-    /// Takes questions over connections, each with its length before it (RFC 7766).
+    /// Serves queries over TCP, each prefixed with its length (RFC 7766).
     pub(crate) async fn answer_connections(self, listener: TcpListener) {
         let mut open = JoinSet::new();
         loop {
@@ -83,7 +83,7 @@ impl NameServer {
             has_room(&mut open).await;
             let server = self.clone();
             open.spawn(async move {
-                // It ends with an error, if only that of nothing more to come.
+                // The end of input is also reported as an error.
                 server.answer_connection(stream).await.ok();
             });
         }
@@ -112,16 +112,16 @@ async fn has_room(tasks: &mut JoinSet<()>) {
     }
 }
 
-/// What a name has, without what is asked of others.
+/// The result of a local lookup, before any external query.
 enum Records {
     Answer(Answer),
-    /// Another name, in its place.
+    /// A CNAME to follow.
     Alias(Name),
     Outside,
 }
 
 impl OutboundProxy {
-    /// The answer to a pod's question.
+    /// Resolves a pod's query.
     pub(crate) async fn records(&self, pod: &PodIdentity, query: Query) -> Answer {
         let kind = query.query_type();
         let (mut name, mut aliases) = (query.name().clone(), Vec::new());
@@ -161,7 +161,7 @@ impl OutboundProxy {
             return addresses(vec![pod.addr]);
         }
         if let Ok(range) = name.parse_arpa_name() {
-            // A pod is behind several Services at times, and has a name of its own in one.
+            // A pod may be behind several Services, and have a hostname in only one.
             let all = routes.services().filter_map(|service| service.name_of(range.addr()));
             return match all.min() {
                 Some((_, host)) => {
@@ -195,7 +195,7 @@ impl OutboundProxy {
 }
 
 impl ServiceRoute {
-    /// The name of an address that is its own, or that of one of its pods; before it whether it is made up.
+    /// The name of one of its own or its pods' addresses, preceded by whether the name is generated from the address.
     fn name_of(&self, addr: IpAddr) -> Option<(bool, Name)> {
         match &self.reach {
             Addressing::Addresses(addrs) if addrs.contains(&addr) => Some((false, self.domain(None)?)),
@@ -273,8 +273,8 @@ fn service_port(name: &str) -> Option<(Option<&str>, &str, &str)> {
     })
 }
 
-/// Answers for a name of no Service or pod. One with names below it must exist: to resolvers, NXDOMAIN denies the whole
-/// subtree (RFC 8020).
+/// Handles a name that is neither a Service nor a pod. A name with descendants must exist: to resolvers, NXDOMAIN
+/// denies the whole subtree (RFC 8020).
 fn zone_structure(name: &Name, text: &str, kind: RecordType, pod: &PodIdentity, routes: &Routes) -> Records {
     let exists = |namespace: &str| {
         namespace == pod.namespace || routes.services().any(|service| *service.name.namespace == *namespace)
@@ -315,7 +315,7 @@ fn answered(record: Option<Record>) -> Records {
     Records::Answer(Answer { records: record.into_iter().collect(), ..Answer::default() })
 }
 
-/// Those addresses that were asked for, in a new order each time: many clients take the first.
+/// The addresses of the requested type, shuffled because many clients use the first.
 pub(crate) fn addresses(name: &Name, kind: RecordType, mut addrs: Vec<IpAddr>) -> Answer {
     addrs.retain(|addr| match kind {
         RecordType::A => addr.is_ipv4(),

@@ -1,6 +1,6 @@
 //! Applies NetworkPolicies and the limits of a confined namespace to a pod's traffic to external hosts.
 //!
-//! Both are about addresses. So for a pod that they may limit, a name is resolved first, and the request goes only to
+//! Both apply to addresses. So for a pod that they may restrict, a name is resolved first, and the request goes only to
 //! the addresses that passed: the name cannot change in between, and no pooled connection of another pod is used.
 
 use std::net::{IpAddr, SocketAddr};
@@ -68,7 +68,7 @@ impl OutboundProxy {
         path.policy.decide(attempt)
     }
 
-    /// Whether the node's own `--egress` names this very address, which is its administrator's decision.
+    /// Whether the node's own `--egress` names this exact address, which is its administrator's decision.
     fn is_named_by_node(&self, to: SocketAddr) -> bool {
         self.outside.egress.rules().iter().any(|rule| {
             address_of(&rule.host()) == Some(to.ip()) && rule.port().is_none_or(|port| port == to.port())

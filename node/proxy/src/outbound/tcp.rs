@@ -22,7 +22,7 @@ use crate::data_path::routes::Route;
 use crate::data_path::splice::{self, Backend};
 
 impl OutboundProxy {
-    /// Connects a pod to where an address leads.
+    /// Connects a pod to the destination of an address.
     pub(crate) fn carry(
         &self,
         from: &PodIdentity,
@@ -54,9 +54,9 @@ impl OutboundProxy {
         to: SocketAddr,
         peer: SocketAddr,
     ) -> Result<Connected, OutboundError> {
-        // Who waits for a Service by connecting to it must not be let in before a pod is ready.
+        // A client that polls a Service by connecting must not succeed before a pod is ready.
         if !passes_bytes(&route) && !route.backends().endpoints.is_empty() {
-            // It ends with the calling pod, which drops it.
+            // The connection ends with the calling pod, which drops it.
             return Ok(self.served(Target::Service(to), peer, CancellationToken::new()));
         }
         match splice::connect(&self.path, &route, peer).await {
@@ -78,7 +78,7 @@ impl OutboundProxy {
         let caller = Caller { addr: peer.ip() }.into();
         let permitted = self.path.permit(caller, (endpoint.addr, endpoint.place), None, Protocol::Tcp);
         permitted.map_err(|denied| refused(endpoint.addr, denied.to_string()))?;
-        // It ends with the container that answers now: the address may be another pod's later.
+        // The connection ends with the current container, because another pod may get the address later.
         let ended = endpoint.slot.registered().as_ref().map(|local| local.ended.clone());
         if let Some(ended) = ended {
             return Ok(self.served(Target::Pod(endpoint), peer, ended));
@@ -107,7 +107,7 @@ impl OutboundProxy {
     }
 }
 
-/// Passes the bytes on; `held` is kept for as long as that takes.
+/// Relays the bytes, and keeps `held` alive until that ends.
 fn passed_on(far: Stream, held: impl Send + 'static) -> Connected {
     Box::new(move |near| {
         Box::pin(async move {

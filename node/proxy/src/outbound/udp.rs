@@ -29,26 +29,26 @@ use crate::listen::{RETRY, explain};
 use crate::listener_permit::ListenerPermit;
 use crate::report::{Report, Reporter, Subject};
 
-/// Hosts outside to which the pods of this node send datagrams at a time.
+/// Maximum concurrent relays to external hosts, per node.
 const RELAYS_MAX: usize = 256;
-/// Those of one pod.
+/// The same limit per pod.
 const RELAYS_PER_POD: usize = 64;
 /// The same two limits for cluster addresses that need a relay.
 const RELAYS: usize = 4096;
 const RELAYS_OF_POD: usize = 1024;
 
-/// What an address is to datagrams.
+/// The destination of datagrams for an address.
 enum UdpTarget {
-    /// That of a pod: its own, or one of the Service's that has the address.
+    /// A pod: the owner of the address, or an endpoint of the Service that has it.
     Pod(SocketAddr, Locality),
-    /// Nobody takes datagrams there now.
+    /// Nothing currently receives datagrams there.
     Nobody,
-    /// None of the cluster.
+    /// An external address.
     Outside,
 }
 
 impl DataPath {
-    /// `last` is the pod that the client had: the hash alone would move some clients to a pod that is new.
+    /// Picks the destination. `last` is the client's previous pod: the hash alone would move some clients to a new pod.
     fn taker(&self, client: SocketAddr, at: SocketAddr, last: Option<SocketAddr>) -> UdpTarget {
         let routes = self.routes();
         let takes = |addr: SocketAddr, place| place != Locality::Here || self.takes_datagrams(addr);
@@ -94,7 +94,7 @@ impl DataPath {
 }
 
 impl OutboundProxy {
-    /// Where a pod has to send what is for `to`.
+    /// The address to which a pod must send datagrams for `to`.
     pub(crate) fn datagram_to(
         &self,
         from: &PodIdentity,
@@ -111,7 +111,7 @@ impl OutboundProxy {
                     Locality::Here => self.path.local.takes_datagrams(addr),
                     _ => addr.ip().is_loopback() && matches!(self.path.peer_for(addr, place), Ok(None)),
                 };
-                // A client of the relay keeps the pod that its session there has.
+                // A client that already uses the relay stays with it, so that its session keeps its pod.
                 if is_direct
                     && last.is_none_or(|last| last == addr || !self.relays.is_at(from.addr, to, last))
                 {
@@ -144,13 +144,13 @@ pub(crate) struct Relays {
     open: Mutex<HashMap<(IpAddr, SocketAddr), Relay>>,
     per_node: usize,
     per_pod: usize,
-    /// The destinations, for errors.
+    /// Describes the destinations in errors.
     what: &'static str,
 }
 
 struct Relay {
     at: SocketAddr,
-    /// A socket that is connected asks for the door once, and then only sends.
+    /// The time of last use. Sending updates it too, because a connected socket looks up the relay only once.
     used: watch::Sender<Instant>,
     _carry: AbortOnDropHandle<()>,
 }
@@ -212,7 +212,7 @@ impl Relays {
         let used = watch::Sender::new(Instant::now());
         let sent = used.clone();
         let open = move |client: SocketAddr| -> OpenUpstream<Upstream> {
-            // Others of this machine may find the door; it is not theirs.
+            // Other programs on this machine can reach the relay, but must not use it.
             if client.ip() != pod {
                 return Box::pin(async { Err(io::ErrorKind::PermissionDenied.into()) });
             }
@@ -258,8 +258,7 @@ pub(crate) fn to_service(
     }
 }
 
-/// Takes datagrams at every address at which a Service does, and at no other. Level-driven, as the listeners of
-/// connections.
+/// Binds a UDP socket on every UDP address of a Service, and on no other. Level-triggered, like the TCP listeners.
 pub(crate) struct DatagramListeners {
     pub(crate) path: Arc<DataPath>,
     pub(crate) reporter: Arc<dyn Reporter>,
@@ -267,17 +266,17 @@ pub(crate) struct DatagramListeners {
     pub(crate) stop: CancellationToken,
 }
 
-/// Nothing, where an address could not be had; that was told.
+/// `None` for an address that could not be bound, which has been reported.
 type Open = HashMap<SocketAddr, Option<(AbortOnDropHandle<()>, ListenerPermit)>>;
 
 impl DatagramListeners {
-    /// Follows the changes until stopped.
+    /// Applies changes until stopped.
     pub(crate) async fn run(self) {
         let (mut open, mut swaps) = (Open::new(), self.path.swaps());
         let mut retry = interval(RETRY);
         retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            // Cancel-safe: each branch only says that it is time to look.
+            // Cancel-safe: each branch only triggers a reconciliation.
             tokio::select! {
                 swapped = swaps.changed() => if swapped.is_err() { return },
                 _ = retry.tick(), if open.values().any(Option::is_none) => {}

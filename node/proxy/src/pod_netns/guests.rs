@@ -21,9 +21,9 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{CONNECTIONS, PodListeners, PodNetwork};
 use crate::data_path::dial::connected;
 
-/// What is open for them in one network, by its address there.
+/// The sockets that are open for guests in one namespace, by their address there.
 pub(super) struct Guests {
-    /// Apart from the pod's own connections: callers from elsewhere come this way too.
+    /// Separate from the limit on the pod's own connections, because other callers also arrive here.
     room: Arc<Semaphore>,
     connections: HashMap<SocketAddr, DropGuard>,
     datagrams: HashMap<SocketAddr, AbortOnDropHandle<()>>,
@@ -40,7 +40,8 @@ impl Default for Guests {
 }
 
 impl PodListeners {
-    /// Opens the ports at which guests listen now, and closes the others. One that a Docker container has stays its own.
+    /// Opens the ports on which guests currently listen, and closes the others. A port that a Docker container has
+    /// bound is skipped.
     pub(super) async fn lead_to_guests(&self, house: &mut PodNetwork) {
         let local = &self.out.path.local;
         for (at, guest) in missing(&mut house.guests.connections, local.listening_at(house.pod.addr)) {
@@ -61,7 +62,8 @@ impl PodListeners {
     }
 }
 
-/// Closes what leads to none of the `guests`; returns the addresses that are not open yet, each with its guest.
+/// Closes the sockets that belong to none of the `guests`. Returns the addresses that are not open yet, each with its
+/// guest.
 fn missing<T>(open: &mut HashMap<SocketAddr, T>, guests: Vec<SocketAddr>) -> Vec<(SocketAddr, SocketAddr)> {
     open.retain(|at, _| guests.iter().any(|guest| guest.port() == at.port()));
     let both = |guest: SocketAddr| [(guest, guest), (SocketAddr::new(LOCALHOST, guest.port()), guest)];
@@ -70,11 +72,11 @@ fn missing<T>(open: &mut HashMap<SocketAddr, T>, guests: Vec<SocketAddr>) -> Vec
 
 async fn pass(local: &LocalPods, near: Stream, guest: SocketAddr) -> io::Result<()> {
     if !local.listens(guest) {
-        // Another program of the machine might answer.
+        // Another program on the host might accept the connection.
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
     let socket = TcpSocket::new_v4()?;
-    // From any other address it would be led back in.
+    // From any other address it would be steered back into the namespace.
     socket.bind(SocketAddr::new(guest.ip(), 0))?;
     let far = socket.connect(guest).await?;
     far.set_nodelay(true)?;

@@ -31,8 +31,7 @@ static FLOWS: Semaphore = Semaphore::const_new(4096);
 /// How long a flow sends to its endpoint before the route is looked up again.
 const ROUTE_TTL: Duration = Duration::from_millis(250);
 
-/// Connects a pod to where its connection wanted to go. Where that fails it is reset, as it would be by a host that has nothing
-/// there.
+/// Connects a pod's connection to its original destination. On failure it is reset, as by a host with a closed port.
 pub(crate) async fn pass(out: &OutboundProxy, pod: &PodIdentity, near: Stream) -> Result<(), OutboundError> {
     let to = near.local_addr().map_err(|_| OutboundError::BadRequest("the connection has closed"))?;
     match out.connect(pod, to).await {

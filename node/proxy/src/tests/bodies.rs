@@ -16,14 +16,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
 
-/// A body that does not tell its length, as a guest's.
+/// A body of unknown length, like a guest's.
 fn streamed<E: 'static>(frames: Vec<Frame<Bytes>>) -> UnsyncBoxBody<Bytes, E> {
     StreamBody::new(iter(frames).map(Ok::<_, E>)).boxed_unsync()
 }
 
 type Recorded = UnsyncBoxBody<Bytes, Infallible>;
 
-/// Answers with the body, whether it came in chunks and whether it had a `host`; then with a trailer.
+/// Responds with the body, whether it was chunked and whether it had a `host`; then with a trailer.
 async fn tell(request: Request<Incoming>) -> Result<Response<Recorded>, Infallible> {
     let [chunked, host] = ["transfer-encoding", "host"].map(|name| request.headers().contains_key(name));
     let body = request.into_body().collect().await.unwrap().to_bytes();
@@ -34,7 +34,7 @@ async fn tell(request: Request<Incoming>) -> Result<Response<Recorded>, Infallib
     Ok(Response::builder().header("trailer", "x-sum").body(body).unwrap())
 }
 
-/// Such a server behind Service `web` at port 80, and outside behind `partner` at the port that is returned.
+/// Starts such a server behind Service `web` on port 80, and as an external host behind `partner` on the returned port.
 async fn cluster(protocol: &str) -> (Cluster, u16, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -57,7 +57,7 @@ async fn cluster(protocol: &str) -> (Cluster, u16, AbortOnDropHandle<()>) {
     (cluster, addr.port(), server)
 }
 
-/// The text and the trailers of the answer to a GET.
+/// The text and the trailers of the response to a GET.
 async fn ask(cluster: &Cluster, host: &str, body: Body) -> (Bytes, Option<HeaderMap>) {
     let request = Request::get(format!("http://{host}/")).header("host", host).body(body).unwrap();
     let sent = cluster.handle.outbound().send(&cluster.identity(9), request);

@@ -5,7 +5,7 @@ use tokio::net::UdpSocket;
 
 use super::*;
 
-/// A pod that answers each datagram with its name and who sent it.
+/// A pod that replies to each datagram with its name and the sender's address.
 async fn taker(
     cluster: &Cluster,
     last: u8,
@@ -23,7 +23,7 @@ async fn taker(
     (addr, taking, answers)
 }
 
-/// A Service whose pods take datagrams, each at a port of its own.
+/// A Service whose pods each receive datagrams on their own port.
 fn serve(cluster: &Cluster, at: SocketAddr, takers: &[SocketAddr]) {
     let port = json!([{"port": at.port(), "protocol": "UDP"}]);
     cluster
@@ -36,7 +36,7 @@ fn serve(cluster: &Cluster, at: SocketAddr, takers: &[SocketAddr]) {
     }
 }
 
-/// What is answered at an address. What is lost is sent again.
+/// The reply from an address. Retransmits after a loss.
 async fn ask(socket: &UdpSocket, at: SocketAddr) -> String {
     let mut answer = [0; 64];
     let answered = async {
@@ -64,7 +64,7 @@ async fn a_client_of_this_machine_keeps_its_pod_until_that_is_gone() {
     for _ in 0..10 {
         assert_eq!(ask(&client, at).await, first);
     }
-    // Of many clients, each pod has some.
+    // With many clients, each pod gets some.
     let mut answers = std::collections::HashSet::new();
     while answers.len() < 2 {
         answers.insert(ask(&UdpSocket::bind("127.0.0.1:0").await.unwrap(), at).await);
@@ -86,7 +86,7 @@ async fn a_pod_is_told_who_takes_its_datagrams() {
     eventually("the Service leads to it", || outbound.datagram(&pod, 9, at, None).is_ok()).await;
     assert_eq!(outbound.datagram(&pod, 9, at, None).unwrap(), addr);
     assert_eq!(outbound.datagram(&pod, 9, addr, None).unwrap(), addr);
-    // Another port of it, where another program may have its ear.
+    // Another port of the pod, on which another program might be listening.
     let closed = SocketAddr::new(addr.ip(), 9);
     assert!(matches!(outbound.datagram(&pod, 9, closed, None), Err(OutboundError::Connect { .. })));
     let outside = "127.0.0.5:53".parse().unwrap();
@@ -116,7 +116,7 @@ async fn a_socket_keeps_the_pod_that_it_had_when_the_hash_names_another() {
 
 #[tokio::test]
 async fn a_host_outside_is_reached_where_a_rule_allows_it() {
-    // Not 127.0.0.1, by which a pod means itself.
+    // Not 127.0.0.1, which for a pod means itself.
     let outside = UdpSocket::bind("127.0.0.5:0").await.unwrap();
     let to = outside.local_addr().unwrap();
     let cluster = Cluster::start_with(|config| {
@@ -134,7 +134,7 @@ async fn a_host_outside_is_reached_where_a_rule_allows_it() {
     let door = outbound.datagram(&pod, 9, to, None).unwrap();
     assert_eq!(ask(&socket, door).await, "here");
     assert_eq!(outbound.datagram(&pod, 9, to, None).unwrap(), door);
-    // The door is for the pod alone.
+    // Only the pod may use the relay.
     let other = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     other.send_to(b"?", door).await.unwrap();
     assert_eq!(ask(&socket, door).await, "here");

@@ -2,14 +2,14 @@
 
 use super::*;
 
-/// Asks the ingress for a host, by the header alone.
+/// Sends a request to the ingress, with the host only in the header.
 async fn ask(cluster: &Cluster, host: &str) -> (StatusCode, String) {
     let addr = cluster.handle.ingress_addr().unwrap();
     let request = Request::get(format!("http://{addr}/")).header("host", host);
     send(&client(), request.body(Full::default()).unwrap()).await
 }
 
-/// A pod that answers with some of the headers that it got.
+/// A pod that responds with some of the request's headers.
 fn headers_of(name: &'static str) -> Arc<dyn HttpHandler> {
     pod(move |_, request| async move {
         let header = |name: &str| request.headers().get(name).map_or("-", |value| value.to_str().unwrap());

@@ -21,7 +21,7 @@ async fn echo() -> (Cluster, SocketAddr, Registration) {
 /// Sends bytes and reads all that comes back until the connection closes.
 async fn exchange(addr: SocketAddr, sent: &str) -> String {
     let mut stream = TcpStream::connect(addr).await.unwrap();
-    // The proxy may answer and close before it has read all.
+    // The proxy may respond and close before it has read everything.
     let _ = stream.write_all(sent.as_bytes()).await;
     let mut received = Vec::new();
     let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut received)).await;
@@ -46,7 +46,7 @@ async fn bad_requests_are_answered_and_the_connection_closed() {
             "200",
         ),
         ("GET / HTTP/1.0\r\n\r\n".to_owned(), "200"),
-        // Two framings of one body: an invitation to read it differently than the next one.
+        // Two framings of one body, which would allow request smuggling.
         (
             format!("POST / HTTP/1.1\r\nhost: web\r\ncontent-length: 3\r\ncontent-length: 4\r\n{close}abcd"),
             "400",
@@ -80,7 +80,7 @@ async fn http2_without_tls_is_served_on_the_same_port() {
     assert_eq!(send(&client, request).await, (StatusCode::OK, "hello".to_owned()));
 }
 
-/// A connection on which a request was answered; `None` if the proxy closed it.
+/// A connection that has completed one request; `None` if the proxy closed it.
 async fn keep_alive(addr: SocketAddr) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(addr).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\nhost: web\r\n\r\n").await.ok()?;

@@ -51,7 +51,7 @@ async fn port_of_another_program_is_reported_once_and_taken_when_free() {
     cluster.routes_to(1).await;
     eventually("the failure is reported", || !cluster.reports.0.lock().unwrap().is_empty()).await;
 
-    // Pods reach the Service all the same.
+    // Pods still reach the Service.
     let outbound = cluster.handle.outbound();
     let request = Request::get(format!("http://{addr}/")).body(isopod_node_net::body::empty_body()).unwrap();
     let response = outbound.send(&cluster.identity(2), request).await.unwrap();

@@ -5,7 +5,7 @@ use hickory_proto::rr::{Name, RecordType};
 
 use super::*;
 
-/// The answer as text: each record's data, sorted, and after a bar the additional ones.
+/// The response as text: each record's data, sorted, then a bar and the additional records.
 async fn asked(cluster: &Cluster, name: &str, kind: RecordType) -> String {
     let name = Name::from_ascii(name).unwrap();
     let answer = cluster.out.records(&cluster.identity(9), Query::query(name, kind)).await;
@@ -83,7 +83,7 @@ async fn the_names_of_the_cluster_have_the_records_of_its_specification() {
         (arpa(db[1]), PTR, second),
         ("near.shop.svc.cluster.local.".to_owned(), A, format!("{web}, web.shop.svc.cluster.local.")),
         ("away.shop.svc.cluster.local.".to_owned(), CNAME, "db.example.com.".to_owned()),
-        // Nobody may know where that is.
+        // No egress rule allows resolving these.
         ("away.shop.svc.cluster.local.".to_owned(), A, "db.example.com.".to_owned()),
         ("example.com.".to_owned(), A, "Non-Existent Domain".to_owned()),
         ("example.com.".to_owned(), RecordType::TXT, "Non-Existent Domain".to_owned()),

@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
 
-/// A pod that answers with its name, the caller and the path.
+/// A pod that responds with its name, the caller and the path.
 fn who(name: &'static str) -> Arc<dyn HttpHandler> {
     pod(move |caller, request| async move {
         let text = format!("{name} {} {}", caller.addr, request.uri().path());
@@ -22,7 +22,7 @@ async fn ask(cluster: &Cluster, uri: &str) -> Result<(u16, String), OutboundErro
     Ok((status, String::from_utf8(body.to_vec()).unwrap()))
 }
 
-/// Services `web` (port 80 to 8080), the headless `db` with host `db-0`, and aliases of inside and outside.
+/// Services `web` (port 80 to 8080), the headless `db` with host `db-0`, and aliases of internal and external names.
 async fn shop() -> (Cluster, Vec<Registration>, IpAddr) {
     let cluster = Cluster::start().await;
     let pods = vec![

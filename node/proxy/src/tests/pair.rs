@@ -79,7 +79,7 @@ impl Cluster {
         soon(swaps.changed()).await.unwrap();
     }
 
-    /// The endpoint of one of its pods, which has its address from now on.
+    /// Leases an address to one of its pods, and returns that pod's endpoint.
     pub(super) fn endpoint(&self, last: u8) -> Value {
         let pod = self.identity(last);
         self.local.lease(pod.addr, pod.uid.as_str().into());

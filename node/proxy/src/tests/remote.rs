@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use super::*;
 
-/// An HTTP server that answers with its name, the path and the host it was asked for.
+/// An HTTP server that responds with its name, and the request's path and host.
 pub(super) struct Server {
     pub(super) addr: SocketAddr,
     pub(super) connections: Arc<AtomicUsize>,
@@ -56,7 +56,7 @@ async fn serve(stream: TcpStream, name: &'static str) {
     let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
 }
 
-/// Service `web` that speaks `protocol`, with endpoints elsewhere.
+/// Service `web` with this `protocol` and remote endpoints.
 pub(super) fn publish(cluster: &Cluster, addr: SocketAddr, protocol: Option<&str>, endpoints: &[SocketAddr]) {
     let port = json!({"port": addr.port(), "appProtocol": protocol});
     cluster.apply(service_of_spec("web", json!({"clusterIP": addr.ip(), "ports": [port]})));
@@ -131,7 +131,7 @@ async fn no_endpoint_to_connect_to_is_a_bad_gateway() {
     assert!(body.starts_with("service shop/web: cannot connect: Connection refused"), "{body}");
 }
 
-/// A server that answers one request per connection and closes it without a word.
+/// A server that handles one request per connection, then closes it without notice.
 async fn one_shot(ip: IpAddr) -> (SocketAddr, JoinHandle<()>) {
     let listener = TcpListener::bind((ip, 0)).await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -174,7 +174,7 @@ async fn bytes_are_passed_on_where_no_pod_speaks_http_in_process() {
     cluster.listens(addr).await;
     let server = tokio::spawn(async move {
         loop {
-            // The server speaks first, then echoes until the client is done, and says so.
+            // The server sends first, echoes until the client is done, then sends a final message.
             let (mut stream, _) = listener.accept().await.unwrap();
             tokio::spawn(async move {
                 stream.write_all(b"hello ").await.unwrap();

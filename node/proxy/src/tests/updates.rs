@@ -40,7 +40,7 @@ async fn rolling_update_loses_no_request() {
         eventually("the clients go on", || answered.load(Ordering::Relaxed) > before + 16).await;
     };
     for n in 4..=60 {
-        // A new pod, and the oldest gone before the news of it: the worst order of events.
+        // Add a pod, and remove the oldest before the proxy sees the change: the worst order of events.
         pods.push((n, cluster.register(n, 80, named(n.to_string()))));
         let oldest = pods.remove(0);
         drop(oldest);
@@ -48,7 +48,7 @@ async fn rolling_update_loses_no_request() {
         publish(&pods);
         more_answers().await;
     }
-    // Even all at once: somebody asks while there is no pod.
+    // Replace all at once, with a request arriving while there is no pod.
     pods.clear();
     let waiting = tokio::spawn(async move { get(&client(), addr).await });
     eventually("it has connected", || cluster.path.metrics.connections.get() > 8).await;
@@ -62,7 +62,7 @@ async fn rolling_update_loses_no_request() {
     }
 }
 
-/// A pod whose answer begins, and ends when told.
+/// A pod whose response begins at once and ends when `end` is notified.
 fn lingering(end: &Arc<Notify>) -> Arc<dyn HttpHandler> {
     let end = Arc::clone(end);
     pod(move |_, _| {
@@ -181,7 +181,7 @@ async fn bodies_stream_both_ways() {
     let client: HttpClient<_, Body> = HttpClient::builder(TokioExecutor::new()).build_http();
     let request = Request::post(format!("http://{addr}/")).body(upload).unwrap();
     let mut echo = client.request(request).await.unwrap().into_body();
-    // Each piece comes back before the next is sent, and all together are far more than any buffer.
+    // Each chunk is echoed before the next is sent, and the total far exceeds any buffer.
     for n in 0..100_u8 {
         let piece = Bytes::from(vec![n; 64 * 1024]);
         sender.send(piece.clone()).await.unwrap();

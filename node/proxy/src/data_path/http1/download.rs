@@ -29,7 +29,7 @@ impl Download {
         Download { connection, framing, is_persistent, uploading }
     }
 
-    /// The connection, if it can take another request.
+    /// The connection, if it can be reused.
     pub(crate) fn into_connection(mut self) -> Option<Box<Connection>> {
         if !self.is_end_stream() {
             return None;
@@ -69,7 +69,7 @@ impl Download {
         }
     }
 
-    /// The next frame of what has been received, if there is one.
+    /// Decodes the next frame from the received bytes, if there is one.
     fn decode(&mut self) -> io::Result<Option<Frame<Bytes>>> {
         let input = &mut self.connection.unread;
         while !input.is_empty() {

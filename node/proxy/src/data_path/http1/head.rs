@@ -10,11 +10,11 @@ use hyper::ext::ReasonPhrase;
 
 use super::invalid;
 
-/// The most bytes of a head or of a trailer section.
+/// The maximum size of a head or a trailer section.
 const MAX_BYTES: usize = 256 * 1024;
 const MAX_HEADERS: usize = 100;
 
-/// What comes next in a body.
+/// The next expected part of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Framing {
     /// This many bytes, at least one.

@@ -20,7 +20,7 @@ use tokio::time::{Sleep, sleep};
 use super::head::decimal;
 use super::{SMALL_BUFFER, invalid};
 
-/// How long a body waits for a server that may not know `Expect`.
+/// How long the body waits for `100 Continue`, in case the server does not support `Expect`.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Frames are gathered up to this many bytes for one write.
 const WRITE_BYTES: usize = 64 * 1024;
@@ -30,9 +30,9 @@ pub(super) struct Upload {
     written: usize,
     /// None once all of it is in `output`.
     body: Option<Body>,
-    /// What is left of the current frame.
+    /// The rest of the current frame.
     data: Bytes,
-    /// Bytes of the body that are still due; None in chunks.
+    /// Bytes of the body still to send; None for chunked encoding.
     remaining: Option<u64>,
     /// Runs while the body waits for `100 Continue`. Its first read sends that to the client.
     expectation: Option<Pin<Box<Sleep>>>,
@@ -95,7 +95,7 @@ impl Upload {
         }
     }
 
-    /// The server has asked for the body.
+    /// Called when the server has sent `100 Continue`.
     pub(super) fn proceed(&mut self) {
         self.expectation = None;
     }
@@ -104,7 +104,7 @@ impl Upload {
         self.body.is_none() && self.output.is_empty()
     }
 
-    /// Whether there is more to send, and the server may want it.
+    /// Whether there is more to send, and the server may accept it.
     pub(super) fn is_active(&self) -> bool {
         !self.is_complete() && !self.has_write_failed && self.expectation.is_none()
     }
@@ -114,7 +114,8 @@ impl Upload {
         if self.output.capacity() > 2 * SMALL_BUFFER { BytesMut::new() } else { self.output }
     }
 
-    /// Sends what can be sent now. Only the body's failure is an error: a server that stops reading may still respond.
+    /// Sends as much as possible now. Only a failure of the body is an error: a server that stops reading may still
+    /// respond.
     pub(super) fn advance(
         &mut self,
         cx: &mut Context<'_>,

@@ -18,7 +18,7 @@ use super::peer::Lease;
 
 type NextFrame = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
-/// A body that arrives.
+/// A body received from the link.
 pub(super) struct Inbound {
     stream: RecvStream,
     remaining: Option<u64>,
@@ -53,7 +53,7 @@ pub(super) fn poll_data(
     }
 }
 
-/// Whether the peer completed its response and wants no more of the request (RFC 9113 §8.1).
+/// Whether the peer completed its response and does not need the rest of the request (RFC 9113 §8.1).
 fn is_early_end(error: &h2::Error) -> bool {
     error.is_reset() && error.is_remote() && error.reason() == Some(Reason::NO_ERROR)
 }
@@ -85,7 +85,7 @@ impl HttpBody for Inbound {
     }
 }
 
-/// Waits until the stream takes bytes, and returns how many of `wanted`.
+/// Waits until the stream has send capacity, and returns it, up to `wanted`.
 pub(super) fn poll_capacity(
     stream: &mut SendStream<Bytes>,
     wanted: usize,
@@ -98,7 +98,7 @@ pub(super) fn poll_capacity(
     Poll::Ready(Ok(stream.capacity().min(wanted)))
 }
 
-/// Queues what a body yielded. Returns whether that ended the stream.
+/// Queues a frame of a body, or its end. Returns whether that ended the stream.
 pub(super) fn send_frame(
     stream: &mut SendStream<Bytes>,
     frame: Option<Frame<Bytes>>,
@@ -137,7 +137,7 @@ where
     }
 }
 
-/// A request body of which the beginning was sent and can be sent again.
+/// A request body whose beginning has been sent and is buffered for a retry.
 pub(super) struct Replay {
     pub(super) sent: VecDeque<Frame<Bytes>>,
     pub(super) rest: Body,

@@ -77,7 +77,7 @@ impl Receiver {
         }
     }
 
-    /// The caller's address as the pod is to see it, if the sender may send this.
+    /// Checks that the sender may send this envelope, and returns the source address that the pod will see.
     fn admit(&self, Envelope { source, destination, pod, .. }: Envelope) -> Result<IpAddr, Refusal> {
         let path = &self.path;
         let sender = path.peers.named(&self.node).ok_or(Refusal::Forbidden)?;
@@ -140,7 +140,7 @@ impl Receiver {
         if endpoint.answers_in_process() {
             return Err(Refusal::HttpOnly);
         }
-        // Where the pod does not listen, another program of this machine might.
+        // If the pod does not listen on the port, another program on this machine might.
         if endpoint.is_silent() && !self.path.local.is_on_host(endpoint.addr.ip()) {
             return Err(Refusal::Unavailable);
         }
@@ -163,7 +163,7 @@ impl Receiver {
         let socket = self.path.local_datagrams(endpoint.addr, caller).await.map_err(|_| Refusal::Closed)?;
         let (mut sink, mut stream) = accept(stream, respond)?.datagrams().split::<Bytes>();
         let forward = async {
-            // The pod may have closed the port, which another program of this machine could then have.
+            // The pod may have closed the port, which another program on this machine could then bind.
             while let Some(datagram) = stream.next().await
                 && self.path.takes_datagrams(endpoint.addr)
             {

@@ -19,14 +19,14 @@ use super::deliver::Receiver;
 use super::{protocol, tls};
 use crate::data_path::DataPath;
 
-/// Unauthenticated connections. One more replaces the oldest, so that idle ones cannot keep nodes out.
+/// Maximum unauthenticated connections. A new one evicts the oldest, so that idle ones cannot lock nodes out.
 const HANDSHAKES: usize = 256;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Authenticated connections; more are closed.
+/// Maximum authenticated connections; more are closed.
 const CONNECTIONS: usize = 4096;
-/// Streams of all connections; more are refused.
+/// Maximum streams across all connections; more are refused.
 const STREAMS: usize = 16_384;
-/// A connection whose other host is silent for this long is closed.
+/// A connection is closed if the peer is unresponsive for this long.
 const SILENCE: Duration = Duration::from_secs(30);
 
 type Connection = h2::server::Connection<TlsStream<TcpStream>, Bytes>;

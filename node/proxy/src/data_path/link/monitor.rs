@@ -23,17 +23,17 @@ use crate::data_path::DataPath;
 const TICK: Duration = Duration::from_secs(1);
 /// A peer that is up is probed no more often than this, and only one per tick.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
-/// Concurrent probes of peers that are down.
+/// Maximum concurrent probes of peers that are down.
 const PROBES: usize = 32;
 /// Shorter outages, such as restarts, do not change the condition.
 const REPORT_AFTER: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 5 });
-/// Problems that the condition spells out.
+/// Maximum problems listed in the condition's message.
 const REPORTED: usize = 3;
 
 /// Watches the health of all peers.
 pub(crate) struct Monitor {
     pub(crate) path: Arc<DataPath>,
-    /// Gets a description of what is wrong, if anything is.
+    /// Receives a description of the current problems, if any.
     pub(crate) problems: watch::Sender<Option<String>>,
 }
 
@@ -76,7 +76,7 @@ impl Monitor {
     }
 }
 
-/// Nodes that are not Ready are left out: their own condition says so.
+/// Nodes that are not Ready are omitted: their own condition reports that.
 fn problems(table: &Table) -> Option<String> {
     let ready = table.by_name.values().filter(|(_, is_ready)| *is_ready);
     let outages = ready.filter_map(|(peer, _)| peer.outage.borrow().clone());

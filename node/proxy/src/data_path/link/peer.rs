@@ -34,19 +34,19 @@ const PING_OVERDUE: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// For TCP, TLS and the first ping together.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// A failed dial stands for all callers during this time.
+/// For this long after a failed dial, all callers get the same error.
 const REDIAL_AFTER: Duration = Duration::from_millis(100);
 /// A connection without streams is closed after this.
 const IDLE: Duration = Duration::from_secs(20);
-/// Connections of one pool.
+/// Maximum connections per pool.
 const CONNECTIONS: usize = 32;
 
-/// What all outgoing connections of a node share.
+/// State shared by all outgoing connections of a node.
 pub(crate) struct Dialer {
     pub(crate) tls: TlsConnector,
     /// This node's own address.
     pub(crate) address: IpAddr,
-    /// Knows the identities of this node's pods.
+    /// Provides the identities of this node's pods.
     pub(crate) policy: isopod_node_policy::Enforcer,
     pub(crate) tasks: TaskTracker,
     /// Closes all connections.
@@ -169,7 +169,7 @@ impl Peer {
         if kind == Kind::Http { &self.requests } else { &self.tunnels }
     }
 
-    /// A connection with room for one more stream.
+    /// A connection with capacity for one more stream.
     pub(super) async fn lease(self: &Arc<Self>, kind: Kind) -> Result<Lease, Arc<str>> {
         let pool = self.pool(kind);
         if let Some(lease) = pool.lease() {

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::peer::{Dialer, Peer};
 
-/// A Node, as far as the link is concerned.
+/// The fields of a Node that the link uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeFacts {
     pub(super) range: IpNet,
@@ -49,7 +49,7 @@ pub(crate) struct Peers {
 pub(super) struct Table {
     /// By the first address of the pod range. No two overlap.
     by_range: BTreeMap<IpAddr, Arc<Peer>>,
-    /// With whether the Node is Ready.
+    /// Each peer, and whether its Node is Ready.
     pub(super) by_name: BTreeMap<String, (Arc<Peer>, bool)>,
     /// Describes each node that was left out because its range overlaps another.
     pub(super) conflicts: Vec<String>,
@@ -63,7 +63,7 @@ impl Peers {
         peer.range.contains(&address).then(|| Arc::clone(peer))
     }
 
-    /// Whether another node has this address itself.
+    /// Whether this is another node's own address.
     pub(crate) fn is_node_address(&self, address: IpAddr) -> bool {
         self.table.load().by_range.values().any(|peer| peer.address == address)
     }
@@ -72,7 +72,8 @@ impl Peers {
         self.table.load().by_name.get(name).map(|(peer, _)| Arc::clone(peer))
     }
 
-    /// Replaces the table. A peer that has not moved keeps its connections, and its range against a newcomer.
+    /// Replaces the table. An unchanged peer keeps its connections, and a known peer wins a range conflict with a new
+    /// node.
     pub(crate) fn update(&self, own: &str, nodes: &HashMap<String, NodeFacts>) {
         let Some(dialer) = self.dialer.get() else { return };
         let mut others: Vec<_> = nodes.iter().filter(|(name, _)| *name != own).collect();

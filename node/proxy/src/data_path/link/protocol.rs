@@ -14,24 +14,25 @@ pub(super) const ALPN: &[u8] = b"isopod-link/1";
 /// Holds the [`Envelope`] in a request and a [`Refusal`] in a response. Clients and pods cannot set it.
 pub(super) const HEADER: HeaderName = HeaderName::from_static("isopod-link");
 
-/// Streams that a sender opens on one connection.
+/// Maximum streams that a sender opens on one connection.
 pub(super) const STREAMS: usize = 256;
-/// Streams that a receiver accepts on one connection: those that the sender has just dropped still count there.
+/// Maximum streams that a receiver accepts on one connection. Higher, because streams that the sender has just dropped
+/// still count there.
 pub(super) const ACCEPTED_STREAMS: u32 = 2 * STREAMS as u32;
-/// Unread bytes of one stream.
+/// The flow-control window of one stream.
 pub(super) const STREAM_WINDOW: u32 = 512 * 1024;
-/// Room for the windows of all streams, so that slow readers cannot stall the others.
+/// Covers the windows of all streams, so that slow readers cannot stall the others.
 pub(super) const CONNECTION_WINDOW: u32 = ACCEPTED_STREAMS * STREAM_WINDOW;
 /// The largest frame.
 pub(super) const FRAME_BYTES: u32 = 64 * 1024;
-/// Bytes of one stream that wait to be written to the connection.
+/// The send buffer of one stream.
 pub(super) const SEND_BUFFER: usize = 256 * 1024;
 /// The largest header section.
 pub(super) const HEADER_BYTES: u32 = 1024 * 1024;
-/// How much of a request body is sent, and kept for a retry, before the pod is known to have taken the request.
+/// How much of a request body is sent, and buffered for a retry, before the pod is known to have accepted the request.
 pub(super) const REPLAY_BYTES: usize = 64 * 1024;
 
-/// What a stream carries.
+/// The type of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Http,
@@ -45,7 +46,7 @@ impl Kind {
     }
 }
 
-/// Where a stream comes from and goes to.
+/// The source and destination of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Envelope {
     pub(crate) source: IpAddr,
@@ -99,7 +100,7 @@ pub(super) enum Refusal {
     Unavailable,
     /// The pod did not accept a connection at that port.
     Closed,
-    /// The port is a `wasi:http` handler, which takes requests instead of connections.
+    /// The port is a `wasi:http` handler, which accepts requests instead of connections.
     HttpOnly,
     /// The envelope is malformed, or the sender is not entitled to its source or destination.
     Forbidden,

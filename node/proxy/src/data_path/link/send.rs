@@ -26,11 +26,11 @@ use super::protocol::{Envelope, HEADER, Kind, REPLAY_BYTES, Refusal};
 use super::tunnel::Tunnel;
 use crate::data_path::remote::{ConnectError, Failed};
 
-/// How long a peer that answers pings may take to connect to its pod.
+/// How long a peer that responds to pings may take to connect to its pod.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Peer {
-    /// Sends a request to a `wasi:http` pod. One that the pod did not take comes back whole.
+    /// Sends a request to a `wasi:http` pod. A request that the pod did not accept is returned intact.
     pub(crate) async fn request(
         self: &Arc<Self>,
         envelope: Envelope,
@@ -188,7 +188,7 @@ enum Progress {
     Responded,
 }
 
-/// Sends about `budget` bytes of the body at most, and keeps them for a retry.
+/// Sends at most about `budget` bytes of the body, and buffers them for a retry.
 async fn send_start(
     body: &mut Replay,
     mut budget: usize,
@@ -196,7 +196,7 @@ async fn send_start(
     response: &mut ResponseFuture,
 ) -> Result<Progress, BoxError> {
     loop {
-        // Cancel-safe: neither branch takes anything without returning it.
+        // Cancel-safe: neither branch consumes anything without returning it.
         let frame = tokio::select! {
             biased;
             interim = poll_fn(|cx| response.poll_informational(cx)) => {
