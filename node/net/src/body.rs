@@ -4,13 +4,13 @@ use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Empty, Full};
 
-/// Any error, as it travels inside a body.
+/// The error type of a body.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A request's or response's body: frames of bytes, then perhaps trailers.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 
-/// A body of no bytes; allocates nothing.
+/// An empty body. Does not allocate.
 pub fn empty_body() -> Body {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
 }

@@ -1,11 +1,12 @@
 //! Passes listening sockets from one process image to the next, so that a restart refuses no connection.
 //!
 //! The old process duplicates the sockets that [`crate::listener::bind`] opened ([`begin`]) and stops. Connections wait
-//! in the kernel's accept queues. The new process finds the sockets among its descriptors ([`adopt`]), and `bind` returns
-//! them in place of new ones. How the descriptors get there, by `exec` or through systemd, is the caller's choice.
+//! in the kernel's accept queues. The new process finds the sockets among its descriptors ([`adopt`]), and `bind`
+//! returns them in place of new ones. How the descriptors get there, by `exec` or through systemd, is the caller's
+//! choice.
 //!
-//! A memory file named `isopod-listeners` describes them, with one line per socket in the order of binding:
-//! `tcp <inode> <address that was asked for>`. Readers ignore lines of other forms.
+//! A memory file named `isopod-listeners` describes them, with one line per socket in the order of binding: `tcp
+//! <inode> <requested address>`. Readers ignore lines of other forms.
 
 use std::collections::{HashMap, VecDeque};
 use std::fs::{self, File};
@@ -31,7 +32,8 @@ static SOCKETS: LazyLock<Mutex<Sockets>> = LazyLock::new(Mutex::default);
 
 #[derive(Default)]
 struct Sockets {
-    /// By descriptor, which bounds the table. An entry outlives its socket; the inode tells which are still open.
+    /// Keyed by descriptor, which bounds the table. An entry outlives its socket; the inode identifies those still
+    /// open.
     bound: HashMap<RawFd, Bound>,
     binds: u64,
     /// Several sockets may have been bound with the same address and port 0.
@@ -54,7 +56,7 @@ pub(crate) fn claim(address: SocketAddr) -> Option<OwnedFd> {
     sockets().inherited.get_mut(&address)?.pop_front()
 }
 
-/// Notes a socket for the next hand-over.
+/// Records a socket for the next hand-over.
 pub(crate) fn register(socket: impl AsFd, address: SocketAddr) -> io::Result<()> {
     let (inode, mut sockets) = (fstat(&socket)?.st_ino, sockets());
     sockets.binds += 1;
@@ -116,13 +118,13 @@ pub fn resume() {
     }
 }
 
-/// Closes the inherited sockets that nothing has asked for.
+/// Closes the inherited sockets that have not been claimed.
 pub fn close_unclaimed() {
     sockets().inherited = HashMap::new();
 }
 
-/// Waits while connections are to stay in the accept queue: until [`resume`], and for good after [`begin`].
-/// An accept loop calls it before each `accept`.
+/// Waits while connections must stay in the accept queue: until [`resume`], and forever after [`begin`]. An accept loop
+/// calls it before each `accept`.
 pub async fn resumed() {
     if PHASE.load(Ordering::Acquire) == ACCEPTING {
         return;

@@ -8,10 +8,9 @@ use http::header::{
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 
-/// Removes what concerns one connection only. `te: trailers` stays: it is the one such word that gRPC needs
-/// end to end.
+/// Removes the hop-by-hop headers, except for `te: trailers`, which gRPC needs end to end.
 pub fn strip_connection(headers: &mut HeaderMap) {
-    // Most messages have none of these; looking at the names once is cheaper than removing each.
+    // Most messages have none of these; one scan of the names is cheaper than removing each.
     if !headers.keys().any(of_connection) {
         return;
     }

@@ -24,13 +24,12 @@ static CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
     Arc::new(config)
 });
 
-/// Begins TLS with the server that `host` names.
+/// Starts a TLS session with `host` as the server name.
 pub async fn connect<T: AsyncRead + AsyncWrite + Unpin>(host: &str, stream: T) -> io::Result<TlsStream<T>> {
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     TlsConnector::from(CONFIG.clone()).connect(name, stream).await
 }
 
-/// Takes every certificate.
 #[derive(Debug)]
 struct AcceptAnyCertificate(Vec<SignatureScheme>);
 

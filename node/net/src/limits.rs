@@ -12,7 +12,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
 const CONNECTIONS_MAX: usize = 50_000;
-/// The kernel closes a connection whose client takes no data for this long.
+/// The kernel closes a connection whose client accepts no data for this long.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A quarter of the limit on open files: each connection may need another to its pod.
@@ -33,7 +33,7 @@ pub fn client_key(address: IpAddr) -> IpAddr {
 pub fn configure(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
-    // Probes find a client that has vanished from an idle WebSocket.
+    // Keepalive probes detect a client that has vanished from an idle WebSocket.
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SEND_TIMEOUT))?;
     socket.set_tcp_user_timeout(Some(SEND_TIMEOUT))
 }

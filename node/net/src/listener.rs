@@ -8,13 +8,13 @@ use tokio::net::TcpListener;
 
 use crate::handover;
 
-/// Connections that wait to be accepted, for each address.
+/// The accept backlog of each address.
 const BACKLOG: i32 = 1024;
 
-/// Whether other nodes in this host listen on the same Service addresses.
+/// Whether other nodes on this host listen on the same Service addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Sharing {
-    /// No: an address that somebody has is an error.
+    /// No: binding an address that is in use is an error.
     #[default]
     Alone,
     /// Yes: with `SO_REUSEPORT`, the kernel gives each connection to one of them.
@@ -34,7 +34,7 @@ pub fn bind(addr: SocketAddr, sharing: Sharing) -> io::Result<TcpListener> {
 
 fn open(addr: SocketAddr, sharing: Sharing) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
-    // Connections of an earlier life of this address that still linger do not stand in the way.
+    // Allows binding while connections of an earlier listener on this address linger.
     socket.set_reuse_address(true)?;
     if sharing == Sharing::WithOtherNodes {
         socket.set_reuse_port(true)?;

@@ -18,7 +18,7 @@ pub use self::pods::{ListenerGuard, Slot};
 use crate::body::{Body, BoxError};
 use crate::traffic::{Stream, Traffic};
 
-/// Who a pod is, as far as the network and the runtime need to know.
+/// The attributes of a pod that the network and the runtime need.
 #[derive(Debug, Clone)]
 pub struct PodIdentity {
     /// The pod's namespace; unqualified names are looked up there.
@@ -29,15 +29,15 @@ pub struct PodIdentity {
     pub uid: String,
     /// The pod's address.
     pub addr: IpAddr,
-    /// What it may reach outside the cluster, beside what all pods of the node may.
+    /// The destinations outside the cluster that it may reach, in addition to those allowed for all pods of the node.
     pub egress: Egress,
-    /// Counts what it receives and sends.
+    /// The pod's traffic counters.
     pub traffic: Arc<Traffic>,
 }
 
 impl PodIdentity {
-    /// An address as the pod means it: its containers share one loopback address, which is the pod's own address here.
-    /// The rest of 127.0.0.0/8 may be the cluster's.
+    /// Maps 127.0.0.1 and ::1, which the pod's containers share, to the pod's own address. The rest of 127.0.0.0/8 is
+    /// unchanged, because it may belong to the cluster.
     pub fn meant(&self, addr: SocketAddr) -> SocketAddr {
         let is_loopback = match addr.ip() {
             IpAddr::V4(addr) => addr.octets() == [127, 0, 0, 1],
@@ -47,18 +47,18 @@ impl PodIdentity {
     }
 }
 
-/// Who sent a request.
+/// The sender of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Caller {
-    /// The calling pod's address, or the client's where a client called.
+    /// The address of the calling pod or external client.
     pub addr: IpAddr,
 }
 
-/// Answers the HTTP requests of one running container.
+/// Handles the HTTP requests of one running container.
 pub trait HttpHandler: Send + Sync {
-    /// Answers one request; dropping the future gives the request up.
+    /// Handles one request. Dropping the future cancels the request.
     ///
-    /// Called from serving threads: what takes long, or computes, belongs in the future or elsewhere.
+    /// Called from serving threads: slow or CPU-bound work belongs in the future or elsewhere.
     fn call(
         &self,
         caller: Caller,
@@ -66,14 +66,14 @@ pub trait HttpHandler: Send + Sync {
     ) -> BoxFuture<'static, Result<Response<Body>, CallError>>;
 }
 
-/// Why a handler gave no response. The proxy answers for it, with the status named here.
+/// Why a handler produced no response. The proxy responds instead, with the status given here.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// Nothing of the request was read, and it may be tried on another pod: the container is stopping, or has
-    /// all the requests it may have. 503 when there is no other pod.
+    /// The container is stopping or at its request limit. None of the request was read, so it may be retried on another
+    /// pod: 503 if there is none.
     #[error("the container is not accepting requests")]
     Refused(Box<Request<Body>>),
-    /// The container cannot answer, and may have read some of the request: 503.
+    /// The container cannot respond, and may have read some of the request: 503.
     #[error("the container is unavailable")]
     Unavailable,
     /// The guest trapped; the text is the trap and its first frames: 500.
@@ -82,21 +82,21 @@ pub enum CallError {
     /// The guest ended without a response: 502.
     #[error("the container ended without a response")]
     NoResponse,
-    /// The request's body is larger than the container takes: 413.
+    /// The request's body exceeds the container's limit: 413.
     #[error("the request body is too large")]
     BodyTooLarge,
-    /// The guest took longer than it may: 504.
+    /// The guest exceeded its timeout: 504.
     #[error("the container took too long to respond")]
     Timeout,
 }
 
-/// The way out of a pod for HTTP requests and name lookups. Implemented by the proxy.
+/// A pod's outbound HTTP requests and name lookups. Implemented by the proxy.
 pub trait Outbound: Send + Sync {
     /// Sends a request of the pod `from`. Its URI has an authority.
     ///
-    /// The authority is looked up as a cluster name (`svc`, `svc.ns`, `svc.ns.svc.cluster.local`, a pod of a
-    /// headless service) or a cluster address first; other hosts need an egress rule. Like over a network, a
-    /// service without a pod that answers is a response (503), not an error.
+    /// The authority is looked up as a cluster name (`svc`, `svc.ns`, `svc.ns.svc.cluster.local`, a pod of a headless
+    /// service) or a cluster address first; other hosts need an egress rule. As over a network, a Service without a
+    /// responding pod yields a response (503), not an error.
     fn send(
         &self,
         from: &PodIdentity,
@@ -108,11 +108,11 @@ pub trait Outbound: Send + Sync {
         None
     }
 
-    /// The addresses of a name of the cluster, or of a host outside that the pod may reach; `None` if there is none.
+    /// Resolves a cluster name, or an external host that the pod may reach. `None` if there is no such name.
     fn resolve(&self, from: &PodIdentity, name: &str) -> BoxFuture<'static, Option<Vec<IpAddr>>>;
 
-    /// Connects the pod `from` to an address: of a Service, of another pod, or outside where an egress rule allows it.
-    /// A way out that carries no connections denies it.
+    /// Connects the pod `from` to a Service, to another pod, or to an external address that an egress rule allows. The
+    /// default implementation denies all connections.
     fn connect(
         &self,
         from: &PodIdentity,
@@ -122,9 +122,9 @@ pub trait Outbound: Send + Sync {
         Box::pin(std::future::ready(Err(OutboundError::Denied { host: to.to_string() })))
     }
 
-    /// Where a datagram for `to` has to be sent from the pod's own port `port`: the address of whoever takes it, or one
-    /// that is carried on. `last`, the answer of last time, stays while that pod is one of the Service's; without it a port
-    /// keeps its pod until that goes or another comes. Ask for each datagram.
+    /// The address to which the pod must send a datagram for `to` from its port `port`: that of the receiver, or of a
+    /// relay. `last`, the previous result, is reused while that pod is an endpoint of the Service; without it, a port
+    /// maps to the same pod until that pod is removed or another is added. Call it for each datagram.
     fn datagram(
         &self,
         from: &PodIdentity,
@@ -137,16 +137,16 @@ pub trait Outbound: Send + Sync {
     }
 }
 
-/// The far end of a pod's connection: given the pod's own end, it carries the bytes until both are done.
+/// The remote end of a pod's connection. Given the pod's end, it relays bytes until both sides are done.
 pub type Connected = Box<dyn FnOnce(Stream) -> BoxFuture<'static, ()> + Send>;
 
 /// Why a pod's request was not sent, or got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum OutboundError {
-    /// The request cannot be sent as it is: no authority, a scheme or method that is not carried.
+    /// The request cannot be sent: it has no authority, or an unsupported scheme or method.
     #[error("the request cannot be sent: {0}")]
     BadRequest(&'static str),
-    /// The name looks like a cluster name, and names nothing.
+    /// The name has the form of a cluster name, but does not exist.
     #[error("no such host: {name}")]
     UnknownName {
         /// The name as the guest gave it.
@@ -165,7 +165,7 @@ pub enum OutboundError {
     Connect {
         /// Host and port as the guest gave them.
         host: String,
-        /// What the attempt failed with.
+        /// The connection error.
         #[source]
         source: BoxError,
     },
@@ -174,7 +174,7 @@ pub enum OutboundError {
     NoResponse {
         /// Host and port as the guest gave them.
         host: String,
-        /// What ended the connection.
+        /// The error that ended the connection.
         #[source]
         source: BoxError,
     },

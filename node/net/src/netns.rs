@@ -26,14 +26,14 @@ pub use self::raw_udp::RawUdp;
 use self::routes::Entry;
 pub use self::steering::Steering;
 
-/// Connections that wait to be accepted, for each listener.
+/// The accept backlog of each listener.
 const BACKLOG: i32 = 128;
-/// Sockets that wait to be opened; who wants more waits.
+/// Capacity of the namespace thread's job queue; senders block when it is full.
 const QUEUE: usize = 256;
 /// How a caller without an IPv4 address appears to a pod: the dummy address of RFC 7600.
 const IPV6_CALLER: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 
-/// A network that is not the machine's own.
+/// A network namespace other than the host's.
 #[derive(Debug)]
 pub struct NetNs {
     file: File,
@@ -42,18 +42,19 @@ pub struct NetNs {
 type Job = Box<dyn FnOnce() + Send>;
 
 impl NetNs {
-    /// The network that the process `pid` is in.
+    /// The network namespace of the process `pid`.
     pub fn of_process(pid: u32) -> io::Result<Self> {
         Ok(Self { file: File::open(format!("/proc/{pid}/ns/net"))? })
     }
 
-    /// Whether this process may enter other networks: it tries with its own.
+    /// Checks whether this process may enter network namespaces, by entering its own.
     pub async fn may_enter() -> io::Result<()> {
         let own = Arc::new(Self { file: File::open("/proc/self/ns/net")? });
         own.within(|| Ok(())).await
     }
 
-    /// Connects to an address in there. The pod sees `source`, which may be any address, but never sees 127.0.0.1.
+    /// Connects to an address in the namespace. The pod sees `source`, which may be any address, but never sees
+    /// 127.0.0.1.
     pub async fn connect(
         self: &Arc<Self>,
         addr: SocketAddr,
@@ -68,7 +69,7 @@ impl NetNs {
         Ok(stream)
     }
 
-    /// Listens on an address in there.
+    /// Listens on an address in the namespace.
     pub async fn listen(self: &Arc<Self>, addr: SocketAddr) -> io::Result<TcpListener> {
         let socket = self.within(move || tcp(addr)).await?;
         socket.set_reuse_address(true)?;
@@ -77,13 +78,14 @@ impl NetNs {
         TcpListener::from_std(socket.into())
     }
 
-    /// What leads connections in there to listeners that are bound elsewhere. `own` is the address of its pod.
+    /// Attaches the program that steers connections in the namespace to listeners bound to other addresses. `own` is
+    /// the pod's address.
     pub fn steering(&self, own: Ipv4Addr) -> io::Result<Steering> {
         Steering::new(&self.file, own)
     }
 
-    /// Makes every IPv4 address local in there: [`Steering`] then gets all that the pod sends, and callers can have any
-    /// source address. The pod's programs send from `own`, except to 127.0.0.1.
+    /// Makes every IPv4 address local in the namespace: [`Steering`] then gets everything that the pod sends, and
+    /// callers can have any source address. The pod's programs send from `own`, except to 127.0.0.1.
     pub async fn route_all_locally(self: &Arc<Self>, own: Ipv4Addr) -> io::Result<()> {
         self.refuse_host()?;
         self.within(move || {
@@ -98,7 +100,7 @@ impl NetNs {
         .await
     }
 
-    /// Opens a sender of datagrams in there that occupies no port.
+    /// Opens a socket in the namespace that sends datagrams without occupying a port.
     pub async fn raw_udp(self: &Arc<Self>) -> io::Result<RawUdp> {
         self.within(RawUdp::open).await
     }
@@ -110,10 +112,11 @@ impl NetNs {
         Ok(())
     }
 
-    /// Lets every user in there listen at all ports and send pings, as in a network that the Docker daemon makes.
+    /// Lets every user in the namespace listen on all ports and send pings, as in a namespace that the Docker daemon
+    /// creates.
     pub async fn open_to_all_users(self: &Arc<Self>) -> io::Result<()> {
         self.refuse_host()?;
-        // These files are those of the network of the thread that opens them.
+        // These files apply to the namespace of the thread that opens them.
         self.within(|| {
             std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
             std::fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647")
@@ -121,7 +124,7 @@ impl NetNs {
         .await
     }
 
-    /// Takes datagrams at an address in there.
+    /// Binds a UDP socket to an address in the namespace.
     pub async fn datagrams(self: &Arc<Self>, addr: SocketAddr) -> io::Result<UdpSocket> {
         let open =
             move || Socket::new(Domain::for_address(addr), Type::DGRAM.nonblocking(), Some(Protocol::UDP));
@@ -130,7 +133,7 @@ impl NetNs {
         UdpSocket::from_std(socket.into())
     }
 
-    /// A UDP socket connected to an address in there. `source` is as for [`Self::connect`].
+    /// A UDP socket connected to an address in the namespace. `source` is as for [`Self::connect`].
     pub async fn datagrams_to(
         self: &Arc<Self>,
         addr: SocketAddr,
@@ -144,7 +147,7 @@ impl NetNs {
         Ok(socket)
     }
 
-    /// Runs `open` on the thread that has entered this network.
+    /// Runs `open` on the dedicated thread, inside this namespace.
     async fn within<T: Send + 'static>(
         self: &Arc<Self>,
         open: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -153,10 +156,10 @@ impl NetNs {
         let namespace = Arc::clone(self);
         let job: Job = Box::new(move || {
             let entered = move_into_link_name_space(namespace.file.as_fd(), Some(LinkNameSpaceType::Network));
-            // Who asked may have given up.
+            // The caller may have been cancelled.
             answer.send(entered.map_err(io::Error::from).and_then(|()| open())).ok();
         });
-        // A full queue is worked off in microseconds.
+        // Blocking is harmless: a full queue drains in microseconds.
         let gone = |_| io::Error::other("the network namespace thread has exited");
         doorman()?.send(job).map_err(gone)?;
         opened.await.map_err(io::Error::other)?
@@ -179,10 +182,11 @@ fn tcp(addr: SocketAddr) -> io::Result<Socket> {
 
 /// The loopback address, which every namespace has.
 pub const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-/// Where cluster names are answered inside a pod's network.
+/// The address of the cluster's DNS server inside a pod's network namespace.
 pub const NAME_SERVER: &str = "127.0.0.53";
 
-/// The thread that enters. It lives as long as the process, as it must never do anything else.
+/// The job queue of the thread that enters namespaces. The thread lives as long as the process, because it must never
+/// do anything else.
 fn doorman() -> io::Result<&'static mpsc::SyncSender<Job>> {
     static DOORMAN: OnceLock<mpsc::SyncSender<Job>> = OnceLock::new();
     if let Some(known) = DOORMAN.get() {
@@ -205,7 +209,7 @@ mod tests {
 
     use super::*;
 
-    /// A process in a network of its own; ends when dropped.
+    /// A process in its own network namespace; killed when dropped.
     struct Inside(Child);
 
     impl Drop for Inside {
@@ -228,7 +232,7 @@ mod tests {
         (inside, Arc::new(network))
     }
 
-    /// What the listener is told by who connects to `to` in there.
+    /// Connects to `to` in the namespace and returns the listener's reply.
     async fn told(network: &Arc<NetNs>, to: &str) -> io::Result<String> {
         let mut stream = network.connect(to.parse().unwrap(), None).await?;
         let mut told = String::new();
@@ -236,7 +240,7 @@ mod tests {
         Ok(told)
     }
 
-    /// Tells each client its own address and the one that it wanted.
+    /// Replies to each client with its source and destination addresses.
     async fn tell(name: &'static str, listener: Arc<TcpListener>) {
         while let Ok((mut stream, from)) = listener.accept().await {
             let text = format!("{name}: {} to {}", from.ip(), stream.local_addr().unwrap());
@@ -283,7 +287,7 @@ mod tests {
             async move { told(&network, to).await.unwrap_err().kind() }
         };
         assert_eq!(refused("127.43.0.10:80").await, io::ErrorKind::ConnectionRefused);
-        // The pod's own, where nobody listens.
+        // The pod's own loopback address, where nothing listens.
         assert_eq!(refused("127.0.0.1:81").await, io::ErrorKind::ConnectionRefused);
         let any_port = |address: &str| address.parse::<Ipv4Addr>().unwrap();
         steering.lead_all(any_port("127.42.0.9"), &service).unwrap();

@@ -15,14 +15,14 @@ use crate::netns::{HostRoutes, LOCALHOST, NetNs};
 use crate::traffic::{Stream, Traffic};
 use crate::{tcp_relay, udp_relay};
 
-/// Connections of one port at a time; more wait in the kernel.
+/// Maximum concurrent connections per port; more wait in the accept queue.
 const CONNECTIONS: usize = 512;
-/// Without a file descriptor left, accepting rests this long.
+/// The pause after an accept error, such as running out of file descriptors.
 const REST: Duration = Duration::from_millis(50);
-/// A port that another has is tried again this often,
+/// The retry interval for a port that is in use.
 const RETRY: Duration = Duration::from_millis(250);
-/// and so many times: a load balancer soon gives way to a pod, and a program that keeps its port shall find it free when
-/// it restarts.
+/// Retries are limited: a load balancer soon yields the port to a pod, and a program that owns the port should find it
+/// free when it restarts.
 const RETRIES: usize = 240;
 
 /// A port that is open. Dropping it closes the port and its connections.
@@ -31,16 +31,16 @@ pub struct PortRelay {
     _taking: Option<Receiving>,
 }
 
-/// Says whether the client with this address may pass.
+/// Decides whether to admit the client with this address.
 pub type Admit = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
 /// How a pod is reached.
 #[derive(Clone)]
 pub enum PodNetwork {
-    /// In a network of its own.
+    /// In its own network namespace.
     Into(Arc<NetNs>),
-    /// On the machine's network, where its container has sockets of its own. Where it has none, another program of the
-    /// machine that has the port on all addresses could be the one who answers: nothing goes there.
+    /// On the host's network, where its container has its own sockets. Nothing is sent to a port without such a socket,
+    /// because a host program bound to the wildcard address could receive it.
     Here(LocalPods),
 }
 
@@ -81,7 +81,7 @@ fn guest_source(to: SocketAddr, client: IpAddr, node: IpAddr) -> IpAddr {
 }
 
 impl PortRelay {
-    /// Opens a port of this machine, which leads to the pod's own address `to`. What passes is counted as the pod's.
+    /// Opens a host port that is relayed to the pod's address `to`. The traffic is counted for the pod.
     pub fn open(at: SocketAddr, to: SocketAddr, way: PodNetwork, traffic: Arc<Traffic>) -> io::Result<Self> {
         Self::open_for(Arc::new(|_| true), at, to, way, traffic)
     }
@@ -99,7 +99,7 @@ impl PortRelay {
         Ok(Self { _task: task, _taking: None })
     }
 
-    /// The same for datagrams. The port is one that the pod declares, or one of the machine that leads there.
+    /// As [`PortRelay::open`], for datagrams. The port is one that the pod declares, or a host port that maps to it.
     pub fn take(at: &DatagramPort, to: SocketAddr, way: PodNetwork) -> io::Result<Self> {
         Self::take_for(Arc::new(|_| true), at, to, way)
     }
@@ -121,7 +121,7 @@ impl PortRelay {
         Ok(Self { _task: AbortOnDropHandle::new(tokio::spawn(carry)), _taking: Some(at.taking()) })
     }
 
-    /// What `open` opens: now, or within a minute if whoever has the port lets it go. The first failure is told.
+    /// Calls `open`, and retries for a minute while the port is in use. The first failure is passed to `tell`.
     pub fn when_free(
         open: impl Fn() -> io::Result<Self> + Send + 'static,
         tell: impl FnOnce(&io::Error),
@@ -224,7 +224,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_that_another_has_is_opened_when_it_is_let_go() {
-        // At an address of its own, where no other test takes the port meanwhile.
+        // A dedicated address, so that no other test takes the port in the meantime.
         let other = std::net::TcpListener::bind("127.5.0.77:0").unwrap();
         let (at, mut told) = (other.local_addr().unwrap(), None);
         let open = move || PortRelay::open(at, at, PodNetwork::Here(LocalPods::default()), Arc::default());
@@ -244,7 +244,7 @@ mod tests {
     #[ignore = "needs root"]
     async fn datagrams_are_carried_into_the_network_of_the_pod_and_back() {
         NetNs::may_enter().await.expect("needs root");
-        // This process's own network stands for the pod's.
+        // This process's network namespace stands in for the pod's.
         let network = Arc::new(NetNs::of_process(std::process::id()).unwrap());
         let inside = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let to = inside.local_addr().unwrap();

@@ -6,11 +6,11 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 
-/// All addresses that share their first bits.
+/// All addresses with a common prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Range(IpNet);
 
-/// A text that is no range.
+/// The error for text that is not a valid range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a range of addresses like 127.42.0.0/16")]
 pub struct InvalidRange {
@@ -23,7 +23,7 @@ impl Range {
         self.0.addr()
     }
 
-    /// How many leading bits its addresses share.
+    /// The prefix length.
     pub fn bits(&self) -> u8 {
         self.0.prefix_len()
     }

@@ -6,12 +6,12 @@ use tokio::io::copy_bidirectional_with_sizes;
 
 use crate::traffic::Stream;
 
-/// Bytes under way in each direction: enough for a fast link, little beside the kernel's own buffers.
+/// The buffer size per direction: enough for a fast link, and small compared with the kernel's buffers.
 const BUFFER_BYTES: usize = 16 * 1024;
-/// The same through the link, where each read becomes a frame.
+/// The buffer size for the link between nodes, where each read becomes a frame.
 const TUNNEL_BUFFER_BYTES: usize = 64 * 1024;
 
-/// Passes bytes on, both ways, until both ends are done. If one fails the other is reset, so that a truncated
+/// Relays bytes in both directions until both ends are done. If one fails the other is reset, so that a truncated
 /// stream does not look complete.
 pub async fn pass(mut client: Stream, mut server: Stream) -> io::Result<()> {
     let size =

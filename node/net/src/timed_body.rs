@@ -21,7 +21,7 @@ struct Timed<B> {
     body: B,
     /// Created beforehand, since guests poll bodies on threads outside the runtime.
     timer: Pin<Box<Sleep>>,
-    /// With a value, the timer starts again whenever the reader begins to wait.
+    /// If set, the timer restarts whenever the reader begins to wait.
     stall: Option<Duration>,
     is_waiting: bool,
 }

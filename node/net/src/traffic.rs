@@ -29,8 +29,8 @@ pub struct Traffic {
 const TRACE_HEADERS: [HeaderName; 2] =
     [HeaderName::from_static("traceparent"), HeaderName::from_static("tracestate")];
 
-/// The W3C trace context of a traced request to a guest. The runtime copies this extension to the requests that the guest
-/// sends meanwhile, so that they join the trace even if the guest knows nothing of it.
+/// The W3C trace context of a traced request to a guest. The runtime copies this extension to the requests that the
+/// guest sends while handling it, so that they join the trace even if the guest does not support tracing.
 #[derive(Debug, Clone)]
 pub struct TraceContext([Option<HeaderValue>; 2]);
 
@@ -52,12 +52,12 @@ impl TraceContext {
     }
 }
 
-/// What a pod has received and sent, in bytes.
+/// The bytes that a pod has received and sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrafficTotals {
-    /// Came to the pod.
+    /// Bytes received by the pod.
     pub received_bytes: u64,
-    /// Came from it.
+    /// Bytes sent by the pod.
     pub sent_bytes: u64,
 }
 
@@ -67,12 +67,12 @@ impl Traffic {
         self.workload.get()
     }
 
-    /// Names that workload. Only the first call has an effect.
+    /// Sets that workload. Only the first call has an effect.
     pub fn set_workload(&self, workload: impl FnOnce() -> Client) {
         self.workload.get_or_init(workload);
     }
 
-    /// What was carried so far.
+    /// The totals so far.
     pub fn carried(&self) -> TrafficTotals {
         TrafficTotals {
             received_bytes: self.received.load(Ordering::Relaxed),
@@ -90,8 +90,8 @@ impl Traffic {
         self.sent.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// A body that the pod receives or sends: its bytes are counted at once where it knows how many they are, else as they
-    /// pass.
+    /// Counts the bytes of a body that the pod receives or sends: immediately if its size is known, otherwise as they
+    /// are read.
     pub fn count(self: &Arc<Self>, body: Body, way: fn(&Traffic, u64)) -> Body {
         if let Some(bytes) = body.size_hint().exact() {
             way(self, bytes);
@@ -111,14 +111,14 @@ trait Tunnel: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Tunnel for T {}
 
-/// A connection that the node carries. Where its other end is a pod, what is read here was sent by the pod.
+/// A connection that the node relays. If the peer is a pod, bytes read from it count as sent by the pod.
 pub struct Stream {
     connection: Either<TcpStream, Box<dyn Tunnel>>,
     pod: Option<Arc<Traffic>>,
 }
 
 impl Stream {
-    /// Counts for `pod`, if the other end is one of this node.
+    /// Counts the traffic for `pod`, if the peer is a pod of this node.
     pub fn new(connection: TcpStream, pod: Option<Arc<Traffic>>) -> Stream {
         Stream { connection: Either::Left(connection), pod }
     }
@@ -133,7 +133,7 @@ impl Stream {
         Stream { connection: Either::Right(Box::new(tunnel)), pod: None }
     }
 
-    /// None for a tunnel through the link.
+    /// The socket; `None` for a tunnel or an in-process pipe.
     pub fn socket(&self) -> Option<&TcpStream> {
         match &self.connection {
             Either::Left(socket) => Some(socket),
@@ -141,7 +141,7 @@ impl Stream {
         }
     }
 
-    /// Sends at once what is written.
+    /// Sets `TCP_NODELAY`, if this is a socket.
     pub fn set_nodelay(&self) -> io::Result<()> {
         self.socket().map_or(Ok(()), |socket| socket.set_nodelay(true))
     }
@@ -151,9 +151,9 @@ impl Stream {
         self.socket().ok_or(io::ErrorKind::Unsupported)?.local_addr()
     }
 
-    /// Ends it as a host does that has nothing there.
+    /// Closes the connection with a TCP reset.
     pub fn reset(self) {
-        // Otherwise it ends as any other.
+        // If this fails, the connection is closed normally.
         if let Some(socket) = self.socket() {
             socket.set_zero_linger().ok();
         }

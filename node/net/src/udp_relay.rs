@@ -18,30 +18,31 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::task::AbortOnDropHandle;
 
-/// A session over which nothing came for this long, either way, ends. More than the 30 seconds that the kernel gives to
-/// one question and its answer.
+/// A session ends after this long without traffic in either direction. Longer than the kernel's 30 seconds for a single
+/// request and response.
 pub const IDLE: Duration = Duration::from_millis(IDLE_MS);
 const IDLE_MS: u64 = if cfg!(test) { 500 } else { 60_000 };
-/// Sessions of one socket. One more takes the place of the one that has been idle longest.
+/// Maximum sessions per socket. A new session then evicts the one that has been idle longest.
 const SESSIONS: usize = 1024;
-/// Sessions of the whole process: each is an open file. Beyond, datagrams of new clients are lost.
+/// Limits the sessions of the whole process, since each holds a file descriptor. At the limit, datagrams of new clients
+/// are dropped.
 static ROOM: Semaphore = Semaphore::const_new(4096);
-/// No datagram is longer.
+/// The maximum size of a datagram.
 pub const LONGEST: usize = 65_535;
-/// After an error that is not one datagram's, receiving rests this long.
+/// The pause after a receive error that is not specific to one datagram.
 pub const REST: Duration = Duration::from_millis(50);
 
-/// The socket of a new session, connected to where its datagrams go.
+/// Opens the upstream of a new session, by default a connected socket.
 pub type OpenUpstream<F = UdpSocket> = BoxFuture<'static, io::Result<F>>;
 
-/// Datagrams that wait in one relayed session; more are dropped.
+/// Capacity of a relayed session's queue; further datagrams are dropped.
 const QUEUE: usize = 64;
 
-/// Where the datagrams of a session go.
+/// The destination of a session's datagrams.
 pub enum Upstream {
     /// A connected socket.
     Socket(UdpSocket),
-    /// To a task, whose end is the end of the session.
+    /// A task. The session ends when it does.
     Relay(Box<dyn FnOnce(mpsc::Receiver<Bytes>, Replies) -> OpenUpstream<()> + Send>),
 }
 
@@ -101,18 +102,19 @@ impl Outlet {
 
 struct Session {
     far: Outlet,
-    /// When something passed last, in milliseconds since the beginning.
+    /// The time of the last datagram, in milliseconds since the relay started.
     used: Arc<AtomicU64>,
     back: AbortOnDropHandle<()>,
     _room: SemaphorePermit<'static>,
 }
 
-/// Carries the datagrams that arrive at `near`, for as long as it is polled. `open` says where those of a client go.
+/// Relays the datagrams that arrive at `near` for as long as it is polled. `open` opens the upstream of each client.
 pub async fn carry<F: Into<Upstream>>(near: UdpSocket, open: impl Fn(SocketAddr) -> OpenUpstream<F>) {
     carry_on(near, None, open, || ()).await;
 }
 
-/// The same, after a datagram that has arrived already, with the client that sent it. `carried` is told of each.
+/// As [`carry`], starting with `first`: an already received datagram and its sender. `carried` is called for each
+/// datagram from a client.
 pub async fn carry_on<F: Into<Upstream>>(
     near: UdpSocket,
     mut first: Option<(Vec<u8>, SocketAddr)>,
@@ -124,7 +126,7 @@ pub async fn carry_on<F: Into<Upstream>>(
     let mut sweep = interval(IDLE / 2);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        // Cancel-safe: a datagram is taken only by the branch that then carries it.
+        // Cancel-safe: a datagram is consumed only by the branch that then relays it.
         let (datagram, client) = tokio::select! {
             biased;
             received = async { first.take().ok_or(()) }, if first.is_some() => match received {
@@ -159,7 +161,7 @@ pub async fn carry_on<F: Into<Upstream>>(
         let Some(session) = sessions.get(&client) else { continue };
         session.used.store(since(start), Ordering::Relaxed);
         carried();
-        // Whoever was there may have gone: the next datagram looks again.
+        // The upstream may be gone; the next datagram opens a new session.
         if let Err(error) = session.far.send(&datagram).await {
             tracing::debug!(%client, %error, "failed to send datagram");
             sessions.remove(&client);
@@ -220,7 +222,8 @@ pub fn reserve_session() -> io::Result<SemaphorePermit<'static>> {
     ROOM.try_acquire().map_err(|_| io::Error::other("too many UDP sessions are open"))
 }
 
-/// The next datagram, or the error of one that was sent. Memory is taken once there is one: most sockets are idle.
+/// The next datagram, or the error caused by an earlier send. Allocates only when a datagram is ready, because most
+/// sockets are idle.
 pub async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     loop {
         let mut datagram = Vec::new();
@@ -250,7 +253,7 @@ mod tests {
         UdpSocket::bind("127.0.0.1:0").await.unwrap()
     }
 
-    /// Answers each datagram with itself and who it came from.
+    /// Echoes each datagram, followed by its source address.
     async fn echo(socket: UdpSocket) {
         loop {
             let (datagram, from) = receive(&socket).await.unwrap();
@@ -282,7 +285,7 @@ mod tests {
         let first = ask(&one, at, "a ").await;
         assert!(first.starts_with("a 127.0.0.1:"), "{first}");
         assert_ne!(ask(&other, at, "a ").await, first);
-        // After a while without any, the client is met as a new one.
+        // After an idle period, the client gets a new session.
         let deadline = Instant::now() + DEADLINE;
         while ask(&one, at, "a ").await == first {
             assert!(Instant::now() < deadline, "the session never ends");

@@ -24,9 +24,9 @@ use super::{HttpHandler, PodIdentity};
 use crate::netns::NetNs;
 use crate::traffic::Traffic;
 
-/// The table of addresses that are answered in process. A cheap clone shares the table.
+/// The table of addresses that are served in process. Clones are cheap and share the table.
 ///
-/// One proxy follows its changes and keeps a listener for each address.
+/// One proxy watches it for changes and maintains a listener for each address.
 #[derive(Clone, Default)]
 pub struct LocalPods {
     shared: Arc<Shared>,
@@ -35,31 +35,32 @@ pub struct LocalPods {
 #[derive(Default)]
 struct Shared {
     slots: RwLock<HashMap<SocketAddr, Weak<Slot>>>,
-    /// Pods with a network of their own. Locked before `slots` where both are.
+    /// Pods with their own network namespace. Lock it before `slots`.
     housed: RwLock<PodNetNs>,
-    /// Moves with `housed`, and with the sockets that guests of those pods listen by.
+    /// Incremented when `housed` changes, or the sockets on which guests of those pods listen.
     houses: watch::Sender<u64>,
-    /// Up to which of these moves the proxy has opened in those networks what is to be open there.
+    /// The value of `houses` up to which the proxy has opened the required sockets in those namespaces.
     furnished: watch::Sender<u64>,
-    /// The uid of the pod that has each address, and what tells that it has it no more.
+    /// The uid of the pod that holds each address, and a token that is cancelled when the address is released.
     leases: RwLock<HashMap<IpAddr, (Arc<str>, CancellationToken)>>,
-    /// Pods on the machine's own network.
+    /// Pods on the host's network.
     on_host: RwLock<HashSet<IpAddr>>,
-    /// What the pods receive and send.
+    /// Each pod's traffic counters.
     traffic: RwLock<HashMap<IpAddr, Arc<Traffic>>>,
-    /// Where containers take datagrams, and whether by the socket of a WebAssembly guest.
+    /// The addresses at which containers receive datagrams, and whether the socket belongs to a WebAssembly guest.
     datagrams: RwLock<HashMap<SocketAddr, bool>>,
     changes: Changes,
 }
 
-/// The lasting place of one address, held by its registrations and by whoever routes to it, so that the data
-/// path finds the handler by one atomic load.
+/// The stable table entry of one address. Registrations and routes hold it, so that the data path finds the handler
+/// with one atomic load.
 pub struct Slot {
     addr: SocketAddr,
     registered: ArcSwapOption<Registered>,
-    /// Whether the pod has a network of its own, in which it may answer.
+    /// Whether the pod has its own network namespace, in which it may serve this address.
     housed: AtomicBool,
-    /// Whether a container of this process answers by a socket of its own, and whether it listens now.
+    /// Whether a container of this process has reserved the address for its own socket, and whether it is listening
+    /// now.
     is_claimed: AtomicBool,
     is_listening: AtomicBool,
     /// Whether the proxy has a socket here.
@@ -69,7 +70,7 @@ pub struct Slot {
 
 type PodNetNs = HashMap<IpAddr, (Arc<PodIdentity>, Arc<NetNs>)>;
 
-/// A pod with a network of its own: dropping it closes the way into it.
+/// Registers a pod's network namespace. Dropping it removes the namespace from the table.
 #[must_use = "dropping it closes the way into the pod's network"]
 pub struct NetNsGuard {
     addr: IpAddr,
@@ -77,7 +78,7 @@ pub struct NetNsGuard {
     shared: Arc<Shared>,
 }
 
-/// What answers at an address now.
+/// The pod and handler that currently serve an address.
 pub struct Registered {
     /// The pod.
     pub pod: Arc<PodIdentity>,
@@ -87,8 +88,8 @@ pub struct Registered {
     pub ended: CancellationToken,
 }
 
-/// A pod's place in [`LocalPods`]: dropping it takes the address out of the table. Requests already handed to
-/// the handler go on.
+/// A pod's entry in [`LocalPods`]. Dropping it removes the address from the table; requests already passed to the
+/// handler continue.
 #[must_use = "dropping a registration takes the address out of service"]
 pub struct Registration {
     slot: Arc<Slot>,
@@ -97,7 +98,7 @@ pub struct Registration {
 }
 
 impl LocalPods {
-    /// Has `handler` answer at the pod's address and `port` from now on, in the place of any earlier one.
+    /// Registers `handler` for the pod's address and `port`, replacing any earlier handler.
     pub fn register(&self, pod: Arc<PodIdentity>, port: u16, handler: Arc<dyn HttpHandler>) -> Registration {
         let slot = self.slot(SocketAddr::new(pod.addr, port));
         let registered = Arc::new(Registered { pod, handler, ended: CancellationToken::new() });
@@ -107,20 +108,20 @@ impl LocalPods {
         Registration { slot, registered, shared: Arc::clone(&self.shared) }
     }
 
-    /// The handler that answers at this address now.
+    /// The handler that currently serves this address.
     pub fn lookup(&self, addr: SocketAddr) -> Option<Arc<dyn HttpHandler>> {
         let slot = self.shared.existing(addr)?;
         let registered = slot.registered();
         registered.as_ref().map(|registered| Arc::clone(&registered.handler))
     }
 
-    /// Whether a container of this process listens at this address by a socket of its own.
+    /// Whether a container of this process listens on this address with its own socket.
     pub fn listens(&self, addr: SocketAddr) -> bool {
         self.shared.existing(addr).is_some_and(|slot| slot.is_listening())
     }
 
-    /// Whether a connection to this address on the machine's own network reaches its pod. Otherwise it reaches whatever program
-    /// of the machine listens on that port of all addresses.
+    /// Whether a connection to this address on the host's network reaches its pod. Otherwise it reaches any host
+    /// program that listens on that port of the wildcard address.
     pub fn has_socket(&self, addr: SocketAddr) -> bool {
         let is_open = |slot: Arc<Slot>| slot.is_listening() || slot.is_opened();
         self.is_on_host(addr.ip()) || self.shared.existing(addr).is_some_and(is_open)
@@ -131,12 +132,12 @@ impl LocalPods {
         self.shared.on_host.read().unwrap_or_else(PoisonError::into_inner).contains(&addr)
     }
 
-    /// The pod of this address has the machine's network for its own (`hostNetwork`), until the address is released.
+    /// Marks the pod with this address as using the host's network (`hostNetwork`), until the address is released.
     pub fn share_host(&self, addr: IpAddr) {
         self.shared.on_host.write().unwrap_or_else(PoisonError::into_inner).insert(addr);
     }
 
-    /// The place of this address, whether or not something is registered there.
+    /// The slot of this address, whether or not a handler is registered.
     pub fn slot(&self, addr: SocketAddr) -> Arc<Slot> {
         let housed = self.shared.housed();
         let mut slots = self.shared.slots.write().unwrap_or_else(PoisonError::into_inner);
@@ -157,58 +158,58 @@ impl LocalPods {
         slot
     }
 
-    /// From now on, what is not registered of the pod's address is to be found in `network`.
+    /// Registers the pod's network namespace. Its ports that have no registered handler are then reached in `network`.
     pub fn house(&self, pod: PodIdentity, network: Arc<NetNs>) -> NetNsGuard {
         let addr = pod.addr;
         self.shared.set_housed(addr, Some((Arc::new(pod), network.clone())));
         NetNsGuard { addr, network, shared: Arc::clone(&self.shared) }
     }
 
-    /// The network of the pod with this address, if it has one of its own.
+    /// The network namespace of the pod with this address, if it has its own.
     pub fn network(&self, addr: IpAddr) -> Option<Arc<NetNs>> {
         self.shared.housed().get(&addr).map(|(_, network)| Arc::clone(network))
     }
 
-    /// All pods with networks of their own.
+    /// All pods with their own network namespace.
     pub fn networks(&self) -> Vec<(Arc<PodIdentity>, Arc<NetNs>)> {
         self.shared.housed().values().cloned().collect()
     }
 
-    /// Tells when there are others than before.
+    /// Notifies when the namespaces, or the sockets required in them, change.
     pub fn houses(&self) -> watch::Receiver<u64> {
         self.shared.houses.subscribe()
     }
 
-    /// The proxy has followed [`houses`](Self::houses) up to this value.
+    /// Records that the proxy has processed [`houses`](Self::houses) up to this value.
     pub fn set_furnished(&self, up_to: u64) {
         self.shared.furnished.send_replace(up_to);
     }
 
-    /// Returns when it has followed them up to now.
+    /// Returns when the proxy has processed all namespace changes so far.
     pub async fn furnished(&self) {
         let now = *self.shared.houses.borrow();
-        // The sender is ours.
+        // Cannot fail: `self` holds the sender.
         let _ = self.shared.furnished.subscribe().wait_for(|up_to| *up_to >= now).await;
     }
 
-    /// Counts for the pod that has this address, until the address is [released](Self::release).
+    /// The traffic counters of the pod with this address. They exist until the address is [released](Self::release).
     pub fn traffic(&self, addr: IpAddr) -> Arc<Traffic> {
         let mut all = self.shared.traffic.write().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(all.entry(addr).or_default())
     }
 
-    /// The same, if there is such a pod.
+    /// As [`Self::traffic`], but does not create them.
     pub fn traffic_of(&self, addr: IpAddr) -> Option<Arc<Traffic>> {
         self.shared.traffic.read().unwrap_or_else(PoisonError::into_inner).get(&addr).cloned()
     }
 
-    /// The address is this pod's, until it is [released](Self::release).
+    /// Assigns the address to this pod until it is [released](Self::release).
     pub fn lease(&self, addr: IpAddr, uid: Arc<str>) {
         let mut leases = self.shared.leases.write().unwrap_or_else(PoisonError::into_inner);
         leases.insert(addr, (uid, CancellationToken::new()));
     }
 
-    /// What is cancelled when this pod loses this address; `None` if it does not have it.
+    /// A token that is cancelled when this pod loses this address; `None` if the pod does not hold it.
     pub fn lease_of(&self, addr: IpAddr, uid: &str) -> Option<CancellationToken> {
         let leases = self.shared.leases.read().unwrap_or_else(PoisonError::into_inner);
         leases.get(&addr).filter(|(holder, _)| **holder == *uid).map(|(_, lease)| lease.clone())
@@ -220,7 +221,7 @@ impl LocalPods {
         leases.get(&addr).map(|(uid, _)| Arc::clone(uid))
     }
 
-    /// The address may be another pod's from now on.
+    /// Frees the address for use by another pod.
     pub fn release(&self, addr: IpAddr) {
         let lease = self.shared.leases.write().unwrap_or_else(PoisonError::into_inner).remove(&addr);
         if let Some((_, lease)) = lease {
@@ -230,12 +231,12 @@ impl LocalPods {
         self.shared.on_host.write().unwrap_or_else(PoisonError::into_inner).remove(&addr);
     }
 
-    /// The addresses at which something of this pod answers in process.
+    /// The pod's addresses that have an in-process handler.
     pub fn registered_at(&self, addr: IpAddr) -> Vec<SocketAddr> {
         self.addresses_at(addr, Slot::is_registered)
     }
 
-    /// Those at which its guests listen by sockets of their own.
+    /// The pod's addresses on which its guests listen with their own sockets.
     pub fn listening_at(&self, addr: IpAddr) -> Vec<SocketAddr> {
         self.addresses_at(addr, Slot::is_listening)
     }
@@ -248,8 +249,8 @@ impl LocalPods {
         held.iter().filter(|slot| is_wanted(slot)).map(|slot| slot.addr).collect()
     }
 
-    /// Waits for registrations or their ends, and takes the addresses concerned: look at each slot for what is
-    /// true now. Cancel-safe: addresses are taken only as they are returned.
+    /// Waits until registrations are added or removed, and returns the affected addresses; check each slot for its
+    /// current state. Cancel-safe: addresses are dequeued only when they are returned.
     pub async fn changed(&self) -> HashSet<SocketAddr> {
         self.shared.changes.take().await
     }
@@ -269,7 +270,7 @@ impl fmt::Debug for LocalPods {
 
 impl Shared {
     fn existing(&self, addr: SocketAddr) -> Option<Arc<Slot>> {
-        // The guard ends with this function: a slot dropped while it is held would wait for itself.
+        // The guard is released before returning: dropping a slot while it is held would deadlock.
         self.slots.read().unwrap_or_else(PoisonError::into_inner).get(&addr).and_then(Weak::upgrade)
     }
 
@@ -295,7 +296,7 @@ impl Shared {
         self.houses.send_modify(|changes| *changes += 1);
     }
 
-    /// Something else is to be open in the network of this pod, if it has one.
+    /// Notifies the proxy that the sockets required in this pod's network namespace have changed, if it has one.
     fn refurnish(&self, addr: IpAddr) {
         if self.housed().contains_key(&addr) {
             self.houses.send_modify(|changes| *changes += 1);
@@ -313,7 +314,7 @@ impl Slot {
         self.registered.load()
     }
 
-    /// Whether what is not registered is to be found in a network of the pod's own.
+    /// Whether the pod has its own network namespace, which serves the address if no handler is registered.
     pub fn is_housed(&self) -> bool {
         self.housed.load(Ordering::Acquire)
     }
@@ -323,7 +324,7 @@ impl Slot {
         self.registered.load().is_some()
     }
 
-    /// Whether a container answers here by a socket of its own, once it listens.
+    /// Whether a container has reserved this address for its own socket.
     pub fn is_claimed(&self) -> bool {
         self.is_claimed.load(Ordering::Acquire)
     }
@@ -333,13 +334,13 @@ impl Slot {
         self.is_opened.load(Ordering::Acquire)
     }
 
-    /// Whether it listens.
+    /// Whether the container is listening on that socket.
     pub fn is_listening(&self) -> bool {
         self.is_listening.load(Ordering::Acquire)
     }
 }
 
-/// Says, until it is dropped, that the proxy has a socket at the address of a slot.
+/// Marks a slot's address as having a proxy socket, until dropped.
 pub struct ListenerGuard(Arc<Slot>);
 
 impl ListenerGuard {
@@ -353,7 +354,7 @@ impl ListenerGuard {
 impl Drop for ListenerGuard {
     fn drop(&mut self) {
         self.0.is_opened.store(false, Ordering::Release);
-        // Whatever was registered meanwhile has waited for this.
+        // A handler registered in the meantime has been waiting for this socket to close.
         if let Some(shared) = self.0.shared.upgrade() {
             shared.mark(self.0.addr);
         }
@@ -364,7 +365,7 @@ impl Drop for Slot {
     fn drop(&mut self) {
         let Some(shared) = self.shared.upgrade() else { return };
         let mut slots = shared.slots.write().unwrap_or_else(PoisonError::into_inner);
-        // Another slot may have been made for the address since the last handle of this one went.
+        // Another slot may have been created for the address since this one's last handle was dropped.
         if slots.get(&self.addr).is_some_and(|slot| slot.strong_count() == 0) {
             slots.remove(&self.addr);
         }
@@ -372,7 +373,7 @@ impl Drop for Slot {
 }
 
 impl Registration {
-    /// The address that is answered.
+    /// The registered address.
     pub fn addr(&self) -> SocketAddr {
         self.slot.addr
     }
@@ -387,7 +388,7 @@ impl fmt::Debug for NetNsGuard {
 impl Drop for NetNsGuard {
     fn drop(&mut self) {
         let now = self.shared.housed().get(&self.addr).map(|(_, network)| Arc::clone(network));
-        // A younger one stays.
+        // Do not remove a newer namespace.
         if now.is_some_and(|now| Arc::ptr_eq(&now, &self.network)) {
             self.shared.set_housed(self.addr, None);
         }

@@ -47,7 +47,7 @@ impl HostRoutes {
     }
 
     /// Whether any node on this host has installed a range with this address: only those routes have a loopback source
-    /// for a destination that is not loopback. Sends no packet. True if the kernel cannot be asked.
+    /// for a destination that is not loopback. Sends no packet. True if the kernel cannot be queried.
     pub fn cover(address: IpAddr) -> bool {
         let address = address.to_canonical();
         if address.is_ipv6() || address.is_loopback() || address.is_unspecified() {

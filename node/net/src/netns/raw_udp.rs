@@ -1,7 +1,7 @@
 //! Sends UDP datagrams into a pod's network from any address and port, without binding that port.
 //!
-//! A reply must come from where its request went. A socket bound there would keep the pod's own programs from binding
-//! the same port on all addresses.
+//! A reply must come from the request's destination. A socket bound there would prevent the pod's own programs from
+//! binding the same port on the wildcard address.
 
 use std::io;
 use std::net::SocketAddr;

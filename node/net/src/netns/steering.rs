@@ -12,9 +12,9 @@ use std::os::fd::{AsFd, AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
 
 use libc::{AF_INET, IPPROTO_TCP, IPPROTO_UDP};
 
-/// Listeners of one network at most. Their table takes 16 bytes for each, whether it is there or not.
+/// Maximum listeners per namespace. The map takes 16 bytes per entry, used or not.
 const LISTENERS_MAX: u32 = 1024;
-/// Addresses at which one network refuses connections, at most.
+/// Maximum addresses per namespace at which connections are refused.
 const REFUSED_MAX: u32 = 8192;
 
 // From `linux/bpf.h`.
@@ -29,18 +29,19 @@ const NO_PREALLOC: u32 = 1;
 const PROG_TYPE_SK_LOOKUP: u32 = 30;
 const ATTACH_SK_LOOKUP: u32 = 36;
 
-/// What leads connections in one network; dropped, it leaves them to whoever is bound.
+/// The steering program of one namespace. After it is dropped, the kernel's normal socket lookup applies.
 #[derive(Debug)]
 pub struct Steering {
     /// The listeners by address.
     listeners: OwnedFd,
-    /// Addresses at which nobody takes connections.
+    /// Addresses at which connections are refused.
     refused: OwnedFd,
     _link: OwnedFd,
 }
 
 impl Steering {
-    /// In the network of the pod with the address `own`. Fails where the kernel cannot do it, or this process may not ask for it.
+    /// Attaches the program to the namespace of the pod with the address `own`. Fails if the kernel lacks support or
+    /// this process lacks permission.
     #[expect(unsafe_code, reason = "calls bpf(2)")]
     pub fn new(network: &File, own: Ipv4Addr) -> io::Result<Self> {
         let (key_bytes, value_bytes) = (size_of::<Key>() as u32, size_of::<RawFd>() as u32);
@@ -72,50 +73,53 @@ impl Steering {
         Ok(Self { listeners, refused, _link: link })
     }
 
-    /// Leads connections to `at` to `listener`, until that is closed.
+    /// Steers connections for `at` to `listener`, until the listener is closed.
     pub fn lead(&self, at: SocketAddrV4, listener: &impl AsFd) -> io::Result<()> {
         self.set(&self.listeners, &Key::of(at), listener.as_fd().as_raw_fd())
     }
 
-    /// Leads connections to any port of `address` to `listener`, unless another is led there, or they come from `address` itself.
+    /// Steers connections for any port of `address` to `listener`, unless the port has its own listener or they come
+    /// from `address` itself.
     pub fn lead_all(&self, address: Ipv4Addr, listener: &impl AsFd) -> io::Result<()> {
         self.set(&self.listeners, &Key::of(SocketAddrV4::new(address, 0)), listener.as_fd().as_raw_fd())
     }
 
-    /// Ends that.
+    /// Undoes [`Self::lead_all`].
     pub fn forget(&self, address: Ipv4Addr) {
         self.delete(&self.listeners, &Key::of(SocketAddrV4::new(address, 0)));
     }
 
-    /// Leads datagrams to `at` to `socket`, until that is closed.
+    /// Steers datagrams for `at` to `socket`, until the socket is closed.
     pub fn lead_datagrams(&self, at: SocketAddrV4, socket: &impl AsFd) -> io::Result<()> {
         let Key { address, port } = Key::of(at);
         let key = Key { address, port: port | DATAGRAMS as u32 };
         self.set(&self.listeners, &key, socket.as_fd().as_raw_fd())
     }
 
-    /// Leads all other datagrams to `socket`, but those to the pod itself.
+    /// Steers all other datagrams to `socket`, except those for the pod itself.
     pub fn lead_other_datagrams(&self, socket: &impl AsFd) -> io::Result<()> {
         let key = Key { address: [0; 4], port: DATAGRAMS as u32 };
         self.set(&self.listeners, &key, socket.as_fd().as_raw_fd())
     }
 
-    /// Leads all other connections to `listener`, but those to the pod itself. It finds in them where they wanted to go.
+    /// Steers all other connections to `listener`, except those for the pod itself. Their local address is the original
+    /// destination.
     pub fn lead_others(&self, listener: &impl AsFd) -> io::Result<()> {
         self.set(&self.listeners, &Key::OTHERS, listener.as_fd().as_raw_fd())
     }
 
-    /// Whether connections to this address are among those, in any pod that does not have it itself.
+    /// Whether connections to this address go to the catch-all listener, in any pod that does not have the address
+    /// itself.
     pub fn is_other(address: IpAddr) -> bool {
         matches!(address, IpAddr::V4(address) if !matches!(address.octets(), [127, 0, _, _]))
     }
 
-    /// Refuses connections to `at`, as if nobody listened there.
+    /// Refuses connections to `at`, as if nothing listened there.
     pub fn refuse(&self, at: SocketAddrV4) -> io::Result<()> {
         self.set(&self.refused, &Key::of(at), 0)
     }
 
-    /// Ends that.
+    /// Undoes [`Self::refuse`].
     pub fn admit(&self, at: SocketAddrV4) {
         self.delete(&self.refused, &Key::of(at));
     }
@@ -135,10 +139,10 @@ impl Steering {
     }
 }
 
-/// Where datagrams go stands in the table with this in its port.
+/// The flag in a key's port that marks it as UDP.
 const DATAGRAMS: i32 = 1 << 16;
 
-/// An address, as the instructions find it in a connection.
+/// A map key: a destination address in the format of `struct bpf_sk_lookup`.
 #[repr(C)]
 struct Key {
     address: [u8; 4],
@@ -146,7 +150,7 @@ struct Key {
 }
 
 impl Key {
-    /// No connection goes there.
+    /// The key of the catch-all listener. No connection has this destination.
     const OTHERS: Self = Self { address: [0; 4], port: 0 };
 
     fn of(at: SocketAddrV4) -> Self {
@@ -182,7 +186,7 @@ struct Load {
     attach: u32,
 }
 
-// Instructions. Registers: 0 takes results, 1 to 5 are arguments, 6 to 9 stay, and 10 is where the stack begins.
+// Opcodes. Registers: 0 holds results, 1 to 5 are arguments, 6 to 9 are callee-saved, and 10 is the frame pointer.
 const COPY: u8 = 0xbf;
 const SET: u8 = 0xb7;
 const SET_WIDE: u8 = 0x18;
@@ -197,39 +201,39 @@ const IF_SAME: u8 = 0x15;
 const IF_SAME_32: u8 = 0x16;
 const UNLESS_SAME: u8 = 0x55;
 const EXIT: u8 = 0x95;
-// The functions called.
+// BPF helper functions.
 const MAP_LOOKUP_ELEM: i32 = 1;
 const SK_RELEASE: i32 = 86;
 const SK_ASSIGN: i32 = 124;
-// Where `struct bpf_sk_lookup` has them.
+// Field offsets in `struct bpf_sk_lookup`.
 const FAMILY: i16 = 8;
 const PROTOCOL: i16 = 12;
 const REMOTE_ADDRESS: i16 = 16;
 const LOCAL_ADDRESS: i16 = 40;
 const LOCAL_PORT: i16 = 60;
-// What the program returns.
+// Return values of the program.
 const SK_DROP: i32 = 0;
 const SK_PASS: i32 = 1;
-// Says of a wide value that it is a map, given by its descriptor.
+// Marks a wide immediate as the descriptor of a map.
 const MAP: u8 = 1;
-// The key is on the stack.
+// Stack offsets of the key's fields.
 const KEY_ADDRESS: i16 = -8;
 const KEY_PORT: i16 = -4;
 
-/// Where instructions lead.
+/// Jump targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Label {
-    /// The protocol is one that is led.
+    /// The protocol is TCP or UDP.
     Known,
     /// A listener was found, and is in register 0.
     Found,
-    /// The kernel goes on as it would have.
+    /// Continue with the kernel's normal lookup.
     Pass,
-    /// Nobody takes the connection.
+    /// Refuse the connection.
     Refuse,
 }
 
-/// Instructions, and the labels among them.
+/// Instructions and their labels.
 #[derive(Default)]
 struct Code {
     steps: Vec<u64>,
@@ -245,7 +249,7 @@ impl Code {
         self.steps.push(u64::from_ne_bytes([code, registers, low, high, a, b, c, d]));
     }
 
-    /// Goes to the label if a comparison with this value holds.
+    /// Jumps to the label if the comparison with this value holds.
     fn jump(&mut self, comparison: u8, register: u8, value: i32, to: Label) {
         self.jumps.push((self.steps.len(), to));
         self.step(comparison, register, 0, 0, value);
@@ -258,7 +262,7 @@ impl Code {
     fn finish(mut self) -> Vec<u64> {
         for (at, to) in self.jumps {
             let target = self.labels.iter().find(|(label, _)| *label == to).map_or(at, |(_, target)| *target);
-            // Counted from the next instruction; they are few.
+            // Relative to the next instruction; the program is short enough for an `i16`.
             let [low, high] = ((target - at - 1) as i16).to_ne_bytes();
             let mut bytes = self.steps[at].to_ne_bytes();
             (bytes[2], bytes[3]) = (low, high);
@@ -268,8 +272,8 @@ impl Code {
     }
 }
 
-/// For a connection of TCP or a datagram of UDP over IPv4: looks up where it wants to go, and gives it to the socket found there.
-/// Of the rest, what is not for the pod itself goes to the socket of all others.
+/// Builds the program. It looks up the destination of an IPv4 TCP connection or UDP datagram, and assigns the socket
+/// found. Other traffic goes to the catch-all socket, unless it is for the pod itself.
 fn program(listeners: RawFd, refused: RawFd, own: Ipv4Addr) -> Vec<u64> {
     let mut code = Code::default();
     let look_up = |code: &mut Code, map: RawFd| {
@@ -283,7 +287,7 @@ fn program(listeners: RawFd, refused: RawFd, own: Ipv4Addr) -> Vec<u64> {
     code.step(READ, 2, 6, FAMILY, 0);
     code.jump(UNLESS_SAME, 2, AF_INET, Label::Pass);
     code.step(READ, 2, 6, PROTOCOL, 0);
-    // What datagrams have in their port, in register 9.
+    // Register 9 holds the port flag: `DATAGRAMS` for UDP, 0 for TCP.
     code.step(SET, 9, 0, 0, 0);
     code.jump(IF_SAME, 2, IPPROTO_TCP, Label::Known);
     code.step(SET, 9, 0, 0, DATAGRAMS);
@@ -298,7 +302,8 @@ fn program(listeners: RawFd, refused: RawFd, own: Ipv4Addr) -> Vec<u64> {
     code.jump(UNLESS_SAME, 0, 0, Label::Found);
     look_up(&mut code, refused);
     code.jump(UNLESS_SAME, 0, 0, Label::Refuse);
-    // Who speaks to its own address means a socket that is bound there: those of a pod's WebAssembly guests are on the machine.
+    // Traffic whose source equals its destination is for a socket bound to that address; the sockets of a pod's
+    // WebAssembly guests are on the host.
     code.step(READ, 2, 6, REMOTE_ADDRESS, 0);
     code.step(XOR, 2, 8, 0, 0);
     code.jump(IF_SAME, 2, 0, Label::Pass);
@@ -351,6 +356,6 @@ unsafe fn call<T>(command: i32, attributes: &T) -> io::Result<i32> {
     // SAFETY: the reference is valid for `size_of::<T>()` bytes, and the caller vouches for what they contain.
     let result =
         unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), size_of::<T>()) };
-    // Descriptors are small.
+    // Descriptors fit in an `i32`.
     i32::try_from(result).ok().filter(|result| *result >= 0).ok_or_else(io::Error::last_os_error)
 }

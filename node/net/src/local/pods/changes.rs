@@ -1,4 +1,4 @@
-//! The addresses whose registration has changed, on their way to the proxy that keeps their listeners.
+//! Queues the addresses whose registration has changed, for the proxy that manages their listeners.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;

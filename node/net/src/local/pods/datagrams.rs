@@ -6,30 +6,30 @@ use std::sync::{Arc, PoisonError};
 
 use super::{LocalPods, Shared};
 
-/// A port at which a container of this process may take datagrams.
+/// A port on which a container of this process may receive datagrams.
 #[derive(Clone)]
 pub struct DatagramPort {
     addr: SocketAddr,
     shared: Arc<Shared>,
 }
 
-/// A port that takes datagrams; dropping it says that it no longer does.
+/// Marks a port as receiving datagrams, until dropped.
 #[must_use = "dropping it says that nothing takes datagrams"]
 pub struct Receiving(DatagramPort);
 
 impl LocalPods {
-    /// A pod's port, for a container that may take datagrams there.
+    /// A pod's port, for a container that may receive datagrams on it.
     pub fn datagram_port(&self, addr: SocketAddr) -> DatagramPort {
         DatagramPort { addr, shared: Arc::clone(&self.shared) }
     }
 
-    /// Whether a container of this node takes datagrams at the address. Where none does, none may be sent: another
-    /// program of this machine, one that has the port on all addresses, could be the one who gets them.
+    /// Whether a container of this node receives datagrams at the address. If not, none may be sent there: a host
+    /// program that has bound the port on the wildcard address could receive them.
     pub fn takes_datagrams(&self, addr: SocketAddr) -> bool {
         self.shared.datagrams.read().unwrap_or_else(PoisonError::into_inner).contains_key(&addr)
     }
 
-    /// The addresses at which WebAssembly guests of this pod take datagrams.
+    /// The addresses at which this pod's WebAssembly guests receive datagrams.
     pub fn guests_taking_at(&self, addr: IpAddr) -> Vec<SocketAddr> {
         let taken = self.shared.datagrams.read().unwrap_or_else(PoisonError::into_inner);
         taken.iter().filter(|(at, by_guest)| **by_guest && at.ip() == addr).map(|(at, _)| *at).collect()
@@ -42,12 +42,12 @@ impl DatagramPort {
         self.addr
     }
 
-    /// Says that the container takes datagrams there now. The kernel has seen to it that only one socket does.
+    /// Marks the port as receiving datagrams. The kernel has ensured that only one socket is bound to it.
     pub fn taking(&self) -> Receiving {
         self.take(false)
     }
 
-    /// The same for the socket of a WebAssembly guest, which is not in the network that its pod may have.
+    /// As [`Self::taking`], for the socket of a WebAssembly guest, which is outside any network namespace of its pod.
     pub fn taking_by_guest(&self) -> Receiving {
         let taking = self.take(true);
         self.shared.refurnish(self.addr.ip());

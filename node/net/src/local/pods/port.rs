@@ -7,27 +7,28 @@ use std::sync::atomic::Ordering;
 
 use super::{LocalPods, Slot};
 
-/// A port that a container of this process may listen on. While it lives, connections to it are passed on as bytes.
+/// A port reserved for a container of this process to listen on. While it exists, connections to it are relayed as raw
+/// bytes.
 #[must_use = "dropping a port takes it out of service"]
 pub struct Port {
     slot: Arc<Slot>,
 }
 
-/// A port that is listened on; dropping it says that it no longer is.
+/// Marks a port as listening, until dropped.
 #[must_use = "dropping it says that nothing listens"]
 pub struct Listening {
     slot: Arc<Slot>,
 }
 
 impl LocalPods {
-    /// Keeps a pod's port for a container that may listen there by itself. `None` if another has it.
+    /// Reserves a pod's port for a container that may listen on it with its own socket. `None` if the port is taken.
     pub fn port(&self, addr: SocketAddr) -> Option<Port> {
         let slot = self.slot(addr);
         let is_free = !slot.is_registered() && !slot.is_claimed.swap(true, Ordering::AcqRel);
         is_free.then(|| Port { slot })
     }
 
-    /// Whether something answers at the address, or will once it listens.
+    /// Whether the address has a handler or is reserved by a container.
     pub fn is_taken(&self, addr: SocketAddr) -> bool {
         self.shared.existing(addr).is_some_and(|slot| slot.is_registered() || slot.is_claimed())
     }
@@ -48,8 +49,8 @@ impl Port {
         self.slot.addr
     }
 
-    /// Says that the container listens there now. Only while it does may anybody be sent there: otherwise another
-    /// program of this machine, one that listens on all addresses, could be the one who answers.
+    /// Marks the port as listening. Clients may be sent to it only while it is marked; otherwise a host program that
+    /// listens on the wildcard address could accept them.
     pub fn listening(&self) -> Listening {
         self.slot.set_listening(true);
         Listening { slot: self.slot.clone() }
