@@ -8,10 +8,10 @@ use jiff::Timestamp;
 
 const FIRST: Duration = Duration::from_secs(10);
 const LONGEST: Duration = Duration::from_secs(300);
-/// Success for this long forgets the failures before it.
+/// The back-off is reset after this long without a failure.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 
-/// The back-off of one thing that is tried again and again. The first failure is followed by a try at once.
+/// The back-off of one retried operation. The first failure is retried immediately.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Backoff {
     last: Option<Step>,
@@ -24,15 +24,14 @@ struct Step {
 }
 
 impl Backoff {
-    /// The wait in force for a failure that happened at `failed_at`: its length and its end. `None` when there is
-    /// nothing to wait for.
+    /// The delay for a failure at `failed_at`, and when it ends. `None` if there is no delay.
     pub fn wait(&self, failed_at: Timestamp) -> Option<(Duration, Timestamp)> {
         let step = self.last.as_ref().filter(|step| !step.is_forgotten(failed_at))?;
         let delay = backoff::exponential(FIRST, LONGEST, step.failures);
         Some((delay, failed_at.saturating_add(delay).unwrap_or(Timestamp::MAX)))
     }
 
-    /// Notes a new try at `now`, after a failure at `failed_at`: the next failure waits longer.
+    /// Records a retry at `now` after a failure at `failed_at`, which lengthens the next delay.
     pub fn advance(&mut self, failed_at: Timestamp, now: Timestamp) {
         let last = self.last.as_ref().filter(|step| !step.is_forgotten(failed_at));
         let failures = last.map_or(1, |step| step.failures.saturating_add(1));

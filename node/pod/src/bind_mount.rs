@@ -10,16 +10,16 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 
-/// Below the folder that the names are made in. No pod has this name for its uid.
+/// The subdirectory that holds the mount points. It cannot collide with a pod's uid.
 pub const FOLDER: &str = "parts";
 
-/// Something that has another name until this is dropped. What is mounted below it is not there under this name.
+/// A bind mount that is removed on drop. It is not recursive: mounts below the source are not included.
 pub struct BindMount {
     name: PathBuf,
 }
 
 impl BindMount {
-    /// Makes a name in `home` for the folder or file that `path` leads to now.
+    /// Bind-mounts the directory or file that `path` currently resolves to, at a new mount point under `home`.
     pub fn new(home: &Path, path: &Path) -> io::Result<BindMount> {
         let name = home.join(FOLDER).join(uuid::Uuid::new_v4().simple().to_string());
         if fs::metadata(path)?.is_dir() {
@@ -33,7 +33,7 @@ impl BindMount {
         Ok(named)
     }
 
-    /// The name.
+    /// The mount point.
     pub fn path(&self) -> &Path {
         &self.name
     }
@@ -47,7 +47,7 @@ impl Drop for BindMount {
     }
 }
 
-/// Takes back the names that an earlier life of this node left in `home`.
+/// Removes the bind mounts that an earlier run of this node left in `home`.
 pub fn forget_all(home: &Path) -> io::Result<()> {
     let names = match fs::read_dir(home.join(FOLDER)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -59,7 +59,8 @@ pub fn forget_all(home: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Never goes into what is mounted there: only an empty folder or file is removed.
+/// Unmounts and removes a mount point. Never recurses into mounted content: only an empty directory or a file is
+/// removed.
 fn forget(name: &Path) -> io::Result<()> {
     match unmount(name, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
         // Nothing is mounted there.

@@ -19,33 +19,33 @@ pub trait Attach: Send + Sync {
 
 /// A program that a client is connected to.
 pub struct Program {
-    /// What it says, up to its end.
+    /// Its output, until it ends.
     pub output: BoxStream<'static, Result<(Stream, Bytes), String>>,
-    /// Where it hears.
+    /// Its standard input.
     pub input: Box<dyn Input>,
-    /// The rest.
+    /// Its terminal size and exit status.
     pub control: Box<dyn Control>,
 }
 
-/// Where a client speaks to a program.
+/// A program's standard input.
 pub trait Input: Send {
-    /// Passes it on once the program takes it. What a program does not want any more is dropped.
+    /// Writes the bytes, waiting until the program accepts them. Drops them if it has closed its input.
     fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, ()>;
 
-    /// Tells the program that nothing more will come.
+    /// Closes the program's input.
     fn end(&mut self) -> BoxFuture<'_, ()>;
 }
 
-/// What is done with a program beside speaking to it.
+/// Operations on a program other than I/O.
 pub trait Control: Send + Sync {
-    /// Tells its terminal how large the client's is.
+    /// Resizes its terminal to match the client's.
     fn resize(&self, size: Size) -> BoxFuture<'_, ()>;
 
-    /// How it ended; asked once its output has.
+    /// Its outcome. Called after its output has ended.
     fn end(&self) -> BoxFuture<'_, Outcome>;
 }
 
-/// Of a terminal, in characters.
+/// The size of a terminal, in characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Size {
@@ -55,12 +55,12 @@ pub struct Size {
     pub height: u16,
 }
 
-/// How a session ended, as the client is told.
+/// The outcome of a session, as reported to the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Well: the command returned 0, or nobody wants to know what it returned.
+    /// The command exited with 0, or its exit code is not reported.
     Done,
-    /// The command returned something else.
+    /// The command exited with a non-zero code.
     Exited(i64),
     /// It could not be run, or was lost.
     Failed(String),

@@ -7,7 +7,7 @@ use crate::console::Attach;
 use crate::exec::Exec;
 use crate::logs::PodRef;
 
-/// What clients can connect to in one running container.
+/// The programs that clients can connect to in one running container.
 pub struct Console {
     /// Its main program.
     pub attach: Arc<dyn Attach>,
@@ -21,7 +21,7 @@ pub struct Consoles {
     open: Arc<Mutex<HashMap<String, Arc<Console>>>>,
 }
 
-/// While this lives, clients may connect to the container.
+/// Clients may connect to the container until this is dropped.
 pub struct ConsoleGuard {
     consoles: Consoles,
     name: String,
@@ -29,7 +29,7 @@ pub struct ConsoleGuard {
 }
 
 impl Consoles {
-    /// Lets clients connect to a container; to this run of it, where there was another.
+    /// Lets clients connect to a container, replacing the console of any earlier run.
     pub fn open(&self, pod: &PodRef, container: &str, console: Console) -> ConsoleGuard {
         let (name, console) = (name(&pod.namespace, &pod.name, container), Arc::new(console));
         self.lock().insert(name.clone(), console.clone());
@@ -56,7 +56,7 @@ impl Drop for ConsoleGuard {
     }
 }
 
-/// No part of it can hold a slash.
+/// Unambiguous, because no part can contain a slash.
 fn name(namespace: &str, pod: &str, container: &str) -> String {
     format!("{namespace}/{pod}/{container}")
 }

@@ -13,9 +13,9 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-/// Levels that are open at a time while a folder is removed.
+/// Maximum directory levels that are open at a time during a removal.
 const REMOVED_AT_ONCE: usize = 16;
-/// Levels that [`visit`] goes down.
+/// The maximum depth of [`visit`].
 const DEPTH_MAX: usize = 256;
 
 fn open(from: impl AsFd, name: impl rustix::path::Arg) -> Result<Dir, Errno> {
@@ -27,7 +27,7 @@ fn next(folder: &mut Dir) -> Result<Option<DirEntry>, Errno> {
     folder.find(|entry| !entry.as_ref().is_ok_and(is_own)).transpose()
 }
 
-/// The names in a folder of the node's own; none if it is not there. Blocks on the disk.
+/// The names in a directory that the node owns; empty if it does not exist. Blocks on the disk.
 pub fn names(folder: &Path) -> io::Result<Vec<String>> {
     match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -68,7 +68,7 @@ pub fn sync_tree(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a file, a link or a folder with all that is in it, if it is there. Blocks on the disk.
+/// Removes a file, a link or a directory tree, if it exists. Blocks on the disk.
 pub fn remove(path: &Path) -> io::Result<()> {
     let top = match open(CWD, path) {
         Err(Errno::NOENT) => return Ok(()),
@@ -82,7 +82,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes what is in `folder`, but moves what is too deep up into `top`; returns whether there was such.
+/// Empties `folder`, moving subdirectories that are too deep up into `top`. Returns whether any were moved.
 fn empty(top: BorrowedFd<'_>, mut folder: Dir, depth: usize) -> Result<bool, Errno> {
     let mut has_moved = false;
     while let Some(entry) = next(&mut folder)? {
@@ -106,18 +106,18 @@ fn empty(top: BorrowedFd<'_>, mut folder: Dir, depth: usize) -> Result<bool, Err
 /// How a [`visit`] ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VisitOutcome {
-    /// Nothing is left out.
+    /// All entries were visited.
     All,
-    /// Who was told had enough.
+    /// The callback stopped the walk.
     Enough,
-    /// There are more than 256 levels of folders.
+    /// The tree is more than 256 levels deep.
     TooDeep,
 }
 
-/// Tells of everything below `folder` until `is_enough`. What goes away meanwhile is left out, and what is mounted there. Blocks on
-/// the disk.
+/// Calls `is_enough` for each entry below `folder` until it returns true. Skips mounts, and entries that are removed
+/// during the walk. Blocks on the disk.
 pub fn visit(folder: &Path, mut is_enough: impl FnMut(&Stat) -> bool) -> VisitOutcome {
-    // The folder itself is the node's, and may be reached through a link.
+    // The top directory belongs to the node, so it may be reached through a link.
     let Ok(top) = open(CWD, folder.join(".")) else { return VisitOutcome::All };
     let Ok(disk) = top.stat().map(|top| top.st_dev) else { return VisitOutcome::All };
     let mut way = vec![top];
@@ -151,7 +151,7 @@ mod tests {
 
     use super::*;
 
-    /// So many folders of long names in each other, in the last of which is a link to `outside`.
+    /// Creates `levels` nested directories with long names; the innermost holds a link to `outside`.
     fn nested(levels: usize, outside: &Path) -> TempDir {
         let (top, name) = (TempDir::new().unwrap(), "n".repeat(200));
         let mut folder = open(CWD, top.path()).unwrap();

@@ -26,7 +26,7 @@ pub use self::expand::{SizeBudget, expand};
 /// The name and the value of an environment variable.
 pub type Variable = Arc<(String, String)>;
 
-/// What a container's environment is made of.
+/// The inputs of a container's environment.
 pub struct Inputs<'a> {
     /// The pod.
     pub pod: &'a Arc<Pod>,
@@ -34,28 +34,29 @@ pub struct Inputs<'a> {
     pub container: &'a Container,
     /// The pod's address.
     pub address: IpAddr,
-    /// The machine it runs on.
+    /// The node that it runs on.
     pub host: &'a Host,
-    /// The objects that [`references`] names, as far as they exist.
+    /// The objects listed by [`references`] that exist.
     pub objects: &'a Objects,
-    /// Variables of Services, as far as they are [`mentioned`] or the image has them too.
+    /// The Service variables that are [`mentioned`] or that the image also sets.
     pub links: BTreeMap<String, String>,
     /// The image's own variables.
     pub image: &'a [(String, String)],
 }
 
-/// What a container may learn of its machine.
+/// The node's properties that a container can read.
 #[derive(Clone, Debug)]
 pub struct Host {
     /// The node's name.
     pub node_name: String,
     /// The node's address.
     pub address: IpAddr,
-    /// What is allocatable here, for limits that a container does not set: `cpu` in thousandths, the others in bytes.
+    /// The node's allocatable resources, used for limits that a container does not set: `cpu` in millicores, the others
+    /// in bytes.
     pub allocatable: BTreeMap<String, i64>,
 }
 
-/// ConfigMaps and Secrets by name, of the pod's namespace.
+/// ConfigMaps and Secrets of the pod's namespace, by name.
 #[derive(Clone, Debug, Default)]
 pub struct Objects {
     /// The ConfigMaps.
@@ -73,7 +74,7 @@ pub enum Reference {
     Secret(String),
 }
 
-/// Why there is no environment. The messages are upstream's.
+/// Why the environment cannot be built. The messages match upstream's.
 #[derive(Debug, Error, PartialEq)]
 pub enum EnvError {
     /// An object that is not optional does not exist.
@@ -93,10 +94,10 @@ pub enum EnvError {
         namespace: String,
         /// The object's name.
         name: String,
-        /// What is not in it.
+        /// The missing key.
         key: String,
     },
-    /// A secret value that is not text.
+    /// A Secret's value is not valid UTF-8.
     #[error(
         "the value of key {key} in Secret {namespace}/{name} is not valid UTF-8, which environment \
      variables require"
@@ -109,7 +110,7 @@ pub enum EnvError {
         /// The key.
         key: String,
     },
-    /// Variables, or the command line, are beyond all measure.
+    /// The variables or the command line exceed the size limit.
     #[error(
         "after expanding $(NAME), the variables or the command line exceed {} MiB, or this \
          container's share of the pod's {} MiB",
@@ -122,7 +123,7 @@ pub enum EnvError {
     Field(String),
 }
 
-/// The objects to fetch before [`environment`] can be made.
+/// The objects to fetch before calling [`environment`].
 pub fn references(container: &Container) -> Vec<Reference> {
     let mut found = Vec::new();
     for source in container.env_from.iter().flatten() {
@@ -138,7 +139,7 @@ pub fn references(container: &Container) -> Vec<Reference> {
     found
 }
 
-/// The names that may be asked for as `$(NAME)`: in variables, the command line and `subPathExpr`.
+/// The names that may be referenced as `$(NAME)` in variables, the command line and `subPathExpr`.
 pub fn mentioned(container: &Container) -> impl Iterator<Item = &str> {
     let values = container.env.iter().flatten().filter_map(|variable| variable.value.as_ref());
     let words = container.command.iter().chain(&container.args).flatten();
@@ -164,9 +165,9 @@ pub fn environment(inputs: &Inputs<'_>) -> Result<BTreeMap<String, String>, EnvE
     Ok(env)
 }
 
-/// The program's name and its arguments. `command` replaces the image's entrypoint and, given alone, also its
-/// arguments; `args` replaces only those. A component is its own program: the first word is what it is told as its
-/// name (`argv[0]`), by default the container's.
+/// The program's name and its arguments. `command` replaces the image's entrypoint and, if given alone, also its
+/// arguments; `args` replaces only the arguments. A component is its own program, so the first word is only its
+/// `argv[0]`, by default the container's name.
 pub fn command_line(
     container: &Container,
     entrypoint: &[String],
@@ -235,7 +236,7 @@ impl Inputs<'_> {
         Ok(())
     }
 
-    /// The value of a variable; `None` when what it refers to is optional and not there.
+    /// The value of a variable; `None` if its source is optional and missing.
     fn value(
         &self,
         variable: &EnvVar,

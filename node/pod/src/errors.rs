@@ -6,7 +6,7 @@ pub fn chain(error: &dyn std::error::Error) -> String {
     let mut next = error.source();
     while let Some(cause) = next {
         let cause_text = cause.to_string();
-        // Many libraries repeat their cause in their own message.
+        // Many libraries repeat the cause in their own message.
         if !text.contains(&cause_text) {
             text = format!("{text}: {cause_text}");
         }

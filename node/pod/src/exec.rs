@@ -1,4 +1,4 @@
-//! Runs programs in a container beside its main program, for probes, hooks and `kubectl exec`.
+//! Runs additional programs in a container, for probes, hooks and `kubectl exec`.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -25,12 +25,12 @@ pub trait Executor: Debug + Send + Sync {
 #[derive(Clone, Debug)]
 pub struct Exec(Arc<dyn Executor>);
 
-/// What a program did.
+/// The result of running a program.
 #[derive(Debug, PartialEq)]
 pub struct ExecOutput {
-    /// 0 is success.
+    /// The exit code; 0 is success.
     pub code: i64,
-    /// What it said, on both streams.
+    /// Its combined standard output and standard error.
     pub output: String,
 }
 

@@ -1,4 +1,4 @@
-//! Derives from a Pod the identities under which logs and the network know it.
+//! Derives from a Pod the identities that logs and the network use.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::logs::PodRef;
 
-/// The name under which a pod's logs are kept.
+/// The key under which a pod's logs are stored.
 pub fn pod_ref(pod: &Pod) -> PodRef {
     let meta = &pod.metadata;
     PodRef {
@@ -20,16 +20,16 @@ pub fn pod_ref(pod: &Pod) -> PodRef {
     }
 }
 
-/// Who a pod of `local` is, to the network and the runtimes.
+/// The identity of a pod in `local`, for the network and the runtimes.
 pub fn identity(pod: &Pod, addr: IpAddr, local: &LocalPods) -> PodIdentity {
     let PodRef { namespace, name, uid } = pod_ref(pod);
-    // What admission let through can be read.
+    // Admission has validated the annotation.
     let egress = annotations::egress(pod.metadata.annotations.as_ref()).unwrap_or_default();
     local.traffic(addr).set_workload(|| workload(pod));
     PodIdentity { namespace, name, uid, addr, egress, traffic: local.traffic(addr) }
 }
 
-/// The top-level owner of a pod, as far as the pod itself shows it.
+/// The top-level owner of a pod, as far as the pod's own metadata shows it.
 fn workload(pod: &Pod) -> Client {
     let meta = &pod.metadata;
     let owner = helpers::controller_of(meta);

@@ -1,4 +1,4 @@
-//! What every part of a node knows about pods and containers.
+//! The pod and container types that all parts of a node share.
 //!
 //! [`state`] is the agent's model of a pod, and [`runtime`] the interface that the WebAssembly and Docker runtimes
 //! implement. The other modules cover a container's environment, mounts, logs, streams and statistics.

@@ -26,14 +26,14 @@ pub use options::{OptionsError, ReadOptions, Selection};
 pub use read::{LogStream, ReadError};
 pub use tap::Tap;
 
-/// Bytes a container may have waiting for the disk; a guest that writes faster is made to wait.
+/// Maximum bytes queued for the disk per container; a guest that writes faster has to wait.
 const QUEUE_BYTES: usize = 256 * 1024;
-/// A longer line is cut in parts of this many bytes, each marked partial but the last, as container runtimes do.
+/// A longer line is split into parts of this size, all but the last marked partial, as container runtimes do.
 const LINE_BYTES: usize = 16 * 1024;
-/// A file that reached this size is rotated away.
+/// A file is rotated when it reaches this size.
 const FILE_BYTES: u64 = 10 * 1024 * 1024;
 
-/// Names the pod a log belongs to.
+/// Identifies the pod that a log belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PodRef {
     /// The pod's namespace.
@@ -46,7 +46,7 @@ pub struct PodRef {
 
 impl PodRef {
     fn folder(&self) -> String {
-        // A file's name has 255 bytes at most, of which a namespace may take 63 and a uid 36.
+        // A file name has at most 255 bytes, of which a namespace may take 63 and a uid 36.
         format!("{}_{:.154}_{}", self.namespace, self.name, self.uid)
     }
 }
@@ -64,7 +64,7 @@ struct Inner {
     backlog: Arc<Backlog>,
 }
 
-/// What is open of a pod that this node runs now.
+/// The open logs of a pod that this node currently runs.
 struct LivePod {
     pod: PodRef,
     containers: HashMap<String, Arc<ContainerLog>>,
@@ -77,7 +77,7 @@ struct Backlog {
     wake: Notify,
 }
 
-/// One run of one container: its queue, its file, and those who follow it.
+/// The log of one run of one container: its queue, its file and its followers.
 struct ContainerLog {
     path: PathBuf,
     restart: u32,
@@ -85,7 +85,7 @@ struct ContainerLog {
     queue: Mutex<Queue>,
     /// Set once everything that will ever be written is in the file.
     ended: AtomicBool,
-    /// Moves with every write to the file and with the end, so that a reader knows whether to look again.
+    /// Incremented after every write to the file and at the end, so that a reader can detect changes.
     version: AtomicU64,
     changed: Notify,
     backlog: Arc<Backlog>,
@@ -99,12 +99,12 @@ struct Queue {
     queued: bool,
     /// No more output will come.
     closed: bool,
-    /// Those who hear it as well.
+    /// Attached clients, which also receive the output.
     listeners: Vec<Arc<tap::TapQueue>>,
 }
 
 impl Queue {
-    /// Bytes that may be said now: neither the disk nor a listener has too much waiting.
+    /// Bytes that may be written now without overfilling the queue of the disk or of a listener.
     fn room(&self) -> usize {
         let for_disk = QUEUE_BYTES.saturating_sub(self.lines.len());
         self.listeners.iter().map(|listener| listener.room()).fold(for_disk, usize::min)
@@ -129,12 +129,12 @@ impl Logs {
         Self { inner: Arc::new(inner) }
     }
 
-    /// The task that writes to the disk; to be run once.
+    /// The task that writes to the disk. Run it only once.
     pub fn flusher(&self) -> Flusher {
         Flusher::new(self.inner.backlog.clone())
     }
 
-    /// Makes `pod` known to readers, also before any of its containers ran in this process.
+    /// Registers `pod` for readers, even before any of its containers has run in this process.
     pub fn add_pod(&self, pod: PodRef) {
         let mut live = lock(&self.inner.live);
         let key = (pod.namespace.clone(), pod.name.clone());
@@ -165,12 +165,12 @@ impl Logs {
         LogSink { log }
     }
 
-    /// Where the files of the pod are.
+    /// The directory of the pod's logs.
     pub fn pod_folder(&self, pod: &PodRef) -> PathBuf {
         self.inner.root.join(pod.folder())
     }
 
-    /// Forgets the pod and deletes its files. Blocks on the disk.
+    /// Unregisters the pod and deletes its files. Blocks on the disk.
     pub fn remove_pod(&self, pod: &PodRef) -> io::Result<()> {
         let mut live = lock(&self.inner.live);
         let key = (pod.namespace.clone(), pod.name.clone());
@@ -181,14 +181,14 @@ impl Logs {
         absent_is_fine(std::fs::remove_dir_all(self.pod_folder(pod)))
     }
 
-    /// The folders of pods that are not known. Blocks on the disk.
+    /// The directories of pods that are not registered. Blocks on the disk.
     pub fn unknown_folders(&self) -> io::Result<Vec<PathBuf>> {
         let known: HashSet<String> = lock(&self.inner.live).values().map(|live| live.pod.folder()).collect();
         let names = crate::dirs::names(&self.inner.root)?.into_iter();
         Ok(names.filter(|name| !known.contains(name)).map(|name| self.inner.root.join(name)).collect())
     }
 
-    /// Starts to read the log of a container of a pod that this node runs or keeps.
+    /// Starts to read the log of a container of a registered pod.
     pub fn read(
         &self,
         namespace: &str,
@@ -206,9 +206,9 @@ impl Logs {
         read::open(self, &pod, container, open, options)
     }
 
-    /// The last lines of a container that has ended, within a bound of bytes. Empty if they cannot be read.
+    /// The last lines of a container that has ended, limited to `bytes`. Empty if they cannot be read.
     pub async fn end_of(&self, pod: &PodRef, container: &str, lines: u64, bytes: usize) -> String {
-        // Following waits until what was said last is in the file.
+        // Following waits until the last output is in the file.
         let options = ReadOptions { follow: true, tail_lines: Some(lines), ..ReadOptions::default() };
         let Ok(mut stream) = self.read(&pod.namespace, &pod.name, container, options) else {
             return String::new();
@@ -221,7 +221,7 @@ impl Logs {
         String::from_utf8_lossy(&text).into_owned()
     }
 
-    /// When the last line was said that an earlier life of the node wrote of this run. Blocks on the disk.
+    /// The timestamp of the last line that an earlier node process wrote for this run. Blocks on the disk.
     pub fn last_time(&self, pod: &PodRef, container: &str, restart: u32) -> Option<jiff::Timestamp> {
         use std::io::{Read, Seek, SeekFrom};
         let path = self.path(pod, container, restart);
@@ -230,7 +230,7 @@ impl Logs {
         file.seek(SeekFrom::Start(size.saturating_sub(2 * LINE_BYTES as u64))).ok()?;
         let mut end = Vec::new();
         file.read_to_end(&mut end).ok()?;
-        // A line without its end was cut by a crash.
+        // A line without a newline was truncated by a crash.
         let whole = &end[..end.iter().rposition(|byte| *byte == b'\n')?];
         let mut lines = whole.rsplit(|byte| *byte == b'\n');
         lines.find_map(|record| line::parse(record)?.timestamp())
@@ -245,7 +245,7 @@ impl Logs {
     }
 }
 
-/// Where one run of a container writes. Cheap to clone.
+/// The log destination of one run of a container. Cheap to clone.
 #[derive(Clone)]
 pub struct LogSink {
     log: Arc<ContainerLog>,
@@ -257,22 +257,22 @@ impl LogSink {
         Writer { log: self.log.clone(), stream, line: Vec::new(), time: None }
     }
 
-    /// Bytes that a [`Writer::write`] takes now at least in part; 0 while the queue is full.
+    /// Bytes that [`Writer::write`] currently accepts; 0 while the queue is full.
     pub fn room(&self) -> usize {
         lock(&self.log.queue).room()
     }
 
-    /// Hears what is said from now on.
+    /// Subscribes to the output from now on.
     pub fn listen(&self) -> Tap {
         Tap::new(self.log.clone())
     }
 
-    /// Says something to those who listen, and to nobody else.
+    /// Sends bytes to the attached listeners without logging them.
     pub fn tell_listeners(&self, bytes: &[u8]) {
         lock(&self.log.queue).tell(Stream::Stdout, bytes);
     }
 
-    /// Waits until there is room again.
+    /// Waits until the queue has free capacity.
     pub async fn has_room(&self) {
         loop {
             let changed = self.log.changed.notified();
@@ -283,7 +283,7 @@ impl LogSink {
         }
     }
 
-    /// Says that the container ended: followers stop once they have read everything.
+    /// Marks the container as ended: followers stop once they have read everything.
     pub fn close(&self) {
         let mut queue = lock(&self.log.queue);
         queue.closed = true;
@@ -293,18 +293,19 @@ impl LogSink {
     }
 }
 
-/// Cuts the output of one stream of one instance into lines. A last line without its newline gets one on drop: others may go
-/// on after it.
+/// Splits the output of one stream of one instance into lines. An unterminated last line gets a newline on drop,
+/// because other writers may continue after it.
 pub struct Writer {
     log: Arc<ContainerLog>,
     stream: Stream,
     line: Vec<u8>,
-    /// When the lines were said, if that is not now.
+    /// Overrides the current time as the lines' timestamp.
     time: Option<jiff::Timestamp>,
 }
 
 impl Writer {
-    /// Ends the output of a container that has no other on this stream: a last line without its newline stays without.
+    /// Ends the output of a container that has no other writer on this stream. An unterminated last line gets no
+    /// newline.
     pub fn end(mut self) {
         self.put_rest(line::Part::Partial);
     }
@@ -318,7 +319,7 @@ impl Writer {
         }
     }
 
-    /// Has what follows bear this time instead of the time it is written at.
+    /// Stamps subsequent lines with this time instead of the current time.
     pub fn set_time(&mut self, time: jiff::Timestamp) {
         self.time = Some(time);
     }
@@ -327,8 +328,8 @@ impl Writer {
         self.time.unwrap_or_else(jiff::Timestamp::now)
     }
 
-    /// Takes as much of `chunk` as there is room for and says how much that was; 0 means the queue is full, then
-    /// [`LogSink::has_room`] tells when to go on. Never blocks.
+    /// Writes as much of `chunk` as fits, and returns the number of bytes. 0 means that the queue is full; wait with
+    /// [`LogSink::has_room`]. Never blocks.
     pub fn write(&mut self, chunk: &[u8]) -> usize {
         let queue = lock(&self.log.queue);
         let taken = &chunk[..chunk.len().min(queue.room())];
@@ -378,7 +379,7 @@ impl Drop for Writer {
 impl ContainerLog {
     fn push(self: &Arc<Self>, lines: &[u8]) {
         let mut queue = lock(&self.queue);
-        // What comes after the end (an instance still winding down) would never be read.
+        // Output after the end (from an instance that is still stopping) would never be read.
         if queue.closed {
             return;
         }
@@ -404,7 +405,7 @@ impl ContainerLog {
     }
 }
 
-/// Where a log goes when its file is full.
+/// The path that a full log file is renamed to.
 fn rotated(path: &Path) -> PathBuf {
     path.with_extension("log.1")
 }

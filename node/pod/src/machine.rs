@@ -3,29 +3,29 @@
 use std::fs;
 use std::path::Path;
 
-/// Facts about the machine. What cannot be read is empty or zero.
+/// Properties of the machine. A value that cannot be read is empty or zero.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Machine {
     /// Cores that this process may use.
     pub cpus: usize,
-    /// In bytes; what a control group allows, if that is less.
+    /// Total memory, or the cgroup's limit if that is lower.
     pub memory_bytes: u64,
-    /// Of the file system that holds the node's data, in bytes.
+    /// The size of the file system that holds the node's data.
     pub storage_bytes: u64,
     /// As `uname -r`.
     pub kernel: String,
-    /// A person's name for the system.
+    /// The human-readable name of the operating system.
     pub os_image: String,
-    /// In the words of Go, as Kubernetes labels nodes.
+    /// The architecture's Go name, as in Kubernetes' node labels.
     pub architecture: &'static str,
-    /// Stays the same for this installation.
+    /// Identifies this installation.
     pub machine_id: String,
-    /// Another one with each boot.
+    /// Changes with each boot.
     pub boot_id: String,
 }
 
 impl Machine {
-    /// Reads them; `data` is where the node keeps its files.
+    /// Reads the properties; `data` is the node's data directory.
     pub fn read(data: &Path) -> Self {
         let text =
             |path: &str| fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default();
@@ -45,14 +45,14 @@ impl Machine {
     }
 }
 
-/// The room in a file system.
+/// The capacity and usage of a file system.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Storage {
     /// The size of the file system.
     pub capacity_bytes: u64,
-    /// Not in use, also where only root may write.
+    /// Free space, including that reserved for root.
     pub free_bytes: u64,
-    /// Free space that unprivileged users may take.
+    /// Free space available to unprivileged users.
     pub available_bytes: u64,
     /// The number of inodes.
     pub inodes: u64,
@@ -61,7 +61,7 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Of the file system that holds this folder.
+    /// Reads the usage of the file system that holds this directory.
     pub fn read(folder: &Path) -> Option<Self> {
         let fs = rustix::fs::statvfs(folder).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(fs.f_frsize);
@@ -85,12 +85,12 @@ impl Storage {
     }
 }
 
-/// The machine's memory, or the least of the limits where one is lower.
+/// The machine's memory, or the lowest of the limits if that is lower.
 fn memory(meminfo: &str, limits: &[String]) -> u64 {
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let total =
         total.and_then(|rest| rest.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()).unwrap_or(0) * 1024;
-    // "max" and the huge number of version 1 mean that there is no limit.
+    // "max" and the huge number of cgroup v1 mean that there is no limit.
     limits.iter().filter_map(|limit| limit.parse::<u64>().ok()).fold(total, u64::min)
 }
 
@@ -99,7 +99,7 @@ fn os_image(os_release: &str) -> String {
     name.map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
 }
 
-/// The processor as images name it.
+/// The CPU architecture, as named in images.
 pub fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

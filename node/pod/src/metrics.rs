@@ -8,11 +8,11 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
 use prometheus_client::registry::Registry;
 
-/// Bounds in seconds: upstream's, and finer ones below, where the starts of components are.
+/// Bucket bounds in seconds: upstream's, plus smaller ones for the start times of components.
 pub const DURATION_BUCKETS: [f64; 17] =
     [0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0];
 
-/// A metric, and where its value is found in what has such.
+/// A metric, and the function that reads its value from a `T`.
 pub struct Metric<T> {
     name: &'static str,
     help: &'static str,
@@ -30,7 +30,7 @@ pub fn gauge<T>(name: &'static str, help: &'static str, of: fn(&T) -> Option<f64
     Metric { name, help, kind: MetricType::Gauge, of }
 }
 
-/// Writes each metric of all things that have it. Where there is only one such thing, it needs no labels.
+/// Encodes each metric for all items that have a value for it. A single item needs no labels.
 pub fn encode_metrics<'t, T, L: EncodeLabelSet>(
     encoder: &mut DescriptorEncoder<'_>,
     numbers: &[Metric<T>],
@@ -60,10 +60,11 @@ fn encode_value(out: &mut MetricEncoder<'_>, kind: MetricType, value: f64) -> fm
     }
 }
 
-/// All that is in these registries, as text.
+/// Encodes these registries as text.
 ///
 /// # Errors
-/// A metric could not be written as text, which would be a mistake of ours.
+///
+/// A metric could not be encoded, which indicates a bug.
 pub fn text(registries: &[&Registry]) -> Result<String, fmt::Error> {
     let mut text = String::new();
     for registry in registries {

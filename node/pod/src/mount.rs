@@ -8,22 +8,22 @@ use std::sync::Arc;
 
 pub use self::lazy_fill::LazyFill;
 
-/// A folder of the host that a container sees.
+/// A host directory that is mounted in a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
-    /// The folder on this machine.
+    /// The directory on the host.
     pub host_path: PathBuf,
-    /// Where the guest finds it.
+    /// The path in the guest.
     pub guest_path: String,
-    /// What the guest may do there.
+    /// The guest's access mode.
     pub access: Access,
-    /// Keeps open the folder that `host_path` leads to, where its name may come to mean another one.
+    /// Holds the directory at `host_path` open, for cases where the path may later resolve to another one.
     pub held: Option<PinnedPath>,
-    /// Fills the folder before a guest is first told of it. `None`: all is there.
+    /// Fills the directory before a guest first sees it. `None` if it is already complete.
     pub filling: Option<LazyFill>,
 }
 
-/// What a container may do in a mounted folder.
+/// The access mode of a mounted directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Read and list.
@@ -32,7 +32,7 @@ pub enum Access {
     ReadWrite,
 }
 
-/// A folder or file that is held open. Cloning costs a pointer.
+/// A directory or file that is held open. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct PinnedPath(Arc<OwnedFd>);
 
@@ -42,7 +42,7 @@ impl PinnedPath {
         Self(Arc::new(open))
     }
 
-    /// A path that leads to this very thing in this process, whatever has become of its name.
+    /// A path that resolves to this file within this process, even after it was renamed or removed.
     pub fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}", self.0.as_raw_fd()))
     }

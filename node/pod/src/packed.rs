@@ -13,18 +13,18 @@ use lz4_flex::block::{compress_prepend_size_with_dict, decompress_size_prepended
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A value that takes more than one part in so many of its JSON is unlike the model: it becomes the next one.
+/// The minimum compression ratio. A value that compresses worse becomes the next dictionary.
 const LIKE: usize = 3;
 
-/// The JSON of a value, beside which others of its type are packed.
+/// The JSON of a value, used as the compression dictionary for others of its type.
 type Model = Arc<[u8]>;
 
-/// The newest model of each type. There are as many others as packed values need.
+/// The newest dictionary of each type. Older ones live as long as packed values refer to them.
 static MODELS: LazyLock<Mutex<HashMap<TypeId, Model>>> = LazyLock::new(Mutex::default);
 
-/// A value of the type `T`, small until it is opened.
+/// A compressed value of the type `T`.
 pub struct Packed<T> {
-    /// LZ4, with the length before it.
+    /// LZ4, prefixed with the uncompressed length.
     bytes: Box<[u8]>,
     model: Model,
     of: PhantomData<fn() -> T>,
@@ -45,7 +45,7 @@ impl<T: Serialize + DeserializeOwned + 'static> Packed<T> {
         Self { bytes: bytes.into(), model, of: PhantomData }
     }
 
-    /// The value, as it was. Takes some microseconds.
+    /// Decompresses the value. Takes some microseconds.
     pub fn open(&self) -> T {
         let json = decompress_size_prepended_with_dict(&self.bytes, &self.model);
         from_json(&json.expect("it was packed beside this model"))

@@ -1,6 +1,6 @@
 //! Parses the query string of a request that a member forwards.
 
-/// Names and values in their order, with their escapes undone.
+/// The names and decoded values, in order.
 pub(crate) fn pairs(query: &str) -> impl Iterator<Item = (&str, String)> {
     let pairs = query.split('&').filter(|pair| !pair.is_empty());
     pairs.map(|pair| {

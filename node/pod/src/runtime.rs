@@ -70,25 +70,25 @@ pub trait Resizer: Send + Sync {
     fn resize(&self, allocation: Allocation) -> BoxFuture<'_, Result<(), String>>;
 }
 
-/// Where a container is in its life.
+/// The lifecycle state of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
     /// Serving, or executing.
     Running {
-        /// Since when.
+        /// When it started.
         started_at: Timestamp,
     },
-    /// Over.
+    /// Terminated.
     Exited {
-        /// As a process would have ended: 128 and more for a signal.
+        /// The exit code, as for a process: 128 and above for a signal.
         code: i32,
-        /// In Kubernetes' words.
+        /// The reason, as Kubernetes reports it.
         reason: Reason,
-        /// More about it, for a person; empty if there is nothing to tell.
+        /// Human-readable details; may be empty.
         message: String,
-        /// When it began.
+        /// When it started.
         started_at: Timestamp,
-        /// When it was over.
+        /// When it ended.
         finished_at: Timestamp,
     },
 }
@@ -98,7 +98,7 @@ pub enum State {
 pub enum Reason {
     /// By itself, with exit code 0; or an HTTP container that was stopped.
     Completed,
-    /// Any other end.
+    /// It exited with code 0, or is an HTTP container that was stopped.
     Error,
     /// It failed after it was refused memory beyond its limit.
     OomKilled,

@@ -19,26 +19,26 @@ pub use self::container::{Blocked, ContainerState, Phase, Role, Running, Termina
 /// A pod bound to this node.
 #[derive(Clone, Debug)]
 pub struct PodState {
-    /// The object as last seen, without what the agent has no use for.
+    /// The object as last seen, without the fields that the agent does not use.
     pub pod: Arc<Pod>,
     /// The address of the pod, once it has one; kept until the object is gone.
     pub address: Option<IpAddr>,
-    /// When this node took the pod up; kept over restarts of the agent.
+    /// When this node accepted the pod; preserved across restarts of the agent.
     pub start_time: Timestamp,
     /// When this process first saw the pod.
     pub seen_at: Timestamp,
-    /// Init containers in their order, then the others, and last those that joined while it ran.
+    /// Init containers in order, then the main containers, then the ephemeral ones.
     pub containers: Vec<ContainerState>,
-    /// When a graceful deletion must have come to its end: counted from when this node heard of it, so that the clocks
-    /// of API and node may differ. `None` while nobody asked for one.
+    /// The deadline of a graceful deletion; `None` if none was requested. Counted from when this node saw the deletion,
+    /// so that the clocks of the API and the node may differ.
     pub deletion_deadline: Option<Timestamp>,
-    /// When the one grace that all its containers share is over, once it has begun. A deletion has its own.
+    /// The end of the grace period that all its containers share, once it has begun. A deletion has its own deadline.
     pub grace_ends: Option<Timestamp>,
-    /// When the node, which is ending, has no more time for it: no grace lasts longer, whatever began it.
+    /// The deadline set by the node's shutdown. It caps every grace period.
     pub node_ends: Option<Timestamp>,
     /// Why the pod as a whole failed (deadline, eviction): its containers are stopped and never started again.
     pub failure: Option<Failure>,
-    /// The API holds a final phase: whatever happened, nothing is started any more.
+    /// The API holds a final phase, so no container is started again.
     pub finished: bool,
     /// The object is gone from the API; only its containers remain to be stopped.
     pub removed: bool,
@@ -51,40 +51,40 @@ pub struct Slot(pub usize);
 /// Why a pod as a whole failed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Failure {
-    /// What ended it.
+    /// The cause.
     pub cause: Cause,
     /// For `status.message`.
     pub message: String,
-    /// Its containers have no longer than this to stop, whatever the pod says.
+    /// Caps the grace period of its containers, regardless of the pod's spec.
     pub grace: Option<Duration>,
 }
 
-/// What ended a pod as a whole.
+/// The cause of a pod's failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// It ran for longer than it may.
+    /// It exceeded its active deadline.
     DeadlineExceeded,
-    /// The node ran short of something, or the pod took more than it may.
+    /// The node ran low on a resource, or the pod exceeded a limit.
     Evicted,
-    /// The node ends.
+    /// The node is shutting down.
     Terminated,
-    /// The node was ending when the pod came.
+    /// The node was already shutting down when the pod arrived.
     NodeShutdown,
-    /// Another pod has a port of the machine that it wants.
+    /// Another pod uses a host port that it needs.
     NodePorts,
-    /// It is made for another operating system.
+    /// It is for another operating system.
     PodOsNotSupported,
-    /// It insists on other nodes.
+    /// Its node selector or affinity does not match this node.
     NodeAffinity,
-    /// It does not tolerate a taint that drives pods out.
+    /// It does not tolerate a `NoExecute` taint.
     TaintToleration,
-    /// The node has as many pods as it takes.
+    /// The node has reached its pod limit.
     OutOfPods,
-    /// It asks for more cpu than is left.
+    /// It requests more CPU than is left.
     OutOfCpu,
-    /// It asks for more memory than is left.
+    /// It requests more memory than is left.
     OutOfMemory,
-    /// It asks for more ephemeral storage than is left.
+    /// It requests more ephemeral storage than is left.
     OutOfStorage,
 }
 
@@ -107,22 +107,22 @@ impl Cause {
         }
     }
 
-    /// Whether it had nothing to do with the pod itself: the pod is told to be a `DisruptionTarget`.
+    /// Whether this is an external disruption, so that the pod gets the `DisruptionTarget` condition.
     pub fn is_disruption(self) -> bool {
         matches!(self, Self::Evicted | Self::Terminated)
     }
 }
 
 impl PodState {
-    /// What is known of a pod seen for the first time. A container that the API says was running ran in an earlier
-    /// life of this agent and ended with it.
+    /// The state of a pod that is seen for the first time. A container that the API reports as running ran under an
+    /// earlier agent process and, unless it runs in Docker, ended with it.
     pub fn first_seen(pod: Arc<Pod>, now: Timestamp) -> Self {
         let empty = PodStatus::default();
         let status = pod.status.as_ref().unwrap_or(&empty);
         let mut containers: Vec<_> = each_name(spec(&pod))
             .map(|(name, role)| ContainerState::recall(name, role, status, now))
             .collect();
-        // Most pods have one, and room is made for four.
+        // Most pods have one container, but `collect` allocates for four.
         containers.shrink_to_fit();
         let finished = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
         Self {
@@ -140,7 +140,7 @@ impl PodState {
         }
     }
 
-    /// Takes over what the API says of the pod now. Ephemeral containers may have joined it.
+    /// Replaces the pod object and returns the old one. Ephemeral containers may have been added.
     pub fn replace(&mut self, pod: Arc<Pod>, now: Timestamp) -> Arc<Pod> {
         let joined = each_name(spec(&pod)).skip(self.containers.len());
         let joined =
@@ -154,7 +154,7 @@ impl PodState {
         std::mem::replace(&mut self.pod, pod)
     }
 
-    /// Has the init containers run once more before the others do, if those run again at all.
+    /// Makes the init containers run again before the main containers, if those will be restarted at all.
     pub fn initialize_again(&mut self) {
         if self.is_ending() || self.restart_policy() == RestartPolicy::Never || self.mains_are_done() {
             return;
@@ -174,7 +174,7 @@ impl PodState {
             && self.containers.iter().any(|container| matches!(container.role, Role::Init | Role::Sidecar))
     }
 
-    /// Gives a deletion under way its whole grace again.
+    /// Restarts the grace period of a deletion in progress.
     pub fn restart_deletion(&mut self, now: Timestamp) {
         self.deletion_deadline = deletion_deadline(&self.pod, now);
     }
@@ -184,7 +184,7 @@ impl PodState {
         &self.containers[slot.0]
     }
 
-    /// The container's state, to change it.
+    /// The container's mutable state.
     pub fn container_mut(&mut self, slot: Slot) -> &mut ContainerState {
         &mut self.containers[slot.0]
     }
@@ -210,7 +210,7 @@ impl PodState {
         spec.ephemeral_containers.as_ref()?.get(slot.0.checked_sub(others)?)
     }
 
-    /// The container whose processes this one is to see.
+    /// The container whose processes this ephemeral container shares.
     pub fn target(&self, slot: Slot) -> Option<TargetContainer> {
         let name = self.ephemeral(slot)?.target_container_name.clone().filter(|name| !name.is_empty())?;
         let target = self.containers.iter().find(|container| container.name == name);
@@ -221,12 +221,12 @@ impl PodState {
         Some(TargetContainer { name, id })
     }
 
-    /// All of them in order, with where they are.
+    /// All containers in order, with their slots.
     pub fn slots(&self) -> impl Iterator<Item = (Slot, &ContainerState)> {
         self.containers.iter().enumerate().map(|(index, state)| (Slot(index), state))
     }
 
-    /// The pod's rule on what to do with a container that ended.
+    /// The pod's restart policy.
     pub fn restart_policy(&self) -> RestartPolicy {
         match spec(&self.pod).restart_policy.as_deref() {
             Some("Never") => RestartPolicy::Never,
@@ -249,7 +249,8 @@ impl PodState {
         !self.restarts(role, 1)
     }
 
-    /// Takes for lost those that run once and `ran`, by their name, before the API was told of it.
+    /// Marks as lost the single-run containers that ran without this being reported to the API. `ran` takes a
+    /// container's name.
     pub fn lose_untold(&mut self, ran: impl Fn(&str) -> bool) {
         for index in 0..self.containers.len() {
             let container = &self.containers[index];
@@ -262,42 +263,42 @@ impl PodState {
         }
     }
 
-    /// Whether the pod is on its way out, whatever the cause: nothing more is started.
+    /// Whether the pod is terminating for any reason, so that no more containers are started.
     pub fn is_ending(&self) -> bool {
         self.removed || self.finished || self.failure.is_some() || self.deletion_deadline.is_some()
     }
 
-    /// How long its containers have to stop when the cause is not a deletion.
+    /// The grace period of its containers when the cause is not a deletion.
     pub fn grace(&self) -> Duration {
         let seconds = spec(&self.pod).termination_grace_period_seconds.unwrap_or(30);
         let own = Duration::from_secs(u64::try_from(seconds).unwrap_or(1));
         self.failure.as_ref().and_then(|failure| failure.grace).map_or(own, |most| own.min(most))
     }
 
-    /// When the grace is over: one that begins `now`, unless one under way ends sooner.
+    /// The end of a grace period that begins `now`, or of the one in progress if that is sooner.
     pub fn end_of_grace(&self, now: Timestamp) -> Timestamp {
         let fresh = now.saturating_add(self.grace()).unwrap_or(Timestamp::MAX);
         self.grace_ends.map_or(fresh, |ends| ends.clamp(now, fresh))
     }
 
-    /// Notes that the pod ends: what is stopped later has only what is left of the grace.
+    /// Starts the pod's grace period. Containers that are stopped later get only the remainder.
     pub fn begin_grace(&mut self, now: Timestamp) {
         self.grace_ends = Some(self.end_of_grace(now));
     }
 
-    /// Whether something of it may run.
+    /// Whether any of its containers may be running.
     pub fn is_busy(&self) -> bool {
         self.containers.iter().any(|container| container.occupies() || container.is_to_be_found())
     }
 
-    /// Whether all main containers have ended for good.
+    /// Whether all main containers have ended and will not be restarted.
     pub fn mains_are_done(&self) -> bool {
         self.containers.iter().filter(|container| container.role == Role::Main).all(|container| {
             matches!(&container.phase, Phase::Terminated(end) if !self.restarts_after(container, end.exit_code))
         })
     }
 
-    /// Whether all init containers did their part.
+    /// Whether all init containers have succeeded and all sidecars have started.
     pub fn is_initialized(&self) -> bool {
         self.containers.iter().all(|container| match container.role {
             Role::Init => matches!(&container.phase, Phase::Terminated(end) if end.exit_code == 0),
@@ -307,23 +308,23 @@ impl PodState {
     }
 }
 
-/// A container that another one looks at.
+/// The target of an ephemeral container.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TargetContainer {
     /// Its name.
     pub name: String,
-    /// As what it runs, if it does.
+    /// Its container ID, if it is running.
     pub id: Option<String>,
 }
 
-/// What `spec.restartPolicy` says.
+/// The value of `spec.restartPolicy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestartPolicy {
-    /// Whatever the exit code.
+    /// Restart after any exit code.
     Always,
-    /// Unless it was 0.
+    /// Restart after a non-zero exit code.
     OnFailure,
-    /// Not at all.
+    /// Never restart.
     Never,
 }
 
@@ -350,7 +351,7 @@ pub fn each_container(spec: &PodSpec) -> impl Iterator<Item = (&Container, Role)
     inits.chain(spec.containers.iter().map(|container| (container, Role::Main)))
 }
 
-/// The same by name, and the ephemeral ones after them.
+/// The names of [`each_container`], followed by those of the ephemeral containers.
 fn each_name(spec: &PodSpec) -> impl Iterator<Item = (&str, Role)> {
     let ephemeral =
         spec.ephemeral_containers.iter().flatten().map(|own| (own.name.as_str(), Role::Ephemeral));

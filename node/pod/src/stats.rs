@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Reads the statistics of one container. The defaults stand for what a runtime does not measure.
+/// Reads the statistics of one container. The defaults apply to values that a runtime does not measure.
 ///
-/// Reading may block on files of the kernel.
+/// Reading may block on kernel files.
 pub trait StatsSource: Send + Sync {
     /// CPU and memory usage.
     fn counts(&self) -> Counts;
@@ -46,27 +46,27 @@ pub trait StatsSource: Send + Sync {
     }
 }
 
-/// What something has used so far, and holds now.
+/// Cumulative CPU usage and current memory usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Counts {
-    /// Processor time of all its threads.
+    /// CPU time of all threads.
     pub cpu: Duration,
-    /// Time for which it had to wait because it had used up its limit.
+    /// Time spent throttled by the CPU limit.
     pub throttled: Duration,
-    /// Periods of 100 ms in which it ran under a limit, and those in which it used that up.
+    /// Periods of 100 ms in which it ran under a CPU limit.
     pub periods: u64,
-    /// See `periods`.
+    /// Periods in which it used up that limit.
     pub throttled_periods: u64,
-    /// Memory that cannot be taken from it without harm.
+    /// Memory that cannot be reclaimed without harm.
     pub working_set_bytes: u64,
-    /// Memory of its own, as opposed to copies of files.
+    /// Anonymous memory, as opposed to page cache.
     pub resident_bytes: u64,
-    /// Copies of files.
+    /// Page cache.
     pub cache_bytes: u64,
 }
 
 impl Counts {
-    /// Memory with all copies of files.
+    /// Memory including all page cache.
     pub fn used_bytes(&self) -> u64 {
         self.working_set_bytes.max(self.resident_bytes + self.cache_bytes)
     }
@@ -100,28 +100,28 @@ pub struct DiskUsage {
     pub written_bytes: u64,
 }
 
-/// The requests that a container has answered.
+/// The latencies of the requests that a container has served.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Latencies {
-    /// Seconds that all of them took together, each until its response began.
+    /// The sum of all latencies, each measured until the response began.
     pub sum_seconds: f64,
-    /// How many took up to so many seconds, and more than the bound before. The last bound is [`f64::MAX`].
+    /// Upper bounds in seconds, each with its non-cumulative count. The last bound is [`f64::MAX`].
     pub buckets: Vec<(f64, u64)>,
 }
 
 impl Latencies {
-    /// How many there are.
+    /// The number of requests.
     pub fn count(&self) -> u64 {
         self.buckets.iter().map(|(_, count)| count).sum()
     }
 }
 
-/// Failures of a container's guests: of single requests, after which it goes on serving, or of its command.
+/// Failures of a container's guests: of single requests, after which it continues serving, or of its command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traps {
     /// Guests that trapped.
     pub total: u64,
-    /// Of these, for want of memory.
+    /// Traps that were caused by running out of memory.
     pub out_of_memory: u64,
     /// The last one: the trap, then its stack, a line or more for each frame.
     pub last: Option<Arc<str>>,

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 
 use crate::env::Reference;
 
-/// The objects that the volume is made of.
+/// The objects that the volume refers to.
 pub fn references(volume: &Volume) -> Vec<Reference> {
     let mut found = Vec::new();
     found.extend(volume.config_map.iter().map(|map| Reference::ConfigMap(map.name.clone())));
@@ -29,7 +29,7 @@ pub struct ClaimRef {
     pub owner: Option<String>,
 }
 
-/// The claim that the volume names, or that is made for it.
+/// The claim that the volume names, or that is generated for an ephemeral volume.
 pub fn wanted(pod: &Pod, volume: &Volume) -> Option<ClaimRef> {
     let meta = &pod.metadata;
     let namespace = meta.namespace.clone().unwrap_or_default();

@@ -8,20 +8,20 @@ use crate::query;
 pub struct StreamOptions {
     /// The program and its arguments; empty for `attach`.
     pub command: Vec<String>,
-    /// The client will speak.
+    /// Connect standard input.
     pub stdin: bool,
-    /// It wants to hear the standard output.
+    /// Connect standard output.
     pub stdout: bool,
-    /// And the errors, which a terminal mixes into the output.
+    /// Connect standard error. A terminal merges it into standard output.
     pub stderr: bool,
-    /// The program shall have a terminal.
+    /// Allocate a terminal for the program.
     pub tty: bool,
 }
 
 impl StreamOptions {
-    /// Reads the parameters; unknown ones are ignored, as in all of the API.
+    /// Parses the parameters. Unknown ones are ignored, as everywhere in the API.
     pub fn from_query(query: &str) -> Result<Self, String> {
-        // As upstream: what is not named is not wanted. Go clients leave it out, and open no stream for it.
+        // As upstream, an omitted parameter is false. Go clients omit it, and open no stream for it.
         let mut asked = Self { command: Vec::new(), stdin: false, stdout: false, stderr: false, tty: false };
         for (name, value) in query::pairs(query) {
             let flag = match name {
@@ -45,7 +45,7 @@ impl StreamOptions {
         Ok(asked)
     }
 
-    /// Whether the client wants to hear this.
+    /// Whether the client requested this stream.
     pub fn hears(&self, stream: Stream) -> bool {
         match stream {
             Stream::Stdout => self.stdout,

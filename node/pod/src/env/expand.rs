@@ -4,21 +4,21 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::EnvError;
 
-/// Bytes of one container's variables, and of its command line: twice what Linux starts a program with. Values that name each other
-/// multiply, and they do so in the node's memory.
+/// The size limit of one container's variables, and of its command line: twice Linux's limit for starting a program.
+/// Values that reference each other can grow exponentially in the node's memory.
 pub(super) const BYTES_MAX: usize = 4 << 20;
 
-/// Of the same in all containers of a pod, each of which has an equal part.
+/// The same limit for a whole pod, divided equally among its containers.
 pub(super) const POD_BYTES_MAX: usize = 16 << 20;
 
-/// What a variable takes in memory beside its name and value, about.
+/// The approximate memory overhead of a variable, in addition to its name and value.
 const VARIABLE_BYTES: usize = 64;
 
-/// What is left of [`BYTES_MAX`].
+/// The remaining part of [`BYTES_MAX`].
 pub struct SizeBudget(usize);
 
 impl SizeBudget {
-    /// For one container of `pod`.
+    /// The budget of one container of `pod`.
     pub fn of(pod: &Pod) -> SizeBudget {
         let containers = pod.spec.as_ref().map_or(0, |spec| {
             spec.containers.len()
@@ -28,7 +28,7 @@ impl SizeBudget {
         SizeBudget(BYTES_MAX.min(POD_BYTES_MAX / containers.max(1)))
     }
 
-    /// For a path, which Linux takes no longer.
+    /// The budget of a path: Linux's `PATH_MAX`.
     pub fn of_path() -> SizeBudget {
         SizeBudget(4096)
     }
@@ -37,7 +37,7 @@ impl SizeBudget {
         self.take_bytes(text.len())
     }
 
-    /// For a variable that is made of these, and costs something however short they are.
+    /// Charges for a variable made of these parts, including its fixed overhead.
     pub(super) fn take_variable(&mut self, parts: &[&str]) -> Result<(), EnvError> {
         self.take_bytes(VARIABLE_BYTES + parts.iter().map(|part| part.len()).sum::<usize>())
     }
@@ -48,7 +48,7 @@ impl SizeBudget {
     }
 }
 
-/// Replaces what `known` knows; what is put in is taken from `room`.
+/// Replaces the references that `known` resolves, and charges the inserted text to `room`.
 pub fn expand<'a>(
     text: &str,
     room: &mut SizeBudget,

@@ -34,7 +34,7 @@ fn unsupported(path: &str) -> String {
     format!("unsupported fieldPath: {path}")
 }
 
-/// `metadata.labels['key']` in its two parts.
+/// Splits `metadata.labels['key']` into the map and the key.
 fn keyed(path: &str) -> Option<(&str, &str)> {
     let (map, rest) = path.split_once("['")?;
     Some((map, rest.strip_suffix("']")?))
@@ -54,7 +54,7 @@ pub fn resource(inputs: &Inputs<'_>, selector: &ResourceFieldSelector) -> Result
         return Err(unknown(selector));
     }
     let declared = amount(container, list, resource)?;
-    // Without a limit the whole machine is the limit.
+    // Without a limit, the node's allocatable amount applies.
     let whole_machine = || inputs.host.allocatable.get(resource).copied().filter(|_| list == "limits");
     let milli = match (declared, resource) {
         (Some(amount), "cpu") => i128::from(amount.milli_value()),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-/// What the variables of one Service are made of.
+/// The inputs of one Service's variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
     /// The Service's name.
@@ -17,7 +17,7 @@ pub struct Link {
 /// A port of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkPort {
-    /// Empty for the only one without a name.
+    /// Empty for a single unnamed port.
     pub name: String,
     /// The number.
     pub port: i32,

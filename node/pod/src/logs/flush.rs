@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Backlog, ContainerLog, absent_is_fine, lock};
 
-/// Writes what containers said. Owned by the node; without it logs stay in memory until their queues are full.
+/// Writes container output to disk. Owned by the node; without it logs stay in memory until their queues are full.
 pub struct Flusher {
     backlog: Arc<Backlog>,
 }
@@ -20,7 +20,7 @@ impl Flusher {
         Self { backlog }
     }
 
-    /// Runs until `shutdown`, then writes what is left.
+    /// Runs until `shutdown`, then writes the remaining lines.
     pub async fn run(self, shutdown: CancellationToken) {
         loop {
             // Both branches only wait: nothing is lost when one is dropped.
@@ -41,7 +41,7 @@ impl Flusher {
     }
 }
 
-/// Writes one log's queue. A failing disk loses lines rather than stopping the guests, and says so once per turn.
+/// Writes one log's queue. A failing disk loses lines rather than stopping the guests, with one warning per batch.
 fn flush(log: &ContainerLog) {
     let (lines, closed) = {
         let mut queue = lock(&log.queue);
@@ -69,7 +69,7 @@ fn append(log: &ContainerLog, lines: &[u8]) -> io::Result<()> {
     file.write_all(lines)
 }
 
-/// Opens the file for appending. The first time, makes the folder and removes what is older than the previous run.
+/// Opens the file for appending. The first time, creates the directory and removes logs older than the previous run.
 fn open(log: &ContainerLog) -> io::Result<File> {
     match OpenOptions::new().append(true).open(&log.path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

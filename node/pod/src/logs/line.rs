@@ -30,7 +30,7 @@ pub(super) enum Part {
 /// A record as it was read back; the text is without the newline that ends the record.
 #[derive(Debug, PartialEq)]
 pub(super) struct Record<'a> {
-    /// As written, so that it can be handed on without formatting it again.
+    /// Unparsed, so that it can be output without formatting it again.
     pub time: &'a str,
     pub stream: Stream,
     pub part: Part,
@@ -54,7 +54,7 @@ pub(super) fn format(time: Timestamp, stream: Stream, part: Part, text: &[u8], o
     out.push(b'\n');
 }
 
-/// Reads a record without its newline; `None` for what this node did not write (a file cut by a crash).
+/// Parses a record without its newline; `None` if it is malformed, for example after a crash.
 pub(super) fn parse(record: &[u8]) -> Option<Record<'_>> {
     let mut fields = record.splitn(4, |byte| *byte == b' ');
     let time = std::str::from_utf8(fields.next()?).ok()?;

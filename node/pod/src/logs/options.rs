@@ -12,21 +12,21 @@ use crate::query;
 /// Which part of a log to read and how to show it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ReadOptions {
-    /// Go on with new lines until the container ends.
+    /// Stream new lines until the container ends.
     pub follow: bool,
-    /// The run before the current one.
+    /// Read the run before the current one.
     pub previous: bool,
     /// The number of the last run that the pod's status counts, 0 for the first. The member adds it.
     pub run: Option<u32>,
     /// Each line begins with its time.
     pub timestamps: bool,
-    /// Only the last so many lines.
+    /// Read only this many lines from the end.
     pub tail_lines: Option<u64>,
     /// Only lines at or after this time.
     pub since: Option<Timestamp>,
-    /// At most so many bytes.
+    /// Return at most this many bytes.
     pub limit_bytes: Option<u64>,
-    /// Of which stream.
+    /// The streams to read.
     pub selection: Selection,
 }
 
@@ -49,20 +49,20 @@ impl Selection {
     }
 }
 
-/// A query parameter that cannot be understood.
+/// An invalid query parameter.
 #[derive(Debug, Error, PartialEq)]
 #[error("invalid value {value:?} of parameter {parameter}: {reason}")]
 pub struct OptionsError {
     /// Its name.
     pub parameter: &'static str,
-    /// What was given.
+    /// Its value.
     pub value: String,
-    /// What is wrong with it.
+    /// Why it is invalid.
     pub reason: &'static str,
 }
 
 impl ReadOptions {
-    /// Reads the parameters of a query string; unknown ones are ignored, as in all of the API.
+    /// Parses a query string. Unknown parameters are ignored, as everywhere in the API.
     pub fn from_query(query: &str, now: Timestamp) -> Result<Self, OptionsError> {
         let mut options = Self::default();
         for (name, value) in query::pairs(query) {

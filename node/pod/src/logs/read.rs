@@ -16,7 +16,7 @@ use thiserror::Error;
 use super::line::{self, Part};
 use super::{ContainerLog, Logs, PodRef, ReadOptions, rotated};
 
-/// Read from the disk at a time.
+/// The size of one disk read.
 const PIECE_BYTES: usize = 64 * 1024;
 
 /// Why a log cannot be read.
@@ -33,7 +33,7 @@ pub enum ReadError {
     /// The container never ran.
     #[error("container {container:?} in pod {pod:?} has no log yet")]
     NotStarted {
-        /// The container asked for.
+        /// The requested container.
         container: String,
         /// The pod's name.
         pod: String,
@@ -41,7 +41,7 @@ pub enum ReadError {
     /// There was no run before the current one, or its log is gone.
     #[error("previous terminated container {container:?} in pod {pod:?} not found")]
     NoPrevious {
-        /// The container asked for.
+        /// The requested container.
         container: String,
         /// The pod's name.
         pod: String,
@@ -49,15 +49,15 @@ pub enum ReadError {
     /// The disk failed.
     #[error("cannot read the log at {path}")]
     Disk {
-        /// Where.
+        /// The log file.
         path: PathBuf,
-        /// What it said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
 }
 
-/// The text of a log, piece by piece.
+/// The text of a log, in chunks.
 pub struct LogStream {
     /// Lent to the blocking thread while it reads.
     reader: Option<Reader>,
@@ -68,10 +68,10 @@ struct Reader {
     path: PathBuf,
     files: VecDeque<File>,
     options: ReadOptions,
-    /// Bytes of a record whose end was not read yet.
+    /// The bytes of an incomplete record.
     rest: Vec<u8>,
     left: u64,
-    /// The last record that was shown was a part of a line that goes on.
+    /// The last record returned was a partial line.
     within_line: bool,
 }
 
@@ -86,14 +86,14 @@ pub(super) fn open(
     let no_previous = || ReadError::NoPrevious { container: container.to_owned(), pod: pod.name.clone() };
     let current = match &live {
         Some(log) => log.restart,
-        // A run that said nothing left no file, and one that had just begun may be missing from the status.
+        // A run without output left no file, and one that had just started may be missing from the status.
         None => newest(&logs.folder(pod, container)).max(options.run).ok_or_else(not_started)?,
     };
     let number = match options.previous {
         true => current.checked_sub(1).ok_or_else(no_previous)?,
         false => current,
     };
-    // The log of a container that has ended is read to its end, which may still be on its way to the disk.
+    // The log of a container that has ended is read to its end, which may not have been flushed yet.
     let follow =
         live.filter(|log| log.restart == number && (options.follow || super::lock(&log.queue).closed));
     let path = logs.path(pod, container, number);
@@ -108,10 +108,10 @@ fn newest(folder: &Path) -> Option<u32> {
 }
 
 impl LogStream {
-    /// The next piece; `None` at the end, for a followed log once the container has ended.
+    /// The next chunk; `None` at the end, which for a followed log is when the container has ended.
     pub async fn next(&mut self) -> Option<io::Result<Bytes>> {
         loop {
-            // Both are read before the file: what was flushed before them is found by this turn.
+            // Load both before reading the file, so that this iteration sees everything flushed before them.
             let seen = self.follow.as_ref().map(|log| log.version.load(Ordering::Acquire));
             let ended = self.follow.as_ref().is_none_or(|log| log.ended.load(Ordering::Acquire));
             let mut reader = self.reader.take()?;
@@ -138,7 +138,7 @@ impl LogStream {
         }
     }
 
-    /// The same as a stream.
+    /// Converts it into a stream of chunks.
     pub fn into_stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send {
         futures::stream::unfold(self, |mut log| async move { log.next().await.map(|piece| (piece, log)) })
     }
@@ -164,7 +164,7 @@ impl Reader {
         Ok(Self { path, files, options, rest: Vec::new(), left, within_line: false })
     }
 
-    /// The next piece of text; `None` when everything written so far was read.
+    /// The next chunk of text; `None` when everything written so far has been read.
     fn piece(&mut self) -> io::Result<Option<Bytes>> {
         let mut buffer = vec![0; PIECE_BYTES];
         while self.left > 0 {
@@ -190,13 +190,13 @@ impl Reader {
         Ok(None)
     }
 
-    /// Looks for a log that had no file before.
+    /// Opens the files of a log that had none before.
     fn find_files(&mut self) -> io::Result<bool> {
         self.files = open_both(&self.path)?;
         Ok(!self.files.is_empty())
     }
 
-    /// Whether the file being read is no longer the one that is written.
+    /// Whether the file being read has been rotated.
     fn was_rotated(&self) -> io::Result<bool> {
         let Some(front) = self.files.front() else { return Ok(false) };
         match fs::metadata(&self.path) {
@@ -205,8 +205,7 @@ impl Reader {
         }
     }
 
-    /// Goes on to the file that follows, after a last look at the end of this one: nothing is added to a file once
-    /// it was rotated away.
+    /// Advances to the next file, after reading the rest of this one: a rotated file does not grow.
     fn next_file(&mut self) -> io::Result<()> {
         let Some(mut done) = self.files.pop_front() else { return Ok(()) };
         let mut end = Vec::new();
@@ -246,7 +245,7 @@ impl Reader {
             if record.timestamp().is_some_and(|time| time < since) {
                 return;
             }
-            // Lines are in the order of time: the first that is late enough ends the search.
+            // Lines are in time order, so the first match ends the filtering.
             self.options.since = None;
         }
         if self.options.timestamps && !self.within_line {
@@ -266,7 +265,7 @@ fn open_both(path: &Path) -> io::Result<VecDeque<File>> {
     loop {
         let Some(current) = open_if_there(path)? else { return Ok(VecDeque::new()) };
         let Some(older) = open_if_there(&rotated(path))? else { return Ok([current].into()) };
-        // Rotated between the two: look again.
+        // The same file twice means a rotation between the two opens: retry.
         if identity(&older.metadata()?) != identity(&current.metadata()?) {
             return Ok([older, current].into());
         }
@@ -284,7 +283,7 @@ fn identity(metadata: &fs::Metadata) -> (u64, u64) {
     (metadata.dev(), metadata.ino())
 }
 
-/// Moves to where the last `lines` lines begin, dropping files that lie wholly before.
+/// Seeks to the start of the last `lines` lines, dropping files that end before it.
 fn seek_to_tail(files: &mut VecDeque<File>, lines: u64) -> io::Result<()> {
     let mut wanted = lines;
     for index in (0..files.len()).rev() {

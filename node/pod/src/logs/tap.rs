@@ -8,16 +8,16 @@ use tokio::sync::Notify;
 
 use super::{ContainerLog, Stream, lock};
 
-/// What waits for a listener. A container that says more is made to wait for it, as for the disk.
+/// Capacity of a listener's queue. A container that writes more has to wait, as it does for the disk.
 const WAITING_BYTES: usize = 256 * 1024;
 
-/// One listener. Dropping it ends the listening.
+/// One listener. Dropping it unsubscribes.
 pub struct Tap {
     log: Arc<ContainerLog>,
     heard: Arc<TapQueue>,
 }
 
-/// What one listener has yet to take.
+/// The output that one listener has not read yet.
 #[derive(Default)]
 pub(super) struct TapQueue {
     waiting: Mutex<Waiting>,
@@ -63,7 +63,7 @@ impl Tap {
         Self { log, heard }
     }
 
-    /// What was said next; `None` once the container has ended.
+    /// The next chunk of output; `None` once the container has ended.
     pub async fn next(&mut self) -> Option<(Stream, Bytes)> {
         loop {
             let (piece, ended) = {
@@ -73,7 +73,7 @@ impl Tap {
                 (piece, waiting.ended)
             };
             if piece.is_some() {
-                // Whoever waits for room looks again.
+                // Wake the writers that wait for capacity.
                 self.log.changed.notify_waiters();
                 return piece;
             }

@@ -27,7 +27,7 @@ impl Fixture {
         Self { logs, pod, stop, flusher, _folder: folder }
     }
 
-    /// Everything written so far is on the disk afterwards, and nothing more will be.
+    /// Writes everything queued to the disk, and stops the flusher.
     async fn flush(&mut self) {
         self.stop.cancel();
         if let Some(flusher) = self.flusher.take() {
@@ -35,7 +35,7 @@ impl Fixture {
         }
     }
 
-    /// As after a restart of the node: nothing is open, the files are there.
+    /// Simulates a restart of the node: the files exist, but no log is open.
     async fn restart(&mut self) {
         self.flush().await;
         self.logs = Logs::with_file_limit(self.logs.inner.root.clone(), self.logs.inner.file_bytes);
@@ -54,7 +54,7 @@ impl Fixture {
     }
 }
 
-/// Writes all of it, waiting for room as a runtime does.
+/// Writes all of `text`, waiting for capacity as a runtime does.
 async fn write(sink: &LogSink, writer: &mut Writer, mut text: &[u8]) {
     while !text.is_empty() {
         let taken = writer.write(text);
@@ -199,7 +199,7 @@ async fn a_full_disk_loses_lines_and_stops_nobody() {
     let lines = "lost\n".repeat(QUEUE_BYTES / 4);
     let written = write(&sink, &mut writer, lines.as_bytes());
     tokio::time::timeout(DEADLINE, written).await.expect("the guest goes on");
-    // Somebody makes room.
+    // Simulate freeing disk space.
     std::fs::remove_file(&path).unwrap();
     write(&sink, &mut writer, b"kept\n").await;
     drop(writer);
@@ -255,7 +255,7 @@ async fn the_previous_run_is_kept_and_older_ones_go() {
     assert_eq!(fixture.read(previous.clone()).await, "run 1\n");
     assert!(!fixture.logs.path(&fixture.pod, "c", 0).exists());
 
-    // As after a restart of the node: nothing is open, the files are there.
+    // Simulate a restart of the node: the files exist, but no log is open.
     let again = Logs::new(fixture.logs.inner.root.clone());
     again.add_pod(fixture.pod.clone());
     fixture.logs = again;

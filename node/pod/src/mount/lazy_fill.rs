@@ -1,4 +1,4 @@
-//! Defers filling a mounted directory until a guest first asks for its directories.
+//! Defers filling a mounted directory until a guest first requests its directories.
 //!
 //! Nearly every pod has a token volume, few guests read it, and creating it would dominate the start of a pod.
 
@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 
 type Fill = dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync;
 
-/// How a folder is filled. Clones share whether it has been.
+/// Fills a directory on first use. Clones share the state.
 #[derive(Clone)]
 pub struct LazyFill(Arc<Late>);
 
@@ -25,12 +25,12 @@ impl LazyFill {
         Self(Arc::new(Late { done: OnceCell::new(), fill: Box::new(fill) }))
     }
 
-    /// Whether the folder has been filled.
+    /// Whether the directory has been filled.
     pub fn is_done(&self) -> bool {
         self.0.done.initialized()
     }
 
-    /// Fills the folder, or waits for whoever does.
+    /// Fills the directory, or waits for a concurrent fill.
     pub async fn fill(&self) -> Result<(), String> {
         self.0.done.get_or_try_init(|| (self.0.fill)()).await.copied()
     }

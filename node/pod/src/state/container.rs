@@ -12,76 +12,77 @@ use crate::backoff::Backoff;
 pub struct ContainerState {
     /// Its name.
     pub name: String,
-    /// When it runs.
+    /// Its role in the pod's lifecycle.
     pub role: Role,
-    /// What it does now.
+    /// Its current phase.
     pub phase: Phase,
-    /// How often it was started again.
+    /// The restart count.
     pub restarts: u32,
-    /// How it ended the time before, for `lastState`.
+    /// Its previous termination, for `lastState`.
     pub last: Option<Termination>,
-    /// What `image:` was resolved to, once it was.
+    /// The ID that `image:` resolved to; empty until then.
     pub image_id: String,
     /// The startup probe passed, or there is none.
     pub started: bool,
     /// The readiness probe passes, or there is none.
     pub ready: bool,
-    /// Why it must be stopped and started again, when a probe says so.
+    /// Why a failed probe requires a restart, if one does.
     pub unhealthy: Option<String>,
-    /// How long it has to stop then, where the probe says so itself.
+    /// The grace period for that restart, if the probe sets its own.
     pub unhealthy_grace: Option<Duration>,
-    /// It was told to run its `preStop` before its turn to stop.
+    /// Its `preStop` hook was started before its turn to stop.
     pub prepared: bool,
-    /// What runs or is being started is of an image that the pod no longer names.
+    /// It is running or starting with an image that has since been replaced in the pod's spec.
     pub outdated: bool,
-    /// As what it ran when the agent last ended, if its runtime outlives the agent: to be found again.
+    /// The container that was running when the agent last stopped, if its runtime outlives the agent. It must be
+    /// reattached.
     pub resumes: Option<Running>,
-    /// It is known from an earlier life of the agent or an earlier sandbox, and was not tried to be started since.
+    /// Its state is from an earlier agent process or an earlier sandbox, and no start has been attempted since.
     pub recalled: bool,
-    /// Between an exit and the next start.
+    /// The back-off between an exit and the next start.
     pub crashes: Backoff,
-    /// Between failures to get its image.
+    /// The back-off between failed image pulls.
     pub pulls: Backoff,
 }
 
-/// When a container runs in the life of its pod.
+/// A container's role in the lifecycle of its pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Once, to its end, before those after it.
+    /// Runs once, to completion, before the containers after it.
     Init,
-    /// From its turn among the init containers until the others have ended.
+    /// Runs from its turn among the init containers until the main containers have ended.
     Sidecar,
-    /// With the others, once initialisation is done.
+    /// Runs with the other main containers, after initialization.
     Main,
-    /// Once, from when it joined the pod.
+    /// Runs once, when it is added to the pod.
     Ephemeral,
 }
 
-/// What a container does now.
+/// The current phase of a container.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Phase {
-    /// It has not run in this life of the agent; `blocked` says what keeps it from starting, if anything does.
+    /// It has not run in this agent process; `blocked` holds what prevents its start, if anything.
     Waiting {
-        /// The failure of the last try to start it.
+        /// The failure of the last start attempt.
         blocked: Option<Blocked>,
     },
-    /// It is being brought up: image, environment, volumes, start.
+    /// It is being started: image, environment, volumes, then the runtime.
     Starting {
-        /// Since when.
+        /// When the attempt began.
         since: Timestamp,
     },
-    /// It runs.
+    /// It is running.
     Running(Running),
-    /// It runs, and was asked to stop.
+    /// It is running, and a stop has been requested.
     Stopping {
-        /// As what it runs.
+        /// The running container.
         running: Running,
-        /// When it was asked first.
+        /// When the stop was first requested.
         since: Timestamp,
-        /// When it is ended by force.
+        /// When it is killed.
         deadline: Timestamp,
     },
-    /// It ended.
+    /// It has terminated.
     Terminated(Termination),
 }
 
@@ -92,9 +93,9 @@ pub struct Blocked {
     pub reason: WaitingReason,
     /// Its message.
     pub message: String,
-    /// When the try failed.
+    /// When the attempt failed.
     pub since: Timestamp,
-    /// Not before this.
+    /// The earliest time of the next attempt.
     pub retry_at: Timestamp,
 }
 
@@ -103,41 +104,41 @@ pub struct Blocked {
 pub enum WaitingReason {
     /// The image could not be fetched.
     ErrImagePull,
-    /// The registry of the image cannot be asked now.
+    /// The image's registry is unreachable.
     RegistryUnavailable,
     /// `imagePullPolicy: Never` and the image is not on the node.
     ErrImageNeverPull,
-    /// Whether the image is on the node cannot be found out: the Docker daemon does not answer.
+    /// The Docker daemon does not respond, so it is unknown whether the image is on the node.
     ImageInspectError,
     /// `image:` is not a reference.
     InvalidImageName,
     /// Something that the container's configuration refers to is missing.
     CreateContainerConfigError,
-    /// What was fetched cannot be run here.
+    /// The fetched image cannot run on this node.
     CreateContainerError,
     /// The runtime could not start it now.
     RunContainerError,
-    /// It was made, but will not start as it is: its program is not there. Waits as `RunContainerError` for the next
-    /// try, if its pod wants one.
+    /// It was created but cannot start, because its program is missing. Reported as `RunContainerError` until the next
+    /// attempt, if the restart policy allows one.
     CannotRun,
-    /// What the pod wanted done after the start failed, so that it was stopped again.
+    /// Its `postStart` hook failed, so it was stopped.
     PostStartHookError,
-    /// A volume could not be made ready: like upstream, the container is still being created.
+    /// A volume could not be prepared. As upstream, the container counts as still being created.
     ContainerCreating,
 }
 
 impl WaitingReason {
-    /// Whether the image did not come, and is asked for again after a while.
+    /// Whether the image pull failed and will be retried after a delay.
     pub fn is_failed_pull(self) -> bool {
         matches!(self, Self::ErrImagePull | Self::RegistryUnavailable)
     }
 
-    /// Whether the container was made, so that the try counts as a run that crashed.
+    /// Whether the container was created, so that the attempt counts as a crashed run.
     pub fn is_failed_run(self) -> bool {
         matches!(self, Self::CannotRun | Self::PostStartHookError)
     }
 
-    /// As it stands in the API.
+    /// The reason as it appears in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::ErrImagePull => "ErrImagePull",
@@ -154,25 +155,25 @@ impl WaitingReason {
     }
 }
 
-/// A container that runs.
+/// A running container.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Running {
-    /// `wasmtime://…`
+    /// The container ID, such as `wasmtime://…`.
     pub id: String,
-    /// Since when.
+    /// When it started.
     pub started_at: Timestamp,
 }
 
 /// How a container ended.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Termination {
-    /// The id it ran under.
+    /// The container ID.
     pub id: String,
     /// 0 is success.
     pub exit_code: i32,
     /// `Completed`, `Error`, `OOMKilled`, …
     pub reason: String,
-    /// What it left to say.
+    /// The termination message.
     pub message: String,
     /// When it was started.
     pub started_at: Option<Timestamp>,
@@ -181,7 +182,7 @@ pub struct Termination {
 }
 
 impl ContainerState {
-    /// What the API says of it, in a pod that is seen for the first time.
+    /// Restores a container's state from the API's status, for a pod that is seen for the first time.
     pub(super) fn recall(name: &str, role: Role, status: &PodStatus, now: Timestamp) -> Self {
         let known = match role {
             Role::Main => &status.container_statuses,
@@ -225,24 +226,24 @@ impl ContainerState {
             let id = known.container_id.clone().unwrap_or_default();
             let started_at = running.started_at.as_ref().map(|time| time.0);
             if id.starts_with("docker://") {
-                // Docker goes on without the agent.
+                // Docker containers keep running without the agent.
                 self.resumes = Some(Running { id, started_at: started_at.unwrap_or(now) });
                 (self.started, self.ready) = (known.started == Some(true), known.ready);
                 return;
             }
             self.phase = Phase::Terminated(Termination::lost(id, started_at, now));
         } else if let Some(last) = self.last.take_if(|last| self.role != Role::Init || last.exit_code != 0) {
-            // It waited for its next start. An init container that did so after a success is yet to run again.
+            // It was waiting for a restart. An init container that was waiting after a success still has to run again.
             self.phase = Phase::Terminated(last);
         }
     }
 
-    /// Whether it may be running, but is yet to be found again.
+    /// Whether it may be running, but has not been reattached yet.
     pub fn is_to_be_found(&self) -> bool {
         self.resumes.is_some() && matches!(self.phase, Phase::Waiting { .. })
     }
 
-    /// As what it runs, for all that is known: one that is looked for runs until that fails.
+    /// The running container, as far as is known. One that awaits reattachment counts as running until that fails.
     pub fn runs_as(&self) -> Option<&Running> {
         match &self.phase {
             Phase::Running(running) | Phase::Stopping { running, .. } => Some(running),
@@ -251,19 +252,19 @@ impl ContainerState {
         }
     }
 
-    /// Whether it must end before its pod has ended.
+    /// Whether it is starting, running or stopping, so that its pod cannot end yet.
     pub fn occupies(&self) -> bool {
         self.is_up() || matches!(self.phase, Phase::Starting { .. })
     }
 
-    /// Whether it holds something of the runtime.
+    /// Whether it is running or stopping, and so holds resources of the runtime.
     pub fn is_up(&self) -> bool {
         matches!(self.phase, Phase::Running(_) | Phase::Stopping { .. })
     }
 }
 
 impl Termination {
-    /// Of a container that ran when the agent last ended, so that nobody saw how it ended.
+    /// The termination of a container that was running when the agent last stopped, so that its exit was not observed.
     pub(super) fn lost(id: String, started_at: Option<Timestamp>, now: Timestamp) -> Self {
         Self {
             id,
@@ -275,13 +276,13 @@ impl Termination {
         }
     }
 
-    /// Of a container that was made and did not start.
+    /// The termination of a container that was created but did not start.
     pub fn cannot_run(message: String, now: Timestamp) -> Self {
         let (id, reason) = (String::new(), "ContainerCannotRun".to_owned());
         Self { id, exit_code: 128, reason, message, started_at: None, finished_at: now }
     }
 
-    /// Of a container that was stopped because its `postStart` failed.
+    /// The termination of a container that was stopped because its `postStart` hook failed.
     pub fn after_hook(message: String, now: Timestamp) -> Self {
         Self { exit_code: 137, reason: "Error".to_owned(), ..Self::cannot_run(message, now) }
     }
