@@ -48,7 +48,7 @@ struct Inner {
     flushing: tokio::sync::Mutex<()>,
     pods_changed: AtomicBool,
     servers: ServerList,
-    /// Whether an earlier run left anything to start from.
+    /// Whether an earlier run left any state to start from.
     has_state: bool,
     /// Whether the agent's pods come from this cache and the API has not listed them yet.
     restored: AtomicBool,
@@ -60,7 +60,8 @@ impl Cache {
         Cache::open_with(directory, owner, servers, &CacheKeys::default())
     }
 
-    /// As [`Self::open`], encrypted with the first of `keys`. A plaintext cache, or one with another of them, is rewritten.
+    /// As [`Self::open`], encrypted with the first of `keys`. A cache that is plaintext, or encrypted with another of
+    /// the keys, is rewritten.
     pub fn open_with(
         directory: &Path,
         owner: &str,
@@ -82,7 +83,8 @@ impl Cache {
         }))))
     }
 
-    /// Returns when the node should stop waiting for the API and start from the cache; never if that is empty.
+    /// Returns when the node should stop waiting for the API and start from the cache. Never returns if the cache is
+    /// empty.
     pub async fn needed(&self) {
         match &self.0 {
             Some(inner) if inner.has_state => inner.servers.outage().await,
@@ -95,12 +97,12 @@ impl Cache {
         self.0.as_ref().is_some_and(|inner| inner.restored.load(Relaxed))
     }
 
-    /// Whether the API cannot be told about pods now.
+    /// Whether pod state currently cannot be reported to the API.
     pub fn is_offline(&self) -> bool {
         self.is_restored() || self.0.as_ref().is_some_and(|inner| inner.servers.all_failed())
     }
 
-    /// Writes batches until `shutdown`, and once more then.
+    /// Writes batches until `shutdown`, then writes a final one.
     pub async fn run(self, shutdown: CancellationToken) {
         let Some(inner) = self.0 else { return shutdown.cancelled().await };
         let mut swept_at = Instant::now();
@@ -164,7 +166,7 @@ impl Inner {
             inner.pending_bytes.store(0, Relaxed);
             let mut batch = std::mem::take(&mut *lock(&inner.pending));
             if log.write(&batch).is_err() {
-                // The log has reported it. Newer changes win in the next attempt.
+                // The log has reported the error. Newer changes take precedence in the next attempt.
                 let mut pending = lock(&inner.pending);
                 batch.append(&mut pending);
                 batch.retain(|key, value| value.is_some() || log.contains(key));

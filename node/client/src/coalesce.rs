@@ -11,15 +11,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 
-/// Fetches by key. Cheap to clone.
+/// Coalesces fetches by key. Cheap to clone.
 pub struct Coalesce<K, V> {
     keys: Arc<Mutex<HashMap<K, Key<V>>>>,
 }
 
 struct Key<V> {
-    /// Held by the fetch that is under way.
+    /// Held by the fetch in progress.
     turn: Arc<tokio::sync::Mutex<()>>,
-    /// The fetch that has not begun yet.
+    /// The fetch that has not started yet.
     next: Option<Shared<BoxFuture<'static, V>>>,
 }
 
@@ -40,8 +40,8 @@ where
     K: Clone + Eq + Hash + Send + 'static,
     V: Clone + Send + Sync + 'static,
 {
-    /// What `fetch` gives, or what the same fetch of someone else gives that begins after this call.
-    /// Cancel-safe: the fetch goes on by itself then.
+    /// Returns the result of `fetch`, or of another caller's fetch of the same key that starts after this call.
+    /// Cancel-safe: the fetch continues in the background.
     pub async fn get<F>(&self, key: K, fetch: F) -> V
     where
         F: Future<Output = V> + Send + 'static,
@@ -74,7 +74,7 @@ where
     {
         let my_turn = turn.lock_owned().await;
         if let Some(entry) = lock(&keys).get_mut(&key) {
-            // It begins: nobody joins any more.
+            // The fetch starts, so no more callers may join it.
             entry.next = None;
         }
         let value = fetch.await;
@@ -88,7 +88,7 @@ where
     }
 }
 
-/// Gives a fetch a task when it is dropped: one that nobody waits for would keep its key, and its place in the line.
+/// Spawns the fetch as a task when dropped. A fetch that is never polled would hold its key and its place in the queue.
 struct Unfinished<V: Clone + Send + Sync + 'static>(Option<Shared<BoxFuture<'static, V>>>);
 
 impl<V: Clone + Send + Sync + 'static> Unfinished<V> {

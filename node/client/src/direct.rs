@@ -22,9 +22,9 @@ pub struct DirectClient {
     servers: ServerList,
     http: HttpClient<TimeoutConnector, Full<Bytes>>,
     in_process: Option<InProcessApi>,
-    /// The host of the member that has index 0, if a member is there.
+    /// The host whose member gets index 0, if a member runs there.
     preferred: Option<String>,
-    /// Otherwise a random member has it, so that the nodes' requests spread.
+    /// Otherwise index 0 is a random member, which spreads the nodes' requests.
     offset: usize,
 }
 
@@ -47,7 +47,7 @@ impl DirectClient {
         DirectClient { preferred: Some(address.to_string()), ..self }
     }
 
-    /// Sends a request to the member at this index, modulo their number, and reads the whole response.
+    /// Sends a request to the member at this index, modulo the member count, and reads the whole response.
     pub fn send(
         &self,
         member: usize,

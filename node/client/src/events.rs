@@ -13,22 +13,22 @@ use tokio::sync::mpsc;
 
 pub use write::EventWriter;
 
-/// Remarks that wait to be written: what is told when many pods start is written ten seconds later, or dropped.
+/// Capacity of each event queue. When many pods start, their events are written up to ten seconds late, or dropped.
 const QUEUE: usize = 1024;
 
-/// Takes events. A cheap handle.
+/// Queues events for writing. A cheap handle.
 #[derive(Clone)]
 pub struct Events {
     normal: mpsc::Sender<PendingEvent>,
     warning: mpsc::Sender<PendingEvent>,
 }
 
-/// How an event is shown.
+/// The event's type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// As it should be.
+    /// Routine information.
     Normal,
-    /// Somebody may want to know.
+    /// A possible problem.
     Warning,
 }
 
@@ -41,7 +41,7 @@ impl Kind {
     }
 }
 
-/// Something that happened.
+/// An event that is waiting to be written.
 #[derive(Clone, Debug)]
 struct PendingEvent {
     about: ObjectReference,
@@ -52,14 +52,14 @@ struct PendingEvent {
 }
 
 impl Events {
-    /// The handle, and the task that writes for it as the node `node_name`.
+    /// Returns the handle, and the task that writes its events as the node `node_name`.
     pub fn new(client: kube::Client, node_name: &str) -> (Self, EventWriter) {
         let (normal, normal_notes) = mpsc::channel(QUEUE);
         let (warning, warning_notes) = mpsc::channel(QUEUE);
         (Self { normal, warning }, EventWriter::new(client, node_name, normal_notes, warning_notes))
     }
 
-    /// Tells of a pod, or of a container in it.
+    /// Records an event for a pod, or for one of its containers.
     pub fn pod(
         &self,
         pod: &Pod,
@@ -71,7 +71,7 @@ impl Events {
         self.tell(Self::about(pod, container), kind, reason, message);
     }
 
-    /// A pod, or a container in it, as events name it.
+    /// The object reference of a pod, or of one of its containers.
     pub fn about(pod: &Pod, container: Option<(&str, Role)>) -> ObjectReference {
         let field_path = container.map(|(name, role)| match role {
             Role::Main => format!("spec.containers{{{name}}}"),
@@ -89,7 +89,8 @@ impl Events {
         }
     }
 
-    /// Tells of the node. Its uid is its name here, by which `kubectl describe node` finds it.
+    /// Records an event for the node. The reference has the node's name as its uid, which is how `kubectl describe
+    /// node` finds it.
     pub fn node(&self, name: &str, kind: Kind, reason: &'static str, message: String) {
         let about = ObjectReference {
             kind: Some("Node".to_owned()),
@@ -100,7 +101,7 @@ impl Events {
         self.tell(about, kind, reason, message);
     }
 
-    /// Tells of any object.
+    /// Records an event for any object.
     pub fn tell(&self, about: ObjectReference, kind: Kind, reason: &'static str, message: String) {
         let note = PendingEvent { about, kind, reason, message, at: Timestamp::now() };
         let queue = match kind {

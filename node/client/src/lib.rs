@@ -44,59 +44,59 @@ use self::servers::Servers;
 pub use self::trust::Trust;
 
 const CLIENT_CERTIFICATE: &str = "the node's client certificate";
-/// A connection on which nothing moves is asked for a sign of life this often ...
+/// Interval of HTTP/2 pings on an idle connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// ... and given up when none comes: a member that was stopped keeps its connections.
+/// A connection is closed if a ping gets no response in this time: a suspended member leaves its connections open.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A member that does not take a connection in this time, TLS included, is passed over.
+/// A member that does not accept a connection in this time, including the TLS handshake, is skipped.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// What may be under way before the receiver must take it: lists of many pods come over one connection.
+/// HTTP/2 flow-control window. Large, because lists of many pods share one connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
-/// A certificate and its key, PEM.
+/// A certificate and its key, in PEM format.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The certificate, and those between it and the authority.
+    /// The certificate and any intermediates.
     pub certificate_pem: String,
     /// The private key.
     pub key_pem: String,
 }
 
-/// Why TLS cannot be set up with what was given.
+/// An error in the TLS configuration.
 #[derive(Debug, Error)]
 pub enum TlsError {
-    /// A certificate is not PEM.
+    /// A certificate is not valid PEM.
     #[error("{what} is not a PEM certificate")]
     Certificate {
-        /// Which one.
+        /// Which certificate.
         what: &'static str,
-        /// What is wrong with it.
+        /// The parse error.
         #[source]
         source: rustls_pki_types::pem::Error,
     },
-    /// The key is not PEM.
+    /// The key is not valid PEM.
     #[error("{what} is not a PEM private key")]
     Key {
-        /// Which one.
+        /// Which key.
         what: &'static str,
-        /// What is wrong with it.
+        /// The parse error.
         #[source]
         source: rustls_pki_types::pem::Error,
     },
-    /// They are well-formed but cannot be used.
+    /// A certificate or key is well-formed but cannot be used.
     #[error("{what} cannot be used for TLS")]
     Unusable {
-        /// Which one.
+        /// Which certificate or key.
         what: &'static str,
-        /// What is wrong with it.
+        /// The error from rustls.
         #[source]
         source: rustls::Error,
     },
-    /// Client certificates cannot be checked with this authority.
+    /// Client certificates cannot be verified with this CA.
     #[error("failed to set up client certificate verification with the cluster's CA")]
     Verifier(#[source] rustls::server::VerifierBuilderError),
-    /// No API server was named.
+    /// No API server was specified.
     #[error("no API server is configured")]
     NoServer,
 }
@@ -119,7 +119,7 @@ impl std::fmt::Debug for Identity {
     }
 }
 
-/// The cluster's authority as the only one to trust.
+/// A root store that trusts only the cluster's CA.
 pub fn roots(authority_pem: &str) -> Result<RootCertStore, TlsError> {
     const WHAT: &str = "the cluster's CA certificate";
     let mut roots = RootCertStore::empty();
@@ -130,8 +130,8 @@ pub fn roots(authority_pem: &str) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
-/// The remedy for a TLS error about a certificate's dates, found by either side. It takes text, because HTTP/2 keeps no more
-/// of an error's cause.
+/// The remedy for a TLS error about a certificate's validity period, detected by either side. Takes text, because
+/// HTTP/2 preserves nothing else of an error's cause.
 #[doc(hidden)]
 pub fn clock_remedy(error: &str) -> Option<&'static str> {
     let signs = ["certificate not valid yet", "certificate expired", "CertificateExpired"];
@@ -139,25 +139,25 @@ pub fn clock_remedy(error: &str) -> Option<&'static str> {
     signs.iter().any(|sign| error.contains(sign)).then_some(remedy)
 }
 
-/// Answers as the API does: that of a member in this process.
+/// The API handler of a member in this process.
 pub type InProcessApi =
     Arc<dyn Fn(Request<Full<Bytes>>) -> BoxFuture<'static, Response<ResponseBody>> + Send + Sync>;
 
-/// Body of an answer.
+/// The body of an API response.
 pub type ResponseBody = UnsyncBoxBody<Bytes, BoxError>;
 
-/// The way to the API.
+/// The node's connection to the API.
 pub struct ApiClient {
-    /// Asks it.
+    /// Sends the requests.
     pub client: kube::Client,
-    /// Where it is asked.
+    /// The members that requests are sent to.
     pub servers: ServerList,
-    /// As whom.
+    /// The client certificate.
     pub shown: Arc<CertResolver>,
 }
 
-/// A client for the API servers at `servers`, of which the first that answers is used until it does not; or for the one that
-/// is `beside`.
+/// Creates a client for the API servers at `servers`, which uses the first that responds until it fails; or for the
+/// in-process member `beside`, if given.
 pub fn api_client(
     servers: &[Uri],
     beside: Option<InProcessApi>,

@@ -15,20 +15,20 @@ use crate::ServerList;
 use crate::persist::PersistedState;
 use crate::watches;
 
-/// Follows the members.
+/// Watches the list of members.
 pub struct Members {
     /// The API client.
     pub client: kube::Client,
     /// The list of members to keep up to date.
     pub servers: ServerList,
-    /// URLs that the node was told of.
+    /// The URLs that the node was configured with.
     pub told: Vec<Uri>,
     /// Receives the members' addresses, to be persisted.
     pub known: watch::Sender<PersistedState>,
 }
 
 impl Members {
-    /// Works until `shutdown`.
+    /// Runs until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
         let slices: Api<EndpointSlice> = Api::namespaced(self.client.clone(), "default");
         let api = watcher::Config::default().labels("kubernetes.io/service-name=kubernetes");
@@ -40,12 +40,12 @@ impl Members {
                 self.use_servers(&seen.urls());
             }
         }
-        // A watch has no end of its own.
+        // A watch never ends by itself.
         shutdown.cancelled().await;
     }
 
     fn use_servers(&self, urls: &[String]) {
-        // A cluster without an API is none: what is known stays.
+        // An empty list cannot be right, so keep the previous one.
         if urls.is_empty() || self.known.borrow().servers == urls {
             return;
         }
@@ -57,7 +57,7 @@ impl Members {
     }
 }
 
-/// What was seen of the slices.
+/// The EndpointSlices seen so far.
 #[derive(Debug, Default)]
 struct SliceCache {
     /// The URLs of each slice.
@@ -78,7 +78,7 @@ impl SliceCache {
         }
     }
 
-    /// Each once: a member may be in two slices while they are written.
+    /// Deduplicated: a member may be in two slices while they are being updated.
     fn urls(&self) -> Vec<String> {
         let mut all = Vec::new();
         for url in self.slices.values().flatten() {

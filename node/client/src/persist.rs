@@ -8,21 +8,21 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Identity;
 
-/// What is kept over a restart.
+/// The state that survives a restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PersistedState {
-    /// URLs of the members' APIs, as the cluster last said; those that the node was told of come after them.
+    /// The members' API URLs, as last reported by the cluster. The configured URLs are tried after these.
     pub servers: Vec<String>,
-    /// What the node shows to the API.
+    /// The client certificate for the API.
     pub client: Identity,
-    /// What its own server shows.
+    /// The certificate of the node's server.
     pub server: Identity,
 }
 
-/// Keeps it; blocks.
+/// Writes the state to disk. Blocks.
 pub type PersistFn = Arc<dyn Fn(&PersistedState) -> io::Result<()> + Send + Sync>;
 
-/// Has everything kept that changes.
+/// Persists the state whenever it changes.
 pub struct Persister {
     /// The current state.
     pub known: watch::Receiver<PersistedState>,
@@ -31,16 +31,16 @@ pub struct Persister {
 }
 
 impl Persister {
-    /// Works until `shutdown`.
+    /// Runs until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let Some(keep) = self.keep else { return shutdown.cancelled().await };
         loop {
-            // Cancel-safe: what was not seen counts as changed.
+            // Cancel-safe: a value that has not been seen still counts as changed.
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 changed = self.known.changed() => match changed {
                     Ok(()) => {}
-                    // Nobody learns anything any more.
+                    // All senders are gone.
                     Err(_) => return shutdown.cancelled().await,
                 },
             }

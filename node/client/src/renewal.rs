@@ -26,17 +26,17 @@ use crate::persist::PersistedState;
 use crate::retry::Retry;
 use crate::{CertResolver, Identity, TlsError};
 
-/// A machine may sleep, and its clock be set: the time is looked at this often.
+/// How often the clock is checked, because the machine may be suspended or its clock adjusted.
 const LOOK: Duration = Duration::from_secs(5);
-/// A renewal that failed is tried again after this share of the time that is left, and not sooner than the other.
+/// A failed renewal is retried after the remaining lifetime divided by this, within `RETRY_MIN` and `RETRY_MAX`.
 const RETRY_SHARE: i64 = 20;
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(600);
-/// The same while the certificates are not valid by this machine's clock.
+/// The retry delay while the certificates are not valid by this machine's clock.
 const RETRY_INVALID: Duration = Duration::from_secs(10);
-/// Seconds by which the clocks of a cluster may differ.
+/// Tolerated clock skew within the cluster, in seconds.
 const SKEW: i64 = 60;
-/// How often to ask again a member that issues certificates without the node's name.
+/// The retry interval while a member issues certificates without the node's name.
 const NAME_RETRY: Duration = Duration::from_secs(30);
 
 /// Renews the certificates.
@@ -47,9 +47,9 @@ pub struct Renewal {
     pub name: String,
     /// The node's address, for the server certificate.
     pub address: IpAddr,
-    /// What is shown to the API.
+    /// The client certificate for the API.
     pub to_api: Arc<CertResolver>,
-    /// What the node's own server shows.
+    /// The certificate of the node's server.
     pub to_members: Arc<CertResolver>,
     /// Receives the new certificates, to be persisted.
     pub known: watch::Sender<PersistedState>,
@@ -98,7 +98,7 @@ enum Error {
 }
 
 impl Renewal {
-    /// Works until `shutdown`.
+    /// Runs until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
         shutdown.run_until_cancelled(Box::pin(self.renew_when_due(None))).await;
     }
@@ -192,14 +192,14 @@ impl Renewal {
         }
     }
 
-    /// Replaces the certificates by those of `issuer`, or without one by those of the API.
+    /// Replaces the certificates with new ones from `issuer`, or from the API if there is no issuer.
     async fn renew(&self, issuer: Option<&LocalIssuer>) -> Result<(), Error> {
         let [client, server] = match issuer {
             Some(LocalIssuer(issue)) => issue().map_err(Error::Local)?,
             None => self.request().await?,
         };
         let (old, now) = (Validity::of(&self.known.borrow().client), Timestamp::now().as_second());
-        // A member whose clock is ahead must not replace certificates that work by some that no other member accepts.
+        // A member whose clock is ahead must not replace working certificates with ones that no other member accepts.
         if let Some((old, new)) = old.zip(Validity::of(&client))
             && new.begin > old.begin.max(now + SKEW)
         {
@@ -236,12 +236,12 @@ fn has_name(identity: &Identity, name: &str) -> bool {
     names.is_some_and(|names| names.value.general_names.contains(&GeneralName::DNSName(name)))
 }
 
-/// Until the certificate ends; negative if it has. `None` if it is none.
+/// Seconds until the certificate expires; negative if it has expired. `None` if it cannot be parsed.
 pub(crate) fn seconds_left(identity: &Identity, now: Timestamp) -> Option<f64> {
     Validity::of(identity).map(|life| (life.end - now.as_second()) as f64)
 }
 
-/// When a certificate begins and ends, in seconds since 1970.
+/// A certificate's validity period, in seconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Validity {
     begin: i64,
@@ -260,7 +260,7 @@ impl Validity {
         (self.begin - SKEW..=self.end).contains(&now)
     }
 
-    /// How long it is until it is to be renewed.
+    /// The time until renewal is due.
     fn wait(self, now: i64) -> Duration {
         let due = if self.contains(now) { self.begin + (self.end - self.begin) / 3 * 2 } else { now };
         Duration::from_secs(u64::try_from(due - now).unwrap_or(0))

@@ -12,13 +12,13 @@ use rustls::sign::CertifiedKey;
 use crate::trust::{Trust, Verifiers};
 use crate::{Identity, TlsError, roots};
 
-/// What one side of a connection shows.
+/// The certificate that one side of a connection presents.
 #[derive(Debug)]
 pub struct CertResolver {
     key: ArcSwap<CertifiedKey>,
     /// Replaces the CAs that its connections were configured with.
     rotated: Arc<ArcSwapOption<Verifiers>>,
-    /// What it is, for messages.
+    /// Names the certificate in error messages.
     what: &'static str,
 }
 
@@ -32,7 +32,7 @@ impl CertResolver {
         })
     }
 
-    /// Shows this one from now on.
+    /// Presents `identity` on new connections.
     pub fn set(&self, identity: &Identity) -> Result<(), TlsError> {
         self.key.store(Arc::new(certified(identity, self.what)?));
         Ok(())

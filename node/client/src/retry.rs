@@ -1,4 +1,4 @@
-//! Pacing for operations that are retried until the API returns.
+//! Backoff for operations that are retried until the API is available again.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use isopod_spec::backoff;
 use tokio::time::Instant;
 
 const DELAY_MIN: Duration = Duration::from_millis(50);
-/// Bounds how long the node lags behind an API that has returned.
+/// Bounds how long the node takes to notice that the API has recovered.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -27,7 +27,7 @@ impl Retry {
         due
     }
 
-    /// Sleeps until the next attempt, with jitter so that nodes do not return in step.
+    /// Sleeps until the next attempt, with jitter so that nodes do not retry in lockstep.
     pub async fn wait(&mut self) {
         self.failures = self.failures.saturating_add(1);
         let delay = backoff::exponential(DELAY_MIN, DELAY_MAX, self.failures);

@@ -21,7 +21,7 @@ use crate::{InProcessApi, ResponseBody, TimeoutConnector, clock_remedy};
 /// Failures count as an outage after this long: members that start together with the node need a moment.
 const OUTAGE_AFTER: Duration = Duration::from_secs(5);
 
-/// The servers, and which of them is asked now. Clones share it.
+/// The list of servers and the one currently in use. Shared between clones.
 #[derive(Clone)]
 pub struct ServerList(watch::Sender<List>);
 
@@ -29,7 +29,7 @@ pub struct ServerList(watch::Sender<List>);
 pub struct List {
     /// The URLs of their APIs.
     pub all: Vec<Uri>,
-    /// Counts on, past the end and round again.
+    /// Index of the current server, modulo the length of the list.
     current: usize,
     /// Servers that have failed since the last success.
     failed: usize,
@@ -52,8 +52,8 @@ impl ServerList {
         ServerList(watch::Sender::new(List { all, current: 0, failed: 0, succeeded_at: Instant::now() }))
     }
 
-    /// Replaces the servers by others, of which there must be some. The one that is asked now is asked on if it is among
-    /// them.
+    /// Replaces the servers with `all`, which must not be empty. The current server stays current if it is in the new
+    /// list.
     pub fn set(&self, all: Vec<Uri>) {
         self.0.send_modify(|list| {
             list.current = list.server().and_then(|now| all.iter().position(|uri| uri == now)).unwrap_or(0);
@@ -61,7 +61,7 @@ impl ServerList {
         });
     }
 
-    /// The server at this index, modulo their number.
+    /// The server at this index, modulo the length of the list.
     pub(crate) fn nth(&self, index: usize) -> Uri {
         let list = self.0.borrow();
         index.checked_rem(list.all.len()).map(|index| list.all[index].clone()).unwrap_or_default()
@@ -87,7 +87,7 @@ impl ServerList {
     /// Records the outcome of a request that was sent while `current` was `place`.
     fn report(&self, place: usize, works: bool) {
         self.0.send_if_modified(|list| {
-            // Only one step, however many requests found out.
+            // Advance only once, however many requests saw the failure.
             let fails_over = !works && list.current == place;
             if works {
                 (list.failed, list.succeeded_at) = (0, Instant::now());
@@ -100,7 +100,7 @@ impl ServerList {
 }
 
 /// Sends each request to the current server, and fails over to the next after a connection error, a timeout or a 503.
-/// The request that found out fails: only whoever sent it knows whether it may be sent twice.
+/// The failed request is not retried: only the caller knows whether it is safe to send twice.
 #[derive(Clone)]
 pub(crate) struct Servers {
     pub(crate) list: ServerList,
@@ -140,7 +140,7 @@ impl Service<Request<Body>> for Servers {
             .map_ok(|response| response.map(|body| body.map_err(BoxError::from).boxed_unsync()));
         let response = deadline.apply(response.err_into().boxed()).boxed().map(move |response| {
             match &response {
-                // The registry serves blobs without a quorum, so only its refusal says something about the member.
+                // The registry serves blobs without a quorum, so only a 503 from it indicates the member's health.
                 Ok(response) if is_registry && response.status() != StatusCode::SERVICE_UNAVAILABLE => {}
                 Ok(response) => list.report(place, response.status() != StatusCode::SERVICE_UNAVAILABLE),
                 Err(_) => list.report(place, false),

@@ -35,7 +35,7 @@ impl Verifiers {
 /// Verifies servers, or clients, which must present a certificate.
 #[derive(Debug)]
 pub struct Trust {
-    /// `None` if there were no certificates, so that nobody is trusted.
+    /// `None` if there were no certificates; then no peer is trusted.
     pub(crate) configured: Option<Arc<Verifiers>>,
     pub(crate) rotated: Arc<ArcSwapOption<Verifiers>>,
 }

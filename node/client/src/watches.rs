@@ -41,7 +41,7 @@ pub fn watch<K: Watched>(api: Api<K>, config: Config) -> Watch<K> {
     .boxed()
 }
 
-/// Whether the resource version is too old, or too new after a restore. kube would ask for it again forever.
+/// Whether the resource version is too old, or too new after a restore. kube would retry with it forever.
 fn is_position_lost(error: &Error) -> bool {
     matches!(error, Error::WatchStartFailed(kube::Error::Api(status)) if matches!(status.code, 410 | 504))
 }

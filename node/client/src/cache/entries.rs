@@ -1,4 +1,4 @@
-//! Entries that their user adds and removes by key, for what is neither watched nor needed by a pod.
+//! Entries that the caller adds and removes by key, for data that is neither watched nor needed by a pod.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ impl Cache {
         }
     }
 
-    /// What is stored under `key`.
+    /// The value stored under `key`.
     pub async fn entry(&self, key: String) -> Option<String> {
         self.0.as_ref()?.get(key).await
     }

@@ -85,7 +85,7 @@ impl Log {
         Ok(())
     }
 
-    /// Replaces the file with one that has `codec`, unless it has that already.
+    /// Rewrites the file with `codec`, unless it already uses that codec.
     fn convert(&mut self, codec: &Codec) -> io::Result<()> {
         if self.codec.header == codec.header {
             return Ok(());

@@ -14,7 +14,7 @@ use super::{Cache, Inner};
 use crate::watches::{Watch, Watched};
 
 impl Cache {
-    /// Stores what passes through `events`. A kind has one recording watch at a time.
+    /// Stores the objects that pass through `events`. A kind has one recording watch at a time.
     pub fn record<K: Watched + Serialize>(&self, events: Watch<K>) -> Watch<K> {
         let Some(inner) = self.0.clone() else { return events };
         stream::unfold((events, inner, BTreeSet::new()), |(mut events, inner, mut listed)| async move {

@@ -17,18 +17,18 @@ use tokio_util::sync::CancellationToken;
 
 use super::PendingEvent;
 
-/// Written at a time, of each kind. Few: events must never crowd out status writes.
+/// Maximum concurrent writes per kind. Small, so that events never crowd out status writes.
 const TOGETHER: usize = 16;
-/// Ordinary remarks per second, once a burst is used up.
+/// Normal events per second, once the burst is used up.
 const RATE: f64 = 100.0;
-/// So many ordinary remarks are written as they come.
+/// Normal events that are written without rate limiting.
 const BURST: f64 = 1000.0;
-/// The first ordinary remark waits so long for others. They share one sync of the store's disk, and the status that is written at
-/// the time they tell of does not wait for it.
+/// How long the first normal event waits for others. They share one disk sync in the store, and the status write that
+/// happens at the same time does not wait for it.
 const GATHER: Duration = Duration::from_millis(20);
-/// A write that is not answered holds up those after it for so long.
+/// Timeout of a write, which blocks the writes after it.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Events whose count can still be moved, of each kind.
+/// Events per kind that are cached so that their count can be incremented.
 const REMEMBERED: usize = 4096;
 
 /// The task behind [`super::Events`].
@@ -37,7 +37,7 @@ pub struct EventWriter {
     warning: Writer,
 }
 
-/// Writes the events of one [`super::Kind`], so that warnings never wait for ordinary remarks.
+/// Writes the events of one [`super::Kind`], so that warnings never wait for normal events.
 struct Writer {
     client: kube::Client,
     node_name: String,
@@ -45,7 +45,7 @@ struct Writer {
     seen: EventCache,
 }
 
-/// What makes two remarks the same event.
+/// Identifies repetitions of the same event.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Key {
     uid: String,
@@ -54,7 +54,7 @@ struct Key {
     message: String,
 }
 
-/// Events written before.
+/// Recently written events.
 #[derive(Default)]
 struct EventCache {
     events: HashMap<Key, Written>,
@@ -67,7 +67,7 @@ struct Written {
     name: String,
     count: i32,
     first: Timestamp,
-    /// Whether the API has not been told of it yet.
+    /// Whether it has not been sent to the API yet.
     is_new: bool,
 }
 
@@ -92,7 +92,7 @@ impl EventWriter {
         Self { normal: lane(client.clone(), normal), warning: lane(client, warning) }
     }
 
-    /// Runs until `shutdown`; what was not written by then is dropped.
+    /// Runs until `shutdown`, then drops unwritten events.
     pub async fn run(self, shutdown: CancellationToken) {
         shutdown.run_until_cancelled(join(self.warning.at_once(), self.normal.at_a_rate())).await;
     }
@@ -114,10 +114,10 @@ impl Writer {
         }
     }
 
-    /// Writes `first` together with some of those that wait. Returns how many events these were.
+    /// Writes `first` together with some of the queued events. Returns the number of distinct events.
     async fn write(&mut self, first: PendingEvent) -> usize {
         let waiting = std::iter::from_fn(|| self.notes.try_recv().ok());
-        // One that is counted up several times is written once.
+        // An event that is repeated within the batch is written once.
         let mut events: BTreeMap<_, (PendingEvent, Written)> = BTreeMap::new();
         for note in std::iter::once(first).chain(waiting).take(TOGETHER) {
             let mut written = self.seen.note(&note);
@@ -138,7 +138,7 @@ impl Writer {
 }
 
 impl TokenBucket {
-    /// How long to wait until what was written is paid for.
+    /// How long to wait until the token balance is no longer negative.
     fn pause(&mut self) -> Duration {
         let now = Instant::now();
         self.left = (self.left + now.duration_since(self.at).as_secs_f64() * RATE).min(BURST);
@@ -194,7 +194,7 @@ fn event(note: &PendingEvent, written: &Written, namespace: &str, node_name: &st
     }
 }
 
-/// Moves the count of an event that was written before; creates it otherwise, or when it has expired meanwhile.
+/// Updates the count of an existing event. Creates the event if it is new or has expired.
 async fn send(
     client: &kube::Client,
     namespace: &str,

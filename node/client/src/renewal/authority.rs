@@ -1,6 +1,7 @@
-//! Follows rotations of the cluster's CA: asks a member what to trust, and renews certificates of an older CA.
+//! Follows rotations of the cluster's CA: fetches the trusted CAs from a member, and renews certificates of an older
+//! CA.
 //!
-//! What the node learns is kept in a file of its own, which applies only on top of the CA that it was started with. A
+//! The fetched CAs are stored in a separate file, which applies only on top of the CA that the node was started with. A
 //! node that joins another cluster with the same directory therefore ignores it.
 
 use std::fs::{self, File};
@@ -41,7 +42,7 @@ struct Response {
 }
 
 impl Authority {
-    /// Reads what an earlier run with the same `configured_pem` has learned. Blocks briefly.
+    /// Loads the CAs that an earlier run with the same `configured_pem` stored. Blocks briefly.
     pub fn load(data_dir: &Path, configured_pem: &str) -> Authority {
         let (path, header) =
             (data_dir.join(FILE), format!("# replaces {}\n", sha256(configured_pem.as_bytes())));
@@ -72,7 +73,7 @@ impl Authority {
         }
     }
 
-    /// Also tells the member if the node's certificates are from the CA that signs.
+    /// Also reports to the member whether the node's certificates are from the current signing CA.
     async fn fetch(&self, renewal: &Renewal) -> Option<String> {
         let issuer = self.issuer_of(renewal).unwrap_or_default();
         let request = Request::post(format!("/isopod/v1/nodes/{}/authority?issuer={issuer}", renewal.name));

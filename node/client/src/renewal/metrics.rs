@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::seconds_left;
 use crate::persist::PersistedState;
 
-/// Tells of the certificates that the node has at the time.
+/// Reports the remaining lifetime of the node's current certificates.
 pub struct ExpiryCollector(pub watch::Receiver<PersistedState>);
 
 impl Collector for ExpiryCollector {
