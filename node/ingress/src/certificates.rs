@@ -20,7 +20,7 @@ pub(crate) struct Certificates {
     cache: Cache,
     /// The Secrets that routes name, with the resource version that was last read.
     wanted: HashMap<Id, Option<String>>,
-    /// Those that have to be read.
+    /// The Secrets that still have to be read.
     pending: BTreeSet<Id>,
     loaded: imbl::HashMap<Id, Arc<CertifiedKey>>,
     retry: Retry,
@@ -44,7 +44,7 @@ impl Certificates {
         !self.pending.is_empty()
     }
 
-    /// Notes whether any route names a Secret.
+    /// Records whether any route refers to a Secret.
     pub(crate) fn want(&mut self, id: &Id, is_wanted: bool) {
         if !is_wanted {
             self.wanted.remove(id);
@@ -56,7 +56,7 @@ impl Certificates {
         }
     }
 
-    /// Notes that a Secret has this version now, or is gone.
+    /// Records a Secret's new version, or its deletion.
     pub(crate) fn changed(&mut self, id: &Id, version: Option<&str>) {
         if self.wanted.get(id).is_some_and(|read| version.is_none() || read.as_deref() != version) {
             self.pending.insert(id.clone());
@@ -147,7 +147,7 @@ fn cache_key(id: &Id) -> String {
     format!("{CACHE_PREFIX}{}", id.as_str())
 }
 
-/// Removes the cached certificates of an earlier run that are no longer wanted.
+/// Removes the cached certificates of an earlier run that are no longer needed.
 pub(crate) async fn prune(cache: &Cache, is_wanted: impl Fn(&Id) -> bool) {
     for key in cache.entry_keys(CACHE_PREFIX.to_owned()).await {
         if !Id::parse(&key[CACHE_PREFIX.len()..]).is_some_and(|id| is_wanted(&id)) {

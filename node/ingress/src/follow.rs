@@ -16,7 +16,7 @@ use crate::state::{Shared, Snapshot, Target};
 use crate::watches;
 
 const BATCH_MAX: usize = 256;
-/// How soon Secrets that could not be read are tried again.
+/// The retry delay for Secrets that could not be read.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 pub(crate) struct Follower {

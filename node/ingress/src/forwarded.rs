@@ -1,4 +1,4 @@
-//! The `X-Forwarded-*` headers. Those of a trusted proxy are kept; anybody else's are replaced.
+//! The `X-Forwarded-*` headers. Those from a trusted proxy are kept; those from other clients are replaced.
 
 use std::net::IpAddr;
 
@@ -9,7 +9,7 @@ const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
-/// The other end of a connection.
+/// The peer of a connection.
 pub(crate) struct Client {
     pub(crate) address: IpAddr,
     pub(crate) is_trusted: bool,

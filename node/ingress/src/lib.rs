@@ -35,7 +35,7 @@ use self::state::{Metrics, Shared};
 /// How long open requests may take once the node stops.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// Where a node listens for the public. The default is nowhere.
+/// The configuration of a node's public listeners. By default there are none.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Config {

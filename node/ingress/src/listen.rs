@@ -25,7 +25,7 @@ use crate::state::Shared;
 
 /// How long connections wait in the backlog for the first routes after a start.
 const STARTUP_WAIT: Duration = Duration::from_secs(10);
-/// How soon an address that is added to an interface is listened on.
+/// How often the interfaces are checked for new addresses.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after an error such as running out of file descriptors.

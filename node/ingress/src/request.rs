@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::forwarded::Client;
 use crate::state::{Shared, Snapshot, Target};
 
-/// What the requests of one connection have in common.
+/// State shared by the requests of one connection.
 pub(crate) struct Connection {
     pub(crate) shared: Arc<Shared>,
     pub(crate) client: Client,
@@ -32,7 +32,7 @@ enum Decision<'a> {
     Forward(&'a Rule, &'a Target),
 }
 
-/// The origin that the client asked for.
+/// The origin that the client requested.
 struct Origin<'a> {
     is_secure: bool,
     host: &'a str,
@@ -176,7 +176,7 @@ fn authority(request: &mut Request<Body>) -> Option<HeaderValue> {
     values.next().is_none().then(|| first.clone())
 }
 
-/// The response to an ACME HTTP-01 challenge. It follows from the token and the account, so every node can give it.
+/// The response to an ACME HTTP-01 challenge. It is derived from the token and the account, so every node can serve it.
 fn challenge(snapshot: &Snapshot, host: &str, path: &str) -> Option<Response<ResponseBody>> {
     let (token, thumbprint) = (path.strip_prefix(CHALLENGE_PREFIX)?, snapshot.acme_thumbprint.as_deref()?);
     let is_token = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));

@@ -1,7 +1,8 @@
 //! The sockets of one listen address.
 //!
-//! A socket on `0.0.0.0:80` would keep the node from listening on port 80 of any pod or Service, and would accept their
-//! connections. So an unspecified address stands for the addresses of the machine's interfaces, each with its own socket.
+//! A socket on `0.0.0.0:80` would prevent the node from listening on port 80 of any pod or Service, and would accept
+//! their connections. So an unspecified address expands to the addresses of the machine's interfaces, each with its own
+//! socket.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -56,7 +57,7 @@ impl Sockets {
     }
 }
 
-/// The addresses that `ip` stands for now. `::` includes those of IPv4.
+/// The addresses that `ip` currently expands to. `::` includes the IPv4 addresses.
 pub(crate) fn expand(ip: IpAddr) -> io::Result<BTreeSet<IpAddr>> {
     if !ip.is_unspecified() {
         return Ok([ip].into());

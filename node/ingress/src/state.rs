@@ -1,4 +1,4 @@
-//! What all public connections of a node share: the routes, the certificates and the metrics.
+//! State shared by all public connections of a node: the routes, the certificates and the metrics.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -38,12 +38,12 @@ pub(crate) struct Snapshot {
     pub(crate) acme_thumbprint: Option<String>,
 }
 
-/// What the proxy needs to know about one route.
+/// The proxy's data for one route.
 pub(crate) struct Target {
     /// Created by the first request, and kept when the route changes.
     label: Arc<OnceLock<RouteLabel>>,
     backends: Box<[(Backend, edge::Backend)]>,
-    /// It asks for a protection that nodes do not provide.
+    /// The route requires a protection that nodes do not provide.
     pub(crate) is_closed: bool,
 }
 

@@ -15,7 +15,7 @@ use kube::runtime::watcher::{Config, Error, Event, watcher};
 use kube::{Api, Client};
 use serde::{Deserialize, Serialize};
 
-/// How often a kind whose definition is missing is looked for.
+/// The polling interval for a kind whose definition is missing.
 const ABSENT_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) type Events = BoxStream<'static, (Kind, Event<Document>)>;
