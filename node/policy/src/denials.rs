@@ -15,9 +15,9 @@ use prometheus_client::registry::Registry;
 
 use crate::pods::LocalPod;
 
-/// A pod gets one event for each reason in this time, however much is denied.
+/// A pod gets at most one event per reason in this interval.
 const EVENT_INTERVAL: Duration = Duration::from_secs(30);
-/// Pods and reasons whose last event is remembered.
+/// Capacity of the cache of recent events, keyed by pod and reason.
 const REMEMBERED: u64 = 16_384;
 
 /// Why traffic is denied. The text is for the caller, so it names no object of another namespace.

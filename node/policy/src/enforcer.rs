@@ -14,7 +14,7 @@ use crate::denials::{Denials, Denied};
 use crate::pods::{LocalPod, Pods};
 use crate::rules::Rules;
 
-/// Policies that one event names.
+/// Maximum policies that one event names.
 const NAMED_POLICIES: usize = 5;
 
 /// The node's policy state. A clone shares it; the default allows everything.
@@ -25,10 +25,10 @@ pub struct Enforcer(Arc<Shared>);
 struct Shared {
     rules: ArcSwap<Rules>,
     pods: ArcSwap<Pods>,
-    /// Keyed at random, so that nobody can choose labels with another pod's fingerprint.
+    /// Randomly keyed, so that labels cannot be chosen to collide with another pod's fingerprint.
     hasher: RandomState,
     denials: Denials,
-    /// Signals whatever may change a verdict.
+    /// Signals any change that may affect a verdict.
     changes: watch::Sender<()>,
     /// Signals that a running pod's labels have changed.
     relabels: watch::Sender<()>,
@@ -94,7 +94,7 @@ impl Enforcer {
         }
     }
 
-    /// Forgets the pod with this address.
+    /// Removes the pod with this address.
     pub fn remove_pod(&self, addr: IpAddr) {
         self.0.pods.rcu(|pods| pods.with(addr, None));
     }
@@ -124,7 +124,7 @@ impl Enforcer {
         self.0.pods.load().by_addr.get(&addr).map(|pod| pod.identity().namespace.to_owned())
     }
 
-    /// The pod address and container port to which a TCP host port of the pod `uid` leads.
+    /// The pod address and container port that a TCP host port of the pod `uid` maps to.
     pub fn behind_host_port(&self, uid: &str, host_port: u16) -> Option<SocketAddr> {
         let pods = self.0.pods.load();
         let pod = pods.with_host_ports.get(uid)?;
@@ -157,7 +157,7 @@ impl Enforcer {
         self.decide(attempt).inspect_err(|denied| self.record(attempt, *denied))
     }
 
-    /// What the NetworkPolicies say.
+    /// The verdict of the NetworkPolicies.
     pub fn decide(&self, Attempt { from, to, protocol }: Attempt<'_>) -> Result<(), Denied> {
         let rules = self.0.rules.load();
         if rules.policies.is_empty() {
@@ -165,7 +165,7 @@ impl Enforcer {
         }
         let pods = self.0.pods.load();
         let (source, fingerprint) = match from {
-            // A pod that has just lost its address must not pass for an external client.
+            // A pod that has just lost its address must not be treated as an external client.
             Origin::Pod(addr) => {
                 pods.by_addr.get(&addr).map_or((Some(""), 1), |pod| (Some(&*pod.identity), pod.fingerprint))
             }

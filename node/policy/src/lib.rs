@@ -1,10 +1,11 @@
 //! Enforces NetworkPolicies, and the egress limits of namespaces, on one node.
 //!
-//! The agent tells the [`Enforcer`] which pod has which address, the [`Loader`] gives it the cluster's policies and
-//! namespaces, and the proxy asks it about every request, connection and datagram.
+//! The agent registers each pod's address with the [`Enforcer`], the [`Loader`] supplies the cluster's policies and
+//! namespaces, and the proxy checks every request, connection and datagram with it.
 //!
-//! A node never learns the pods of other nodes. The sender passes its pod's identity over the link, and the destination's
-//! node checks both the source's egress and the destination's ingress. So a pod is known from its first request.
+//! A node does not watch the pods of other nodes. The sender passes its pod's identity over the link, and the
+//! destination's node checks both the source's egress and the destination's ingress. So policies apply to a pod from
+//! its first request.
 
 mod denials;
 mod enforcer;

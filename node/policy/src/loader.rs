@@ -25,9 +25,9 @@ use tokio_util::sync::CancellationToken;
 use crate::enforcer::Enforcer;
 use crate::rules::Rules;
 
-/// After building a snapshot, the next waits this many times as long as that took.
+/// The pause after building a snapshot, as a multiple of the build's duration.
 const REST_FACTOR: u32 = 9;
-/// How often a node that has no policies yet asks whether it may read them at all.
+/// How often a node that has no policies yet checks whether it is permitted to read them.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Keeps an [`Enforcer`] up to date.
@@ -90,7 +90,7 @@ impl Loader {
         }
     }
 
-    /// Follows the changes until `shutdown`.
+    /// Applies changes until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
         let (client, cache) = (&self.client, &self.cache);
         let config = || Config::default().streaming_lists();

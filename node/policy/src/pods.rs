@@ -1,4 +1,4 @@
-//! What policies need to know of this node's pods.
+//! The attributes of this node's pods that policies depend on.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
@@ -21,11 +21,11 @@ pub(crate) struct LocalPod {
     pub(crate) fingerprint: u64,
 }
 
-/// The table of them. A copy shares its entries.
+/// The table of this node's pods. Clones share their entries.
 #[derive(Clone, Default)]
 pub(crate) struct Pods {
     pub(crate) by_addr: imbl::HashMap<IpAddr, Arc<LocalPod>>,
-    /// Those with host ports, by uid.
+    /// The pods with host ports, by uid.
     pub(crate) with_host_ports: imbl::HashMap<String, Arc<LocalPod>>,
 }
 

@@ -10,13 +10,13 @@ use isopod_spec::core::pod::egress::Egress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use moka::sync::Cache;
 
-/// Verdicts that are cached, so that the cost of a check does not depend on the number of policies.
+/// Capacity of the verdict cache, which makes the cost of a check independent of the number of policies.
 const VERDICTS: u64 = 65_536;
 
 /// The source and the destination, each with the fingerprint of its pod or 0, and the protocol.
 pub(crate) type FlowKey = (IpAddr, u64, SocketAddr, u64, Protocol);
 
-/// What a namespace's pods must not reach outside the cluster.
+/// A namespace's limits on destinations outside the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Limits {
     pub(crate) is_confined: bool,

@@ -1,4 +1,4 @@
-//! Tests that cached verdicts follow changes of labels and policies, and what is counted.
+//! Tests that cached verdicts follow changes of labels and policies, and that denials are counted.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
