@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 
-/// Lines that wait to be written.
+/// Capacity of the line queue.
 const QUEUE: usize = 8192;
 /// A file of this size is renamed to `NAME.1`, which replaces the previous one.
 const ROTATE_BYTES: u64 = if cfg!(test) { 10 } else { 100 << 20 };

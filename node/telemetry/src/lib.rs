@@ -1,6 +1,6 @@
 //! Records single requests: as lines of a JSON access log, and as OpenTelemetry spans.
 //!
-//! Both are off by default. Neither ever blocks a request: what their bounded queues cannot hold is dropped.
+//! Both are off by default. Neither ever blocks a request: records are dropped when their bounded queue is full.
 
 mod access_log;
 mod record;
@@ -58,7 +58,7 @@ pub struct Telemetry {
 }
 
 impl Telemetry {
-    /// Opens what `config` asks for. Needs a tokio runtime.
+    /// Opens the outputs that `config` enables. Needs a tokio runtime.
     pub fn open(config: &Config) -> Result<Telemetry, Error> {
         let mut telemetry = Telemetry::default();
         if let Some(path) = &config.access_log {
@@ -73,7 +73,7 @@ impl Telemetry {
         Ok(telemetry)
     }
 
-    /// Registers the counters of what was lost.
+    /// Registers the counters of dropped lines and failed exports.
     pub fn register(&self, registry: &mut Registry) {
         let (lines, exports) = (self.dropped_lines.clone(), self.failed_exports.clone());
         registry.register("access_log_dropped_lines", "Access log lines that could not be written", lines);
@@ -97,7 +97,7 @@ impl Telemetry {
         Some(Box::new(Record::new(node, hop, client, request, span, log)))
     }
 
-    /// Writes and exports what is queued. Blocks for some seconds at most.
+    /// Writes and exports the queued records. Blocks for a few seconds at most.
     pub fn flush(&self) {
         if let Some(log) = &self.log {
             log.flush();

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use crate::access_log::AccessLog;
 
-/// Text from a client is cut to this length.
+/// Text from a client is truncated to this length.
 const TEXT_BYTES: usize = 1024;
 /// The status of a request that ended before its response began, as nginx logs it.
 const CANCELLED: u16 = 499;
@@ -63,7 +63,7 @@ struct Line {
     trace_id: Option<String>,
 }
 
-/// Where a request went. A response carries it from [`Hop::Backend`] to [`Hop::Ingress`].
+/// The destination of a request. The response passes it from [`Hop::Backend`] to [`Hop::Ingress`].
 #[derive(Clone, Default, Serialize)]
 struct Target {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -111,29 +111,29 @@ impl Record {
         Record { hop, started: Instant::now(), line, span, log }
     }
 
-    /// Names the route that matched, as `Kind/namespace/name`.
+    /// Sets the route that matched, as `Kind/namespace/name`.
     pub fn set_route(&mut self, route: String) {
         self.line.route = Some(route);
     }
 
-    /// Names the Service.
+    /// Sets the Service.
     pub fn set_service(&mut self, namespace: &str, name: &str) {
         self.line.target.namespace = Some(namespace.to_owned());
         self.line.target.service = Some(name.to_owned());
     }
 
-    /// Names the pod.
+    /// Sets the pod.
     pub fn set_pod(&mut self, namespace: &str, name: &str) {
         self.line.target.namespace = Some(namespace.to_owned());
         self.line.target.pod = Some(name.to_owned());
     }
 
-    /// Names the endpoint that was tried last.
+    /// Sets the endpoint that was tried last.
     pub fn set_endpoint(&mut self, endpoint: SocketAddr) {
         self.line.target.endpoint = Some(endpoint);
     }
 
-    /// Notes the response's head.
+    /// Records the response's head.
     pub fn responded<B>(&mut self, response: &mut Response<B>) {
         self.line.status = response.status().as_u16();
         match self.hop {

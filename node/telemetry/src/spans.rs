@@ -20,7 +20,7 @@ use crate::record::Hop;
 
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const TRACESTATE: &str = "tracestate";
-/// A longer `tracestate` is dropped; W3C Trace Context §3.3.1.5 asks for at least this much.
+/// A longer `tracestate` is dropped; W3C Trace Context §3.3.1.5 recommends propagating at least this much.
 const TRACESTATE_BYTES: usize = 512;
 
 pub(crate) struct Spans {
