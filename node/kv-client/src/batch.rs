@@ -10,13 +10,13 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Requests in flight: while one waits for the disks, the next is on its way.
+/// Maximum requests in flight: while one waits for the disks, the next is in transit.
 const MAX_IN_FLIGHT: usize = 2;
-/// Calls that wait for a request. Further callers wait for room.
+/// Capacity of the call queue; callers wait when it is full.
 const MAX_QUEUED: usize = 1024;
 /// Calls are merged up to this size, which fits into a request body however its keys are escaped.
 const MAX_MERGED_BYTES: usize = 1 << 20;
-/// From a call to its result, including the queue and all retries.
+/// The timeout of a call, including queueing and all retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Call<O, R> {

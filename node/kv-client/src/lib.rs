@@ -155,7 +155,7 @@ impl Store for RemoteStore {
             if self.write(swap).await? == WriteResult::Done {
                 return Ok(Swap::Done);
             }
-            // The members do not keep values in the results of writes, so the conflict takes effect at this read.
+            // Members do not store values in the results of writes, so the conflict takes effect at this read.
             let current = self.get(key).await?;
             if current != expected {
                 return Ok(Swap::Conflict(current));

@@ -19,15 +19,15 @@ use tokio::time::Instant;
 
 /// No attempt starts later than this after the first.
 const RETRY_FOR: Duration = Duration::from_secs(10);
-/// Longer than a member waits for a leader, so that it gets to report the cause.
+/// Longer than a member waits for a leader, so that the member can report the cause.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(7);
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
-/// Sessions that are kept for reuse.
+/// Maximum idle sessions that are kept for reuse.
 const MAX_IDLE_SESSIONS: usize = 64;
 
-/// Sends a request to the member at this index, modulo their number. The client begins with index 0. The error describes
-/// what failed.
+/// Sends a request to the member at this index, modulo the member count. The client starts with index 0. The error
+/// describes what failed.
 pub type Transport =
     Box<dyn Fn(usize, Request<Bytes>) -> BoxFuture<'static, Result<Response<Bytes>, String>> + Send + Sync>;
 
@@ -141,14 +141,14 @@ impl Members {
             let member = self.current.load(Ordering::Relaxed);
             match self.attempt(member, path, body.clone()).await {
                 Ok(response) => return Ok(response),
-                // The other errors promise that nothing was written.
+                // The other errors guarantee that nothing was written.
                 Err(Failure::Final(error)) if attempts.is_uncertain => {
                     return Err(Error::Unavailable(error.to_string()));
                 }
                 Err(Failure::Final(error)) => return Err(error),
                 Err(Failure::Retry { cause, is_uncertain }) => {
                     attempts.is_uncertain |= is_uncertain;
-                    // One step, however many requests saw this member fail.
+                    // Advance only once, however many requests saw this member fail.
                     let next = member.wrapping_add(1);
                     self.current.compare_exchange(member, next, Ordering::Relaxed, Ordering::Relaxed).ok();
                     attempts.wait(cause).await?;

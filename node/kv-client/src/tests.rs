@@ -1,4 +1,4 @@
-//! The client against scripted members.
+//! Tests of the client against scripted members.
 
 use futures::FutureExt as _;
 use futures::future::join_all;
