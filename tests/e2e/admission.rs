@@ -27,7 +27,7 @@ fn script(name: &str, kubeconfig: &Path) -> Command {
 fn run_scripts(names: &[&str]) {
     let cluster = Cluster::start();
     for name in names {
-        let mut command = script(name, Path::new(&cluster.fact("kubeconfig")));
+        let mut command = script(name, Path::new(&cluster.banner_field("kubeconfig")));
         // For kubectl's discovery cache.
         command.env("HOME", cluster.data_dir());
         run(&mut command, "").ok();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use isopod_tests::control_plane::{Begin, ControlPlane, Server};
+use isopod_tests::control_plane::{ControlPlane, Server, StartMode};
 use isopod_tests::disk::SmallDisk;
 use isopod_tests::eventually;
 use isopod_tests::lan::succeeded;
@@ -43,11 +43,12 @@ fn requests_are_audited_as_the_policy_says_and_the_log_rotates() {
         "--audit-log-maxbackup=1".to_owned(),
     ];
     fs::write(&policy, POLICY.replace("level: None", "level: Nothing")).unwrap();
-    let error = Server::start(&directory.path().join("refused"), &Begin::Found(flags.clone())).err().unwrap();
+    let error =
+        Server::start(&directory.path().join("refused"), &StartMode::InitWith(flags.clone())).err().unwrap();
     assert!(error.contains("policy.yaml") && error.contains("unknown variant `Nothing`"), "{error}");
     assert!(!directory.path().join("refused").exists());
     fs::write(&policy, POLICY).unwrap();
-    let plane = ControlPlane::found(flags);
+    let plane = ControlPlane::init(flags);
     let server = &plane.servers[0];
     let kubectl = |line: &str| server.kubectl(&line.split(' ').collect::<Vec<_>>());
 
@@ -101,10 +102,10 @@ fn requests_are_audited_as_the_policy_says_and_the_log_rotates() {
 #[ignore = "needs root"]
 fn a_full_audit_disk_loses_no_event_and_spares_administrators() {
     let disk = SmallDisk::mount("256k");
-    let (log, ballast) = (disk.folder().join("audit.log"), disk.folder().join("ballast"));
+    let (log, ballast) = (disk.path().join("audit.log"), disk.path().join("ballast"));
     let flags =
         vec![format!("--audit-log-path={}", log.display()), "--audit-log-on-failure=reject".to_owned()];
-    let plane = ControlPlane::found(flags);
+    let plane = ControlPlane::init(flags);
     let server = &plane.servers[0];
     let data_dir = server.data_dir().to_str().unwrap();
     let jane = server.data_dir().with_extension("jane");

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use isopod_tests::command::{Running, isopod, tool};
-use isopod_tests::control_plane::{Begin, ControlPlane, Server};
+use isopod_tests::control_plane::{ControlPlane, Server, StartMode};
 use isopod_tests::lan::succeeded;
 use isopod_tests::node::{Node, await_ready, token};
 use isopod_tests::{Outcome, Ranges, eventually, run};
@@ -76,7 +76,7 @@ fn interrupt_restore(file: &Path, data_dir: &Path) {
 #[test]
 fn a_backup_restores_the_control_plane_for_its_old_kubeconfigs_and_nodes() {
     let (ranges, directory) = (Ranges::claim(), tempfile::tempdir().unwrap());
-    let (mut plane, directory) = (ControlPlane::found(ranges.args().to_vec()), directory.path());
+    let (mut plane, directory) = (ControlPlane::init(ranges.args().to_vec()), directory.path());
     plane.grow();
     let server = &plane.servers[0];
     let flags = [
@@ -150,7 +150,7 @@ fn a_backup_of_the_first_format_is_restored() {
     let mut restore = Command::new(isopod());
     restore.args(["backup", "restore", file, "--passphrase-file", "/dev/stdin", "--data-dir"]).arg(&data_dir);
     run(&mut restore, "fixture").ok();
-    let server = Server::start(&data_dir, &Begin::Again(Vec::new())).unwrap();
+    let server = Server::start(&data_dir, &StartMode::Resume(Vec::new())).unwrap();
     assert_has_the_data(&server);
     assert!(server.isopod(&["inspect", "registry.local/hello:v1"]).ok().contains("wasi:http"));
 }
@@ -162,7 +162,7 @@ fn scheduled_backups_keep_the_newest_and_report_failures() {
     // A file in the place of the directory.
     fs::write(&to, "").unwrap();
     let flags = [&format!("--backup-to={}", to.display()), "--backup-interval=1s", "--backup-keep=2"];
-    let plane = ControlPlane::found(flags.map(str::to_owned).to_vec());
+    let plane = ControlPlane::init(flags.map(str::to_owned).to_vec());
     let server = &plane.servers[0];
     let await_metric = |name: &str| {
         eventually(&format!("{name} is not 0"), || {

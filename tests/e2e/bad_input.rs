@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use isopod_tests::command::isopod;
-use isopod_tests::wait::PATIENCE;
+use isopod_tests::wait::WAIT_TIMEOUT;
 use isopod_tests::{Cluster, Options, eventually};
 
 use super::kubectl::{HELLO, push_hello};
@@ -266,7 +266,7 @@ fn a_trap_fails_its_request_alone_and_is_reported_with_its_backtrace() {
     pod(&cluster, "trap", "registry.local/unruly:v1", "    ports: [{containerPort: 80}]\n");
     cluster.kubectl(&["expose", "pod", "trap", "--port=80"]).ok();
     cluster.kubectl(&["wait", "pod/trap", "--for=condition=Ready", "--timeout=60s"]).ok();
-    cluster.await_answer("trap", "/");
+    cluster.await_response("trap", "/");
     let (status, _) = cluster.curl("trap", "default", "/trap");
     assert_eq!(status, 500);
     let (status, body) = cluster.curl("trap", "default", "/");
@@ -447,13 +447,13 @@ fn a_node_has_new_images_compiled_by_a_process_whose_memory_is_bounded() {
     let node = cluster.pid();
     // The compiler process is short-lived, so poll for it continuously.
     let compiler = std::thread::spawn(move || {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < deadline {
             if has_bounded_compiler(node) {
                 return;
             }
         }
-        panic!("no process with a bound compiled for the node within {PATIENCE:?}");
+        panic!("no process with a bound compiled for the node within {WAIT_TIMEOUT:?}");
     });
     cluster.isopod(&["push", &guest("unruly"), "registry.local/unruly:v1"]).ok();
     pod(&cluster, "new", "registry.local/unruly:v1", "");

@@ -41,7 +41,7 @@ impl<'a> App<'a> {
              "spec": {"selector": labels, "ports": [{"port": 80}]}},
         ]);
         cluster.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string());
-        cluster.await_answer(name, "/");
+        cluster.await_response(name, "/");
         Self { cluster, name }
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use isopod_tests::clock::Clock;
 use isopod_tests::command::run;
-use isopod_tests::control_plane::{Begin, ControlPlane, Server};
+use isopod_tests::control_plane::{ControlPlane, Server, StartMode};
 use isopod_tests::eventually;
 use isopod_tests::lan::{CLIENT, Lan, succeeded};
 use serde_json::Value;
@@ -25,7 +25,7 @@ fn expiry(server: &Server, certificate: &str) -> i64 {
 fn the_admin_kubeconfig_renews_itself_and_others_can_be_issued() {
     let (directory, clock) = (tempfile::tempdir().unwrap(), Clock::new());
     let data_dir = directory.path().join("data");
-    let found = |san: &str| Begin::Found(vec![format!("--tls-san={san}")]);
+    let found = |san: &str| StartMode::InitWith(vec![format!("--tls-san={san}")]);
     assert!(
         Server::start(&data_dir, &found("api.example:6443"))
             .err()
@@ -88,13 +88,13 @@ fn members_that_all_moved_find_each_other_with_peer_flags() {
     plane.servers[0].kubectl(&["create", "configmap", "kept"]).ok();
     eventually("a key is set", || succeeded(plane.servers[0].isopod(&["kv", "set", "store", "key", "old"])));
     let directories: Vec<_> = plane.servers.drain(..).map(|server| server.data_dir().to_owned()).collect();
-    let mistyped = Begin::Again(vec!["--peer=nobody=127.0.0.1:1".to_owned()]);
+    let mistyped = StartMode::Resume(vec!["--peer=nobody=127.0.0.1:1".to_owned()]);
     let error = Server::start(&directories[0], &mistyped).err().unwrap();
     assert!(error.contains("its members are member-1, member-2, member-3"), "{error}");
     // Each member gets new ports, so it can only be given the addresses of those that started before it.
     for directory in &directories {
         let flags = plane.servers.iter().map(|server| format!("--peer={}={}", server.name(), server.peers()));
-        let moved = Server::start(directory, &Begin::Again(flags.collect())).unwrap();
+        let moved = Server::start(directory, &StartMode::Resume(flags.collect())).unwrap();
         plane.servers.push(moved);
     }
     plane.servers[0].await_voters(3);

@@ -23,7 +23,7 @@ fn a_chart_uses_a_library_and_one_dependency_under_two_names() {
     assert_eq!(cluster.field("configmap/app-api", "{.data.greeting}"), "app says hello");
     assert_eq!(cluster.field("configmap/app-api", "{.data.app\\.conf}"), "retries = 3\n");
     assert_eq!(cluster.field("deployment/app-sessions", "{.spec.replicas}"), "1");
-    assert!(cluster.await_answer("app-api", "/").contains("Hello"));
+    assert!(cluster.await_response("app-api", "/").contains("Hello"));
     let pages = ["get", "deployment", "app-pages", "--ignore-not-found", "-o", "name"];
     assert_eq!(cluster.kubectl(&pages).ok(), "");
 

@@ -80,16 +80,16 @@ fn the_data_of_a_stateful_set_outlives_its_pods_and_the_process_and_goes_with_it
     }
     let events = cluster.kubectl(&["events", "--for=pvc/data-db-0"]).ok();
     assert!(events.contains("ProvisioningSucceeded"), "{events}");
-    assert_eq!(cluster.await_answer("first", "/write?/data/kept"), "done\n");
+    assert_eq!(cluster.await_response("first", "/write?/data/kept"), "done\n");
     let (first, second) = (folder(&cluster, "data-db-0"), folder(&cluster, "data-db-1"));
     assert!(first.join("kept").exists() && second.exists());
 
     // The data survives a new pod of the same name, and a restart of the cluster process.
     cluster.kubectl(&["delete", "pod", "db-0", "--timeout=60s"]).ok();
     cluster.kubectl(&["rollout", "status", "statefulset/db", "--timeout=90s"]).ok();
-    assert_eq!(cluster.await_answer("first", "/read?/data/kept"), "written\n");
+    assert_eq!(cluster.await_response("first", "/read?/data/kept"), "written\n");
     cluster.kill_and_restart();
-    assert_eq!(cluster.await_answer("first", "/read?/data/kept"), "written\n");
+    assert_eq!(cluster.await_response("first", "/read?/data/kept"), "written\n");
 
     // As the retention policy specifies, claims are deleted on scale-down and retained when the set is deleted.
     cluster.kubectl(&["scale", "statefulset/db", "--replicas=1"]).ok();
@@ -161,7 +161,7 @@ spec: {{storageClassName: manual, selector: {{matchLabels: {{kind: disk}}}}, acc
     assert_eq!(cluster.field("pvc/large", "{.status.phase}"), "Pending");
     let source = "persistentVolumeClaim: {claimName: right}";
     cluster.apply(&pod("web", source, "readOnly: true, subPathExpr: $(PART)"));
-    assert_eq!(cluster.await_answer("web", "/read?/v/there"), "of the host");
+    assert_eq!(cluster.await_response("web", "/read?/v/there"), "of the host");
     let (status, body) = cluster.curl("web", "default", "/write?/v/there");
     assert_eq!((status, body.trim()), (503, "PermissionDenied"));
 
@@ -186,7 +186,7 @@ fn an_ephemeral_volume_comes_and_goes_with_its_pod() {
     cluster.push_guest("unruly");
     let source = "ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOncePod], resources: {requests: {storage: 1Gi}}}}}";
     cluster.apply(&pod("brief", source, "readOnly: false"));
-    assert_eq!(cluster.await_answer("brief", "/write?/v/new"), "done\n");
+    assert_eq!(cluster.await_response("brief", "/write?/v/new"), "done\n");
     let folder = folder(&cluster, "brief-v");
     assert!(folder.join("new").exists());
     cluster.kubectl(&["delete", "pod/brief", "--timeout=60s"]).ok();

@@ -40,7 +40,7 @@ fn isopod_prints_what_containers_write_and_follows_them() {
     deploy_unruly(&cluster);
     check_logs(&cluster, |args| {
         let mut logs = Command::new(isopod());
-        logs.env("KUBECONFIG", cluster.fact("kubeconfig")).arg("logs").args(args);
+        logs.env("KUBECONFIG", cluster.banner_field("kubeconfig")).arg("logs").args(args);
         logs
     });
     // With several pods, each line is prefixed with its pod's name.

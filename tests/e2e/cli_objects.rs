@@ -8,7 +8,7 @@ use isopod_tests::{Cluster, Outcome};
 
 fn isopod_command(cluster: &Cluster, args: &[&str]) -> Command {
     let mut command = Command::new(isopod());
-    command.env("KUBECONFIG", cluster.fact("kubeconfig")).args(args);
+    command.env("KUBECONFIG", cluster.banner_field("kubeconfig")).args(args);
     command
 }
 

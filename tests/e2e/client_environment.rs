@@ -41,7 +41,7 @@ fn kubeconfigs_and_proxy_variables_work_as_with_kubectl() {
     let (cluster, directory) = (Cluster::start(), tempfile::tempdir().unwrap());
     let admin: Value =
         serde_json::from_str(&cluster.kubectl(&["config", "view", "--raw", "-o", "json"]).ok()).unwrap();
-    let (port, requests) = proxy(cluster.fact("api").replace("https://", ""));
+    let (port, requests) = proxy(cluster.banner_field("api").replace("https://", ""));
     let url = format!("http://localhost:{port}");
     let write = |name: &str, cluster: Value, user: Option<Value>| {
         let mut config = admin.clone();

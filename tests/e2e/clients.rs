@@ -243,7 +243,7 @@ fn what_an_owner_leaves_behind_is_collected_or_kept_as_asked() {
 fn a_client_may_send_a_collection_of_requests_on_one_connection() {
     let cluster = Cluster::start();
     let identity = cluster.identity_file();
-    let urls = format!("{}/api/v1/namespaces/default/configmaps/[1-50]", cluster.fact("api"));
+    let urls = format!("{}/api/v1/namespaces/default/configmaps/[1-50]", cluster.banner_field("api"));
     let mut curl = Command::new("curl");
     curl.args(["--silent", "--insecure", "--max-time", "30", "--cert"]).arg(identity);
     curl.args(["--output", "/dev/null", "--write-out", "%{http_code} %{num_connects}\n", &urls]);

@@ -34,7 +34,7 @@ metadata: {name: serves}
 spec: {selector: {app: serves}, ports: [{port: 80}]}
 ",
     );
-    cluster.await_answer("serves", "/");
+    cluster.await_response("serves", "/");
     cluster.await_event("crash", "BackOff");
     // Never earlier than the start of the certificates' validity, which is minutes ago.
     for (round, seconds) in [3600, 0, -500].into_iter().enumerate() {
@@ -50,7 +50,7 @@ spec: {selector: {app: serves}, ports: [{port: 80}]}
         ));
         cluster.await_ready(&pod);
         cluster.kubectl(&["delete", "pod", &pod, "--timeout=60s"]).ok();
-        cluster.await_answer("serves", "/");
+        cluster.await_response("serves", "/");
         let ready = "{.status.conditions[?(@.type==\"Ready\")].status}";
         assert_eq!(cluster.field("node/isopod", ready), "True", "{seconds} seconds off");
     }

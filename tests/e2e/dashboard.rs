@@ -39,9 +39,9 @@ fn sign_in(link: &str) -> (u16, String) {
 #[test]
 fn the_gateway_serves_only_its_own_page_and_links_expire() {
     let cluster = Cluster::start();
-    let link = cluster.fact("dashboard");
+    let link = cluster.banner_field("dashboard");
     let (origin, _) = link.split_once("/ui/").expect("the link names the page");
-    for base in [origin.to_owned(), cluster.fact("api")] {
+    for base in [origin.to_owned(), cluster.banner_field("api")] {
         let (status, page) = curl(&format!("{base}/ui/"), &[]);
         assert!(status == 200 && page.contains("default-src 'none'; script-src 'self'"), "{page}");
         assert_eq!(curl(&format!("{base}{ROUTES}/viewer"), &[]).0, 401);
@@ -70,7 +70,7 @@ fn the_gateway_serves_only_its_own_page_and_links_expire() {
     run(Command::new("sh").args(["-c", "cat >\"$0\" && chmod +x \"$0\""]).arg(&browser), &script).ok();
     let mut command = Command::new(isopod());
     command
-        .args(["dashboard", "--link-ttl", "1s", "--kubeconfig", &cluster.fact("kubeconfig")])
+        .args(["dashboard", "--link-ttl", "1s", "--kubeconfig", &cluster.banner_field("kubeconfig")])
         .env("BROWSER", browser);
     let mut gateway =
         Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("isopod starts"));
@@ -97,7 +97,8 @@ fn dashboard_routes_need_the_right_to_what_they_summarize() {
         ],
     );
     let token = bearer(&cluster.kubectl(&["create", "token", "viewer", "-n", "team"]).ok());
-    let get = |route: &str| curl(&format!("{}{ROUTES}/{route}", cluster.fact("api")), &["-H", &token]);
+    let get =
+        |route: &str| curl(&format!("{}{ROUTES}/{route}", cluster.banner_field("api")), &["-H", &token]);
     isopod_tests::eventually("the pod fails", || {
         let (_, pods) = get("pods?namespace=team&detail=true");
         if pods.contains(r#""failing"]"#) { Ok(()) } else { Err(pods) }

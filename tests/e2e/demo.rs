@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use isopod_tests::cluster::without_rights;
+use isopod_tests::cluster::as_nobody;
 use isopod_tests::command::{Running, is_root, isopod, run, tool};
 use isopod_tests::{Cluster, Ranges, eventually};
 
@@ -172,7 +172,7 @@ fn everything_kept_lies_in_one_folder_and_deleting_it_is_uninstalling() {
         let mut command = command("demo", &ranges);
         command.arg("--exit");
         if is_root() {
-            command = without_rights(&command, &home);
+            command = as_nobody(&command, &home);
         }
         run(command.env_clear().env("HOME", &home).env("TMPDIR", &home).current_dir(&home), "").ok()
     };

@@ -62,7 +62,7 @@ fn a_docker_pod_serves_logs_and_leaves_nothing() {
     let cluster = cluster(&docker);
     run_script(&cluster, "web", &format!("echo begins; {SERVE}"), "    ports: [{containerPort: 8080}]", "");
     cluster.await_ready("web");
-    assert_eq!(cluster.await_answer("web", "/name"), "web\n");
+    assert_eq!(cluster.await_response("web", "/name"), "web\n");
     let status = cluster.field("pod/web", "{.status.containerStatuses[0].containerID}");
     assert!(status.starts_with("docker://"), "{status}");
     eventually("the log is there", || {
@@ -161,7 +161,7 @@ spec: {selector: {app: wasm}, ports: [{port: 80, targetPort: 81}]}
     );
     cluster.await_ready("web");
     cluster.await_ready("wasm");
-    cluster.await_answer("wasm", "/");
+    cluster.await_response("wasm", "/");
     let script = "for n in web.default.svc.cluster.local web; do until wget -q -O - http://$n/name; do sleep 1; done; \
                   done; wget -S -O /dev/null http://wasm/ 2>&1 | grep -c HTTP/1.1";
     run_script(&cluster, "asks", script, "", "  restartPolicy: Never");
@@ -277,7 +277,7 @@ fn docker_containers_are_found_again_after_the_node_was_killed() {
         "as it ended while nobody looked"
     );
     cluster.await_ready("stays");
-    assert_eq!(cluster.await_answer("stays", "/name"), "stays\n");
+    assert_eq!(cluster.await_response("stays", "/name"), "stays\n");
     assert_eq!(id(&cluster, "stays"), stays);
     assert_eq!(cluster.field("pod/stays", "{.status.containerStatuses[0].restartCount}"), "0");
     eventually("all is as before, but for the network of the pod that ended", || {
@@ -301,7 +301,7 @@ fn containers_come_back_after_the_daemon_went_away() {
     });
     cluster.await_field("pod/web", "{.status.containerStatuses[0].restartCount}", "1");
     cluster.await_ready("web");
-    assert_eq!(cluster.await_answer("web", "/name"), "web\n");
+    assert_eq!(cluster.await_response("web", "/name"), "web\n");
     cluster.await_ready("meanwhile");
 }
 

@@ -4,12 +4,12 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
-use isopod_tests::door::{Door, When};
-use isopod_tests::image_registry::{ImageRegistry, LinuxImage, Manner};
+use isopod_tests::door::{DockerProxy, StallPoint};
+use isopod_tests::image_registry::{Behavior, ImageRegistry, LinuxImage};
 use isopod_tests::{Cluster, Options, eventually};
 
-fn cluster(door: &Door) -> Cluster {
-    let args = vec!["--docker".to_owned(), door.socket().display().to_string()];
+fn cluster(proxy: &DockerProxy) -> Cluster {
+    let args = vec!["--docker".to_owned(), proxy.socket().display().to_string()];
     Cluster::with(Options { args, ..Options::default() })
 }
 
@@ -52,21 +52,21 @@ fn await_gone(docker: &Dockerd, cluster: &Cluster, pod: &str) {
 #[ignore = "needs root"]
 fn a_pod_that_was_being_started_runs_once() {
     let docker = Dockerd::start();
-    let door = Door::to(&docker);
-    let mut cluster = cluster(&door);
+    let proxy = DockerProxy::to(&docker);
+    let mut cluster = cluster(&proxy);
     for (name, words, first) in [
         ("sandbox-create", &["POST", "/containers/create", "isopod_POD"][..], 0),
         ("sandbox-start", &["POST", "/start"], 0),
         ("create", &["POST", "/containers/create", "isopod_c_"], 0),
         ("start", &["POST", "/start"], 1),
     ] {
-        for when in [When::Before, When::After] {
+        for when in [StallPoint::Before, StallPoint::After] {
             let pod = format!("{name}-{when:?}").to_lowercase();
-            door.set(when, words, first);
+            proxy.stall_at(when, words, first);
             begin(&cluster, &pod, BUSYBOX);
-            door.await_caught();
+            proxy.await_stalled();
             cluster.kill();
-            door.open();
+            proxy.resume();
             cluster.kill_and_restart();
             cluster.await_ready(&pod);
             assert_eq!(starts(&docker, &pod), 1, "{pod}");
@@ -83,24 +83,24 @@ fn a_pod_that_was_being_started_runs_once() {
 #[ignore = "needs root"]
 fn a_pod_that_was_being_ended_leaves_nothing() {
     let docker = Dockerd::start();
-    let door = Door::to(&docker);
-    let mut cluster = cluster(&door);
+    let proxy = DockerProxy::to(&docker);
+    let mut cluster = cluster(&proxy);
     // A force-deleted pod's object is gone before the node restarts.
     for (name, words, how) in [
         ("force", &["POST", "/kill"][..], &["--force", "--grace-period=0"][..]),
         ("stop", &["POST", "/kill"], &[]),
         ("remove", &["DELETE", "/containers/"], &[]),
     ] {
-        for when in [When::Before, When::After] {
+        for when in [StallPoint::Before, StallPoint::After] {
             let pod = format!("{name}-{when:?}").to_lowercase();
             begin(&cluster, &pod, BUSYBOX);
             cluster.await_ready(&pod);
-            door.set(when, words, 0);
+            proxy.stall_at(when, words, 0);
             let delete = ["delete", "pod", &pod, "--wait=false"];
             cluster.kubectl(&[&delete[..], how].concat()).ok();
-            door.await_caught();
+            proxy.await_stalled();
             cluster.kill();
-            door.open();
+            proxy.resume();
             cluster.kill_and_restart();
             await_gone(&docker, &cluster, &pod);
             assert_eq!(starts(&docker, &pod), 1, "{pod}");
@@ -112,16 +112,16 @@ fn a_pod_that_was_being_ended_leaves_nothing() {
 #[ignore = "needs root"]
 fn a_pull_that_was_cut_off_is_done_again() {
     let docker = Dockerd::start();
-    let (door, registry) = (Door::to(&docker), ImageRegistry::start());
+    let (proxy, registry) = (DockerProxy::to(&docker), ImageRegistry::start());
     registry.add("v1", "amd64", &docker.busybox());
-    let mut cluster = cluster(&door);
-    door.set(When::Before, &["POST", "/images/create"], 0);
+    let mut cluster = cluster(&proxy);
+    proxy.stall_at(StallPoint::Before, &["POST", "/images/create"], 0);
     begin(&cluster, "pulled", &registry.image("v1"));
-    door.await_caught();
-    registry.answer(Manner::Silent);
-    door.open();
+    proxy.await_stalled();
+    registry.set_behavior(Behavior::Silent);
+    proxy.resume();
     cluster.kill_and_restart();
-    registry.answer(Manner::Honest);
+    registry.set_behavior(Behavior::Normal);
     cluster.await_ready("pulled");
     assert_eq!(starts(&docker, "pulled"), 1);
 }
@@ -130,16 +130,16 @@ fn a_pull_that_was_cut_off_is_done_again() {
 #[ignore = "needs root"]
 fn an_image_that_was_being_handed_to_the_daemon_comes_again() {
     let docker = Dockerd::start();
-    let door = Door::to(&docker);
-    let mut cluster = cluster(&door);
+    let proxy = DockerProxy::to(&docker);
+    let mut cluster = cluster(&proxy);
     // The first pod loads the sandbox image into the daemon.
     begin(&cluster, "first", BUSYBOX);
     cluster.await_ready("first");
     LinuxImage::new("amd64", &docker.busybox()).push(&cluster, "box");
-    door.set(When::Before, &["POST", "/images/load"], 0);
+    proxy.stall_at(StallPoint::Before, &["POST", "/images/load"], 0);
     begin(&cluster, "loaded", "registry.local/box");
-    door.await_caught();
-    door.open();
+    proxy.await_stalled();
+    proxy.resume();
     cluster.kill_and_restart();
     cluster.await_ready("loaded");
     assert_eq!(starts(&docker, "loaded"), 1);

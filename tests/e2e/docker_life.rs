@@ -77,7 +77,7 @@ fn kubectl_forwards_a_port_to_a_docker_pod() {
     let cluster = cluster(&docker);
     run_script(&cluster, "web", SERVE, "    ports: [{containerPort: 8080}]", "");
     cluster.await_ready("web");
-    cluster.await_answer("web", "/name");
+    cluster.await_response("web", "/name");
     let forward = Forward::start(&cluster, "pod/web", 8080);
     assert_eq!(forward.answer("/name"), "web\n");
     assert_eq!(forward.end(), "");
@@ -105,7 +105,7 @@ fn containers_come_back_after_the_daemon_was_killed() {
     let port = "    ports: [{containerPort: 8080}]";
     run_script(&cluster, "web", SERVE, port, "");
     cluster.await_ready("web");
-    cluster.await_answer("web", "/name");
+    cluster.await_response("web", "/name");
     await_runtimes("wasm docker");
     docker.kill_and_restart(|| {
         await_runtimes("wasm");
@@ -120,7 +120,7 @@ fn containers_come_back_after_the_daemon_was_killed() {
     cluster.await_field("pod/web", RESTARTS, "1");
     for pod in ["web", "meanwhile"] {
         cluster.await_ready(pod);
-        assert_eq!(cluster.await_answer(pod, "/name"), format!("{pod}\n"));
+        assert_eq!(cluster.await_response(pod, "/name"), format!("{pod}\n"));
     }
     let running = docker.docker(&["ps", "--format", "{{.Names}}"]).ok();
     assert_eq!(running.lines().count(), 4, "a sandbox and a container for each:\n{running}");
@@ -206,11 +206,11 @@ fn a_pod_whose_sandbox_dies_comes_up_in_a_new_one_from_its_init_containers_on() 
         &spec,
     );
     cluster.await_ready("web");
-    assert_eq!(cluster.await_answer("web", "/order"), "first\nthen\n");
+    assert_eq!(cluster.await_response("web", "/order"), "first\nthen\n");
     docker.docker(&["kill", &id_of(&docker, "POD")]).ok();
     cluster.await_field("pod/web", "{.status.containerStatuses[*].restartCount}", "1 1");
     cluster.await_event("web", "SandboxChanged: Pod sandbox changed");
     cluster.await_ready("web");
-    assert_eq!(cluster.await_answer("web", "/order"), "first\nthen\nfirst\nthen\n");
+    assert_eq!(cluster.await_response("web", "/order"), "first\nthen\nfirst\nthen\n");
     assert_eq!(cluster.field("pod/web", "{.status.initContainerStatuses[0].restartCount}"), "1");
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use isopod_tests::command::{Running, isopod, run};
-use isopod_tests::control_plane::{Begin, ControlPlane, Server};
+use isopod_tests::control_plane::{ControlPlane, Server, StartMode};
 use isopod_tests::eventually;
 use isopod_tests::lan::succeeded;
 
@@ -51,7 +51,7 @@ fn encryption(data_dir: &Path, args: &[&str]) -> Command {
 
 #[track_caller]
 fn refused(data_dir: &Path, args: &[&str]) -> String {
-    let begin = Begin::Again(args.iter().map(|arg| (*arg).to_owned()).collect());
+    let begin = StartMode::Resume(args.iter().map(|arg| (*arg).to_owned()).collect());
     Server::start(data_dir, &begin).err().expect("it does not start")
 }
 
@@ -109,14 +109,14 @@ fn members_encrypt_with_their_own_keys_and_snapshots_need_none() {
     let path = file.to_str().unwrap();
     plane.servers[0].isopod(&["snapshot", "save", path]).ok();
     plane.servers[0].isopod(&["snapshot", "restore", path, "--data-dir", restored.to_str().unwrap()]).ok();
-    plane.servers = vec![Server::start(&restored, &Begin::Again(Vec::new())).unwrap()];
+    plane.servers = vec![Server::start(&restored, &StartMode::Resume(Vec::new())).unwrap()];
     assert_readable(&plane.servers[0], "early");
     await_no_plaintext(&restored, STORED);
 }
 
 #[test]
 fn a_plaintext_store_is_encrypted_with_the_cluster_version_despite_kills() {
-    let mut plane = ControlPlane::found(vec!["--max-cluster-version=1".to_owned()]);
+    let mut plane = ControlPlane::init(vec!["--max-cluster-version=1".to_owned()]);
     let server = &mut plane.servers[0];
     let directory = server.data_dir().to_owned();
     create_secret(server, "old");

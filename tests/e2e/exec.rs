@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
-use isopod_tests::{Cluster, Outcome, converse, eventually, run};
+use isopod_tests::{Cluster, Outcome, eventually, run, run_interactive};
 
 use super::docker::{cluster, run_script};
 
@@ -16,7 +16,7 @@ fn on_terminal(cluster: &Cluster, line: &str, (typed, shown): (&str, &str), end:
     script.args(["--quiet", "--flush", "--return", "--command"]);
     script.arg(format!("stty cols 93 rows 21; {} {line}", kubectl.get_program().display())).arg("/dev/null");
     script.envs(kubectl.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    converse(&mut script, &[(typed, shown), (end, "")])
+    run_interactive(&mut script, &[(typed, shown), (end, "")])
 }
 
 const TWO: &str = "

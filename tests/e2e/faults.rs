@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use isopod_tests::control_plane::{Begin, ControlPlane, Server};
+use isopod_tests::control_plane::{ControlPlane, Server, StartMode};
 use isopod_tests::disk::SmallDisk;
 use isopod_tests::{Outcome, eventually, memory};
 
@@ -118,16 +118,16 @@ fn a_flipped_byte_on_the_disk_is_found_and_the_member_is_sent_everything_again()
 fn a_full_disk_refuses_writes_serves_reads_and_goes_on_when_there_is_space() {
     // Mounting the small file system needs root.
     let disk = SmallDisk::mount("160m");
-    let server = Server::start(&disk.folder().join("data"), &Begin::Init).expect("it starts");
+    let server = Server::start(&disk.path().join("data"), &StartMode::Init).expect("it starts");
     server.await_voters(1);
     server.kubectl(&["create", "configmap", "before"]).ok();
     let history = History::begin(std::slice::from_ref(&server));
-    fs::write(disk.folder().join("ballast"), vec![0; 40 << 20]).expect("there is space for it");
+    fs::write(disk.path().join("ballast"), vec![0; 40 << 20]).expect("there is space for it");
     let refused = fill(&server, |outcome| (!outcome.success).then_some(outcome.stderr));
     assert!(refused.contains("full"), "{refused}");
     server.kubectl(&["get", "configmap", "before"]).ok();
     server.await_failing_checks(&["storage"]);
-    fs::remove_file(disk.folder().join("ballast")).expect("the ballast is there");
+    fs::remove_file(disk.path().join("ballast")).expect("the ballast is there");
     server.await_failing_checks(&[]);
     eventually("writes go on", || {
         let outcome = server.kubectl(&["create", "configmap", "after"]);
@@ -141,10 +141,10 @@ fn a_full_disk_refuses_writes_serves_reads_and_goes_on_when_there_is_space() {
 #[ignore = "needs root"]
 fn a_member_starts_on_a_disk_without_any_space_and_goes_on_when_there_is_some() {
     let disk = SmallDisk::mount("160m");
-    let mut server = Server::start(&disk.folder().join("data"), &Begin::Init).expect("it starts");
+    let mut server = Server::start(&disk.path().join("data"), &StartMode::Init).expect("it starts");
     server.await_voters(1);
     server.kubectl(&["create", "configmap", "before"]).ok();
-    let ballast = disk.folder().join("ballast");
+    let ballast = disk.path().join("ballast");
     fs::write(&ballast, vec![0; 40 << 20]).expect("there is space for it");
     fill(&server, |outcome| (!outcome.success).then_some(()));
     server.kill();
@@ -170,12 +170,12 @@ fn a_member_starts_on_a_disk_without_any_space_and_goes_on_when_there_is_some() 
 fn a_leader_with_a_full_disk_holds_up_nobody_and_catches_up_when_there_is_space() {
     let disk = SmallDisk::mount("160m");
     let mut plane = ControlPlane::start(2);
-    let begin = Begin::Join(plane.servers[0].api(), plane.servers[0].token());
-    plane.servers.push(Server::start(&disk.folder().join("data"), &begin).expect("it joins"));
+    let begin = StartMode::Join(plane.servers[0].api(), plane.servers[0].token());
+    plane.servers.push(Server::start(&disk.path().join("data"), &begin).expect("it joins"));
     plane.servers[0].await_voters(3);
     plane.servers[0].isopod(&["member", "transfer-leader", &plane.servers[2].name()]).ok();
     let history = History::begin(&plane.servers);
-    fs::write(disk.folder().join("ballast"), vec![0; 110 << 20]).expect("there is space for it");
+    fs::write(disk.path().join("ballast"), vec![0; 110 << 20]).expect("there is space for it");
     let next = fill(&plane.servers[0], |outcome| {
         // A write during the leadership transfer may get a retryable error, but never a full-disk error.
         assert!(!outcome.stderr.contains("full"), "{}", outcome.stderr);
@@ -184,7 +184,7 @@ fn a_leader_with_a_full_disk_holds_up_nobody_and_catches_up_when_there_is_space(
     (0..5).for_each(|_| history.await_writes());
     plane.servers[next].kubectl(&["create", "configmap", "meanwhile"]).ok();
 
-    fs::remove_file(disk.folder().join("ballast")).expect("the ballast is there");
+    fs::remove_file(disk.path().join("ballast")).expect("the ballast is there");
     plane.servers[next].await_voters(3);
     plane.servers[2].kubectl(&["get", "configmap", "meanwhile"]).ok();
     history.end();
@@ -196,7 +196,7 @@ fn a_member_whose_log_cannot_be_written_goes_on() {
     // The second start tries to log a note about `--init`.
     for name in ["founded", "continued"] {
         let server =
-            Server::start_with_full_log(&folder.path().join("data"), &Begin::Init).expect("it starts");
+            Server::start_with_full_log(&folder.path().join("data"), &StartMode::Init).expect("it starts");
         server.await_failing_checks(&[]);
         server.kubectl(&["create", "configmap", name]).ok();
     }

@@ -10,7 +10,7 @@ use isopod_tests::{Cluster, Outcome, run};
 pub(crate) fn helm(cluster: &Cluster, args: &[&str]) -> Outcome {
     let home = cluster.data_dir().join("helm");
     let mut command = Command::new(tool("helm"));
-    command.env("KUBECONFIG", cluster.fact("kubeconfig"));
+    command.env("KUBECONFIG", cluster.banner_field("kubeconfig"));
     for (name, folder) in
         [("HELM_CACHE_HOME", "cache"), ("HELM_CONFIG_HOME", "config"), ("HELM_DATA_HOME", "data")]
     {
@@ -37,7 +37,7 @@ fn a_release_is_installed_upgraded_rolled_back_and_uninstalled() {
     let installed = helm(&cluster, &["install", "site", &web, "--wait", "--timeout=90s"]).ok();
     super::kubectl::assert_has(&installed, &["STATUS: deployed", "site runs 1 of web on Kubernetes 1.36"]);
     assert!(managers(&cluster, "deployment/site-web").contains("helm"));
-    cluster.await_answer("site-web", "/");
+    cluster.await_response("site-web", "/");
     let password = cluster.field("secret/site-web", "{.data.password}");
 
     let more = ["--set=replicaCount=2", "--set=settings.colour=blue"];
@@ -81,7 +81,7 @@ fn an_upgrade_that_does_not_come_up_is_rolled_back() {
     assert_eq!(cluster.field("configmap/site-web", "{.data.COLOUR}"), "green");
     let image = cluster.field("deployment/site-web", "{.spec.template.spec.containers[0].image}");
     assert_eq!(image, "registry.local/hello:v1");
-    cluster.await_answer("site-web", "/");
+    cluster.await_response("site-web", "/");
 }
 
 #[test]

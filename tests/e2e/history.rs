@@ -33,7 +33,7 @@ const THINK: Duration = Duration::from_millis(15);
 const WATCHED_AT_ONE: usize = 6;
 
 /// Timeout of a call; after it the outcome is unknown.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// State shared by all clients.
 struct Common {
@@ -254,7 +254,7 @@ impl Caller {
     /// Returns `None` for a failed read, which provides no information.
     async fn read(&mut self, object: usize, common: &Common) -> Option<Told> {
         let begun = common.moment();
-        let call = tokio::time::timeout(PATIENCE, self.members[self.at].get(&name(object))).await;
+        let call = tokio::time::timeout(CALL_TIMEOUT, self.members[self.at].get(&name(object))).await;
         let found = call.ok()?.ok()?;
         self.note(object, &found);
         let (act, ended) = (Act::Read(value_of(&found)), common.moment());
@@ -272,7 +272,7 @@ impl Caller {
         let (begun, params) = (common.moment(), PostParams::default());
         let name = name(number);
         let call = self.members[self.at].replace(&name, &params, &wanted);
-        let fate = match tokio::time::timeout(PATIENCE, call).await {
+        let fate = match tokio::time::timeout(CALL_TIMEOUT, call).await {
             Ok(Ok(written)) => {
                 common.acknowledged.fetch_add(1, Ordering::Relaxed);
                 self.note(number, &written);

@@ -57,7 +57,7 @@ fn more_addresses_than_open_files_leave_the_api_its_connections() {
     cluster.kubectl(&["expose", "pod/hello", "--port=8080", "--target-port=80"]).ok();
     let event = cluster.await_event("hello", "300 files");
     assert!(event.starts_with("ListenFailed") && event.contains("ulimit -Hn"), "{event}");
-    cluster.await_answer("hello", "/");
+    cluster.await_response("hello", "/");
 
     cluster.kubectl(&["delete", "service", "s-0", "s-1", "s-2", "s-3"]).ok();
     let address = format!("{}:8080", cluster.field("service/hello", "{.spec.clusterIP}"));

@@ -1,7 +1,7 @@
 //! Pulling Docker images from a registry, and the pod's status when a pull fails.
 
 use isopod_tests::dockerd::Dockerd;
-use isopod_tests::image_registry::{ImageRegistry, Manner};
+use isopod_tests::image_registry::{Behavior, ImageRegistry};
 use isopod_tests::{Cluster, Options, eventually};
 
 fn cluster(docker: &Dockerd) -> Cluster {
@@ -35,7 +35,7 @@ fn an_image_comes_from_its_registry_with_the_pods_password() {
     registry.add("v1", "amd64", &docker.busybox());
     registry.add("foreign", "s390x", &docker.busybox());
     // "user:secret"
-    registry.answer(Manner::Guarded("Basic dXNlcjpzZWNyZXQ=".to_owned()));
+    registry.set_behavior(Behavior::RequiresAuth("Basic dXNlcjpzZWNyZXQ=".to_owned()));
     let image = registry.image("v1");
     run_image(&cluster, "stranger", &image, "");
     await_waiting(&cluster, "stranger", "ErrImagePull", "access denied");
@@ -54,11 +54,11 @@ fn an_image_comes_from_its_registry_with_the_pods_password() {
     run_image(&cluster, "friend", &image, ", imagePullSecrets: [{name: expired}, {name: login}]");
     cluster.await_ready("friend");
     cluster.await_event("friend", &format!("Pulled: Successfully pulled image \"{image}\" in "));
-    let asked = registry.asked().len();
+    let requests = registry.requests().len();
     run_image(&cluster, "again", &image, "");
     cluster.await_ready("again");
     cluster.await_event("again", "already present on machine");
-    assert_eq!(registry.asked().len(), asked, "it is there, and its policy is IfNotPresent");
+    assert_eq!(registry.requests().len(), requests, "it is there, and its policy is IfNotPresent");
     let foreign = registry.image("foreign");
     run_image(&cluster, "foreign", &foreign, ", imagePullSecrets: [{name: login}]");
     cluster.await_event("foreign", &format!("WrongPlatform: Image \"{foreign}\" is for linux/s390x"));
@@ -81,7 +81,7 @@ fn a_long_pull_tells_how_far_it_is() {
     let docker = Dockerd::start();
     let (cluster, registry) = (cluster(&docker), ImageRegistry::start());
     registry.add("v1", "amd64", &docker.busybox());
-    registry.answer(Manner::Slow);
+    registry.set_behavior(Behavior::Slow);
     run_image(&cluster, "slow", &registry.image("v1"), "");
     cluster.await_event("slow", " MiB so far");
     cluster.await_ready("slow");
@@ -94,13 +94,13 @@ fn a_registry_that_lies_to_docker_is_found_out() {
     let (cluster, registry) = (cluster(&docker), ImageRegistry::start());
     registry.add("v1", "amd64", &docker.busybox());
     let before = docker.disk_bytes();
-    for (name, manner, words) in [
+    for (name, behavior, words) in [
         // First, because a cached manifest is not fetched again.
-        ("truncated", Manner::Truncated, registry.image("v1").as_str()),
-        ("forged", Manner::Forged, "verification failed for digest sha256:"),
-        ("endless", Manner::Endless, "is too large: the registry sent more than"),
+        ("truncated", Behavior::Truncated, registry.image("v1").as_str()),
+        ("forged", Behavior::Corrupt, "verification failed for digest sha256:"),
+        ("endless", Behavior::Endless, "is too large: the registry sent more than"),
     ] {
-        registry.answer(manner);
+        registry.set_behavior(behavior);
         run_image(&cluster, name, &registry.image("v1"), "");
         await_waiting(&cluster, name, "ErrImagePull", words);
         cluster.kubectl(&["delete", "pod", name, "--timeout=60s"]).ok();
@@ -109,7 +109,7 @@ fn a_registry_that_lies_to_docker_is_found_out() {
         let more = docker.disk_bytes().saturating_sub(before);
         if more < 10 << 20 { Ok(()) } else { Err(format!("{more} bytes more than before")) }
     });
-    registry.answer(Manner::Honest);
+    registry.set_behavior(Behavior::Normal);
     run_image(&cluster, "honest", &registry.image("v1"), "");
     cluster.await_ready("honest");
 }

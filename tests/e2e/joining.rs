@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use isopod_tests::command::{Running, isopod};
-use isopod_tests::control_plane::{Begin, ControlPlane, Server};
+use isopod_tests::control_plane::{ControlPlane, Server, StartMode};
 use isopod_tests::node::{Node, await_ready, token};
 use isopod_tests::{Ranges, eventually, run};
 
@@ -17,7 +17,7 @@ fn a_node_joins_with_a_token_runs_pods_and_needs_none_to_start_again() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let ranges = Ranges::claim();
     let [_, pods, _, services] = ranges.args() else { panic!("two ranges with their flags") };
-    let begin = Begin::Found(vec!["--service-cidr".into(), services.clone()]);
+    let begin = StartMode::InitWith(vec!["--service-cidr".into(), services.clone()]);
     let server = Server::start(&folder.path().join("server"), &begin).expect("it starts");
     let (api, token) = (server.api(), token(&server, "node"));
     let data_dir = folder.path().join("node");
@@ -53,7 +53,7 @@ fn a_node_joins_with_a_token_runs_pods_and_needs_none_to_start_again() {
 #[test]
 fn a_node_that_may_not_join_is_told_why() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = Server::start(&folder.path().join("server"), &Begin::Init).expect("it starts");
+    let server = Server::start(&folder.path().join("server"), &StartMode::Init).expect("it starts");
     let (api, for_servers, for_nodes) = (server.api(), token(&server, "server"), token(&server, "node"));
     let data_dir = folder.path().join("node");
     let refused = |args: &[&str]| run(&mut Node::command(&data_dir, args), "").err();
@@ -68,7 +68,7 @@ fn a_node_that_may_not_join_is_told_why() {
     let error = refused(&["--server", "127.0.0.1:1", "--token", &for_nodes, "--name", "n"]);
     assert!(error.contains("cannot connect to 127.0.0.1:1"), "{error}");
     // A token of another cluster: its CA hash does not match, so the secret is never sent.
-    let stranger = Server::start(&folder.path().join("stranger"), &Begin::Init).expect("it starts");
+    let stranger = Server::start(&folder.path().join("stranger"), &StartMode::Init).expect("it starts");
     let error = refused(&["--server", &stranger.api(), "--token", &for_nodes, "--name", "n"]);
     assert!(error.contains("is not trusted"), "{error}");
     assert!(!data_dir.join("node.json").exists());
@@ -131,7 +131,8 @@ fn a_member_whose_answer_was_lost_asks_again_and_has_its_token_not_wasted() {
     let plane = ControlPlane::start(1);
     let founder = &plane.servers[0];
     let (address, passing) = forgetful(founder.api(), 2);
-    let joined = Server::start(&plane.new_dir(), &Begin::Join(address, founder.token())).expect("it joins");
+    let joined =
+        Server::start(&plane.new_dir(), &StartMode::Join(address, founder.token())).expect("it joins");
     founder.await_voters(2);
     assert!(joined.log().contains("join request failed; retrying"), "{}", joined.log());
     assert!(founder.log().contains("repeated its join request"), "{}", founder.log());
@@ -150,7 +151,7 @@ fn a_join_that_was_killed_is_repeated_with_the_same_token() {
     passing.join().expect("nothing panics");
     drop(first);
     assert!(!directory.join("member.json").exists() && founder.members().len() == 2);
-    let _joined = Server::start(&directory, &Begin::Join(founder.api(), token)).expect("it joins");
+    let _joined = Server::start(&directory, &StartMode::Join(founder.api(), token)).expect("it joins");
     founder.await_voters(2);
     assert_eq!(founder.members().len(), 2);
 }

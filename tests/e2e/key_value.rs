@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use isopod_tests::ask::guest;
 use isopod_tests::command::isopod;
-use isopod_tests::control_plane::{Begin, ControlPlane, Server};
+use isopod_tests::control_plane::{ControlPlane, Server, StartMode};
 use isopod_tests::disk::SmallDisk;
 use isopod_tests::lan::succeeded;
-use isopod_tests::wait::PATIENCE;
+use isopod_tests::wait::WAIT_TIMEOUT;
 use isopod_tests::{Cluster, Outcome, eventually, run};
 
 use crate::kubectl::assert_has;
@@ -34,7 +34,9 @@ fn key_value_data_is_managed_with_the_cli_under_rbac_and_quotas() {
     kv(&cluster, "set deploy/web n -1").ok();
     kv(&cluster, "set carts b\x1b 2").ok();
     let mut from_stdin = Command::new(isopod());
-    from_stdin.env("KUBECONFIG", cluster.fact("kubeconfig")).args(words("kv set carts a -f - -n my-shop"));
+    from_stdin
+        .env("KUBECONFIG", cluster.banner_field("kubeconfig"))
+        .args(words("kv set carts a -f - -n my-shop"));
     run(&mut from_stdin, "\x1b[2J\n").ok();
     assert_has(&run(&mut from_stdin, &"x".repeat((1 << 20) + 1)).err(), &["at most 1048576 bytes"]);
     cluster.kill_and_restart();
@@ -181,7 +183,7 @@ fn key_value_data_follows_members_that_join_lose_it_and_leave() {
         let mut leaving = plane.servers.pop().expect("three members");
         plane.servers[0].await_voters(remaining + 1);
         plane.servers[0].isopod(&["member", "remove", &leaving.name()]).ok();
-        leaving.ended();
+        leaving.await_exit();
         set(&plane.servers[0], "members", &remaining.to_string());
     }
 
@@ -200,11 +202,11 @@ fn key_value_data_follows_members_that_join_lose_it_and_leave() {
 #[ignore = "needs root"]
 fn key_value_writes_leave_the_api_its_disk_space_and_resume_after_deletes() {
     let disk = SmallDisk::mount("200m");
-    let small = Server::start(&disk.folder().join("data"), &Begin::Init).expect("it starts");
+    let small = Server::start(&disk.path().join("data"), &StartMode::Init).expect("it starts");
     small.await_voters(1);
     // The writes go through a member with a large disk.
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let large = Server::start(&directory.path().join("data"), &Begin::Join(small.api(), small.token()))
+    let large = Server::start(&directory.path().join("data"), &StartMode::Join(small.api(), small.token()))
         .expect("it joins");
     large.await_voters(2);
     set(&large, "first", "1");
@@ -223,7 +225,7 @@ fn key_value_writes_leave_the_api_its_disk_space_and_resume_after_deletes() {
 fn increment(pod: &str) -> Result<i64, String> {
     let exchange = || {
         let mut stream = TcpStream::connect((pod, 8080))?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         stream.write_all(b"GET /draft2/default/increment/n/1 HTTP/1.0\r\nhost: counter\r\n\r\n")?;
         let mut response = String::new();
         stream.read_to_string(&mut response).map(|_| response)
@@ -286,7 +288,7 @@ fn key_value_increments_from_three_nodes_apply_exactly_once_while_leaders_are_ki
                         Ok(sum) => sums.lock().unwrap().push(sum),
                         Err(error) => {
                             failures.lock().unwrap().push(error);
-                            std::thread::park_timeout(PATIENCE / 600);
+                            std::thread::park_timeout(WAIT_TIMEOUT / 600);
                             continue;
                         }
                     }

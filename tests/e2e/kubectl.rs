@@ -332,10 +332,10 @@ fn kubectl_reads_and_follows_logs() {
     // For a Deployment it shows the log of one pod.
     cluster.kubectl(&["create", "deployment", "web", "--image=registry.local/unruly:v1", "--port=80"]).ok();
     cluster.kubectl(&["expose", "deployment", "web", "--port=80"]).ok();
-    cluster.await_answer("web", "/log");
+    cluster.await_response("web", "/log");
     let mut follow = Following::start(cluster.kubectl_command().args(["logs", "-f", "deployment/web"]));
     follow.await_line(&["to stdout"]);
-    cluster.await_answer("web", "/log");
+    cluster.await_response("web", "/log");
     follow.await_line(&["to stdout"]);
 }
 

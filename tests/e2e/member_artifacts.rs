@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use isopod_tests::control_plane::{Begin, ControlPlane, Server};
+use isopod_tests::control_plane::{ControlPlane, Server, StartMode};
 
 const HELLO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../samples/hello/hello.wasm");
 
@@ -20,7 +20,7 @@ fn an_artifact_outlives_all_members_that_it_was_pushed_to() {
     plane.servers[0].isopod(&["push", HELLO, "registry.local/hello:v1"]).ok();
     plane.grow();
     plane.servers[1].isopod(&["member", "remove", &plane.servers[0].name()]).ok();
-    assert!(!plane.servers[0].ended());
+    assert!(!plane.servers[0].await_exit());
     has_hello(&plane.servers[1]);
 }
 
@@ -43,7 +43,7 @@ fn pushing_again_after_a_restore_gives_the_same_digest() {
     let notes =
         first.isopod(&["snapshot", "restore", &file, "--data-dir", &directory.to_string_lossy()]).ok();
     assert!(notes.contains("the pki directory") && notes.contains("the registry directory"), "{notes}");
-    let restored = Server::start(&directory, &Begin::Again(Vec::new())).expect("it starts");
+    let restored = Server::start(&directory, &StartMode::Resume(Vec::new())).expect("it starts");
     assert_eq!(push(&restored), pushed);
     has_hello(&restored);
 }

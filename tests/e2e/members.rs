@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use isopod_tests::client::client;
 use isopod_tests::command::{isopod, run, tool};
-use isopod_tests::control_plane::{Begin, ControlPlane, Server};
+use isopod_tests::control_plane::{ControlPlane, Server, StartMode};
 use isopod_tests::eventually;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
@@ -183,16 +183,16 @@ fn leadership_is_handed_over_and_members_are_removed() {
     let outcome = asked.isopod(&["member", "remove", &other]);
     assert!(outcome.stderr.contains("2 voting members tolerate the loss of 0"), "{}", outcome.stderr);
     outcome.ok();
-    assert!(!plane.servers[leader].ended());
+    assert!(!plane.servers[leader].await_exit());
     let log = plane.servers[leader].log();
     assert!(log.contains("was removed from the cluster"), "{log}");
     let removed = plane.servers.remove(leader);
     plane.servers[0].await_voters(2);
 
     // It cannot rejoin with its old data directory.
-    let error = Server::start(removed.data_dir(), &Begin::Again(Vec::new()));
+    let error = Server::start(removed.data_dir(), &StartMode::Resume(Vec::new()));
     if let Ok(mut server) = error {
-        assert!(!server.ended());
+        assert!(!server.await_exit());
     }
     // A new member replaces it, and does not reuse its ID.
     plane.grow();
@@ -226,14 +226,14 @@ fn whoever_may_not_join_is_told_why_and_harms_nothing() {
     let plane = ControlPlane::start(1);
     let founder = &plane.servers[0];
     let (api, dir) = (founder.api(), plane.new_dir());
-    let refused = |begin: Begin| {
+    let refused = |begin: StartMode| {
         let error = Server::start(&dir, &begin).map(|server| server.name()).expect_err("it is refused");
         assert!(!dir.exists(), "a start that failed leaves nothing behind");
         error
     };
-    let join = |server: &str, token: &str| Begin::Join(server.to_owned(), token.to_owned());
+    let join = |server: &str, token: &str| StartMode::Join(server.to_owned(), token.to_owned());
 
-    let error = refused(Begin::Again(Vec::new()));
+    let error = refused(StartMode::Resume(Vec::new()));
     assert!(error.contains("--init") && error.contains("--join"), "{error}");
     let error = refused(join(&api, "nonsense"));
     assert!(error.contains("isopod token create"), "{error}");
@@ -300,7 +300,7 @@ fn the_only_member_does_not_begin_anew_without_its_store_or_with_other_addresses
     let dir = plane.servers[0].data_dir().to_owned();
     let refusal = |flags: &[&str]| {
         let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        Server::start(&dir, &Begin::Again(flags)).err().expect("it does not start")
+        Server::start(&dir, &StartMode::Resume(flags)).err().expect("it does not start")
     };
     let error = refusal(&["--service-cidr", "127.1.0.0/16"]);
     assert!(error.contains("cannot be changed to 127.1.0.0/16"), "{error}");
@@ -336,7 +336,7 @@ fn a_member_whose_folder_is_gone_joins_anew() {
         if members.iter().any(|m| m["state"] == "silent") { Ok(()) } else { Err(format!("{members:?}")) }
     });
     plane.servers[asked].isopod(&["member", "remove", &name]).ok();
-    let begin = Begin::Join(plane.servers[asked].api(), plane.servers[asked].token());
+    let begin = StartMode::Join(plane.servers[asked].api(), plane.servers[asked].token());
     plane.servers[lost] = Server::start(&dir, &begin).expect("it joins");
     plane.servers[asked].await_voters(3);
 }
@@ -412,7 +412,7 @@ fn a_snapshot_makes_a_cluster_of_another_size_with_the_same_objects() {
     let mut files = store.map(|file| file.expect("it can be read").path().display().to_string());
     let begins_with = files.find(|file| file.ends_with(".snap")).expect("a store begins with a snapshot");
     assert_eq!(hash(&begins_with), hash(&path));
-    let restored = Server::start(&dir, &Begin::Again(Vec::new())).expect("it starts");
+    let restored = Server::start(&dir, &StartMode::Resume(Vec::new())).expect("it starts");
     restored.await_voters(1);
     let value = restored.kubectl(&["get", "configmap", "kept", "-o", "jsonpath={.data.a}"]).ok();
     assert_eq!(value, "b");
@@ -447,7 +447,7 @@ fn the_printed_command_adds_a_member_and_an_even_number_is_warned_of() {
         let at = command.iter().position(|word| *word == option);
         at.and_then(|at| command.get(at + 1)).unwrap_or_else(|| panic!("{option}: {printed}")).to_string()
     };
-    let joined = Server::start(&plane.new_dir(), &Begin::Join(said("--join"), said("--token")));
+    let joined = Server::start(&plane.new_dir(), &StartMode::Join(said("--join"), said("--token")));
     let joined = joined.expect("it joins");
     founder.await_voters(2);
     let warning = "2 voting members tolerate the loss of 0";
@@ -481,7 +481,7 @@ fn a_learner_that_lacks_something_is_not_made_a_voter_even_on_request() {
 
     // The others continue without it, and it participates as soon as it can.
     leader.kubectl(&["create", "configmap", "meanwhile"]).ok();
-    let begun = Server::start(&dir, &Begin::Again(Vec::new())).expect("it starts");
+    let begun = Server::start(&dir, &StartMode::Resume(Vec::new())).expect("it starts");
     leader.await_voters(4);
     begun.kubectl(&["get", "configmap", "meanwhile"]).ok();
 }

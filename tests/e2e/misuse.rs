@@ -5,17 +5,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use isopod_tests::clock::Clock;
-use isopod_tests::control_plane::{Begin, ControlPlane, Server};
+use isopod_tests::control_plane::{ControlPlane, Server, StartMode};
 use isopod_tests::eventually;
 
 use super::history::History;
 
-fn again(args: &[&str]) -> Begin {
-    Begin::Again(args.iter().map(|arg| (*arg).to_owned()).collect())
+fn again(args: &[&str]) -> StartMode {
+    StartMode::Resume(args.iter().map(|arg| (*arg).to_owned()).collect())
 }
 
 #[track_caller]
-fn refused(dir: &Path, begin: &Begin) -> String {
+fn refused(dir: &Path, begin: &StartMode) -> String {
     Server::start(dir, begin).map(|server| server.name()).expect_err("it must not start")
 }
 
@@ -24,7 +24,7 @@ fn a_second_server_on_a_folder_is_refused() {
     let plane = ControlPlane::start(1);
     let server = &plane.servers[0];
     let dir = server.data_dir().to_owned();
-    for begin in [again(&[]), Begin::Init, again(&["--force-new-cluster"])] {
+    for begin in [again(&[]), StartMode::Init, again(&["--force-new-cluster"])] {
         let error = refused(&dir, &begin);
         assert!(error.contains("in use by another process"), "{begin:?}: {error}");
         assert!(error.contains(&dir.display().to_string()), "{begin:?}: {error}");
@@ -41,7 +41,7 @@ fn a_member_of_another_cluster_stays_one() {
     stranger.servers[0].kill();
     let dir = stranger.servers[0].data_dir().to_owned();
     // The directory already has a member. It resumes as that member, and never belongs to two clusters.
-    let server = Server::start(&dir, &Begin::Join(api, token)).expect("it goes on");
+    let server = Server::start(&dir, &StartMode::Join(api, token)).expect("it goes on");
     server.kubectl(&["get", "configmap", "theirs"]).ok();
     let words = "--join has no effect: the data directory already belongs to a cluster";
     assert!(server.log().contains(words), "{}", server.log());
@@ -59,7 +59,7 @@ fn a_machine_whose_clock_is_an_hour_off_is_not_let_in() {
     let (api, token, dir) = (plane.servers[0].api(), plane.servers[0].token(), plane.new_dir());
     for seconds in [3600, -3600] {
         clock.set(seconds);
-        let begin = Begin::Join(api.clone(), token.clone());
+        let begin = StartMode::Join(api.clone(), token.clone());
         let error = Server::start_with(&dir, &begin, (name, &library)).map(|server| server.name());
         let error = error.expect_err("it is refused");
         assert!(error.contains("clock"), "{seconds}: {error}");
@@ -72,7 +72,7 @@ fn a_machine_whose_clock_is_an_hour_off_is_not_let_in() {
     }
     assert_eq!(plane.servers[0].members().len(), 1);
     // With the correct time the same token is accepted.
-    let joined = Server::start(&dir, &Begin::Join(api, token)).expect("it joins");
+    let joined = Server::start(&dir, &StartMode::Join(api, token)).expect("it joins");
     plane.servers[0].await_voters(2);
     drop(joined);
 }
@@ -82,7 +82,7 @@ fn a_member_whose_clock_is_an_hour_off_is_told_so_and_comes_back_when_it_is_righ
     let clock = Clock::new();
     let (name, library) = clock.variable();
     let mut plane = ControlPlane::start(2);
-    let begin = Begin::Join(plane.servers[0].api(), plane.servers[0].token());
+    let begin = StartMode::Join(plane.servers[0].api(), plane.servers[0].token());
     let joined = Server::start_with(&plane.new_dir(), &begin, (name, &library));
     plane.servers.push(joined.expect("it joins"));
     plane.servers[0].await_voters(3);

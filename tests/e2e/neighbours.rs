@@ -82,7 +82,7 @@ fn hello_answers_beside_every_attack_of_a_neighbour() {
         });
         assert_hello_answers(&cluster, path);
     }
-    assert!(cluster.lives(), "the process is the one that was started");
+    assert!(cluster.is_running(), "the process is the one that was started");
     let restarts = "jsonpath={.items[*].status.containerStatuses[0].restartCount}";
     assert_eq!(cluster.kubectl(&["get", "pods", "-n", "hello", "-o", restarts]).ok(), "0 0 0");
     assert_eq!(cluster.kubectl(&["get", "pods", "-o", restarts]).ok(), "0", "only its requests fail");
@@ -95,7 +95,7 @@ fn a_client_of_a_service_that_stops_reading_is_closed() {
     cluster.push_guest("unruly");
     // Without root, a node cannot listen on port 80.
     cluster.apply(&PODS.replacen("{port: 80}", "{port: 8080, targetPort: 80}", 1));
-    cluster.await_answer("unruly", "/");
+    cluster.await_response("unruly", "/");
     let address = cluster.field("service/unruly", "{.spec.clusterIP}:8080");
     let mut client =
         eventually("it connects", || TcpStream::connect(&address).map_err(|error| error.to_string()));

@@ -27,7 +27,7 @@ impl Fixture {
         let [_, _, flag, services] = ranges.args() else { panic!("two ranges with their flags") };
         let mut args = vec![flag.clone(), services.clone()];
         args.extend(more.iter().map(|arg| (*arg).to_owned()));
-        Fixture { plane: ControlPlane::found(args), folder, ranges }
+        Fixture { plane: ControlPlane::init(args), folder, ranges }
     }
 
     fn server(&self) -> &Server {
@@ -261,7 +261,7 @@ spec:
     let finished = "{.status.containerStatuses[0].state.terminated.finishedAt}";
     let (plain, system) = (get("pod/plain", finished), get("pod/system", finished));
     assert!(!plain.is_empty() && plain < system, "it ends after the others: {plain:?}, {system:?}");
-    assert!(two.ended());
+    assert!(two.await_exit());
     eventually("all of the sample is on the other node", || {
         let now: Vec<_> = pods_running(server);
         if now.len() == 4 && now.iter().all(|node| node == "n1") { Ok(()) } else { Err(format!("{now:?}")) }
@@ -296,7 +296,7 @@ spec:
     let up = said.path().join("up");
     eventually("the trap is set", || if up.exists() { Ok(()) } else { Err("no file yet".to_owned()) });
     node.terminate();
-    assert!(node.ended());
+    assert!(node.await_exit());
     let last = std::fs::read_to_string(said.path().join("last"));
     assert_eq!(last.expect("it was asked to end, and had the time"), "goodbye\n");
     assert_eq!(docker.docker(&["ps", "--quiet"]).ok(), "", "none runs on");

@@ -97,7 +97,7 @@ spec: {{selector: {{on: {node}}}, ports: [{{port: 80}}]}}
     for node in NODES {
         let name = format!("on-{node}");
         cluster.await_ready(&name);
-        cluster.await_answer(&name, "/log");
+        cluster.await_response(&name, "/log");
         eventually(&format!("the log of {node} can be read"), || {
             let printed = cluster.kubectl(&["logs", &name]).ok();
             if printed.contains("to stdout") { Ok(()) } else { Err(printed) }
@@ -105,7 +105,7 @@ spec: {{selector: {{on: {node}}}, ports: [{{port: 80}}]}}
         let mut nodes_asked = BTreeSet::new();
         let places = places(&cluster);
         for _ in 0..60 {
-            let answer = cluster.await_answer(&name, "/fetch?hello.hello/");
+            let answer = cluster.await_response(&name, "/fetch?hello.hello/");
             let from = places.iter().find(|(pod, _)| answer.contains(pod.as_str()));
             nodes_asked.insert(from.unwrap_or_else(|| panic!("{name} was told {answer}")).1.clone());
         }

@@ -66,7 +66,8 @@ impl Load {
             "--header",
             &format!("Host: {service}.default.localhost"),
         ]);
-        let curl = curl.arg(format!("{}{path}", cluster.fact("ingress"))).stdout(Stdio::null()).spawn();
+        let curl =
+            curl.arg(format!("{}{path}", cluster.banner_field("ingress"))).stdout(Stdio::null()).spawn();
         Load(curl.expect("curl starts"))
     }
 }
@@ -92,7 +93,7 @@ fn kubectl_top_shows_what_is_used_and_an_autoscaler_follows_it() {
     cluster.push_guest("unruly");
     cluster.apply(BUSY);
     cluster.kubectl(&["rollout", "status", "deployment/busy", "--timeout=60s"]).ok();
-    cluster.await_answer("busy", "/count");
+    cluster.await_response("busy", "/count");
     assert_ne!(cluster.curl("busy", "default", "/trap").0, 200);
     let _load = Load::at(&cluster, "busy", "/spin");
     let table = eventually("kubectl top shows the load", || {
@@ -328,7 +329,7 @@ spec: {{terminationGracePeriodSeconds: 0, containers: [{{name: c, image: '{BUSYB
 "
     ));
     cluster.await_ready("worker");
-    cluster.await_answer("taker", "/fetch?giver/large?100000");
+    cluster.await_response("taker", "/fetch?giver/large?100000");
     let wget = ["exec", "worker", "--", "wget", "-q", "-O", "/dev/null", "http://giver/large?100000"];
     eventually("the worker is answered", || match cluster.kubectl(&wget) {
         answer if answer.success => Ok(()),

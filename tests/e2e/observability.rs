@@ -106,7 +106,7 @@ fn a_request_is_counted_logged_and_traced_across_guests_and_nodes() {
     let cluster = Cluster::with(Options { args, env, ..Options::default() });
     let node = deploy(&cluster);
     let get = |path: &str, header: &str| {
-        let url = format!("{}{path}", cluster.fact("httpListen"));
+        let url = format!("{}{path}", cluster.banner_field("httpListen"));
         let args =
             ["-sS", "-m", "30", "-H", "Host: shop.example", "-A", "a \"quoted\" agent", "-H", header, &url];
         run(Command::new("curl").args(args), "").stdout

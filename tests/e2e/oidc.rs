@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
 
 use isopod_tests::command::{Running, python};
-use isopod_tests::control_plane::{Begin, ControlPlane, Server};
+use isopod_tests::control_plane::{ControlPlane, Server, StartMode};
 use isopod_tests::eventually;
 use isopod_tests::lan::succeeded;
 
@@ -32,14 +32,14 @@ fn id_tokens_name_users_and_groups_through_key_changes_and_outages() {
         log.display()
     );
     let split = |flags: &str| flags.split(' ').map(str::to_owned).collect();
-    let insecure = Begin::Found(split(&flags.replace("https://", "http://")));
+    let insecure = StartMode::InitWith(split(&flags.replace("https://", "http://")));
     assert!(
         Server::start(&directory.path().join("refused"), &insecure)
             .err()
             .unwrap()
             .contains("not an https URL")
     );
-    let plane = ControlPlane::found(split(&flags));
+    let plane = ControlPlane::init(split(&flags));
     let server = &plane.servers[0];
     server.kubectl(&["create", "rolebinding", "dev", "--clusterrole=view", "--group=id:dev"]).ok();
     let (url, ca) = (format!("https://{}", server.api()), server.data_dir().join("pki/ca.crt"));

@@ -211,7 +211,7 @@ fn who_applies_what_another_owns_is_told_whose_it_is() {
     let cluster = Cluster::start();
     let runtime = Runtime::new().expect("a runtime can be made");
     runtime.block_on(async {
-        let client = client(cluster.fact("kubeconfig").as_ref()).await;
+        let client = client(cluster.banner_field("kubeconfig").as_ref()).await;
         let maps = Api::<ConfigMap>::default_namespaced(client);
         let map = |value: &str| ConfigMap {
             metadata: named("shared"),

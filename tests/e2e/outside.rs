@@ -52,9 +52,9 @@ fn a_pod_reaches_the_hosts_that_its_annotation_names() {
     let at = host();
     apply_asker(&cluster, "granted", &format!("isopod.dev/egress: '{at}'"));
     apply_asker(&cluster, "plain", "");
-    let answer = cluster.await_answer("granted", &format!("/fetch?{at}/"));
+    let answer = cluster.await_response("granted", &format!("/fetch?{at}/"));
     assert!(answer.contains("outside"), "{answer}");
-    let answer = cluster.await_answer("plain", &format!("/fetch?{at}/"));
+    let answer = cluster.await_response("plain", &format!("/fetch?{at}/"));
     assert!(answer.contains("HttpRequestDenied"), "{answer}");
     cluster.await_event(
         "plain",
@@ -73,9 +73,9 @@ fn a_name_leads_to_the_machines_localhost_where_a_rule_names_it() {
     let at = format!("host.isopod.internal:{port}");
     apply_asker(&cluster, "granted", &format!("isopod.dev/egress: '{at}'"));
     apply_asker(&cluster, "wildcard", "isopod.dev/egress: '*'");
-    let answer = cluster.await_answer("granted", &format!("/fetch?{at}/"));
+    let answer = cluster.await_response("granted", &format!("/fetch?{at}/"));
     assert!(answer.contains("outside"), "{answer}");
-    let answer = cluster.await_answer("wildcard", &format!("/fetch?{at}/"));
+    let answer = cluster.await_response("wildcard", &format!("/fetch?{at}/"));
     assert!(answer.contains("HttpRequestDenied"), "{answer}");
     eventually("the log names the annotation", || {
         let log = cluster.kubectl(&["logs", "wildcard"]).ok();
@@ -116,7 +116,7 @@ fn every_pod_reaches_what_its_node_lets_all_reach() {
     let cluster = Cluster::with(Options { args, ..Options::default() });
     cluster.push_guest("unruly");
     apply_asker(&cluster, "plain", "");
-    let answer = cluster.await_answer("plain", &format!("/fetch?{at}/"));
+    let answer = cluster.await_response("plain", &format!("/fetch?{at}/"));
     assert!(answer.contains("outside"), "{answer}");
 }
 

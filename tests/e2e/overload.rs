@@ -80,7 +80,7 @@ async fn quiet(api: Api<ConfigMap>) {
 #[test]
 fn a_flood_is_turned_away_while_others_work_watch_and_ask_for_health() {
     let limits = ["--max-requests-inflight=20", "--max-mutating-requests-inflight=20"];
-    let plane = ControlPlane::found(limits.map(str::to_owned).into());
+    let plane = ControlPlane::init(limits.map(str::to_owned).into());
     let server = &plane.servers[0];
     let users = ["--clusterrole=cluster-admin", "--user=flood", "--user=quiet"];
     server.kubectl(&[&["create", "clusterrolebinding", "users"][..], &users].concat()).ok();

@@ -7,7 +7,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::Command;
 
-use isopod_tests::control_plane::{Begin, Server};
+use isopod_tests::control_plane::{Server, StartMode};
 use isopod_tests::disk::SmallDisk;
 use isopod_tests::dockerd::{BUSYBOX, Dockerd};
 use isopod_tests::node::{Node, token};
@@ -130,7 +130,7 @@ fn a_node_short_of_memory_counts_volumes_in_memory() {
 fn a_node_short_of_disk_space_ends_the_pod_that_took_it() {
     let disk = SmallDisk::mount("400m");
     let cluster = Cluster::with(Options {
-        data_dir: Some(disk.folder().join("data")),
+        data_dir: Some(disk.path().join("data")),
         args: vec![
             "--eviction-hard=nodefs.available<300Mi".to_owned(),
             "--eviction-pressure-transition-period=2s".to_owned(),
@@ -175,7 +175,7 @@ fn a_node_short_of_disk_space_ends_the_pod_that_took_it() {
 fn a_node_short_of_disk_space_ends_the_pod_whose_claim_grows() {
     let disk = SmallDisk::mount("400m");
     let cluster = Cluster::with(Options {
-        data_dir: Some(disk.folder().join("data")),
+        data_dir: Some(disk.path().join("data")),
         args: vec!["--eviction-hard=nodefs.available<250Mi".to_owned()],
         ..Options::default()
     });
@@ -207,7 +207,7 @@ fn a_node_short_of_disk_space_ends_the_pod_whose_claim_grows() {
 fn unused_images_and_code_go_before_disk_pressure_and_those_of_pods_stay() {
     let disk = SmallDisk::mount("400m");
     let cluster = Cluster::with(Options {
-        data_dir: Some(disk.folder().join("data")),
+        data_dir: Some(disk.path().join("data")),
         args: vec!["--eviction-hard=nodefs.available<200Mi".to_owned()],
         ..Options::default()
     });
@@ -228,7 +228,7 @@ fn unused_images_and_code_go_before_disk_pressure_and_those_of_pods_stay() {
     cluster.kubectl(&["delete", "pod", "former"]).ok();
     assert_eq!((needed.len(), find(&[]).len()), (4, 6), "a module and its code for each image");
     find(&["-exec", "touch", "-d", "1 hour ago", "{}", "+"]);
-    fs::write(disk.folder().join("ballast"), vec![1; 120 << 20]).expect("there is space for it");
+    fs::write(disk.path().join("ballast"), vec![1; 120 << 20]).expect("there is space for it");
     eventually("only the former pod's files are gone", || match find(&[]) {
         found if found == needed => Ok(()),
         found => Err(format!("{found:?}")),
@@ -242,7 +242,7 @@ fn what_a_docker_container_wrote_counts_after_its_end_and_goes_with_its_evicted_
     let docker = Dockerd::start();
     let disk = SmallDisk::mount("400m");
     let cluster = Cluster::with(Options {
-        data_dir: Some(disk.folder().join("data")),
+        data_dir: Some(disk.path().join("data")),
         args: vec![
             "--eviction-hard=nodefs.available<300Mi".to_owned(),
             format!("--docker={}", docker.socket().display()),
@@ -259,7 +259,7 @@ fn what_a_docker_container_wrote_counts_after_its_end_and_goes_with_its_evicted_
         eventually("it has written", || if log(pod) == "said\n" { Ok(()) } else { Err(log(pod)) });
     }
     // No eviction frees this space, so both pods are evicted.
-    fs::write(disk.folder().join("ballast"), vec![1; 180 << 20]).expect("there is space for it");
+    fs::write(disk.path().join("ballast"), vec![1; 180 << 20]).expect("there is space for it");
     cluster.await_field("pod/small", "{.status.phase} {.status.reason}", "Failed Evicted");
     assert_eq!(cluster.field("pod/large", "{.status.reason}"), "Evicted", "it went first");
     eventually("their containers are gone", || match containers(&docker) {
@@ -275,16 +275,16 @@ fn a_node_with_a_full_disk_says_so_and_needs_room_for_the_artifact_only() {
     let (disk, folder) = (SmallDisk::mount("64m"), tempfile::tempdir().expect("a temporary folder"));
     let ranges = Ranges::claim();
     let [_, pods, _, services] = ranges.args() else { panic!("two ranges with their flags") };
-    let begin = Begin::Found(vec!["--service-cidr".into(), services.clone()]);
+    let begin = StartMode::InitWith(vec!["--service-cidr".into(), services.clone()]);
     let server = Server::start(&folder.path().join("server"), &begin).expect("it starts");
     let (api, token) = (server.api(), token(&server, "node"));
     let joining = ["--server", &api, "--token", &token, "--name", "n1", "--pod-cidr", pods];
     // Only memory has a threshold; otherwise the node would admit no pods.
-    let data_dir = disk.folder().join("node");
+    let data_dir = disk.path().join("node");
     let _node = Node::start(&data_dir, &[&joining[..], &["--eviction-hard=memory.available<1Mi"]].concat());
     let hello = concat!(env!("CARGO_MANIFEST_DIR"), "/../samples/hello/hello.wasm");
     server.isopod(&["push", hello, "registry.local/hello:v1"]).ok();
-    let mut ballast = fs::File::create(disk.folder().join("ballast")).expect("there is space for it");
+    let mut ballast = fs::File::create(disk.path().join("ballast")).expect("there is space for it");
     while ballast.write_all(&[0; 4096]).is_ok() {}
 
     let pod = "apiVersion: v1\nkind: Pod\nmetadata: {name: late}\nspec: {automountServiceAccountToken: false, containers: [{name: c, image: 'registry.local/hello:v1'}]}";

@@ -65,7 +65,7 @@ fn a_readiness_probe_decides_whether_a_pod_gets_requests() {
     ask_pod(&cluster, "gate", "/write?/state/ready");
     cluster.await_ready("gate");
     cluster.await_field("endpoints/gate", ENDPOINTS, "gate");
-    assert_eq!(cluster.await_answer("gate", "/"), "calm\n");
+    assert_eq!(cluster.await_response("gate", "/"), "calm\n");
 
     ask_pod(&cluster, "gate", "/remove?/state/ready");
     cluster.await_field("pod/gate", READY, "False");
@@ -107,7 +107,7 @@ spec: {selector: {app: gated}, ports: [{port: 80}]}
         cluster.await_field("pod/gated", READY, status);
         cluster.await_field("endpoints/gated", ENDPOINTS, endpoints);
     }
-    cluster.await_answer("gated", "/");
+    cluster.await_response("gated", "/");
 }
 
 #[test]
@@ -298,7 +298,7 @@ fn a_request_beyond_the_memory_limit_fails_alone_and_is_told() {
     let cluster = Cluster::start();
     serve(&cluster, "hungry", "any", "    resources: {limits: {memory: 16Mi}}");
     cluster.await_ready("hungry");
-    cluster.await_answer("hungry", "/");
+    cluster.await_response("hungry", "/");
     assert_eq!(cluster.curl("hungry", "default", "/hog").0, 500);
     assert_eq!(cluster.curl("hungry", "default", "/").0, 200);
     cluster.await_event(

@@ -76,7 +76,7 @@ subjects: [{kind: ServiceAccount, name: default, namespace: default}]
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--insecure", "--max-time", "30", "--oauth2-bearer", token.trim()]);
         curl.args(["-H", "X-Remote-User: eve", "-H", "X-Own: kept"]).args(args);
-        run(curl.arg(format!("{}{IN_DEFAULT}/{path}", cluster.fact("api"))), "").ok()
+        run(curl.arg(format!("{}{IN_DEFAULT}/{path}", cluster.banner_field("api"))), "").ok()
     };
     let told = ask(&[], "pods/unruly/proxy/request").to_lowercase();
     assert!(told.contains("x-own: kept"), "{told}");

@@ -12,7 +12,7 @@ use super::docker;
 #[track_caller]
 fn script(cluster: &Cluster, name: &str) {
     let mut command = Command::new(python());
-    command.env("KUBECONFIG", cluster.fact("kubeconfig")).env("PYTHONDONTWRITEBYTECODE", "1");
+    command.env("KUBECONFIG", cluster.banner_field("kubeconfig")).env("PYTHONDONTWRITEBYTECODE", "1");
     command.arg(format!("{}/python/{name}.py", env!("CARGO_MANIFEST_DIR")));
     run(&mut command, "").ok();
 }
@@ -48,6 +48,6 @@ fn commands_run_in_containers_and_ports_answer_over_web_sockets() {
     let cluster = docker::cluster(&daemon);
     docker::run_script(&cluster, "web", docker::SERVE, "    ports: [{containerPort: 8080}]", "");
     cluster.await_ready("web");
-    cluster.await_answer("web", "/name");
+    cluster.await_response("web", "/name");
     script(&cluster, "exec");
 }

@@ -88,7 +88,7 @@ fn with_token(cluster: &Cluster, token: &str, args: &[&str]) -> Result<String, S
     let authority = cluster.data_dir().join("pki/ca.crt");
     let authority = authority.to_str().expect("a plain path");
     let mut command = cluster.kubectl_command();
-    command.env("KUBECONFIG", "/dev/null").args(["--server", &cluster.fact("api")]);
+    command.env("KUBECONFIG", "/dev/null").args(["--server", &cluster.banner_field("api")]);
     command.args(["--certificate-authority", authority, "--token", token]).args(args);
     let outcome = isopod_tests::run(&mut command, "");
     if outcome.success { Ok(outcome.stdout) } else { Err(outcome.stderr) }
@@ -146,16 +146,16 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80}}]}}
 "
         ));
         cluster.await_ready(name);
-        cluster.await_answer(name, "/");
+        cluster.await_response(name, "/");
     }
-    assert_eq!(cluster.await_answer("open", &format!("/list?{FOLDER}")), "ca.crt namespace token\n");
-    assert_eq!(cluster.await_answer("open", &format!("/read?{FOLDER}/namespace")), "default");
+    assert_eq!(cluster.await_response("open", &format!("/list?{FOLDER}")), "ca.crt namespace token\n");
+    assert_eq!(cluster.await_response("open", &format!("/read?{FOLDER}/namespace")), "default");
     let authority =
         std::fs::read_to_string(cluster.data_dir().join("pki/ca.crt")).expect("the authority's file");
-    assert_eq!(cluster.await_answer("open", &format!("/read?{FOLDER}/ca.crt")), authority);
+    assert_eq!(cluster.await_response("open", &format!("/read?{FOLDER}/ca.crt")), authority);
     assert_ne!(cluster.curl("closed", "default", &format!("/list?{FOLDER}")).0, 200);
 
-    let token = cluster.await_answer("open", &format!("/read?{FOLDER}/token"));
+    let token = cluster.await_response("open", &format!("/read?{FOLDER}/token"));
     let whoami = with_token(&cluster, token.trim(), &["auth", "whoami"]).expect("answered");
     assert_has(&whoami, &["system:serviceaccount:default:robot", "pod-name", "open"]);
     cluster.kubectl(&["delete", "pod", "open", "--timeout=60s"]).ok();

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use isopod_tests::cluster::without_rights;
+use isopod_tests::cluster::as_nobody;
 use isopod_tests::command::{Outcome, is_root, isopod, run};
 use isopod_tests::{Cluster, eventually};
 
@@ -70,7 +70,7 @@ fn a_privileged_port_is_named_with_the_remedy() {
     ] {
         let mut command = dev_at(&data_dir, listen, ingress);
         if is_root() {
-            command = without_rights(&command, &data_dir);
+            command = as_nobody(&command, &data_dir);
         }
         let error = run(&mut command, "").err();
         let way_out = format!("try: use a port above 1023, such as {option} 127.0.0.1:0");
@@ -142,7 +142,7 @@ fn a_damaged_log_names_file_and_offset_and_nothing_is_lost() {
 #[ignore = "needs root"]
 fn the_apis_own_service_leads_to_it_after_a_restart_on_another_port() {
     let mut cluster = Cluster::start();
-    let port = |cluster: &Cluster| cluster.fact("api").rsplit(':').next().expect("a port").to_owned();
+    let port = |cluster: &Cluster| cluster.banner_field("api").rsplit(':').next().expect("a port").to_owned();
     let target = "{.spec.ports[0].targetPort}";
     cluster.await_field("service/kubernetes", target, &port(&cluster));
     // The kernel chooses another port.

@@ -77,7 +77,7 @@ fn an_artifact_pushed_by_another_tool_runs() {
         let mut fields = headers.lines().filter_map(|line| line.split_once(": "));
         let location = fields.find(|(name, _)| name.eq_ignore_ascii_case("location"));
         let (_, location) = location.unwrap_or_else(|| panic!("no location in {headers}"));
-        let path = location.trim().strip_prefix(&cluster.fact("api")).unwrap_or(location.trim());
+        let path = location.trim().strip_prefix(&cluster.banner_field("api")).unwrap_or(location.trim());
         format!("{path}{}digest=", if path.contains('?') { '&' } else { '?' })
     };
     let tool = guest("tool");

@@ -172,7 +172,7 @@ fn a_kill_during_a_prune_loses_no_image() {
             .ok();
     }
     let mut prune = Command::new(isopod());
-    prune.env("KUBECONFIG", cluster.fact("kubeconfig")).args(["image", "prune"]);
+    prune.env("KUBECONFIG", cluster.banner_field("kubeconfig")).args(["image", "prune"]);
     std::thread::scope(|scope| {
         let pruning = scope.spawn(|| run(&mut prune, ""));
         let log = cluster.data_dir().join("store");
@@ -207,7 +207,7 @@ fn pushes_leave_the_store_its_disk_space() {
     let (disk, directory) = (SmallDisk::mount("100m"), tempfile::tempdir().unwrap());
     let args = ["--eviction-hard", "nodefs.available<1Mi"].map(str::to_owned).to_vec();
     let cluster =
-        Cluster::with(Options { data_dir: Some(disk.folder().join("data")), args, ..Options::default() });
+        Cluster::with(Options { data_dir: Some(disk.path().join("data")), args, ..Options::default() });
     let push = |seed| cluster.isopod(&["push", &variant(directory.path(), seed, 6 << 20), "app:v1"]);
     let refused = (0..20).map(push).find(|pushed| !pushed.success).expect("the disk fills up").err();
     assert!(refused.contains("reserved for the cluster's store"), "{refused}");
@@ -230,7 +230,7 @@ fn pushes_leave_the_store_its_disk_space() {
 fn registry_clients_log_in_with_a_token() {
     Hosts::new([1]).within(1, || {
         let (cluster, docker, home) = (Cluster::start(), Dockerd::start(), tempfile::tempdir().unwrap());
-        let (token, host) = (Tenant::create(&cluster, "a").token, cluster.fact("api").replace("https://", ""));
+        let (token, host) = (Tenant::create(&cluster, "a").token, cluster.banner_field("api").replace("https://", ""));
         let authority = cluster.kubectl(&["get", "configmap", "kube-root-ca.crt", "-o", "jsonpath={.data.ca\\.crt}"]).ok();
         fs::write(home.path().join("ca.crt"), authority).unwrap();
         let tools = PathBuf::from(std::env::var_os("ISOPOD_TEST_TOOLS").unwrap_or_default()).join("registry/bin");

@@ -52,7 +52,7 @@ fn a_component_is_resized_in_place_and_bound_by_its_pods_limit() {
     let patch = r#"{"spec": {"resources": {"limits": {"memory": "64Mi"}}}}"#;
     cluster.kubectl(&["patch", "pod", "whole", "--subresource=resize", "-p", patch]).ok();
     for name in ["own", "whole"] {
-        cluster.await_answer(name, "/");
+        cluster.await_response(name, "/");
         assert_eq!(cluster.field(&format!("pod/{name}"), RESTARTS), "0");
     }
     resize(&cluster, "restarted", r#"{"limits": {"memory": "64Mi"}}"#);

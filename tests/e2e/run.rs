@@ -15,7 +15,7 @@ const EXITS: &str = r#"(module (func (export "_start")))"#;
 
 pub(crate) fn command(cluster: &Cluster, args: &[&str]) -> Command {
     let mut command = Command::new(isopod());
-    command.env("KUBECONFIG", cluster.fact("kubeconfig")).args(args);
+    command.env("KUBECONFIG", cluster.banner_field("kubeconfig")).args(args);
     command
 }
 

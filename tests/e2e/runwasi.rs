@@ -76,8 +76,8 @@ fn an_image_keeps_its_layers_files_environment_and_ports() {
     };
     start("web", "app", &[]);
     cluster.kubectl(&["expose", "pod", "web", "--port=80", "--target-port=8080"]).ok();
-    assert_eq!(cluster.await_answer("web", "/?file=/text"), "new\n");
-    assert_eq!(cluster.await_answer("web", "/?env=FROM"), "image");
+    assert_eq!(cluster.await_response("web", "/?file=/text"), "new\n");
+    assert_eq!(cluster.await_response("web", "/?env=FROM"), "image");
     assert!(cluster.curl("web", "default", "/?file=/deleted").1.contains("NotFound"));
     assert!(cluster.curl("web", "default", "/?write=/text").1.contains("PermissionDenied"));
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use isopod_tests::command::{Running, isopod};
-use isopod_tests::control_plane::{Begin, ControlPlane, Server};
+use isopod_tests::control_plane::{ControlPlane, Server, StartMode};
 use isopod_tests::node::{Node, await_ready, token};
 use isopod_tests::{Ranges, eventually, run};
 
@@ -19,8 +19,8 @@ fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-fn with(line: &str) -> Begin {
-    Begin::Again(line.split_whitespace().map(str::to_owned).collect())
+fn with(line: &str) -> StartMode {
+    StartMode::Resume(line.split_whitespace().map(str::to_owned).collect())
 }
 
 #[track_caller]
@@ -81,7 +81,7 @@ fn a_copy_of_a_running_member_is_refused() {
 #[test]
 fn a_second_process_with_a_nodes_identity_is_refused() {
     let (ranges, directory) = (Ranges::claim(), tempfile::tempdir().unwrap());
-    let plane = ControlPlane::found(ranges.args().to_vec());
+    let plane = ControlPlane::init(ranges.args().to_vec());
     let (server, [own, other]) = (&plane.servers[0], ["own", "copy"].map(|name| directory.path().join(name)));
     let (api, token) = (server.api(), token(server, "node"));
     let _node = Node::start(&own, &["--server", &api, "--token", &token, "--name", "n1"]);
@@ -103,7 +103,7 @@ fn a_second_process_with_a_nodes_identity_is_refused() {
 fn a_join_whose_node_would_fail_changes_nothing_and_a_failing_node_leaves_its_member_up() {
     let ranges = Ranges::claim();
     let flags = format!("{} {NODE} --node-name=n1", ranges.args().join(" "));
-    let mut plane = ControlPlane::found(flags.split(' ').map(str::to_owned).collect());
+    let mut plane = ControlPlane::init(flags.split(' ').map(str::to_owned).collect());
     let (taken, directory) = (TcpListener::bind("127.0.0.1:0").unwrap(), plane.new_dir());
     let (port, token) = (taken.local_addr().unwrap(), plane.servers[0].token());
     let join = format!("--join {} --token {token}", plane.servers[0].api());

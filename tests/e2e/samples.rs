@@ -67,7 +67,7 @@ fn components_in_python_and_javascript_are_built_and_serve() {
     let ask = |order: &str| {
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--max-time", "30", "--header", "Host: json.json.localhost", "--data", order]);
-        run(curl.arg(cluster.fact("ingress")), "").ok()
+        run(curl.arg(cluster.banner_field("ingress")), "").ok()
     };
     assert_eq!(ask(order), "{\"items\":2,\"total\":10}\n");
     assert!(ask("nothing").starts_with("{\"error\":\"not an order: "));

@@ -122,7 +122,7 @@ fn an_autoscaler_follows_requests_per_second_and_in_flight() {
     push_greeter(&cluster);
     cluster.apply(&application("back", &json!({}), greeter(None)));
     cluster.apply(&application("front", &json!({}), greeter(Some("back:8080"))));
-    cluster.await_answer("front", "/");
+    cluster.await_response("front", "/");
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _stop = Stop(&is_done);

@@ -9,7 +9,7 @@ use isopod_tests::command::run;
 fn without_an_identity_only_health_and_version_answer() {
     let cluster = Cluster::start();
     let ask = |path: &str| {
-        let url = format!("{}{path}", cluster.fact("api"));
+        let url = format!("{}{path}", cluster.banner_field("api"));
         let curl = ["--silent", "--insecure", "--max-time", "30", "--write-out", "\n%{http_code}", &url];
         run(Command::new("curl").args(curl), "").ok()
     };
@@ -44,7 +44,13 @@ fn the_identity_of_another_cluster_opens_nothing() {
     assert_eq!(at_home, "200");
     let ask = |identity: &[&str]| {
         let curl = ["--silent", "--insecure", "--max-time", "30", "--write-out", "\n%{http_code}"];
-        run(Command::new("curl").args(curl).args(identity).arg(format!("{}{secrets}", ours.fact("api"))), "")
+        run(
+            Command::new("curl")
+                .args(curl)
+                .args(identity)
+                .arg(format!("{}{secrets}", ours.banner_field("api"))),
+            "",
+        )
     };
     let refused = ask(&["--cert", &theirs.identity_file().display().to_string()]);
     let is_refused = !refused.success || refused.stdout.ends_with("\n401");
@@ -58,7 +64,7 @@ fn the_identity_of_another_cluster_opens_nothing() {
 fn the_kubeconfig_and_the_files_of_pods_are_readable_by_their_owner_only() {
     use std::os::unix::fs::PermissionsExt as _;
     let cluster = Cluster::start();
-    let mode = std::fs::metadata(cluster.fact("kubeconfig")).expect("it exists").permissions().mode();
+    let mode = std::fs::metadata(cluster.banner_field("kubeconfig")).expect("it exists").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let of_node = ["claims", "images", "logs", "volumes"].map(|name| format!("nodes/isopod/{name}"));
     for name in of_node.iter().map(String::as_str).chain(["registry", "store"]) {

@@ -102,7 +102,7 @@ fn people_and_machines_get_credentials() {
         encoded => Ok(run(Command::new("base64").arg("-d"), &encoded).ok()),
     });
     let server =
-        format!("--kubeconfig=/dev/null --server={} --insecure-skip-tls-verify", cluster.fact("api"));
+        format!("--kubeconfig=/dev/null --server={} --insecure-skip-tls-verify", cluster.banner_field("api"));
     let whoami = format!("auth whoami {server} --token={token}");
     check(
         &cluster,

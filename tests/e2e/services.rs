@@ -185,9 +185,9 @@ fn the_world_outside_is_closed_to_components() {
 fn trailers_of_a_component_reach_a_client() {
     let cluster = Cluster::start();
     super::kubectl::deploy_unruly(&cluster);
-    cluster.await_answer("unruly", "/");
+    cluster.await_response("unruly", "/");
     // Over HTTP/2, as gRPC does. curl prints trailers together with the headers.
-    let url = format!("{}/trailers", cluster.fact("ingress"));
+    let url = format!("{}/trailers", cluster.banner_field("ingress"));
     let mut curl = Command::new("curl");
     curl.args(["--http2-prior-knowledge", "--silent", "--max-time", "30", "--dump-header", "-"]);
     curl.args(["--header", "Host: unruly.default.localhost", "--header", "TE: trailers"]);
@@ -206,7 +206,7 @@ fn a_service_without_a_selector_leads_where_its_endpoints_say() {
         "---\n{{apiVersion: v1, kind: Service, metadata: {{name: by-hand}}, spec: {{ports: [{{port: 80}}]}}}}\n---
 {{apiVersion: v1, kind: Endpoints, metadata: {{name: by-hand}}, subsets: [{{addresses: [{{ip: {ip}}}], ports: [{{port: {port}}}]}}]}}"
     ));
-    cluster.await_answer("by-hand", "/");
+    cluster.await_response("by-hand", "/");
 }
 
 #[test]

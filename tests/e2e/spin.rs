@@ -164,9 +164,9 @@ fn spinkube_manifests_run_and_unsupported_applications_are_refused() {
           readinessProbe: {httpGet: {path: /.well-known/spin/health, port: 80}}}]}}",
     );
     cluster.kubectl(&["expose", "pod", "shop", "--port=80"]).ok();
-    assert_eq!(cluster.await_answer("shop", "/front?variable=message"), "hello, kube");
+    assert_eq!(cluster.await_response("shop", "/front?variable=message"), "hello, kube");
     cluster.kill_and_restart();
-    assert_eq!(cluster.await_answer("shop", "/front?file=/site/deep/a.txt"), "site/deep/a.txt");
+    assert_eq!(cluster.await_response("shop", "/front?file=/site/deep/a.txt"), "site/deep/a.txt");
 
     let manifest = directory.path().join("spin.toml");
     for (text, expected) in [

@@ -117,7 +117,7 @@ fn the_rust_template_serves_and_follows_the_tutorial() {
     let versions = [code.to_owned(), code.replace("{body}", "Note: {body}")];
     let sessions: Vec<&str> = blocks("console\n").skip(1).collect();
     assert_eq!(sessions.len(), versions.len());
-    let port = cluster.fact("ingress").rsplit(':').next().unwrap().to_owned();
+    let port = cluster.banner_field("ingress").rsplit(':').next().unwrap().to_owned();
     for (code, session) in versions.iter().zip(sessions) {
         fs::write(project.join("src/lib.rs"), code).unwrap();
         deploy(&cluster, &project, &[]);

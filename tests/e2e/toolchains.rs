@@ -68,7 +68,7 @@ fn services_in_go_javascript_and_python_call_another_service() {
         ])
         .ok();
     cluster.kubectl(&["run", "back", "--image=registry.local/greeter:v1", "--port=80", "--expose"]).ok();
-    cluster.await_answer("back", "/");
+    cluster.await_response("back", "/");
     // More than one read and one write.
     let path = format!("/{}", "x".repeat(5000));
     for sample in samples {
@@ -81,7 +81,7 @@ fn services_in_go_javascript_and_python_call_another_service() {
         };
         front(sample, "--env=BACKEND=back");
         assert_eq!(
-            cluster.await_answer(sample, &path),
+            cluster.await_response(sample, &path),
             format!("front says: good day from somebody for {path}\n")
         );
         let broken = format!("{sample}-broken");
@@ -105,7 +105,7 @@ fn a_node_with_39_address_bits_runs_every_kind_of_guest() {
         cluster
             .kubectl(&["run", guest, &format!("--image=registry.local/{guest}:v1"), "--port=80", "--expose"])
             .ok();
-        cluster.await_answer(guest, "/count");
+        cluster.await_response(guest, "/count");
     }
     let throws = r#"(module (tag) (func (export "_start") (block (try_table (catch 0 0) (throw 0)))))"#;
     std::fs::write(directory.path().join("throws.wasm"), wat::parse_str(throws).expect("valid"))

@@ -14,7 +14,7 @@ use isopod_tests::command::{Running, isopod, python};
 use isopod_tests::control_plane::{ControlPlane, Server};
 use isopod_tests::lan::succeeded;
 use isopod_tests::node::{await_ready, token};
-use isopod_tests::wait::PATIENCE;
+use isopod_tests::wait::WAIT_TIMEOUT;
 use isopod_tests::{Ranges, eventually, run};
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ fn recorded_version(server: &Server) -> Value {
 
 #[test]
 fn the_cluster_version_waits_for_every_member_and_then_keeps_earlier_releases_out() {
-    let mut plane = ControlPlane::found(vec!["--max-cluster-version".into(), "1".into()]);
+    let mut plane = ControlPlane::init(vec!["--max-cluster-version".into(), "1".into()]);
     plane.grow();
     plane.grow();
     let report = eventually("the cluster is healthy", || succeeded(plane.servers[1].isopod(&["doctor"])));
@@ -99,7 +99,7 @@ pub(crate) fn push_hello(server: &Server) {
 fn get(address: &str) -> Result<(), String> {
     let exchange = || {
         let (mut stream, mut response) = (TcpStream::connect(address)?, String::new());
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         stream.write_all(b"GET / HTTP/1.1\r\nHost: hello\r\nConnection: close\r\n\r\n")?;
         stream.read_to_string(&mut response).map(|_| response)
     };
@@ -151,7 +151,7 @@ fn await_lines(path: &Path, text: &str, count: usize) -> String {
 #[test]
 fn a_member_with_a_node_restarts_in_place_without_refusing_a_connection() {
     let ranges = Ranges::claim();
-    let mut plane = ControlPlane::found(ranges.args().to_vec());
+    let mut plane = ControlPlane::init(ranges.args().to_vec());
     let server = &mut plane.servers[0];
     assert_eq!(recorded_version(server), 2);
     // Now with fixed ports.
@@ -169,7 +169,7 @@ fn a_member_with_a_node_restarts_in_place_without_refusing_a_connection() {
 #[test]
 fn a_node_runs_as_a_service_from_a_configuration_file() {
     let (ranges, directory) = (Ranges::claim(), tempfile::tempdir().unwrap());
-    let mut plane = ControlPlane::found(ranges.args().to_vec());
+    let mut plane = ControlPlane::init(ranges.args().to_vec());
     let [config, log, notifications] =
         ["node.toml", "log", "notifications"].map(|name| directory.path().join(name));
     let server = &plane.servers[0];

@@ -38,7 +38,7 @@ fn start(cluster: &Cluster, name: &str, mounts: &str, volumes: &str) {
     cluster.push_guest("unruly");
     serve_files(cluster, name, mounts, volumes);
     cluster.await_ready(name);
-    cluster.await_answer(name, "/");
+    cluster.await_response(name, "/");
 }
 
 #[test]
@@ -71,9 +71,9 @@ spec: {selector: {app: pair}, ports: [{port: 80, targetPort: 82}]}
 ",
     );
     cluster.await_ready("pair");
-    assert_eq!(cluster.await_answer("left", "/list?/left"), "first\n");
-    assert_eq!(cluster.await_answer("left", "/write?/left/second"), "done\n");
-    assert_eq!(cluster.await_answer("right", "/read?/right/second"), "written\n");
+    assert_eq!(cluster.await_response("left", "/list?/left"), "first\n");
+    assert_eq!(cluster.await_response("left", "/write?/left/second"), "done\n");
+    assert_eq!(cluster.await_response("right", "/read?/right/second"), "written\n");
     // No other part of the host's file system is visible.
     assert_eq!(cluster.curl("right", "default", "/list?/").0, 503);
 
@@ -105,16 +105,16 @@ fn a_volume_holds_the_files_of_an_image() {
         "[{name: image, mountPath: /all}, {name: image, mountPath: /part, subPath: models}]",
         &format!("[{{name: image, image: {{reference: '{image}'}}}}]"),
     );
-    assert_eq!(cluster.await_answer("reader", "/read?/all/models/small"), "weights\n");
-    assert_eq!(cluster.await_answer("reader", "/list?/part"), "small\n");
+    assert_eq!(cluster.await_response("reader", "/read?/all/models/small"), "weights\n");
+    assert_eq!(cluster.await_response("reader", "/list?/part"), "small\n");
     assert_eq!(cluster.curl("reader", "default", "/write?/all/new").0, 503);
 
     // Another pod on the node gets the same files without a request to the registry.
-    let asked = registry.asked().len();
+    let requests = registry.requests().len();
     let mounts = "[{name: image, mountPath: /all}]";
     start(&cluster, "second", mounts, &format!("[{{name: image, image: {{reference: '{image}'}}}}]"));
-    assert_eq!(cluster.await_answer("second", "/list?/all"), "models\n");
-    assert_eq!(registry.asked().len(), asked);
+    assert_eq!(cluster.await_response("second", "/list?/all"), "models\n");
+    assert_eq!(registry.requests().len(), requests);
 
     let absent = registry.image("none");
     serve_files(&cluster, "waits", mounts, &format!("[{{name: image, image: {{reference: '{absent}'}}}}]"));
@@ -156,12 +156,12 @@ fn config_maps_secrets_and_the_pod_itself_are_files() {
         ("/read?/info/memory", "67108864"),
         ("/list?/all", "colour password size\n"),
     ] {
-        assert_eq!(cluster.await_answer("files", path), content, "{path}");
+        assert_eq!(cluster.await_response("files", path), content, "{path}");
     }
     // Read-only, regardless of the mount's setting.
     let (status, body) = cluster.curl("files", "default", "/write?/cfg/colour");
     assert_eq!((status, body.trim()), (503, "PermissionDenied"));
-    assert_eq!(cluster.await_answer("files", "/read?/cfg/colour"), "green");
+    assert_eq!(cluster.await_response("files", "/read?/cfg/colour"), "green");
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn a_changed_config_map_secret_or_label_reaches_a_running_container() {
   - {name: login, secret: {secretName: login}}
   - {name: info, downwardAPI: {items: [{path: labels, fieldRef: {fieldPath: metadata.labels}}]}}",
     );
-    assert_eq!(cluster.await_answer("files", "/read?/cfg/colour"), "green");
+    assert_eq!(cluster.await_response("files", "/read?/cfg/colour"), "green");
     let id = || cluster.field("pod/files", "{.status.containerStatuses[0].containerID}");
     let before = id();
 
@@ -251,7 +251,7 @@ fn a_missing_config_map_secret_or_key_is_named_and_awaited() {
     cluster.kubectl(&["patch", "secret", "partial", "-p", r#"{"stringData":{"late":"b"}}"#]).ok();
     for (name, ..) in cases {
         cluster.await_ready(name);
-        assert_eq!(cluster.await_answer(name, "/read?/cfg/a"), "b");
+        assert_eq!(cluster.await_response(name, "/read?/cfg/a"), "b");
     }
 }
 
@@ -267,14 +267,14 @@ fn a_host_path_is_the_machines_own_folder_and_read_only_when_mounted_so() {
         "[{name: h, mountPath: /rw}, {name: h, mountPath: /ro, readOnly: true}, {name: e, mountPath: /scratch, readOnly: true}]",
         &format!("[{{name: h, hostPath: {{path: {path}, type: Directory}}}}, {{name: e, emptyDir: {{}}}}]"),
     );
-    assert_eq!(cluster.await_answer("host", "/read?/ro/there"), "of the host");
-    assert_eq!(cluster.await_answer("host", "/write?/rw/made"), "done\n");
+    assert_eq!(cluster.await_response("host", "/read?/ro/there"), "of the host");
+    assert_eq!(cluster.await_response("host", "/write?/rw/made"), "done\n");
     assert_eq!(std::fs::read_to_string(host.path().join("made")).expect("it was made"), "written\n");
     for path in ["/write?/ro/there", "/remove?/ro/there", "/write?/scratch/new"] {
         let (status, body) = cluster.curl("host", "default", path);
         assert_eq!((status, body.trim()), (503, "PermissionDenied"), "{path}");
     }
-    assert_eq!(cluster.await_answer("host", "/read?/rw/there"), "of the host");
+    assert_eq!(cluster.await_response("host", "/read?/rw/there"), "of the host");
 
     // A missing directory is reported, not created.
     let absent = host.path().join("absent");
@@ -294,7 +294,7 @@ fn a_pod_that_outgrows_its_empty_dir_is_evicted() {
     start(&cluster, "grows", "[{name: e, mountPath: /data}]", "[{name: e, emptyDir: {sizeLimit: 4Ki}}]");
     for name in ["a", "b", "c"] {
         // A file uses at least one disk block.
-        assert_eq!(cluster.await_answer("grows", &format!("/write?/data/{name}")), "done\n");
+        assert_eq!(cluster.await_response("grows", &format!("/write?/data/{name}")), "done\n");
     }
     cluster.await_field("pod/grows", "{.status.reason}", "Evicted");
     let message = "Usage of EmptyDir volume \"e\" exceeds the limit \"4Ki\". ";
@@ -315,15 +315,15 @@ fn an_empty_dir_in_memory_holds_its_size_and_no_more() {
         "[{name: m, mountPath: /memory}, {name: m, mountPath: /fixed, readOnly: true}]",
         "[{name: m, emptyDir: {medium: Memory, sizeLimit: 64Ki}}]",
     );
-    assert_eq!(cluster.await_answer("quick", "/write?/memory/a"), "done\n");
-    assert_eq!(cluster.await_answer("quick", "/read?/fixed/a"), "written\n");
+    assert_eq!(cluster.await_response("quick", "/write?/memory/a"), "done\n");
+    assert_eq!(cluster.await_response("quick", "/read?/fixed/a"), "written\n");
     let uid = cluster.field("pod/quick", "{.metadata.uid}");
     let folder = cluster.data_dir().join("nodes/isopod/volumes").join(uid).join("m");
     std::fs::create_dir(folder.join("cache")).expect("a folder takes none of it");
     std::fs::write(folder.join("large"), vec![1; 1 << 20]).expect_err("it is full");
     // The scan that evicts this pod also sees the full volume.
     serve_files(&cluster, "grows", "[{name: e, mountPath: /e}]", "[{name: e, emptyDir: {sizeLimit: 1Ki}}]");
-    assert_eq!(cluster.await_answer("grows", "/write?/e/a"), "done\n");
+    assert_eq!(cluster.await_response("grows", "/write?/e/a"), "done\n");
     cluster.await_field("pod/grows", "{.status.reason}", "Evicted");
     assert_eq!(cluster.field("pod/quick", "{.status.phase}"), "Running");
     let (status, body) = cluster.curl("quick", "default", "/write?/memory/b");
@@ -375,7 +375,7 @@ fn init_containers_run_again_when_a_volume_in_memory_has_lost_their_files() {
           volumes: [{{name: m, emptyDir: {{medium: Memory}}}}]}}}}"
     ));
     cluster.kubectl(&["expose", "pod", "filled"]).ok();
-    cluster.await_answer("filled", "/read?/m/made");
+    cluster.await_response("filled", "/read?/m/made");
     let folder =
         cluster.data_dir().join("nodes/isopod/volumes").join(cluster.field("pod/filled", "{.metadata.uid}"));
     for (is_reboot, restarts) in [(false, "0 1"), (true, "1 2")] {
@@ -387,7 +387,7 @@ fn init_containers_run_again_when_a_volume_in_memory_has_lost_their_files() {
         let counts =
             "{.status.initContainerStatuses[0].restartCount} {.status.containerStatuses[0].restartCount}";
         cluster.await_field("pod/filled", counts, restarts);
-        cluster.await_answer("filled", "/read?/m/made");
+        cluster.await_response("filled", "/read?/m/made");
     }
     cluster.kubectl(&["delete", "pod", "filled", "--timeout=60s"]).ok();
     await_given_back(&folder);

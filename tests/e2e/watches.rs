@@ -198,5 +198,5 @@ fn newest(server: &Server) -> u64 {
 /// Sends SIGTERM and waits for the exit.
 fn terminate(server: &mut Server) {
     run(Command::new("kill").args(["-TERM", &server.pid().to_string()]), "").ok();
-    assert!(server.ended(), "it was asked to stop: {}", server.log());
+    assert!(server.await_exit(), "it was asked to stop: {}", server.log());
 }

@@ -43,7 +43,7 @@ fn an_answer_under_way_is_finished_when_its_pod_is_deleted() {
     const BYTES: usize = 24_000_000;
     let cluster = Cluster::start();
     deploy_unruly(&cluster);
-    cluster.await_answer("unruly", "/");
+    cluster.await_response("unruly", "/");
     let folder = tempfile::tempdir().expect("a temporary folder");
     let body = folder.path().join("body");
     let mut curl = std::process::Command::new("curl");
@@ -51,7 +51,7 @@ fn an_answer_under_way_is_finished_when_its_pod_is_deleted() {
     curl.args(["--silent", "--fail", "--limit-rate", "2M", "--max-time", "60", "--output"]).arg(&body);
     curl.args(["--header", "Host: unruly.default.localhost"]);
     let mut curl =
-        curl.arg(format!("{}/large?{BYTES}", cluster.fact("ingress"))).spawn().expect("curl starts");
+        curl.arg(format!("{}/large?{BYTES}", cluster.banner_field("ingress"))).spawn().expect("curl starts");
     let size = || std::fs::metadata(&body).map_or(0, |body| body.len());
     eventually("the answer has begun", || if size() > 0 { Ok(()) } else { Err("nothing yet".into()) });
     cluster.kubectl(&["delete", "pod", "unruly", "--wait=false"]).ok();
@@ -120,7 +120,7 @@ fn each_request_gets_a_fresh_instance() {
     deploy_unruly(&cluster);
     for _ in 0..5 {
         // It counts the bytes that another instance marked, then marks its own.
-        assert_eq!(cluster.await_answer("unruly", "/canary"), "0 filled, 0 zeroed, 0 added\n");
+        assert_eq!(cluster.await_response("unruly", "/canary"), "0 filled, 0 zeroed, 0 added\n");
     }
 }
 

@@ -60,7 +60,7 @@ impl Cluster {
 
     /// Waits until a Service in the namespace `default` responds with 200 at `path`; returns the body.
     #[track_caller]
-    pub fn await_answer(&self, service: &str, path: &str) -> String {
+    pub fn await_response(&self, service: &str, path: &str) -> String {
         eventually(&format!("{service} answers {path}"), || match self.curl(service, "default", path) {
             (200, body) => Ok(body),
             (status, body) => Err(format!("{status} {body}")),
@@ -74,7 +74,7 @@ impl Cluster {
         let identity = self.identity_file();
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--show-error", "--max-time", "30", "--insecure", "--cert"]).arg(identity);
-        run(curl.args(args).arg(format!("{}{path}", self.fact("api"))), "").ok()
+        run(curl.args(args).arg(format!("{}{path}", self.banner_field("api"))), "").ok()
     }
 
     /// Writes the administrator's certificate and key from the kubeconfig to a file, for other clients.

@@ -33,15 +33,15 @@ int clock_gettime(clockid_t id, struct timespec *at) {
 
 /// A clock that a test can set.
 pub struct Clock {
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Clock {
     /// Creates a clock with no offset.
     #[track_caller]
     pub fn new() -> Clock {
-        let clock = Clock { folder: tempfile::tempdir().expect("a temporary folder") };
-        let source = clock.folder.path().join("clock.c");
+        let clock = Clock { directory: tempfile::tempdir().expect("a temporary folder") };
+        let source = clock.directory.path().join("clock.c");
         std::fs::write(&source, SOURCE).expect("it can be written");
         std::fs::write(clock.shift(), 0_i64.to_ne_bytes()).expect("it can be written");
         let mut compile = Command::new("cc");
@@ -63,11 +63,11 @@ impl Clock {
     }
 
     fn library(&self) -> PathBuf {
-        self.folder.path().join("clock.so")
+        self.directory.path().join("clock.so")
     }
 
     fn shift(&self) -> PathBuf {
-        self.folder.path().join("shift")
+        self.directory.path().join("shift")
     }
 }
 

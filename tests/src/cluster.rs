@@ -27,7 +27,7 @@ pub struct Options {
 /// A running `isopod dev`. Dropping it kills the process.
 pub struct Cluster {
     child: Child,
-    folder: Option<TempDir>,
+    directory: Option<TempDir>,
     data_dir: PathBuf,
     banner: Value,
     ranges: Ranges,
@@ -45,18 +45,18 @@ impl Cluster {
     /// Starts a cluster and waits for its banner.
     #[track_caller]
     pub fn with(options: Options) -> Cluster {
-        let folder = options.data_dir.is_none().then(|| tempfile::tempdir().expect("a temporary folder"));
+        let directory = options.data_dir.is_none().then(|| tempfile::tempdir().expect("a temporary folder"));
         let data_dir =
-            options.data_dir.unwrap_or_else(|| folder.as_ref().expect("made above").path().join("data"));
+            options.data_dir.unwrap_or_else(|| directory.as_ref().expect("made above").path().join("data"));
         let ranges = Ranges::claim();
         let mut command = command(&data_dir, &ranges);
         command.args(&options.args).envs(options.env.clone());
         if options.unprivileged && crate::command::is_root() {
-            command = without_rights(&command, &data_dir);
+            command = as_nobody(&command, &data_dir);
         }
         let mut child = command.spawn().expect("the isopod binary starts");
         let banner = read_banner(&mut child, &data_dir);
-        Cluster { child, folder, data_dir, banner, ranges, args: options.args, env: options.env }
+        Cluster { child, directory, data_dir, banner, ranges, args: options.args, env: options.env }
     }
 
     /// Kills the process, as a power cut would, and restarts it with the same directory, addresses and arguments.
@@ -83,7 +83,7 @@ impl Cluster {
 
     /// A field of the banner, such as `api`, `ingress` or `kubeconfig`.
     #[track_caller]
-    pub fn fact(&self, name: &str) -> String {
+    pub fn banner_field(&self, name: &str) -> String {
         self.banner[name]
             .as_str()
             .unwrap_or_else(|| panic!("the banner has no {name}: {}", self.banner))
@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     /// Whether the process is still running.
-    pub fn lives(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         self.child.try_wait().expect("a child can be asked").is_none()
     }
 
@@ -116,7 +116,7 @@ impl Cluster {
     pub fn kubectl_command(&self) -> Command {
         let mut command = Command::new(tool("kubectl"));
         command
-            .env("KUBECONFIG", self.fact("kubeconfig"))
+            .env("KUBECONFIG", self.banner_field("kubeconfig"))
             .env("KUBECACHEDIR", self.data_dir.join("kubectl-cache"));
         command
     }
@@ -124,13 +124,13 @@ impl Cluster {
     /// Runs the `isopod` CLI against this cluster.
     #[track_caller]
     pub fn isopod(&self, args: &[&str]) -> Outcome {
-        run(Command::new(isopod()).env("KUBECONFIG", self.fact("kubeconfig")).args(args), "")
+        run(Command::new(isopod()).env("KUBECONFIG", self.banner_field("kubeconfig")).args(args), "")
     }
 
     /// Requests a path of a Service through the ingress address with curl; returns the status and the body.
     #[track_caller]
     pub fn curl(&self, service: &str, namespace: &str, path: &str) -> (u16, String) {
-        let url = format!("{}{path}", self.fact("ingress"));
+        let url = format!("{}{path}", self.banner_field("ingress"));
         let host = format!("Host: {service}.{namespace}.localhost");
         let outcome = run(
             Command::new("curl").args([
@@ -154,9 +154,9 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking()
-            && let Some(folder) = self.folder.take()
+            && let Some(directory) = self.directory.take()
         {
-            eprintln!("the cluster's folder is kept: {}", folder.keep().display());
+            eprintln!("the cluster's folder is kept: {}", directory.keep().display());
         }
     }
 }
@@ -178,25 +178,25 @@ const NOBODY: u32 = 65534;
 
 /// Wraps the command to run as `nobody`. That user is given `data_dir` and its parent, and runs a copy of the binary in
 /// the parent.
-pub fn without_rights(command: &Command, data_dir: &Path) -> Command {
-    let folder = data_dir.parent().expect("the data folder lies in a folder of the test");
-    let binary = folder.join("isopod");
+pub fn as_nobody(command: &Command, data_dir: &Path) -> Command {
+    let directory = data_dir.parent().expect("the data folder lies in a folder of the test");
+    let binary = directory.join("isopod");
     std::fs::create_dir_all(data_dir).expect("a folder can be made");
     std::fs::copy(command.get_program(), &binary).expect("the binary can be copied");
-    for path in [folder, data_dir, binary.as_path()] {
+    for path in [directory, data_dir, binary.as_path()] {
         std::os::unix::fs::chown(path, Some(NOBODY), Some(NOBODY)).expect("root may give files away");
     }
-    let mut lowered = Command::new("setpriv");
-    lowered.args([
+    let mut unprivileged = Command::new("setpriv");
+    unprivileged.args([
         "--reuid=65534",
         "--regid=65534",
         "--clear-groups",
         "--bounding-set=-all",
         "--inh-caps=-all",
     ]);
-    lowered.arg(binary).args(command.get_args());
-    lowered.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    lowered
+    unprivileged.arg(binary).args(command.get_args());
+    unprivileged.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    unprivileged
 }
 
 /// Pairs of /16 ranges that tests share: 127.60 and 127.61 up to 127.252 and 127.253.
@@ -213,11 +213,11 @@ impl Ranges {
     pub fn claim() -> Ranges {
         // Per user, since one user cannot write to another's lock files.
         let user = std::fs::metadata("/proc/self").expect("/proc is mounted").uid();
-        let folder = std::env::temp_dir().join(format!("isopod-test-ranges-{user}"));
-        std::fs::create_dir_all(&folder).expect("a folder for locks can be made");
+        let directory = std::env::temp_dir().join(format!("isopod-test-ranges-{user}"));
+        std::fs::create_dir_all(&directory).expect("a folder for locks can be made");
         for attempt in 0..PAIRS {
             let pair = (std::process::id() + attempt) % PAIRS;
-            let lock = File::create(folder.join(pair.to_string())).expect("a lock file can be made");
+            let lock = File::create(directory.join(pair.to_string())).expect("a lock file can be made");
             if lock.try_lock().is_ok() {
                 let base = 60 + 2 * pair;
                 let range = |second: u32| format!("127.{second}.0.0/16");

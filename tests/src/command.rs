@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 
-use crate::wait::PATIENCE;
+use crate::wait::WAIT_TIMEOUT;
 
 /// A program's output and exit status.
 #[derive(Debug, Clone)]
@@ -56,7 +56,7 @@ pub fn run(command: &mut Command, stdin: &str) -> Outcome {
 
 /// Runs a command interactively. For each pair, sends the first string and waits until the output contains the second.
 #[track_caller]
-pub fn converse(command: &mut Command, turns: &[(&str, &str)]) -> Outcome {
+pub fn run_interactive(command: &mut Command, turns: &[(&str, &str)]) -> Outcome {
     let line = format!("{command:?}");
     let mut child = start(command);
     let mut keyboard = child.stdin.take().expect("standard input is piped");
@@ -73,7 +73,7 @@ pub fn converse(command: &mut Command, turns: &[(&str, &str)]) -> Outcome {
         // Ignore write errors: the program may have exited, and its output is checked later.
         drop(keyboard.write_all(typed.as_bytes()));
         while !String::from_utf8_lossy(&shown).contains(wanted) {
-            match pieces.recv_timeout(PATIENCE) {
+            match pieces.recv_timeout(WAIT_TIMEOUT) {
                 Ok(piece) => shown.extend(piece),
                 Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => {

@@ -20,54 +20,54 @@ pub struct Server {
 
 /// How a server starts.
 #[derive(Debug, Clone)]
-pub enum Begin {
+pub enum StartMode {
     /// Create a new cluster.
     Init,
     /// Create a new cluster, with extra arguments.
-    Found(Vec<String>),
+    InitWith(Vec<String>),
     /// Join a cluster through the API at this address, with this token.
     Join(String, String),
     /// Resume from the data directory, with extra arguments.
-    Again(Vec<String>),
+    Resume(Vec<String>),
 }
 
 impl Server {
     /// Starts a server on free ports. If it fails to start, the error is its log output.
-    pub fn start(data_dir: &Path, begin: &Begin) -> Result<Server, String> {
-        Server::run(Command::new(isopod()), data_dir, begin, ["127.0.0.1:0", "127.0.0.1:0"])
+    pub fn start(data_dir: &Path, mode: &StartMode) -> Result<Server, String> {
+        Server::run(Command::new(isopod()), data_dir, mode, ["127.0.0.1:0", "127.0.0.1:0"])
     }
 
     /// As [`start`](Self::start), with a variable in its environment.
     pub fn start_with(
         data_dir: &Path,
-        begin: &Begin,
+        mode: &StartMode,
         (name, value): (&str, &Path),
     ) -> Result<Server, String> {
         let mut command = Command::new(isopod());
         command.env(name, value);
-        Server::run(command, data_dir, begin, ["127.0.0.1:0", "127.0.0.1:0"])
+        Server::run(command, data_dir, mode, ["127.0.0.1:0", "127.0.0.1:0"])
     }
 
     /// As [`start`](Self::start), with a standard error on which writes fail as on a full disk.
-    pub fn start_with_full_log(data_dir: &Path, begin: &Begin) -> Result<Server, String> {
+    pub fn start_with_full_log(data_dir: &Path, mode: &StartMode) -> Result<Server, String> {
         let mut command = Command::new("sh");
         command.args(["-c", r#"exec "$0" "$@" 2>/dev/full"#]).arg(isopod());
-        Server::run(command, data_dir, begin, ["127.0.0.1:0", "127.0.0.1:0"])
+        Server::run(command, data_dir, mode, ["127.0.0.1:0", "127.0.0.1:0"])
     }
 
     fn run(
         mut command: Command,
         data_dir: &Path,
-        begin: &Begin,
+        mode: &StartMode,
         [listen, peers]: [&str; 2],
     ) -> Result<Server, String> {
         command.args(["server", "-o", "json", "--listen", listen, "--peer-listen", peers, "--data-dir"]);
         command.arg(data_dir);
-        match begin {
-            Begin::Init => drop(command.arg("--init")),
-            Begin::Found(args) => drop(command.arg("--init").args(args)),
-            Begin::Join(server, token) => drop(command.args(["--join", server, "--token", token])),
-            Begin::Again(args) => drop(command.args(args)),
+        match mode {
+            StartMode::Init => drop(command.arg("--init")),
+            StartMode::InitWith(args) => drop(command.arg("--init").args(args)),
+            StartMode::Join(server, token) => drop(command.args(["--join", server, "--token", token])),
+            StartMode::Resume(args) => drop(command.args(args)),
         }
         let log = std::fs::File::options().create(true).append(true).open(log_of(data_dir));
         let log = log.expect("a log file beside the folder");
@@ -89,20 +89,20 @@ impl Server {
 
     /// `host:port` of its API.
     pub fn api(&self) -> String {
-        self.fact("api").trim_start_matches("https://").to_owned()
+        self.banner_field("api").trim_start_matches("https://").to_owned()
     }
 
     /// `host:port` for other members.
     pub fn peers(&self) -> String {
-        self.fact("peers").to_owned()
+        self.banner_field("peers").to_owned()
     }
 
     /// Its name.
     pub fn name(&self) -> String {
-        self.fact("name").to_owned()
+        self.banner_field("name").to_owned()
     }
 
-    fn fact(&self, name: &str) -> &str {
+    fn banner_field(&self, name: &str) -> &str {
         self.banner[name].as_str().unwrap_or_else(|| panic!("the banner has no {name}: {}", self.banner))
     }
 
@@ -143,7 +143,7 @@ impl Server {
 
     /// Waits for the process to exit on its own; returns whether it exited successfully.
     #[track_caller]
-    pub fn ended(&mut self) -> bool {
+    pub fn await_exit(&mut self) -> bool {
         eventually("the process ends by itself", || {
             let status = self.child.try_wait().map_err(|error| error.to_string())?;
             status.map(|status| status.success()).ok_or_else(|| "it runs".to_owned())
@@ -167,8 +167,8 @@ impl Server {
     #[track_caller]
     fn restart_by(&mut self, command: Command, args: &[&str]) {
         let (listen, peers) = (self.api(), self.peers());
-        let begin = Begin::Again(args.iter().map(|arg| (*arg).to_owned()).collect());
-        let started = Server::run(command, &self.data_dir, &begin, [&listen, &peers]);
+        let mode = StartMode::Resume(args.iter().map(|arg| (*arg).to_owned()).collect());
+        let started = Server::run(command, &self.data_dir, &mode, [&listen, &peers]);
         *self = started.unwrap_or_else(|error| panic!("the server does not start again: {error}"));
     }
 
@@ -260,17 +260,17 @@ fn log_of(data_dir: &Path) -> PathBuf {
 pub struct ControlPlane {
     /// The members; the first one created the cluster.
     pub servers: Vec<Server>,
-    folder: Option<TempDir>,
+    directory: Option<TempDir>,
 }
 
 impl ControlPlane {
     /// Starts a single member, with extra arguments.
     #[track_caller]
-    pub fn found(args: Vec<String>) -> ControlPlane {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let founder = Server::start(&folder.path().join("1"), &Begin::Found(args));
-        let founder = founder.unwrap_or_else(|error| panic!("the first server does not start: {error}"));
-        let plane = ControlPlane { servers: vec![founder], folder: Some(folder) };
+    pub fn init(args: Vec<String>) -> ControlPlane {
+        let directory = tempfile::tempdir().expect("a temporary folder");
+        let first = Server::start(&directory.path().join("1"), &StartMode::InitWith(args));
+        let first = first.unwrap_or_else(|error| panic!("the first server does not start: {error}"));
+        let plane = ControlPlane { servers: vec![first], directory: Some(directory) };
         plane.ready();
         plane
     }
@@ -278,7 +278,7 @@ impl ControlPlane {
     /// Starts `count` members, and waits until all are voters.
     #[track_caller]
     pub fn start(count: usize) -> ControlPlane {
-        let mut plane = ControlPlane::found(Vec::new());
+        let mut plane = ControlPlane::init(Vec::new());
         while plane.servers.len() < count {
             plane.grow();
         }
@@ -299,16 +299,16 @@ impl ControlPlane {
     pub fn grow(&mut self) {
         let dir = self.new_dir();
         let token = self.servers[0].token();
-        let joined = Server::start(&dir, &Begin::Join(self.servers[0].api(), token));
+        let joined = Server::start(&dir, &StartMode::Join(self.servers[0].api(), token));
         self.servers.push(joined.unwrap_or_else(|error| panic!("the server does not join: {error}")));
         self.servers[0].await_voters(self.servers.len());
     }
 
     /// A data directory for another server.
     pub fn new_dir(&self) -> PathBuf {
-        let folder = self.folder.as_ref().expect("kept until the end").path();
+        let directory = self.directory.as_ref().expect("kept until the end").path();
         (1..)
-            .map(|number| folder.join(number.to_string()))
+            .map(|number| directory.join(number.to_string()))
             .find(|dir| !log_of(dir).exists())
             .expect("endless")
     }
@@ -337,9 +337,9 @@ impl Drop for ControlPlane {
     fn drop(&mut self) {
         self.servers.clear();
         if std::thread::panicking()
-            && let Some(folder) = self.folder.take()
+            && let Some(directory) = self.directory.take()
         {
-            eprintln!("the members' folders are kept: {}", folder.keep().display());
+            eprintln!("the members' folders are kept: {}", directory.keep().display());
         }
     }
 }

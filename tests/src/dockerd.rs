@@ -15,7 +15,7 @@ use crate::eventually;
 /// A running daemon.
 pub struct Dockerd {
     child: Child,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 /// The image that every daemon has: a static busybox.
@@ -41,21 +41,21 @@ impl Dockerd {
             is_root() && installed && Path::new("/bin/busybox").exists(),
             "this test needs root, dockerd and a static busybox"
         );
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary folder");
         if remaps_users {
-            std::fs::write(folder.path().join("subids"), "nobody:200000:65536\nnogroup:200000:65536\n")
+            std::fs::write(directory.path().join("subids"), "nobody:200000:65536\nnogroup:200000:65536\n")
                 .expect("it is written");
         }
-        let child = spawn(folder.path());
-        let docker = Dockerd { child, folder };
-        docker.await_answer();
+        let child = spawn(directory.path());
+        let docker = Dockerd { child, directory };
+        docker.await_ready();
         docker.import_busybox();
         docker
     }
 
     /// The path of its socket.
     pub fn socket(&self) -> PathBuf {
-        self.folder.path().join("sock")
+        self.directory.path().join("sock")
     }
 
     /// Runs `docker` against this daemon.
@@ -72,21 +72,21 @@ impl Dockerd {
 
     /// The file system of [`BUSYBOX`], as an archive.
     pub fn busybox(&self) -> PathBuf {
-        self.folder.path().join("busybox.tar")
+        self.directory.path().join("busybox.tar")
     }
 
     /// The disk usage of its images and containers.
     pub fn disk_bytes(&self) -> u64 {
-        let used = run(Command::new("du").args(["-sb"]).arg(self.folder.path().join("data")), "").stdout;
+        let used = run(Command::new("du").args(["-sb"]).arg(self.directory.path().join("data")), "").stdout;
         used.split_whitespace().next().and_then(|bytes| bytes.parse().ok()).unwrap_or(0)
     }
 
     /// Stops the daemon and its containers, runs `meanwhile`, and restarts the daemon.
     #[track_caller]
     pub fn restart(&mut self, meanwhile: impl FnOnce()) {
-        self.end();
+        self.stop();
         meanwhile();
-        self.begin_again();
+        self.respawn();
     }
 
     /// Kills the daemon, which leaves its containers and their shims running. Restarts it after `meanwhile`, and it
@@ -97,30 +97,30 @@ impl Dockerd {
         self.child.wait().expect("a child can be waited for");
         // Only a daemon can clean up after the killed one, so restart it even if the test fails.
         let outcome = catch_unwind(AssertUnwindSafe(meanwhile));
-        self.begin_again();
+        self.respawn();
         if let Err(failure) = outcome {
             resume_unwind(failure);
         }
     }
 
-    fn begin_again(&mut self) {
-        self.child = spawn(self.folder.path());
-        self.await_answer();
+    fn respawn(&mut self) {
+        self.child = spawn(self.directory.path());
+        self.await_ready();
     }
 
-    fn await_answer(&self) {
+    fn await_ready(&self) {
         eventually("dockerd answers", || {
-            let asked = self.docker(&["version"]);
-            if asked.success {
+            let version = self.docker(&["version"]);
+            if version.success {
                 return Ok(());
             }
-            let log = std::fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
-            Err(format!("{}\n{log}", asked.stderr))
+            let log = std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
+            Err(format!("{}\n{log}", version.stderr))
         });
     }
 
     fn import_busybox(&self) {
-        let root = self.folder.path().join("root");
+        let root = self.directory.path().join("root");
         std::fs::create_dir_all(root.join("bin")).expect("a folder can be made");
         std::fs::create_dir_all(root.join("tmp")).expect("a folder can be made");
         std::fs::copy("/bin/busybox", root.join("bin/busybox")).expect("busybox can be copied");
@@ -134,10 +134,10 @@ impl Dockerd {
     }
 
     /// Sends SIGTERM to the daemon, which stops its containers first.
-    fn end(&mut self) {
+    fn stop(&mut self) {
         let pid = self.child.id().to_string();
-        let asked = Command::new("kill").args(["-TERM", &pid]).status();
-        if asked.is_err() {
+        let signalled = Command::new("kill").args(["-TERM", &pid]).status();
+        if signalled.is_err() {
             self.child.kill().ok();
         }
         self.child.wait().ok();
@@ -154,21 +154,21 @@ impl Drop for Dockerd {
             args.extend(ids);
             self.docker(&args);
         }
-        self.end();
+        self.stop();
         // The daemon leaves the first mount behind, and a killed one leaves both. They would prevent deleting the
         // directory.
         for mount in ["exec/netns/default", "data"] {
-            let mount = self.folder.path().join(mount);
+            let mount = self.directory.path().join(mount);
             Command::new("umount").arg("--lazy").arg(mount).stderr(Stdio::null()).status().ok();
         }
     }
 }
 
-fn spawn(folder: &Path) -> Child {
+fn spawn(directory: &Path) -> Child {
     let mut log =
-        File::options().create(true).append(true).open(folder.join("log")).expect("a log can be written");
+        File::options().create(true).append(true).open(directory.join("log")).expect("a log can be written");
     writeln!(log, "-- dockerd begins").expect("a log can be written");
-    let at = |name: &str| folder.join(name);
+    let at = |name: &str| directory.join(name);
     let mut command = Command::new("dockerd");
     if at("subids").exists() {
         let script = r#"mount --bind "$0" /etc/subuid; mount --bind "$0" /etc/subgid; exec dockerd --userns-remap nobody:nogroup "$@""#;

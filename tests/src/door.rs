@@ -10,11 +10,11 @@ use std::sync::{Arc, Condvar, Mutex};
 use tempfile::TempDir;
 
 use crate::dockerd::Dockerd;
-use crate::wait::PATIENCE;
+use crate::wait::WAIT_TIMEOUT;
 
 /// The point at which the proxy stalls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
+pub enum StallPoint {
     /// The daemon does not receive the request.
     Before,
     /// The daemon executes the request, but the node does not receive the response.
@@ -22,8 +22,8 @@ pub enum When {
 }
 
 /// A socket that forwards to the daemon.
-pub struct Door {
-    folder: TempDir,
+pub struct DockerProxy {
+    directory: TempDir,
     trap: Arc<Trap>,
 }
 
@@ -39,60 +39,62 @@ enum State {
     Open,
     /// Stalls at the request whose first line contains all `words`, after letting `first` matching requests through.
     Set {
-        when: When,
+        when: StallPoint,
         words: Vec<String>,
         first: usize,
     },
-    Caught,
+    Stalled,
 }
 
-impl Door {
+impl DockerProxy {
     /// Starts a proxy to this daemon that forwards everything.
-    pub fn to(docker: &Dockerd) -> Door {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let listener = UnixListener::bind(folder.path().join("sock")).expect("a socket can be made");
+    pub fn to(docker: &Dockerd) -> DockerProxy {
+        let directory = tempfile::tempdir().expect("a temporary folder");
+        let listener = UnixListener::bind(directory.path().join("sock")).expect("a socket can be made");
         let trap = Arc::<Trap>::default();
         let (daemon, of_thread) = (docker.socket(), trap.clone());
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let (daemon, trap) = (daemon.clone(), of_thread.clone());
                 // Errors are ignored, since connections may close at any time.
-                std::thread::spawn(move || pass(&client, &daemon, &trap));
+                std::thread::spawn(move || forward(&client, &daemon, &trap));
             }
         });
-        Door { folder, trap }
+        DockerProxy { directory, trap }
     }
 
     /// The socket path to give to the node.
     pub fn socket(&self) -> PathBuf {
-        self.folder.path().join("sock")
+        self.directory.path().join("sock")
     }
 
     /// Stalls at the request that contains `words`, after letting `first` matching requests through.
-    pub fn set(&self, when: When, words: &[&str], first: usize) {
+    pub fn stall_at(&self, when: StallPoint, words: &[&str], first: usize) {
         let words = words.iter().map(|word| (*word).to_owned()).collect();
         *self.trap.state.lock().expect("nobody panics with it") = State::Set { when, words, first };
     }
 
     /// Waits until the proxy has stalled.
     #[track_caller]
-    pub fn await_caught(&self) {
+    pub fn await_stalled(&self) {
         let state = self.trap.state.lock().expect("nobody panics with it");
-        let waited =
-            self.trap.changed.wait_timeout_while(state, PATIENCE, |state| !matches!(state, State::Caught));
+        let waited = self
+            .trap
+            .changed
+            .wait_timeout_while(state, WAIT_TIMEOUT, |state| !matches!(state, State::Stalled));
         let waited = waited.expect("nobody panics with it").1;
         assert!(!waited.timed_out(), "the request did not come");
     }
 
     /// Forwards everything again.
-    pub fn open(&self) {
+    pub fn resume(&self) {
         *self.trap.state.lock().expect("nobody panics with it") = State::Open;
     }
 }
 
 impl Trap {
     /// Whether the proxy stalls at this request, and when.
-    fn closes(&self, request: &str) -> Option<When> {
+    fn stalls_at(&self, request: &str) -> Option<StallPoint> {
         let mut state = self.state.lock().expect("nobody panics with it");
         let State::Set { when, words, first } = &mut *state else { return None };
         if !words.iter().all(|word| request.contains(word.as_str())) {
@@ -105,18 +107,18 @@ impl Trap {
         Some(*when)
     }
 
-    fn caught(&self) {
-        *self.state.lock().expect("nobody panics with it") = State::Caught;
+    fn set_stalled(&self) {
+        *self.state.lock().expect("nobody panics with it") = State::Stalled;
         self.changed.notify_all();
     }
 }
 
-fn pass(client: &UnixStream, daemon: &Path, trap: &Trap) -> std::io::Result<()> {
+fn forward(client: &UnixStream, daemon: &Path, trap: &Trap) -> std::io::Result<()> {
     let daemon = UnixStream::connect(daemon)?;
     let (mut from, mut to) = (daemon.try_clone()?, client.try_clone()?);
     let muted = Arc::new(Mutex::new(false));
     let is_muted = muted.clone();
-    let answers = std::thread::spawn(move || {
+    let responses = std::thread::spawn(move || {
         let mut bytes = [0; 1 << 16];
         while let Ok(count @ 1..) = from.read(&mut bytes) {
             if *is_muted.lock().expect("nobody panics with it") {
@@ -139,19 +141,19 @@ fn pass(client: &UnixStream, daemon: &Path, trap: &Trap) -> std::io::Result<()> 
         }
         // Each request starts with a separate write.
         let text = String::from_utf8_lossy(&bytes[..count]);
-        match trap.closes(text.lines().next().unwrap_or_default()) {
+        match trap.stalls_at(text.lines().next().unwrap_or_default()) {
             None => daemon.write_all(&bytes[..count])?,
-            Some(When::Before) => {
-                trap.caught();
+            Some(StallPoint::Before) => {
+                trap.set_stalled();
                 // The node waits for a response until it is killed.
                 while client.read(&mut bytes)? > 0 {}
                 return Ok(());
             }
-            Some(When::After) => {
+            Some(StallPoint::After) => {
                 *muted.lock().expect("nobody panics with it") = true;
                 daemon.write_all(&bytes[..count])?;
-                if answers.join().unwrap_or(false) {
-                    trap.caught();
+                if responses.join().unwrap_or(false) {
+                    trap.set_stalled();
                 }
                 while client.read(&mut bytes)? > 0 {}
                 return Ok(());

@@ -15,14 +15,14 @@ use crate::command::run;
 
 /// How the registry responds.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub enum Manner {
+pub enum Behavior {
     /// Correctly.
     #[default]
-    Honest,
+    Normal,
     /// Only to requests with this Authorization header, `Basic …`.
-    Guarded(String),
+    RequiresAuth(String),
     /// With layers whose content does not match their digest.
-    Forged,
+    Corrupt,
     /// With layers that take twenty seconds.
     Slow,
     /// With layers that never end.
@@ -53,10 +53,10 @@ struct Shared {
 struct State {
     /// Blobs by digest, manifests by tag and by digest.
     objects: HashMap<String, Vec<u8>>,
-    manner: Manner,
+    behavior: Behavior,
     /// The requested paths.
-    asked: Vec<String>,
-    is_over: bool,
+    requests: Vec<String>,
+    is_stopped: bool,
 }
 
 impl Shared {
@@ -74,12 +74,12 @@ impl ImageRegistry {
         let of_thread = shared.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming() {
-                if of_thread.state().is_over {
+                if of_thread.state().is_stopped {
                     return;
                 }
                 let shared = of_thread.clone();
                 // The client may disconnect at any time.
-                std::thread::spawn(move || stream.and_then(|stream| answer(&shared, stream)));
+                std::thread::spawn(move || stream.and_then(|stream| respond(&shared, stream)));
             }
         });
         ImageRegistry { address, shared }
@@ -91,14 +91,14 @@ impl ImageRegistry {
     }
 
     /// Sets how the registry responds from now on.
-    pub fn answer(&self, manner: Manner) {
-        self.shared.state().manner = manner;
+    pub fn set_behavior(&self, behavior: Behavior) {
+        self.shared.state().behavior = behavior;
         self.shared.changed.notify_all();
     }
 
     /// The paths requested so far.
-    pub fn asked(&self) -> Vec<String> {
-        self.shared.state().asked.clone()
+    pub fn requests(&self) -> Vec<String> {
+        self.shared.state().requests.clone()
     }
 
     /// Adds an image whose only layer is the archive `layer`, for an architecture such as `amd64`.
@@ -129,8 +129,8 @@ impl ImageRegistry {
 
 impl Drop for ImageRegistry {
     fn drop(&mut self) {
-        self.shared.state().is_over = true;
-        self.answer(Manner::Honest);
+        self.shared.state().is_stopped = true;
+        self.set_behavior(Behavior::Normal);
         // Wakes the accept thread, which then exits.
         drop(TcpStream::connect(self.address));
     }
@@ -184,10 +184,10 @@ impl LinuxImage {
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 
-fn answer(shared: &Shared, mut stream: TcpStream) -> std::io::Result<()> {
+fn respond(shared: &Shared, mut stream: TcpStream) -> std::io::Result<()> {
     let mut lines = BufReader::new(stream.try_clone()?).lines();
     let request = lines.next().transpose()?.unwrap_or_default();
-    let mut shown = String::new();
+    let mut authorization = String::new();
     for line in lines {
         let line = line?;
         if line.is_empty() {
@@ -196,19 +196,19 @@ fn answer(shared: &Shared, mut stream: TcpStream) -> std::io::Result<()> {
         if let Some((name, value)) = line.split_once(": ")
             && name.eq_ignore_ascii_case("authorization")
         {
-            value.clone_into(&mut shown);
+            value.clone_into(&mut authorization);
         }
     }
     let mut words = request.split(' ');
     let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-    shared.state().asked.push(path.to_owned());
-    let state = shared.changed.wait_while(shared.state(), |state| state.manner == Manner::Silent);
+    shared.state().requests.push(path.to_owned());
+    let state = shared.changed.wait_while(shared.state(), |state| state.behavior == Behavior::Silent);
     let state = state.expect("nobody panics with it");
-    let (manner, object) = (state.manner.clone(), state.objects.get(last(path)).cloned());
+    let (behavior, object) = (state.behavior.clone(), state.objects.get(last(path)).cloned());
     drop(state);
     let head = |status: &str, more: &str| format!("HTTP/1.1 {status}\r\nConnection: close\r\n{more}\r\n");
-    if let Manner::Guarded(wanted) = &manner
-        && shown != *wanted
+    if let Behavior::RequiresAuth(wanted) = &behavior
+        && authorization != *wanted
     {
         let more = "WWW-Authenticate: Basic realm=\"test\"\r\nContent-Length: 0\r\n";
         return stream.write_all(head("401 Unauthorized", more).as_bytes());
@@ -222,29 +222,29 @@ fn answer(shared: &Shared, mut stream: TcpStream) -> std::io::Result<()> {
     let is_manifest = path.contains("/manifests/");
     let is_layer = !is_manifest && !object.starts_with(b"{");
     let digest = digest_of(&object);
-    if manner == Manner::Endless && is_layer {
+    if behavior == Behavior::Endless && is_layer {
         stream.write_all(head("200 OK", "").as_bytes())?;
         loop {
             stream.write_all(&[b'x'; 1 << 16])?;
         }
     }
     // Manifests and indexes declare their media type; blobs have none.
-    let told: Value = serde_json::from_slice(&object).unwrap_or_default();
-    let kind = told["mediaType"].as_str().unwrap_or("application/octet-stream");
+    let parsed: Value = serde_json::from_slice(&object).unwrap_or_default();
+    let kind = parsed["mediaType"].as_str().unwrap_or("application/octet-stream");
     let more = format!(
         "Content-Type: {kind}\r\nDocker-Content-Digest: {digest}\r\nContent-Length: {}\r\n",
         object.len()
     );
     stream.write_all(head("200 OK", &more).as_bytes())?;
-    match manner {
-        Manner::Truncated if is_manifest => object.truncate(object.len() / 2),
-        Manner::Forged if is_layer => object.fill(b'x'),
+    match behavior {
+        Behavior::Truncated if is_manifest => object.truncate(object.len() / 2),
+        Behavior::Corrupt if is_layer => object.fill(b'x'),
         _ => {}
     }
     if method == "HEAD" {
         return Ok(());
     }
-    if manner == Manner::Slow && is_layer {
+    if behavior == Behavior::Slow && is_layer {
         for piece in object.chunks(object.len().div_ceil(PIECES)) {
             // It does not matter whether the wait times out or is woken.
             drop(shared.changed.wait_timeout(shared.state(), PAUSE));

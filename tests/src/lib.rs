@@ -23,5 +23,5 @@ pub mod observer;
 pub mod wait;
 
 pub use cluster::{Cluster, Options, Ranges};
-pub use command::{Outcome, converse, run};
+pub use command::{Outcome, run, run_interactive};
 pub use wait::eventually;

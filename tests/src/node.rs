@@ -32,7 +32,7 @@ impl Node {
 
     /// Waits for the process to exit on its own; returns whether it exited successfully.
     #[track_caller]
-    pub fn ended(&mut self) -> bool {
+    pub fn await_exit(&mut self) -> bool {
         eventually("the node ends by itself", || {
             let status = self.0.try_wait().map_err(|error| error.to_string())?;
             status.map(|status| status.success()).ok_or_else(|| "it runs".to_owned())

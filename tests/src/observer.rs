@@ -47,7 +47,7 @@ pub struct Seen {
     /// How often all members responded with 410 Gone, so that it had to relist.
     pub compacted: usize,
     /// The first ordering violation.
-    wrong: Option<String>,
+    violation: Option<String>,
 }
 
 /// A watcher that runs until it is stopped.
@@ -58,10 +58,10 @@ pub struct Observer {
 
 impl Observer {
     /// Watches from revision `from`, rotating through the members. It switches when a watch ends or has delivered
-    /// `patience` events.
-    pub fn start(runtime: &Handle, kubeconfigs: Vec<PathBuf>, from: u64, patience: usize) -> Observer {
+    /// `events_max` events.
+    pub fn start(runtime: &Handle, kubeconfigs: Vec<PathBuf>, from: u64, events_max: usize) -> Observer {
         let seen = Arc::new(Mutex::new(Seen { revision: from, ..Seen::default() }));
-        let task = runtime.spawn(follow(kubeconfigs, seen.clone(), patience));
+        let task = runtime.spawn(follow(kubeconfigs, seen.clone(), events_max));
         Observer { seen, task }
     }
 
@@ -70,8 +70,8 @@ impl Observer {
     pub fn end_at(self, revision: u64) -> Seen {
         eventually("the watch comes to the last change", || {
             let seen = lock(&self.seen);
-            match &seen.wrong {
-                Some(wrong) => panic!("{wrong}"),
+            match &seen.violation {
+                Some(violation) => panic!("{violation}"),
                 None if seen.revision >= revision => Ok(()),
                 None => Err(format!("it has come to {}, and should to {revision}", seen.revision)),
             }
@@ -91,7 +91,7 @@ pub fn revision_of(object: &ConfigMap) -> u64 {
     version.parse().unwrap_or_else(|_| panic!("{version:?} is no resourceVersion of ours"))
 }
 
-async fn follow(kubeconfigs: Vec<PathBuf>, seen: Arc<Mutex<Seen>>, patience: usize) {
+async fn follow(kubeconfigs: Vec<PathBuf>, seen: Arc<Mutex<Seen>>, events_max: usize) {
     let mut members = Vec::new();
     for kubeconfig in &kubeconfigs {
         members.push(Api::<ConfigMap>::namespaced(client(kubeconfig).await, "default"));
@@ -100,13 +100,13 @@ async fn follow(kubeconfigs: Vec<PathBuf>, seen: Arc<Mutex<Seen>>, patience: usi
     let mut refusals = 0;
     for api in members.iter().cycle() {
         let from = lock(&seen).revision;
-        let ended = watch(api, from, &seen, patience).await;
-        let has_come_on = {
+        let ended = watch(api, from, &seen, events_max).await;
+        let has_advanced = {
             let mut seen = lock(&seen);
             seen.moves += 1;
             seen.revision > from
         };
-        if has_come_on {
+        if has_advanced {
             refusals = 0;
         }
         match ended {
@@ -115,22 +115,22 @@ async fn follow(kubeconfigs: Vec<PathBuf>, seen: Arc<Mutex<Seen>>, patience: usi
             Err(_) => tokio::time::sleep(PAUSE).await,
         }
         if refusals == members.len() {
-            begin_anew(api, &seen).await;
+            relist(api, &seen).await;
             refusals = 0;
         }
     }
 }
 
-/// Watches one member until the watch ends or has delivered `patience` events.
+/// Watches one member until the watch ends or has delivered `events_max` events.
 async fn watch(
     api: &Api<ConfigMap>,
     from: u64,
     seen: &Mutex<Seen>,
-    patience: usize,
+    events_max: usize,
 ) -> Result<(), kube::Error> {
     let params = WatchParams::default().timeout(60);
     let mut events = pin!(api.watch(&params, &from.to_string()).await?);
-    for _ in 0..patience {
+    for _ in 0..events_max {
         let Some(event) = events.try_next().await? else { return Ok(()) };
         match event {
             WatchEvent::Added(object) | WatchEvent::Modified(object) => note(seen, &object, false),
@@ -152,7 +152,7 @@ fn note(seen: &Mutex<Seen>, object: &ConfigMap, deleted: bool) {
     let name = object.metadata.name.clone().unwrap_or_default();
     if revision <= seen.revision {
         let place = seen.revision;
-        seen.wrong.get_or_insert(format!("a watch from {place} on shows {name} at {revision}"));
+        seen.violation.get_or_insert(format!("a watch from {place} on shows {name} at {revision}"));
     }
     let value = object.data.as_ref().and_then(|data| data.get("v").cloned());
     seen.changes.push(Change { revision, name, value, deleted });
@@ -160,7 +160,7 @@ fn note(seen: &Mutex<Seen>, object: &ConfigMap, deleted: bool) {
 }
 
 /// Relists after the history was compacted, and continues from the list's revision.
-async fn begin_anew(api: &Api<ConfigMap>, seen: &Mutex<Seen>) {
+async fn relist(api: &Api<ConfigMap>, seen: &Mutex<Seen>) {
     let Ok(list) = api.list(&ListParams::default()).await else { return };
     let revision = list.metadata.resource_version.and_then(|version| version.parse().ok());
     let mut seen = lock(seen);

@@ -3,19 +3,19 @@
 use std::time::{Duration, Instant};
 
 /// The timeout for anything that must happen eventually, even on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Polls `condition` until it returns a value; panics with `what` and the last error after [`PATIENCE`].
+/// Polls `condition` until it returns a value; panics with `what` and the last error after [`WAIT_TIMEOUT`].
 #[track_caller]
 pub fn eventually<T>(what: &str, mut condition: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut pause = Duration::from_millis(5);
     loop {
-        let refusal = match condition() {
+        let error = match condition() {
             Ok(value) => return value,
-            Err(refusal) => refusal,
+            Err(error) => error,
         };
-        assert!(Instant::now() < deadline, "{what} did not happen within {PATIENCE:?}: {refusal}");
+        assert!(Instant::now() < deadline, "{what} did not happen within {WAIT_TIMEOUT:?}: {error}");
         std::thread::park_timeout(pause);
         pause = (pause * 2).min(Duration::from_millis(200));
     }

@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
 
-use isopod_tests::wait::PATIENCE;
+use isopod_tests::wait::WAIT_TIMEOUT;
 use isopod_tests::{Cluster, Options, eventually, run};
 use serde_json::json;
 
@@ -51,8 +51,8 @@ fn one_node_serves_what_ingresses_name_and_refuses_bad_input() {
 }
 
 fn connect(cluster: &Cluster, listener: &str) -> TcpStream {
-    let stream = TcpStream::connect(cluster.fact(listener)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let stream = TcpStream::connect(cluster.banner_field(listener)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream
 }
 
@@ -191,7 +191,7 @@ fn secrets(cluster: &Cluster) {
     let certificate = Certificate::new(&["secure.test"]);
     let ca = certificate.save(cluster.data_dir().join("secure.pem"));
     let fetch = || {
-        let to = format!("::{}", cluster.fact("httpsListen"));
+        let to = format!("::{}", cluster.banner_field("httpsListen"));
         run(
             Command::new("curl").args([
                 "-sS",
@@ -213,7 +213,7 @@ fn secrets(cluster: &Cluster) {
     cluster.apply(&certificate.secret("secure"));
     cluster.apply(&certificate.secret("unused"));
     eventually("the certificate is served", || containing(fetch().stdout, &["Hello from"]));
-    let port = cluster.fact("httpsListen").replace("127.0.0.1", "");
+    let port = cluster.banner_field("httpsListen").replace("127.0.0.1", "");
     assert_has(
         &get(cluster, "secure.test:8080", "/a"),
         &["308", &format!("location: https://secure.test{port}/a")],
