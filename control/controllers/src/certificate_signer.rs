@@ -21,36 +21,36 @@ use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition as Condition,
 };
 
-/// What was decided may be looked up for so long.
+/// How long an issued, denied or failed request is retained.
 const DECIDED_LIFE: Duration = Duration::from_secs(3600);
-/// What nobody decides goes after so long.
+/// How long an undecided request is retained.
 const PENDING_LIFE: Duration = Duration::from_secs(24 * 3600);
-/// How often a request is looked at that nobody touches.
+/// How often an unchanged request is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(600);
-/// What a certificate of this signer may be for; the last must be among it.
+/// Key usages that this signer allows; the last one is required.
 const USAGES: [&str; 3] = ["digital signature", "key encipherment", "client auth"];
 
-/// Signs for the cluster's authority.
+/// Signs requests with the cluster's CA.
 pub(crate) struct CertificateSigner {
     authority: Arc<CertificateAuthority>,
-    /// Says which requests are still there.
+    /// Used to check whether a request still exists.
     store: Store,
 }
 
-/// A request to look at.
+/// A request to check.
 pub(crate) struct Check {
     name: String,
     authority: Arc<CertificateAuthority>,
 }
 
-/// What becomes of a request now.
+/// The next step for a request.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// Nothing, until it changes or its time is over.
+    /// Do nothing until it changes or expires.
     Waits,
-    /// It is signed, or told why not.
+    /// Sign it, or record why it was refused.
     LastSeen,
-    /// Its time is over.
+    /// It has expired.
     Delete,
 }
 
@@ -70,7 +70,7 @@ impl Controller for CertificateSigner {
 
     fn wakes(&mut self, _change: &Change, _view: &View, _wake: &mut dyn FnMut(ObjectKey)) {}
 
-    /// Requests are few and not cached: what to do is decided when one is read.
+    /// Requests are few and not cached, so the decision is made in `apply`, which reads the request.
     fn plan(&mut self, key: &ObjectKey, _view: &View, _now: Timestamp) -> Planned<Check> {
         let stored = registry::kind_of::<CertificateSigningRequest>().key("", key.name());
         if self.store.snapshot().get(&stored).is_none() {
@@ -111,7 +111,7 @@ fn step(request: &CertificateSigningRequest, now: Timestamp) -> Step {
     }
     let conditions = request.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let decided = conditions.filter_map(|condition| condition.last_update_time.as_ref()).max();
-    // A decision that does not say when it was made counts as none.
+    // A decision without a timestamp is treated as pending.
     let (since, life) = match decided.filter(|_| is_issued || has("Denied") || has("Failed")) {
         Some(decided) => (Some(decided), DECIDED_LIFE),
         None => (request.metadata.creation_timestamp.as_ref(), PENDING_LIFE),
@@ -122,7 +122,7 @@ fn step(request: &CertificateSigningRequest, now: Timestamp) -> Step {
     }
 }
 
-/// Puts the certificate into the status, or the reason why there is none.
+/// Writes the certificate to the status, or the reason for refusing it.
 fn sign(request: &mut CertificateSigningRequest, authority: &CertificateAuthority) {
     let signed = signed(request, authority);
     let status = request.status.get_or_insert_default();

@@ -8,7 +8,7 @@ use isopod_storage::outcome;
 use jiff::Timestamp;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 
-/// Keeps the rules of aggregating roles.
+/// Maintains the rules of aggregated ClusterRoles.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterRoles;
 

@@ -23,23 +23,23 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use crate::job::is_finished;
 use crate::pods;
 
-/// Annotation of a Job: when it was due.
+/// Job annotation with the scheduled time.
 const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// Annotation of a Job that a person made from a CronJob.
+/// Annotation of a Job that was created manually from a CronJob.
 const INSTANTIATED: &str = "cronjob.kubernetes.io/instantiate";
 /// More missed times than this are a sign of a wrong clock or a long outage.
 const MISSED_MAX: usize = 100;
 
-/// One write that brings the cluster nearer to the CronJob.
+/// One write that reconciles the CronJob.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Action {
     /// Creates the Job that is due.
     Create { job: Box<Job> },
-    /// Deletes a Job of the past, or one that is to be replaced.
+    /// Deletes an old Job, or one that is being replaced.
     Delete { job: Arc<Job> },
 }
 
-/// Something to tell about the CronJob.
+/// An Event to record for the CronJob.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CronJobEvent {
     pub(crate) level: Level,
@@ -47,20 +47,20 @@ pub(crate) struct CronJobEvent {
     pub(crate) message: String,
 }
 
-/// What to write now, and when to look again if nothing changes.
+/// The writes to make now, and when to requeue.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) actions: Vec<Action>,
     /// The status to write, when it differs from the stored one.
     pub(crate) status: Option<CronJobStatus>,
     pub(crate) happened: Vec<CronJobEvent>,
-    /// The last start that came too late, which the next plan has to know: it is told of once.
+    /// The last missed start. It is passed to the next plan, so that it is reported only once.
     pub(crate) missed: Option<Timestamp>,
     pub(crate) again_after: Option<Duration>,
 }
 
 impl Plan {
-    /// True when there is nothing to write or to tell.
+    /// True when there is nothing to write and no Event to record.
     pub(crate) fn is_met(&self) -> bool {
         self.actions.is_empty() && self.status.is_none() && self.happened.is_empty()
     }
@@ -70,8 +70,8 @@ impl Plan {
     }
 }
 
-/// The next step towards `cron_job`. `jobs` are those that it controls; `zone` is the one it names, if that
-/// is known; `missed` is what the last plan said.
+/// Plans the next step for `cron_job`. `jobs` are the Jobs it controls; `zone` is its time zone, if known; `missed`
+/// comes from the previous plan.
 pub(crate) fn plan(
     cron_job: &CronJob,
     jobs: &[Arc<Job>],
@@ -83,7 +83,7 @@ pub(crate) fn plan(
     let mut plan = Plan { missed, ..Plan::default() };
     let status = status(cron_job, jobs);
     note_completed(cron_job, jobs, &mut plan);
-    // A Job may be all that knows when the last one ran.
+    // A Job may be the only record of the last run.
     let times =
         |status: &CronJobStatus| (status.last_schedule_time.clone(), status.last_successful_time.clone());
     if cron_job.status.as_ref().map(times).unwrap_or_default() == times(&status) {
@@ -106,13 +106,13 @@ pub(crate) fn plan(
         }
     }
     if plan.actions.is_empty() && cron_job.status.as_ref() != Some(&status) {
-        // After actions the next pass writes it, with what they made.
+        // If there are actions, the next pass writes the status, including their results.
         plan.status = Some(status);
     }
     plan
 }
 
-/// Starts the Job that is due, unless it is too late or others are in the way.
+/// Starts the Job that is due, unless its deadline has passed or the concurrency policy forbids it.
 fn start_due(
     cron_job: &CronJob,
     status: &CronJobStatus,
@@ -161,7 +161,7 @@ fn start_due(
     plan.actions.push(Action::Create { job: Box::new(job) });
 }
 
-/// Tells of a start that came too late, unless that was told before.
+/// Records an Event for a missed start, once.
 fn note_missed(late: Option<Timestamp>, plan: &mut Plan) {
     if let Some(due) = late.filter(|due| plan.missed != Some(*due)) {
         let time = due.strftime("%a, %d %b %Y %H:%M:%S %z");
@@ -170,7 +170,7 @@ fn note_missed(late: Option<Timestamp>, plan: &mut Plan) {
     }
 }
 
-/// The Job of a time.
+/// Builds the Job for a scheduled time.
 fn new_job(cron_job: &CronJob, due: Timestamp, zone: &TimeZone) -> Job {
     let template = cron_job.spec.job_template.clone();
     let metadata = template.metadata.unwrap_or_default();
@@ -195,12 +195,12 @@ fn new_job(cron_job: &CronJob, due: Timestamp, zone: &TimeZone) -> Job {
     }
 }
 
-/// True for a Job that the schedule made.
+/// True for a Job created by the schedule rather than manually.
 fn is_scheduled(job: &Job) -> bool {
     helpers::annotation(&job.metadata, INSTANTIATED).is_none()
 }
 
-/// What runs, what was due last, and what has succeeded last, as far as Jobs or the stored status still tell.
+/// Computes the active Jobs and the last schedule and success times from the Jobs and the stored status.
 fn status(cron_job: &CronJob, jobs: &[Arc<Job>]) -> CronJobStatus {
     let stored = cron_job.status.clone().unwrap_or_default();
     let mut running: Vec<&Arc<Job>> =
@@ -219,12 +219,12 @@ fn status(cron_job: &CronJob, jobs: &[Arc<Job>]) -> CronJobStatus {
     }
 }
 
-/// The version of the Job would change the status whenever a pod ends: it is left out.
+/// Omits the Job's resourceVersion, which would change the status whenever a pod ends.
 fn reference_to(job: &Job) -> ObjectReference {
     ObjectReference { resource_version: None, ..reference(job) }
 }
 
-/// Tells of Jobs that were running when the status was written and are finished now.
+/// Records Events for Jobs that the stored status lists as active and that have since finished.
 fn note_completed(cron_job: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) {
     let active = cron_job.status.as_ref().and_then(|status| status.active.as_deref()).unwrap_or_default();
     let was_active = |job: &&Arc<Job>| active.iter().any(|own| own.uid == job.metadata.uid);
@@ -236,7 +236,7 @@ fn note_completed(cron_job: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) {
     }
 }
 
-/// Finished Jobs beyond what is to be remembered, the oldest first.
+/// Deletes finished Jobs beyond the history limits, oldest first.
 fn surplus(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Action> {
     let mut actions = Vec::new();
     for (condition, limit) in

@@ -22,32 +22,32 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::debounce::Debounce;
 
-/// Deletions under way at the same time.
+/// Maximum number of concurrent deletions.
 const TOGETHER: usize = 256;
 
-/// Keeps the status of definitions.
+/// Maintains the status of CustomResourceDefinitions.
 #[derive(Debug, Default)]
 pub(crate) struct DefinitionController {
     definitions: BTreeMap<ObjectKey, DefinitionSummary>,
 }
 
-/// What is kept of a definition: not its schemas.
+/// The cached part of a definition, without its schemas.
 #[derive(Debug)]
 struct DefinitionSummary {
     outline: Outline,
     resource_version: String,
     is_terminating: bool,
     has_finalizer: bool,
-    /// While it is being deleted.
+    /// Used while the definition is terminating.
     debounce: Debounce,
 }
 
-/// What to do about a definition.
+/// The action to take on a definition.
 #[derive(Debug)]
 pub(crate) enum Plan {
-    /// Its status becomes this, if it is still at this resourceVersion.
+    /// Write this status, if the definition is still at this resourceVersion.
     Status(ObjectKey, String, Box<CustomResourceDefinitionStatus>),
-    /// Its objects are deleted, and then its finalizer.
+    /// Delete its objects, then remove its finalizer.
     Empty(ObjectKey),
 }
 
@@ -167,13 +167,13 @@ async fn write_status(
     let Some(mut definition) = stored else { return Ok(()) };
     definition.metadata.resource_version = Some(version);
     definition.status = Some(status);
-    // Another version is seen, and planned for, soon.
+    // On a conflict, the newer version is soon observed and planned for.
     outcome::settled(context.objects.update_status(&definition).await.map(drop))
 }
 
-/// Deletes all objects of a definition that is being deleted; once none is left, lets it go.
+/// Deletes all objects of a terminating definition, and removes its finalizer once none is left.
 async fn empty(context: &Context, key: &ObjectKey) -> Result<(), Status> {
-    // Nothing of the kind can be created any more, so what this snapshot lacks is gone for good.
+    // No more objects of this kind can be created, so the snapshot is complete.
     let snapshot = context.objects.store().snapshot();
     let own = registry::kind_of::<CustomResourceDefinition>();
     let Some(entry) = snapshot.get(&own.key("", key.name())) else { return Ok(()) };
@@ -207,7 +207,7 @@ async fn delete(context: &Context, kind: &std::sync::Arc<Kind>, key: &ObjectKey)
     outcome::settled(deleted.map(drop))
 }
 
-/// Removes the finalizer that waited for the objects.
+/// Removes the cleanup finalizer.
 async fn let_go(context: &Context, key: &ObjectKey) -> Result<(), Status> {
     let change = objects::Change {
         kind: registry::kind_of::<CustomResourceDefinition>(),

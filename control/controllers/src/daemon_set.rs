@@ -23,20 +23,21 @@ use self::placement::Fit;
 use crate::revisions::{self, History, REVISION_LABEL};
 use crate::{ownership, pods};
 
-/// At most so many pods are created or deleted in one pass.
+/// Maximum number of pods created or deleted in one pass.
 const PODS_PER_PASS: usize = 500;
 
-/// A pod that has ended stays until it is this old: a node that turns pods away would otherwise get new ones without a pause.
+/// A finished pod is retained until it is this old, so that a node that rejects pods does not cause a tight create
+/// loop.
 const ENDED_STAY: SignedDuration = SignedDuration::from_secs(15);
 
-/// One write that brings the cluster nearer to the DaemonSet.
+/// One write that reconciles the DaemonSet.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Action {
     /// Makes the set the controller of a matching pod that has none.
     Adopt { pod: Arc<Pod> },
-    /// Gives up a pod that matches no more.
+    /// Releases a pod that the selector does not match any more.
     Release { pod: Arc<Pod> },
-    /// Brings the history of templates up to date.
+    /// Updates the revision history.
     Revise(revisions::Change),
     /// Creates pods, each for its node.
     Create { pods: Vec<Pod> },
@@ -44,18 +45,18 @@ pub(crate) enum Action {
     Delete { pods: Vec<Arc<Pod>> },
 }
 
-/// What to write now, and when to look again if nothing changes.
+/// The writes to make now, and when to requeue.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) actions: Vec<Action>,
     /// The status to write, when it differs from the stored one.
     pub(crate) status: Option<DaemonSetStatus>,
-    /// The same while there are actions, to be written only if one fails: else the next pass has newer counts.
+    /// The status to write only if an action fails; otherwise the next pass writes newer counts.
     pub(crate) if_failed: Option<DaemonSetStatus>,
     pub(crate) again_after: Option<Duration>,
 }
 
-/// What a plan is made from, besides the DaemonSet.
+/// The inputs to [`plan`] other than the DaemonSet.
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     /// Pods of the namespace that the set controls, and those without controller.
@@ -70,13 +71,13 @@ pub(crate) struct Observed {
 struct NodePods {
     name: String,
     fit: Fit,
-    /// Those that are not on their way out; the one to keep comes first.
+    /// Pods that are not terminating; the one to keep comes first.
     pods: Vec<Arc<Pod>>,
-    /// How many are.
+    /// The number of terminating pods.
     leaving: usize,
 }
 
-/// The next step towards `set`.
+/// Plans the next step for `set`.
 pub(crate) fn plan(set: &DaemonSet, observed: Observed, now: Timestamp) -> Plan {
     let Some(spec) = &set.spec else { return Plan::default() };
     let claim = ownership::sort(&set.metadata, &spec.selector, observed.pods);
@@ -110,7 +111,7 @@ pub(crate) fn plan(set: &DaemonSet, observed: Observed, now: Timestamp) -> Plan 
     Plan { actions, status, if_failed, again_after }
 }
 
-/// The pods by their nodes, and those whose node does not exist and that nobody runs.
+/// Groups the pods by node. Also returns the unbound pods whose node does not exist.
 fn sites(
     set: &DaemonSet,
     spec: &DaemonSetSpec,
@@ -138,7 +139,7 @@ fn sites(
         NodePods { name: name.to_owned(), fit, pods: staying, leaving: leaving.len() }
     });
     let sites = sites.collect();
-    // A pod that is bound to a node which is gone is collected by whoever watches nodes.
+    // Pods bound to a deleted node are left to the pod garbage collector.
     let astray = by_node
         .into_values()
         .flatten()
@@ -146,7 +147,7 @@ fn sites(
     (sites, astray.cloned().collect())
 }
 
-/// Creates where a pod is missing and deletes where one is too many; when neither is left to do, replaces old ones.
+/// Creates missing pods and deletes surplus ones; if there are neither, replaces outdated pods.
 fn step(
     set: &DaemonSet,
     spec: &DaemonSetSpec,
@@ -160,7 +161,7 @@ fn step(
     for site in sites {
         match site.fit {
             Fit::Suits => settle(site, hash, surges, now, &mut change),
-            // It gets none; what runs there may stay.
+            // The node gets no new pod, but an existing one may stay.
             Fit::Repels => {}
             Fit::Refuses => change.deleted.extend(site.pods.iter().cloned()),
         }
@@ -181,7 +182,7 @@ fn step(
     actions
 }
 
-/// How long a pod that has ended keeps its place; `None` for others, and when the time is over.
+/// How much longer a finished pod is retained; `None` for other pods, and once the time has elapsed.
 fn stay(pod: &Pod, now: Timestamp) -> Option<Duration> {
     let created = pod.metadata.creation_timestamp.as_ref().filter(|_| helpers::is_finished(pod))?;
     let age = now.duration_since(created.0).max(SignedDuration::ZERO);
@@ -193,7 +194,7 @@ fn settle(site: &NodePods, hash: &str, surges: bool, now: Timestamp, change: &mu
     let (ended, alive): (Vec<_>, Vec<_>) = site.pods.iter().partition(|pod| helpers::is_finished(pod));
     change.deleted.extend(ended.into_iter().filter(|pod| stay(pod, now).is_none()).cloned());
     if alive.is_empty() {
-        // The place is free when the old pod is gone.
+        // A new pod is created only after the old one is gone.
         if site.leaving == 0 && site.pods.is_empty() {
             change.created.push(site.name.clone());
         }
@@ -208,7 +209,7 @@ fn settle(site: &NodePods, hash: &str, surges: bool, now: Timestamp, change: &mu
     }
 }
 
-/// Revisions that no pod has any more, beyond those to be remembered.
+/// Deletes unused revisions beyond the history limit.
 fn forget(
     spec: &DaemonSetSpec,
     owned: &[Arc<Pod>],

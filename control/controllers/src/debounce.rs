@@ -7,34 +7,34 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-/// It is emptied when nothing in it has changed for this long ...
+/// Emptying starts once the contents have not changed for this long ...
 const QUIET: Duration = Duration::from_millis(500);
-/// ... or so long after it was to be deleted, which is what Kubernetes waits with namespaces.
+/// ... or at the latest this long after the deletion was seen, which is Kubernetes' delay for namespaces.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether it is time to empty one of them.
+/// Decides when to start emptying one namespace or CRD.
 #[derive(Debug, Default)]
 pub(crate) struct Debounce {
-    /// When its deletion was first seen, and when a change in it was last.
+    /// When the deletion was first seen, and when the contents last changed.
     seen: Option<(Timestamp, Timestamp)>,
-    /// Something in it has changed since somebody asked.
+    /// The contents have changed since the last call of `wait`.
     is_disturbed: bool,
     has_begun: bool,
 }
 
 impl Debounce {
-    /// Something in it has changed.
+    /// Records that the contents have changed.
     pub(crate) fn disturb(&mut self) {
         self.is_disturbed = true;
     }
 
-    /// How long to wait before it is emptied; zero from the first time that it is.
+    /// The remaining delay. Once it has reached zero, it stays zero.
     pub(crate) fn wait(&mut self, now: Timestamp) -> Duration {
         let (first, last) = self.seen.get_or_insert((now, now));
         if std::mem::take(&mut self.is_disturbed) {
             *last = now;
         }
-        // A clock that was set back is no reason to wait for longer.
+        // Setting the clock back must not extend the delay.
         let left =
             |since: Timestamp, time: Duration| time.saturating_sub(now.duration_since(since).unsigned_abs());
         let wait = left(*last, QUIET).min(left(*first, TIMEOUT));
@@ -64,7 +64,7 @@ mod tests {
         };
         assert_eq!(waits(&[], &[0, 200, 500]), [500, 300, 0]);
         assert_eq!(waits(&[300, 600], &[0, 1100]), [500, 500, 500, 0]);
-        // Its own deletions are changes, too.
+        // The controller's own deletions are changes too.
         assert_eq!(waits(&[510], &[0, 500]), [500, 0, 0]);
         let busy: Vec<i64> = (0..=50).map(|change| change * 100).collect();
         assert_eq!(waits(&busy, &[]).last(), Some(&0), "nobody holds it up for ever");

@@ -24,40 +24,40 @@ use self::rollout::Rollout;
 use self::status::Pass;
 use crate::ownership::{self, Claim};
 
-/// What a plan is made from, besides the Deployment.
+/// The inputs to [`plan`] other than the Deployment.
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     /// ReplicaSets of the namespace that the Deployment controls, and those without controller.
     pub(crate) replica_sets: Vec<Arc<ReplicaSet>>,
-    /// For each ReplicaSet (by uid), how many of its pods still run or may.
+    /// The number of unfinished pods of each ReplicaSet, by UID.
     pub(crate) unfinished_pods: HashMap<String, usize>,
 }
 
-/// One write that brings the cluster nearer to the Deployment.
+/// One write that reconciles the Deployment.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Action {
     /// Makes the Deployment the controller of a matching ReplicaSet that has none.
     Adopt { replica_set: Arc<ReplicaSet> },
-    /// Gives up a ReplicaSet that matches no more.
+    /// Releases a ReplicaSet that the selector does not match any more.
     Release { replica_set: Arc<ReplicaSet> },
     /// Creates the ReplicaSet of the current template.
     Create { replica_set: Box<ReplicaSet> },
     /// Writes a ReplicaSet's annotations or size.
     Update { replica_set: Box<ReplicaSet>, resize: Option<Resize> },
-    /// Deletes an empty ReplicaSet that nobody will roll back to.
+    /// Deletes an empty ReplicaSet beyond the history limit.
     Delete { replica_set: Arc<ReplicaSet> },
-    /// Notes the number of the current rollout on the Deployment.
+    /// Sets the Deployment's revision annotation.
     SetRevision { revision: String },
 }
 
-/// A change of a ReplicaSet's wanted pods.
+/// A change of a ReplicaSet's desired replica count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Resize {
     pub(crate) from: i32,
     pub(crate) to: i32,
 }
 
-/// What to write now, and when to look again if nothing changes.
+/// The writes to make now, and when to requeue.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) actions: Vec<Action>,
@@ -66,7 +66,7 @@ pub(crate) struct Plan {
     pub(crate) again_after: Option<Duration>,
 }
 
-/// The next step towards `deployment`.
+/// Plans the next step for `deployment`.
 pub(crate) fn plan(deployment: &Deployment, observed: Observed, now: Timestamp) -> Plan {
     let Some(spec) = &deployment.spec else { return Plan::default() };
     let claim = ownership::sort(&deployment.metadata, &spec.selector, observed.replica_sets);
@@ -93,11 +93,11 @@ fn claim_actions(claim: Claim<ReplicaSet>) -> Vec<Action> {
     adopted.chain(released).collect()
 }
 
-/// Makes one step; tells whether it was one of the rollout.
+/// Takes one step, and returns whether it was a rollout step.
 fn advance(rollout: &mut Rollout, unfinished_pods: &HashMap<String, usize>) -> Pass {
     let paused = status::is_paused(rollout.deployment);
     rollout.refresh_new();
-    // `Recreate` sizes its one ReplicaSet in any case.
+    // `Recreate` always resizes its single ReplicaSet, so it needs no scaling step.
     if paused || (rollout.limits.rolling && rollout.was_scaled()) {
         rollout.scale();
         if paused {
@@ -118,7 +118,7 @@ fn advance(rollout: &mut Rollout, unfinished_pods: &HashMap<String, usize>) -> P
     Pass::Rollout
 }
 
-/// The new ReplicaSet's number, when the Deployment does not show it yet.
+/// The new ReplicaSet's revision, if the Deployment does not have it yet.
 fn revision_to_note(rollout: &Rollout) -> Option<String> {
     if helpers::is_terminating(&rollout.deployment.metadata)
         || rollout.new.is_none() && rollout.created.is_none()

@@ -15,27 +15,27 @@ use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec,
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// An evicted pod that is still there after this was not evicted after all.
+/// An eviction is assumed to have failed if its pod still exists after this long.
 const CONFIRMATION: Duration = Duration::from_secs(120);
 const ALLOWED: &str = "DisruptionAllowed";
 
-/// What a plan is made from, besides the budget.
+/// The inputs to [`plan`] other than the budget.
 #[derive(Debug)]
 pub(crate) struct Observed {
     /// The pods that it covers.
     pub(crate) pods: Vec<Arc<Pod>>,
-    /// How many pods there should be, by what keeps them; or what cannot be counted.
+    /// The expected number of pods according to their controllers, or why it cannot be determined.
     pub(crate) expected: Result<usize, String>,
 }
 
-/// The status to write, when it differs from the stored one, and when to look again if nothing changes.
+/// The status to write, if it differs from the stored one, and when to requeue.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) status: Option<PodDisruptionBudgetStatus>,
     pub(crate) again_after: Option<Duration>,
 }
 
-/// True when the budget's numbers need to know how many pods there should be.
+/// True when the budget depends on the expected number of pods.
 pub(crate) fn needs_scale(spec: &PodDisruptionBudgetSpec) -> bool {
     spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
 }
@@ -72,7 +72,7 @@ pub(crate) fn plan(budget: &PodDisruptionBudget, observed: &Observed, now: Times
     Plan { status: (budget.status.as_ref() != Some(&status)).then_some(status), again_after }
 }
 
-/// How many pods must stay.
+/// The minimum number of healthy pods.
 fn desired(spec: &PodDisruptionBudgetSpec, expected: usize) -> usize {
     match (&spec.max_unavailable, &spec.min_available) {
         (Some(most), _) => expected.saturating_sub(helpers::part_of(most, expected)),
@@ -81,7 +81,7 @@ fn desired(spec: &PodDisruptionBudgetSpec, expected: usize) -> usize {
     }
 }
 
-/// Evictions whose pods are still there, and when the next of them is given up.
+/// Evictions whose pods still exist, and when the next of them expires.
 fn unconfirmed(
     stored: &PodDisruptionBudgetStatus,
     pods: &[Arc<Pod>],

@@ -17,14 +17,14 @@ use crate::endpoint_slice::controller::write;
 use crate::endpoint_slice::desired::Family;
 use crate::endpoint_slice::{Action, MANAGED_BY};
 
-/// Our value of [`MANAGED_BY`]; clients know it from Kubernetes.
+/// Our value of [`MANAGED_BY`], the same as in Kubernetes.
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
-/// Label of Endpoints whose writer keeps the slices too.
+/// Label of Endpoints whose author also manages the slices.
 const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// As many as a slice may hold.
+/// The API's limit for one slice.
 const ENDPOINTS_PER_SLICE: usize = 1000;
 
-/// Keeps such slices. Its keys are Services.
+/// Maintains the mirrored slices. Its keys are Services.
 #[derive(Debug)]
 pub(crate) struct EndpointMirror;
 
@@ -63,7 +63,7 @@ fn is_ours(slice: &EndpointSlice) -> bool {
     helpers::label(&slice.metadata, MANAGED_BY) == Some(MANAGER)
 }
 
-/// The writes that make the `stored` slices the `wanted` ones. What leads somewhere is there before anything is deleted.
+/// The writes that turn the `stored` slices into the `wanted` ones. Creates and updates come before deletions.
 fn plan(mut wanted: Vec<EndpointSlice>, mut stored: Vec<Arc<EndpointSlice>>) -> Vec<Action> {
     stored.retain(|slice| !helpers::is_terminating(&slice.metadata));
     let mut take = |fits: &dyn Fn(&EndpointSlice) -> bool| {
@@ -80,7 +80,7 @@ fn plan(mut wanted: Vec<EndpointSlice>, mut stored: Vec<Arc<EndpointSlice>>) -> 
     actions
 }
 
-/// The stored slice with all that the wanted one says.
+/// The stored slice with the contents, labels and owners of the desired one.
 fn filled(stored: &EndpointSlice, wanted: &EndpointSlice) -> EndpointSlice {
     let ObjectMeta { labels, owner_references, .. } = wanted.metadata.clone();
     EndpointSlice {
@@ -89,7 +89,7 @@ fn filled(stored: &EndpointSlice, wanted: &EndpointSlice) -> EndpointSlice {
     }
 }
 
-/// A slice for each subset and family of addresses; none if somebody else keeps the Service's slices.
+/// One slice per subset and address family; none if the Service's slices are managed elsewhere.
 fn wanted(service: &Service, endpoints: &Endpoints) -> Vec<EndpointSlice> {
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     let meta = &endpoints.metadata;

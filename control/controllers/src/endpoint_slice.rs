@@ -15,25 +15,25 @@ use isopod_spec::helpers;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-/// Label with the program that keeps a slice; slices of others are left alone.
+/// Label that names a slice's manager; slices of other managers are left alone.
 pub(crate) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-/// Our value of [`MANAGED_BY`]; clients know it from Kubernetes.
+/// Our value of [`MANAGED_BY`], the same as in Kubernetes.
 pub(crate) const MANAGER: &str = "endpointslice-controller.k8s.io";
-/// Label of slices of a Service without cluster address.
+/// Label of the slices of a headless Service.
 pub(crate) const HEADLESS: &str = "service.kubernetes.io/headless";
 
-/// What a plan is made from, besides the Service.
+/// The inputs to [`plan`] other than the Service.
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     /// The pods of the Service's namespace that its selector matches.
     pub(crate) pods: Vec<Arc<Pod>>,
     /// Zones of nodes, by node name.
     pub(crate) zones: BTreeMap<String, String>,
-    /// The slices that this controller keeps for the Service.
+    /// The Service's slices that this controller manages.
     pub(crate) slices: Vec<Arc<EndpointSlice>>,
 }
 
-/// One write that brings the slices nearer to the Service's pods.
+/// One write that reconciles the slices with the Service's pods.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Action {
     /// Creates a slice, to be named by the server.
@@ -51,14 +51,14 @@ pub(crate) fn plan(service: &Service, observed: &Observed) -> Vec<Action> {
     }
     let wanted = desired::groups(service, &observed.pods, &observed.zones);
     let mut actions = pack::pack(service, wanted, &observed.slices);
-    // One that is being deleted may wait for its slices to go; those that it has stay true.
+    // A terminating Service may be waiting for its slices to be deleted, so create none; existing ones stay up to date.
     actions.retain(|action| {
         !(helpers::is_terminating(&service.metadata) && matches!(action, Action::Create { .. }))
     });
     actions
 }
 
-/// True for a Service whose slices come from its selector. Without one, its user keeps the slices.
+/// True for a Service whose slices are derived from its selector. Without a selector, the user manages them.
 pub(crate) fn is_kept(service: &Service) -> bool {
     let Some(spec) = &service.spec else { return false };
     spec.type_.as_deref() != Some("ExternalName")

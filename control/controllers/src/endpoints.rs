@@ -10,17 +10,17 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use crate::endpoint_slice::HEADLESS;
 use crate::endpoint_slice::desired::Group;
 
-/// Label with the program that keeps the object, and our value; clients know both from Kubernetes.
+/// The label that names the object's manager, and our value; both are the same as in Kubernetes.
 const MANAGED_BY: (&str, &str) = ("endpoints.kubernetes.io/managed-by", "endpoint-controller");
 
-/// The write that makes `stored` say what `groups` say.
+/// A write to an Endpoints object.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Action {
     Create(Box<Endpoints>),
     Update(Box<Endpoints>),
 }
 
-/// What has to be written so that the Service's Endpoints list its pods.
+/// The write, if any, that makes the Service's Endpoints list its pods.
 pub(crate) fn plan(service: &Service, groups: &[Group], stored: Option<&Endpoints>) -> Option<Action> {
     let subsets: Vec<EndpointSubset> = groups.iter().filter_map(|group| subset(service, group)).collect();
     let subsets = (!subsets.is_empty()).then_some(subsets);
@@ -59,7 +59,7 @@ fn labels(service: &Service) -> StringMap {
     labels
 }
 
-/// The group's pods, those that are ready apart; pods that are leaving are not listed.
+/// The group's pods, split into ready and not ready; terminating pods are omitted.
 fn subset(service: &Service, group: &Group) -> Option<EndpointSubset> {
     let publishes_all =
         service.spec.as_ref().is_some_and(|spec| spec.publish_not_ready_addresses == Some(true));

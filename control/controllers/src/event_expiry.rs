@@ -12,20 +12,21 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
 use tokio_util::sync::CancellationToken;
 
-/// As in Kubernetes.
+/// How long an Event is retained, as in Kubernetes.
 const KEPT: Duration = Duration::from_secs(3600);
-/// So many are kept at most, about: twenty megabytes. Ordinary ones go before warnings, old ones before new ones.
+/// Approximate limit on the number of Events (twenty megabytes). Normal ones are deleted before warnings, old before
+/// new.
 const KEPT_MAX: usize = 20_000;
-/// How often expired events are looked for.
+/// Interval between scans for expired Events.
 const PERIOD: Duration = Duration::from_secs(60);
-/// Deletions under way at the same time.
+/// Maximum number of concurrent deletions.
 const TOGETHER: usize = 256;
 
-/// What counts of an event here.
+/// The fields of an Event that expiry depends on.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct EventSummary {
     is_warning: bool,
-    /// When it happened last; `None` when nothing says so.
+    /// The time of the last occurrence, if known.
     at: Option<Timestamp>,
     key: ObjectKey,
     written: Revision,
@@ -35,7 +36,7 @@ struct EventSummary {
 pub async fn run(objects: Objects, shutdown: CancellationToken) {
     let mut ticks = tokio::time::interval(PERIOD);
     loop {
-        // Cancel-safe: a tick that is not taken comes again.
+        // Cancel-safe: a cancelled `tick` does not consume the tick.
         tokio::select! {
             () = shutdown.cancelled() => return,
             _ = ticks.tick() => expire(&objects, Timestamp::now()).await,
@@ -43,21 +44,22 @@ pub async fn run(objects: Objects, shutdown: CancellationToken) {
     }
 }
 
-/// Deletes the events that are old at `now`, and those that are too many.
+/// Deletes the Events that have expired at `now`, and those over the limit.
 pub(crate) async fn expire(objects: &Objects, now: Timestamp) {
     let surplus = surplus(told(&objects.store().snapshot()), KEPT_MAX, now);
     for events in surplus.chunks(TOGETHER) {
         let deletions = events.iter().map(|event| async {
             let resource_version = Some(event.written.0.to_string());
             let options = DeleteOptions { resource_version, ..DeleteOptions::default() };
-            // One that cannot be deleted now is looked at again in a minute.
+            // A failed deletion is retried in a minute.
             let _ = objects.delete::<Event>(event.key.namespace(), event.key.name(), &options).await;
         });
         join_all(deletions).await;
     }
 }
 
-/// All events. They are decoded one by one, because together they would take several times what the store has of them.
+/// Summarizes all Events. They are decoded one by one, because decoded together they would take several times their
+/// stored size.
 fn told(snapshot: &Snapshot) -> Vec<EventSummary> {
     let prefix = registry::kind_of::<Event>().prefix(None);
     let length = prefix.len();
@@ -71,7 +73,7 @@ fn told(snapshot: &Snapshot) -> Vec<EventSummary> {
     told.collect()
 }
 
-/// Those of `told` that are to go so that the others are young, and `most` at most.
+/// The Events to delete so that at most `most` remain, none of them expired.
 fn surplus(mut told: Vec<EventSummary>, most: usize, now: Timestamp) -> Vec<EventSummary> {
     let is_old = |event: &mut EventSummary| {
         event.at.is_some_and(|at| helpers::remaining(&helpers::stamp(at), KEPT, now).is_none())

@@ -10,20 +10,20 @@ mod tests;
 
 use self::graph::{Dependent, Graph, Object};
 
-/// What becomes of an object.
+/// The garbage collector's decision about an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Nothing.
+    /// No action.
     Stays,
-    /// It is deleted: no owner is left. What becomes of its own dependents is what its finalizers say.
+    /// Delete it, since no owner is left. Its finalizers determine how its own dependents are handled.
     Delete,
-    /// It is deleted after its dependents, since its owner waits for it and it has dependents of its own.
+    /// Delete it in the foreground, since its owner is waiting for it and it has dependents of its own.
     DeleteForeground,
-    /// These owners (by uid) are gone or going, and others keep the object: the references to them are removed.
+    /// Remove the references to these deleted or terminating owners (by UID); other owners remain.
     Unlink(Vec<String>),
-    /// It waited for its dependents, and none is left that it has to wait for.
+    /// Its foreground deletion has no blocking dependents left.
     RemoveForegroundFinalizer,
-    /// It gives its dependents (by uid) up, and then goes.
+    /// Orphan these dependents (by UID), then let the deletion finish.
     Orphan(Vec<String>),
 }
 
@@ -43,7 +43,7 @@ fn judge_leaving(graph: &Graph, uid: &str, object: &Object) -> Verdict {
     if !object.waits_for_dependents {
         return Verdict::Stays;
     }
-    // Those who own one another in a circle would wait for ever.
+    // Objects in an ownership cycle would wait for each other forever.
     let waits_for = |own: &Dependent<'_>| own.blocks() && !graph.is_below(uid, own.uid);
     let mut blocking = graph.dependents(uid).filter(waits_for);
     if blocking.next().is_some() { Verdict::Stays } else { Verdict::RemoveForegroundFinalizer }
@@ -71,14 +71,14 @@ fn judge_by_owners(graph: &Graph, uid: &str, object: &Object) -> Verdict {
     Verdict::Delete
 }
 
-/// How an owner reference stands.
+/// The state of the owner that a reference names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OwnerState {
     /// The owner exists.
     Present,
     /// It exists, and is being deleted after its dependents.
     WaitsForDependents,
-    /// No object has its uid in a place where it could own the dependent.
+    /// No object with this UID exists in a scope from which it could own the dependent.
     Absent,
     /// The owner is of a kind that is not served here: nothing is known about it, so nothing is done.
     Unknown,

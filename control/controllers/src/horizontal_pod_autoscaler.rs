@@ -27,56 +27,56 @@ const ABLE: &str = "AbleToScale";
 const ACTIVE: &str = "ScalingActive";
 const LIMITED: &str = "ScalingLimited";
 
-/// What a plan is made from, besides the autoscaler.
+/// The inputs to [`plan`] other than the autoscaler.
 #[derive(Debug)]
 pub(crate) struct Observed {
-    /// How many pods the target should have now.
+    /// The target's current desired replica count.
     pub(crate) replicas: i32,
-    /// The pods that it has.
+    /// The target's pods.
     pub(crate) pods: Vec<Arc<Pod>>,
-    /// What they use, by name. A pod that was not measured is missing.
+    /// Resource usage by pod name. Pods without metrics are absent.
     pub(crate) usage: BTreeMap<String, Sample>,
-    /// The requests that they get.
+    /// The request traffic to the pods.
     pub(crate) traffic: requests::Traffic,
 }
 
-/// What a pod uses.
+/// A pod's resource usage.
 #[derive(Clone, Debug)]
 pub(crate) struct Sample {
     /// The end of the window.
     pub(crate) at: Timestamp,
-    /// The time over which was measured.
+    /// The length of the measurement window.
     pub(crate) window: Duration,
     /// By container: thousandths of a core, and thousandths of a byte.
     pub(crate) containers: BTreeMap<String, Amounts>,
 }
 
-/// Amounts in thousandths of their unit, which is how quantities of both are compared.
+/// Amounts in thousandths of their unit, in which both CPU and memory quantities are compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Amounts {
     pub(crate) cpu_milli: i64,
     pub(crate) memory_milli: i64,
 }
 
-/// What to do, and what to say about it.
+/// The scaling decision, status and Events.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) rescale: Option<Rescale>,
-    /// As it is once the target was scaled.
+    /// The status to write once the target has been scaled.
     pub(crate) status: HorizontalPodAutoscalerStatus,
     pub(crate) events: Vec<ScaleEvent>,
-    /// What the next plan has to know.
+    /// State to pass to the next plan.
     pub(crate) history: History,
 }
 
-/// Another number of pods, and why.
+/// A new replica count, and the reason for it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Rescale {
     pub(crate) to: i32,
     pub(crate) reason: String,
 }
 
-/// An event: how it is to be read, its reason, its message.
+/// An Event's type, reason and message.
 pub(crate) type ScaleEvent = (Level, &'static str, String);
 
 /// Decides how many pods there should be.
@@ -116,7 +116,7 @@ pub(crate) fn plan(
     judged.finish(decided, history)
 }
 
-/// A status on its way, and the events that go with it.
+/// The status being computed, and its Events.
 struct Evaluation<'a> {
     autoscaler: &'a HorizontalPodAutoscaler,
     current: i32,
@@ -139,7 +139,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// Sets a condition; its time moves with its status only.
+    /// Sets a condition; its transition time changes only with its status.
     fn set(&mut self, kind: &str, status: &str, reason: &str, message: &str) {
         let at = self.conditions.iter().position(|own| own.type_ == kind).unwrap_or_else(|| {
             let new = HorizontalPodAutoscalerCondition { type_: kind.to_owned(), ..Default::default() };
@@ -159,8 +159,8 @@ impl<'a> Evaluation<'a> {
         self.set(ABLE, status, reason, message);
     }
 
-    /// The most that any metric asks for. `None` if that cannot be said, or if less pods would do for what is known and
-    /// something is not known.
+    /// The highest recommendation of any metric. `None` if there is none, or if it would scale down while some metric
+    /// has failed.
     fn by_load(&mut self, observed: &Observed) -> Option<Recommendation> {
         let (mut most, mut failures, mut statuses) = (None::<Recommendation>, Vec::new(), Vec::new());
         let metrics = self.autoscaler.spec.metrics.as_deref().unwrap_or_default();
@@ -178,7 +178,7 @@ impl<'a> Evaluation<'a> {
                     }
                 }
                 Err(failure) => {
-                    // Clients pair the metrics of spec and status by their places.
+                    // Clients match the metrics in spec and status by position.
                     statuses.push(MetricStatus::default());
                     failures.push(failure);
                 }
@@ -213,7 +213,7 @@ impl<'a> Evaluation<'a> {
         known
     }
 
-    /// What of a wish is followed now.
+    /// Applies the scaling behavior to a recommendation, and sets the conditions.
     fn paced(&mut self, history: &mut History, wanted: i32) -> i32 {
         let Stabilized { replicas, stabilized, limited } =
             behavior::pace(&self.autoscaler.spec, history, self.current, wanted, self.now);
@@ -258,7 +258,7 @@ impl<'a> Evaluation<'a> {
     }
 }
 
-/// The status when the target has no scale that could be read or written, and the event about it.
+/// The status and Event for a target whose scale cannot be read or written.
 pub(crate) fn unable(
     autoscaler: &HorizontalPodAutoscaler,
     reason: &'static str,

@@ -30,36 +30,36 @@ use self::count::Tally;
 use self::status::{JobEvent, Verdict};
 use crate::ownership;
 
-/// Keeps a pod of a Job until its end has been counted.
+/// Finalizer that retains a Job's pod until its result has been counted.
 pub(crate) const TRACKING: &str = "batch.kubernetes.io/job-tracking";
 
-/// One write that brings the cluster nearer to the Job.
+/// One write that reconciles the Job.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Action {
     /// Makes the Job the controller of a matching pod that has none.
     Adopt { pod: Arc<Pod> },
-    /// Gives up a pod that matches no more.
+    /// Releases a pod that the selector does not match any more.
     Release { pod: Arc<Pod> },
-    /// Lets a pod go that has been counted, or is not to be.
+    /// Removes the finalizer from a pod that has been counted or is not to be counted.
     Untrack { pod: Arc<Pod> },
     /// Creates pods.
     Create { pods: Vec<Pod> },
     /// Deletes pods.
     Delete { pods: Vec<Arc<Pod>> },
-    /// Deletes the Job itself, whose time is over.
+    /// Deletes the Job itself, whose TTL has expired.
     DeleteJob,
 }
 
-/// What to write now, the status first, and when to look again if nothing changes.
+/// The writes to make now (the status first), and when to requeue.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
     /// The status to write, when it differs from the stored one.
     pub(crate) status: Option<JobStatus>,
-    /// What to tell once the status is written.
+    /// Events to record once the status is written.
     pub(crate) happened: Vec<JobEvent>,
     pub(crate) actions: Vec<Action>,
     pub(crate) again_after: Option<Duration>,
-    /// What to give the next plan, when it differs from what this one got.
+    /// The failure streak for the next plan, if it has changed.
     pub(crate) streak: Option<Streak>,
 }
 
@@ -70,16 +70,17 @@ impl Plan {
     }
 }
 
-/// True when the Job has come to its end, good or bad.
+/// True when the Job has completed or failed.
 pub(crate) fn is_finished(job: &Job) -> bool {
     holds(job, "Complete") || holds(job, "Failed")
 }
 
-/// The next step towards `job`. `pods` are those of the namespace that the Job controls, and those without controller.
+/// Plans the next step for `job`. `pods` are those of the namespace that the Job controls, and those without
+/// controller.
 pub(crate) fn plan(job: &Job, pods: Vec<Arc<Pod>>, known: &Streak, now: Timestamp) -> Plan {
     let Some(spec) = &job.spec else { return Plan::default() };
     if spec.managed_by.as_deref().is_some_and(|manager| manager != OWN_CONTROLLER) {
-        // Pods and status are the manager's; the time to live holds all the same.
+        // An external controller manages the pods and status, but the TTL still applies.
         return after_the_end(job, spec, &[], now);
     }
     let nothing = LabelSelector::default();
@@ -98,7 +99,7 @@ pub(crate) fn plan(job: &Job, pods: Vec<Arc<Pod>>, known: &Streak, now: Timestam
     Plan { streak: (streak != *known).then_some(streak), ..plan }
 }
 
-/// Pods that are still held are let go, and the Job goes itself when its time is over.
+/// Removes the remaining pod finalizers, and deletes the Job when its TTL has expired.
 fn after_the_end(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
     let held = pods.iter().filter(|pod| is_tracked(pod)).cloned();
     let mut plan = Plan { actions: held.map(|pod| Action::Untrack { pod }).collect(), ..Plan::default() };
@@ -126,9 +127,9 @@ fn advance(job: &Job, spec: &JobSpec, tally: Tally, streak: &Streak, now: Timest
     let pods = match (&verdict, is_suspended) {
         _ if helpers::is_terminating(&job.metadata) => replace::Change::default(),
         (Verdict::Runs, false) => replace::change(job, spec, &tally, streak, now),
-        // Pods that are stopped on purpose have not failed.
+        // Pods stopped by a suspension do not count as failed.
         (Verdict::Runs, true) => replace::Change { dismissed: tally.active.clone(), ..Default::default() },
-        // Those of a failed Job have.
+        // Pods stopped because the Job failed do count.
         (Verdict::Fails(_), _) => replace::Change { stopped: tally.active.clone(), ..Default::default() },
         (Verdict::Succeeds(_), _) => {
             replace::Change { dismissed: tally.active.clone(), ..Default::default() }
@@ -138,7 +139,7 @@ fn advance(job: &Job, spec: &JobSpec, tally: Tally, streak: &Streak, now: Timest
     tally.fill(&mut status, deleted);
     let is_quiet = tally.active.is_empty() && tally.terminating.is_empty() && tally.is_counted();
     status::conclude(&mut status, &verdict, is_quiet, now, &mut happened);
-    // Once nothing is tried again, no count is needed.
+    // Without further retries, the per-index failure counts are not needed.
     let is_over = verdict != Verdict::Runs || helpers::is_terminating(&job.metadata);
     let held = tally.held.iter().filter(|_| is_over);
     let untracked =
@@ -158,7 +159,7 @@ fn advance(job: &Job, spec: &JobSpec, tally: Tally, streak: &Streak, now: Timest
     plan
 }
 
-/// True while the pod waits for its end to be counted.
+/// True while the pod has the tracking finalizer.
 pub(crate) fn is_tracked(pod: &Pod) -> bool {
     pod.metadata.finalizers.as_ref().is_some_and(|own| own.iter().any(|finalizer| finalizer == TRACKING))
 }

@@ -21,18 +21,18 @@ use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Pod, Service, Servic
 
 use crate::node_lifecycle::controller::has_ready;
 
-/// Addresses in one status: every node is sent each Service.
+/// Maximum number of addresses in a status, because every Service is sent to every node.
 const ADDRESSES_MAX: usize = 16;
-/// Ports below this are for the machine's own programs, such as ssh: a node would take them while those restart.
+/// Ports below this are reserved for the host's own daemons, such as sshd: a node could bind them while those restart.
 const UNPRIVILEGED: i32 = 1024;
-/// All but these, which are what load balancers are for.
+/// Exceptions to that rule, since they are the main use of load balancers.
 const WEB_PORTS: [i32; 2] = [80, 443];
 
-/// Keeps `status.loadBalancer` of Services.
+/// Maintains `status.loadBalancer` of Services.
 pub(crate) struct LoadBalancers {
-    /// Has the records of the members.
+    /// Used to read the member records.
     store: Store,
-    /// Which Services, by uid, were told what: each reason is told once.
+    /// The Events already recorded, by Service UID and message, so that each is recorded once.
     told: HashSet<(String, String)>,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Task {
 struct Plan<'a> {
     /// Services whose addresses are to change, with the new ones.
     changed: Vec<Service>,
-    /// Services that get none, and why.
+    /// Services that get no address, and why.
     pending: Vec<(&'a Service, String)>,
 }
 
@@ -92,7 +92,7 @@ fn plan<'a>(services: &[&'a Service], nodes: &[&Node], pods: &[&Pod], members: &
     }
     let mut ours: Vec<&Service> = services.to_vec();
     ours.retain(|service| balancer::of(service) != Balancer::NotOurs);
-    // Ages are whole seconds: of two of one age, who has the port keeps it.
+    // Creation times are whole seconds; on a tie, the Service that already has the port keeps it.
     ours.sort_by_key(|&service| {
         let meta = &service.metadata;
         let born = meta.creation_timestamp.as_ref().map(|time| time.0);
@@ -117,14 +117,14 @@ fn plan<'a>(services: &[&'a Service], nodes: &[&Node], pods: &[&Pod], members: &
     plan
 }
 
-/// Who has a port of the nodes, by number and protocol.
+/// The owner of each node port, by number and protocol.
 type Holders = HashMap<(i32, String), Holder>;
 
-/// Its kind and name.
+/// The kind and name of a port's owner.
 #[derive(Clone)]
 struct Holder(&'static str, ObjectKey);
 
-/// Why a Service gets no address, for people.
+/// A human-readable reason why a Service gets no address.
 fn obstacle(service: &Service, holders: &Holders) -> Option<String> {
     let taken = |port: &ServicePort| {
         let (number, protocol) = (port.port, protocol(port));
@@ -161,12 +161,13 @@ fn ports(service: &Service) -> impl Iterator<Item = &ServicePort> {
     service.spec.iter().flat_map(|spec| spec.ports.iter().flatten())
 }
 
-/// The ports of a machine that a pod has or waits for. It comes first: it has no other way to be reached there.
+/// The host ports that a pod uses or is waiting for. Pods take precedence, since they have no other way to be reached
+/// on the host.
 fn host_ports(pod: &Pod) -> BTreeSet<HostPort> {
     pod.spec.as_ref().filter(|_| !helpers::is_finished(pod)).map(host_ports::of).unwrap_or_default()
 }
 
-/// The ports that a member needs to start again, which a node beside it would take while it is down.
+/// The ports that a member needs in order to restart. A node on the same host could bind them while it is down.
 fn member_ports(member: &Record) -> impl Iterator<Item = i32> {
     [&member.api_address, &member.peer_address]
         .into_iter()
@@ -184,7 +185,7 @@ fn address(node: &Node) -> Option<IpAddr> {
     own.address.parse().ok().filter(|_| has_ready(node, "True"))
 }
 
-/// Whether a Service has ports of the nodes, or wants some.
+/// Whether a Service uses or requests ports on the nodes.
 fn matters(service: &Service) -> bool {
     balancer::of(service) != Balancer::NotOurs || ports(service).any(|port| port.node_port.is_some())
 }
@@ -243,7 +244,7 @@ impl Controller for LoadBalancers {
         for occurrence in news {
             context.recorder.record(occurrence);
         }
-        // One that cannot be written does not hold up the others.
+        // One failed write does not block the others.
         let mut done = Ok(());
         for service in changed {
             let written = context.objects.update_status(&service).await.map(drop);

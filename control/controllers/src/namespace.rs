@@ -21,31 +21,31 @@ const FINALIZER: &str = "kubernetes";
 pub(crate) struct Content {
     pub(crate) kind: Arc<Kind>,
     pub(crate) key: ObjectKey,
-    /// Its deletion has begun: it waits for a grace period or finalizers.
+    /// It is terminating, and waits for a grace period or finalizers.
     pub(crate) is_leaving: bool,
     pub(crate) finalizers: Vec<String>,
     /// It is a pod that has ended and waits for finalizers alone, such as that of its Job.
     pub(crate) has_ended: bool,
 }
 
-/// What to do about a namespace that is being deleted.
+/// The plan for a terminating namespace.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     /// Objects to delete.
     pub(crate) delete: Vec<Content>,
     /// The status, when it differs.
     pub(crate) status: Option<NamespaceStatus>,
-    /// Nothing is left: the finalizer can go, and with it the namespace.
+    /// Nothing is left, so the finalizer can be removed, which deletes the namespace.
     pub(crate) is_empty: bool,
 }
 
-/// True when the namespace waits for its content to go.
+/// True when the namespace is terminating and still has the finalizer.
 pub(crate) fn is_emptied(namespace: &Namespace) -> bool {
     let finalizers = namespace.spec.as_ref().and_then(|spec| spec.finalizers.as_deref()).unwrap_or_default();
     helpers::is_terminating(&namespace.metadata) && finalizers.iter().any(|finalizer| finalizer == FINALIZER)
 }
 
-/// What follows from what is left in the namespace.
+/// Plans the next step from the remaining contents.
 pub(crate) fn plan(namespace: &Namespace, content: Vec<Content>, now: Timestamp) -> Plan {
     if !is_emptied(namespace) {
         return Plan::default();
@@ -55,7 +55,7 @@ pub(crate) fn plan(namespace: &Namespace, content: Vec<Content>, now: Timestamp)
     }
     let status = status(namespace, &content, now);
     let status = (namespace.status.as_ref() != Some(&status)).then_some(status);
-    // Pods go first, and have their accounts and Secrets until they have ended.
+    // Pods are deleted first, so that their ServiceAccounts and Secrets exist until they have ended.
     let is_pod = |object: &Content| Arc::ptr_eq(&object.kind, isopod_spec::registry::kind_of::<Pod>());
     let has_pods = content.iter().any(|object| is_pod(object) && !object.has_ended);
     let delete =
@@ -72,7 +72,7 @@ pub(crate) fn finalized(namespace: &Namespace) -> Namespace {
     namespace
 }
 
-/// Conditions in Kubernetes' words: clients print them while they wait.
+/// Conditions use Kubernetes' wording, since clients print them while waiting.
 fn status(namespace: &Namespace, content: &[Content], now: Timestamp) -> NamespaceStatus {
     let mut of_kind: BTreeMap<String, usize> = BTreeMap::new();
     let mut of_finalizer: BTreeMap<&str, usize> = BTreeMap::new();

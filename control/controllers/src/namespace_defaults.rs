@@ -15,7 +15,7 @@ const ACCOUNT: &str = "default";
 const ROOT_CA: &str = "kube-root-ca.crt";
 const ROOT_CA_KEY: &str = "ca.crt";
 
-/// Keeps the two objects in every namespace that is not being deleted.
+/// Ensures that both objects exist in every namespace that is not terminating.
 #[derive(Debug)]
 pub(crate) struct NamespaceDefaults {
     root_ca_pem: Arc<str>,
@@ -29,7 +29,7 @@ pub(crate) struct Check {
 }
 
 impl NamespaceDefaults {
-    /// `root_ca_pem` is the certificate that the API server's own is signed with.
+    /// `root_ca_pem` is the CA certificate that signs the API server's certificate.
     pub(crate) fn new(root_ca_pem: &str) -> Self {
         NamespaceDefaults { root_ca_pem: root_ca_pem.into() }
     }

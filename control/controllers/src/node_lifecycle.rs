@@ -19,13 +19,12 @@ use isopod_spec::helpers;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus, Pod, Taint};
 
-/// After how long a silent node is given up.
+/// Grace periods for nodes that send no heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Config {
-    /// Silence after which a node's state is unknown. Nodes renew their Lease several times in this.
+    /// Time without a heartbeat after which a node's state is unknown. Nodes renew their Lease several times within it.
     pub grace: Duration,
-    /// The same for a node whose connection has ended, and which has not connected again: long enough for an agent that
-    /// is started anew.
+    /// The grace period for a node that has disconnected and not reconnected; long enough for an agent to restart.
     pub grace_disconnected: Duration,
 }
 
@@ -41,26 +40,26 @@ pub(crate) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 /// The value of that taint where [`crate::unresponsive_nodes`] has set it.
 pub(crate) const UNRESPONSIVE: &str = "unresponsive";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
-/// Conditions that, being true, keep new pods away, and the taint for each.
+/// Conditions that keep new pods off a node while true, and the taint for each.
 const PRESSURES: [(&str, &str); 4] = [
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "node.kubernetes.io/disk-pressure"),
     ("PIDPressure", "node.kubernetes.io/pid-pressure"),
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
 ];
-/// How often a silent node is looked at again while no other one is heard.
+/// How often a silent node is rechecked while no other node sends heartbeats.
 const FALLBACK_RECHECK: Duration = Duration::from_secs(2);
-/// Conditions of which nothing is known any more when a node is silent.
+/// Conditions that become `Unknown` when a node is silent.
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
-/// What to write about a node, and when to look again if nothing changes.
+/// The writes for a node, and when to requeue.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
     /// The status, when the node's state has become unknown.
     pub(crate) status: Option<NodeStatus>,
     /// All taints of the node, when they differ.
     pub(crate) taints: Option<Vec<Taint>>,
-    /// Pods of a silent node that still count as ready: nobody may be sent to them.
+    /// Pods of a silent node that are still marked ready; they must not receive traffic.
     pub(crate) unready: Vec<Arc<Pod>>,
     pub(crate) again_after: Option<Duration>,
 }
@@ -72,25 +71,25 @@ impl Plan {
     }
 }
 
-/// What is known of a node besides its object.
+/// A node's heartbeat state, which is not part of the Node object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Heartbeat {
-    /// It is given up in so long, when nothing is heard.
+    /// The time until its grace period expires, unless another heartbeat arrives.
     Heard(Duration),
-    /// It has been silent for too long.
+    /// Its grace period has expired.
     Silent(Fallback),
 }
 
-/// Whether the pods of a silent node have anywhere to go.
+/// Whether the pods of a silent node can be moved elsewhere.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fallback {
-    /// Another node is ready, and was heard lately.
+    /// Another node is ready and has sent a recent heartbeat.
     Somewhere,
     /// All are silent, or the rate limit holds this node back.
     Nowhere,
 }
 
-/// What follows for a node that runs `pods`.
+/// Plans the writes for a node that runs `pods`.
 pub(crate) fn plan(node: &Node, heartbeat: Heartbeat, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let mut status = node.status.clone().unwrap_or_default();
@@ -141,7 +140,7 @@ fn make_unknown(status: &mut NodeStatus, now: Timestamp) -> bool {
     changed
 }
 
-/// The taints that the node should have: those that follow from its conditions, and those that others gave it.
+/// The node's desired taints: those derived from its conditions, plus those added by other clients.
 fn taints(node: &Node, status: &NodeStatus, heartbeat: Heartbeat, now: Timestamp) -> Vec<Taint> {
     let spec = node.spec.clone().unwrap_or_default();
     let given = spec.taints.as_deref().unwrap_or_default();
@@ -192,12 +191,12 @@ pub(crate) fn is_unreachable(taint: &Taint) -> bool {
     taint.key == UNREACHABLE && taint.effect == "NoSchedule"
 }
 
-/// Whether it is the one for a node whose grace period has not ended.
+/// Whether the taint marks an unresponsive node whose grace period has not expired.
 pub(crate) fn is_unresponsive(taint: &Taint) -> bool {
     is_unreachable(taint) && taint.value.as_deref() == Some(UNRESPONSIVE)
 }
 
-/// True for a taint that only conditions give and take.
+/// True for a taint that this controller derives from conditions.
 fn is_ours(taint: &Taint) -> bool {
     let key = taint.key.as_str();
     [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key)

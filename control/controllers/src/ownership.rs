@@ -7,7 +7,7 @@ use isopod_spec::selector::Selector;
 use k8s_openapi::Metadata;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 
-/// Candidates sorted by what has to happen to them.
+/// Candidates grouped by the action they need.
 #[derive(Debug)]
 pub(crate) struct Claim<T> {
     /// Controlled, and still matching.
@@ -25,7 +25,7 @@ impl<T> Claim<T> {
     }
 }
 
-/// Sorts `candidates`. An owner that is going away adopts nothing, and objects that are going away are left as they are.
+/// Classifies `candidates`. A terminating owner adopts nothing, and terminating objects are left unchanged.
 pub(crate) fn sort<T: Metadata<Ty = ObjectMeta>>(
     owner: &ObjectMeta,
     selector: &LabelSelector,

@@ -20,9 +20,9 @@ use tokio::time::Instant;
 
 use crate::node_lifecycle::controller::has_ready;
 
-/// A node that is missing for less than this may be on its way back: it may be registering anew.
+/// Grace period for a missing node, which may be registering again.
 const MISSING: Duration = Duration::from_secs(40);
-/// So many ended pods are kept, as by Kubernetes' `--terminated-pod-gc-threshold`.
+/// Maximum number of finished pods, like Kubernetes' `--terminated-pod-gc-threshold`.
 const ENDED_MAX: usize = 12_500;
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
@@ -46,16 +46,16 @@ fn is_shut_down_replica(pod: &Pod) -> bool {
         && helpers::controller_of(&pod.metadata).is_some_and(|owner| owner.kind == "ReplicaSet")
 }
 
-/// What becomes of a pod.
+/// The decision about a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Stays,
-    /// Its node is missing; it stays for so much longer.
+    /// Its node is missing; the pod is retained for this much longer.
     StaysFor(Duration),
     Goes,
 }
 
-/// Judges a pod whose node, if it is bound to one, has been missing for so long.
+/// Decides about a pod. `node_missing` is how long its node has been missing, if it is.
 fn judge(pod: &Pod, node_missing: Option<Duration>) -> Verdict {
     if helpers::node_name(pod).is_none() {
         return if helpers::is_terminating(&pod.metadata) { Verdict::Goes } else { Verdict::Stays };
@@ -67,19 +67,19 @@ fn judge(pod: &Pod, node_missing: Option<Duration>) -> Verdict {
     }
 }
 
-/// Removes such pods. Its keys are pods.
+/// The pod garbage collector. Its keys are pods.
 #[derive(Debug, Default)]
 pub(crate) struct PodCollector {
-    /// Since when this member has missed a node.
+    /// When this member first found each node missing.
     missing: HashMap<String, Instant>,
-    /// The ended pods that are kept, by when they were created.
+    /// The retained finished pods, by creation time.
     ended: BTreeSet<(Option<Timestamp>, ObjectKey)>,
-    /// Those that were too many, until their deletion is seen.
+    /// Finished pods over the limit, until their deletion is observed.
     surplus: HashSet<ObjectKey>,
 }
 
 impl PodCollector {
-    /// Keeps count of the ended pods; returns the one that is too many after this change.
+    /// Tracks the finished pods; returns the pod that exceeds the limit after this change, if any.
     fn count_ended(&mut self, delta: &Delta<Pod>) -> Option<ObjectKey> {
         let place = |pod: &Option<Arc<Pod>>| {
             let pod = pod

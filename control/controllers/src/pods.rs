@@ -13,7 +13,7 @@ use isopod_storage::outcome;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
-/// A reference that makes `owner` the controller of what carries it.
+/// An owner reference that makes `owner` the controller.
 pub(crate) fn controlled_by<T: Resource>(owner: &T) -> OwnerReference {
     helpers::controller_reference(T::API_VERSION, T::KIND, owner.metadata())
 }
@@ -49,7 +49,7 @@ pub(crate) fn slow_start(count: usize) -> impl Iterator<Item = usize> {
     })
 }
 
-/// One object whose plan is being carried out: what is done in its name is told as an event about it.
+/// Performs writes on behalf of one owner object, and records them as Events on it.
 pub(crate) struct PodControl<'a> {
     context: &'a Context,
     component: &'static str,
@@ -67,7 +67,7 @@ impl<'a> PodControl<'a> {
         PodControl { context, component, about: reference(object), owner: controlled_by(object) }
     }
 
-    /// Tells of something that happened to the object.
+    /// Records an Event on the object.
     pub(crate) fn tell(&self, level: Level, reason: &'static str, message: String) {
         let (component, about) = (self.component, self.about.clone());
         self.context.recorder.record(Occurrence { component, about, level, reason, message });
@@ -78,7 +78,7 @@ impl<'a> PodControl<'a> {
         self.context.objects.amend(orphan, |adopted| helpers::adopt(adopted, self.owner.clone())).await
     }
 
-    /// The same, with one more finalizer.
+    /// Like `adopt`, but also adds a finalizer.
     pub(crate) async fn adopt_held<T: Resource>(&self, orphan: &T, finalizer: &str) -> Result<(), Status> {
         let adopt = |adopted: &mut T| {
             let finalizers = adopted.metadata_mut().finalizers.get_or_insert_default();
@@ -90,13 +90,13 @@ impl<'a> PodControl<'a> {
         self.context.objects.amend(orphan, adopt).await
     }
 
-    /// Gives up an object.
+    /// Removes the object's owner reference from `owned`.
     pub(crate) async fn release<T: Resource>(&self, owned: &T) -> Result<(), Status> {
         self.context.objects.amend(owned, |released| helpers::release(released, &self.owner.uid)).await
     }
 
-    /// Creates pods in batches that double as long as they succeed, so that a template which the API refuses costs one
-    /// request and not five hundred. A name that is taken is an error too, but holds up no other pod.
+    /// Creates pods in batches that double while they succeed, so that an invalid template costs one request rather
+    /// than five hundred. A name conflict is also an error, but does not block the other pods.
     pub(crate) async fn create(&self, pods: Vec<Pod>) -> Result<(), Status> {
         let (mut left, mut refused) = (pods.into_iter(), None);
         for size in slow_start(left.len()) {

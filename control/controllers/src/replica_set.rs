@@ -20,10 +20,10 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::ownership::{self, Claim};
 use crate::pods;
 
-/// At most so many pods are created or deleted in one pass, so that one ReplicaSet does not hold up the others.
+/// Maximum number of pods created or deleted in one pass, so that one ReplicaSet does not block the others.
 const PODS_PER_PASS: usize = 500;
 
-/// What a plan is made from, besides the ReplicaSet.
+/// The inputs to [`plan`] other than the ReplicaSet.
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     /// Pods of the namespace that the ReplicaSet controls, and those without controller.
@@ -31,35 +31,35 @@ pub(crate) struct Observed {
     /// Active pods of sibling ReplicaSets (those with the same owner), this one's included: where they run matters
     /// for the choice of pods to delete.
     pub(crate) siblings: Vec<Arc<Pod>>,
-    /// So many of the missing pods are not made yet ([`backoff`]).
+    /// The number of missing pods whose creation is delayed ([`backoff`]).
     pub(crate) held_back: usize,
 }
 
-/// One write that brings the cluster nearer to the ReplicaSet.
+/// One write that reconciles the ReplicaSet.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Action {
     /// Makes the ReplicaSet the controller of a matching pod that has none.
     Adopt { pod: Arc<Pod> },
-    /// Gives up a pod that matches no more.
+    /// Releases a pod that the selector does not match any more.
     Release { pod: Arc<Pod> },
-    /// Creates so many pods of the template.
+    /// Creates `count` pods from the template.
     Create { count: usize },
     /// Deletes a surplus pod.
     Delete { pod: Arc<Pod> },
 }
 
-/// What to write now, and when to look again if nothing changes.
+/// The writes to make now, and when to requeue.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) actions: Vec<Action>,
     /// The status to write, when it differs from the stored one.
     pub(crate) status: Option<ReplicaSetStatus>,
-    /// The counts to write if an action fails: no pass that writes them may follow for long.
+    /// The counts to write if an action fails, since the next successful pass may be a long time away.
     pub(crate) if_failed: Option<ReplicaSetStatus>,
     pub(crate) again_after: Option<Duration>,
 }
 
-/// The next step towards `replica_set`.
+/// Plans the next step for `replica_set`.
 pub(crate) fn plan(replica_set: &ReplicaSet, observed: Observed, now: Timestamp) -> Plan {
     let Some(spec) = &replica_set.spec else { return Plan::default() };
     let claim = ownership::sort(&replica_set.metadata, &spec.selector, observed.pods);
@@ -76,7 +76,7 @@ pub(crate) fn plan(replica_set: &ReplicaSet, observed: Observed, now: Timestamp)
     }
     let (status, again_after) = status::met(replica_set, &claim.owned, now);
     if !actions.is_empty() {
-        // The pass that follows finds the pods as these actions leave them, and writes the counts once.
+        // The next pass sees the results of these actions, so the counts are written only once.
         return Plan { actions, status: None, if_failed: Some(status), again_after };
     }
     let status = (replica_set.status.as_ref() != Some(&status)).then_some(status);
@@ -110,7 +110,8 @@ fn resize(wanted: i32, active: &[&Arc<Pod>], siblings: &[Arc<Pod>], held_back: u
     pods.into_iter().take(surplus).map(|pod| Action::Delete { pod }).collect()
 }
 
-/// A pod of the ReplicaSet's template for `owner`, which is the ReplicaSet or what it stands for.
+/// A pod from the ReplicaSet's template for `owner`, which is the ReplicaSet or the ReplicationController it was
+/// converted from.
 pub(crate) fn new_pod<T: Resource>(replica_set: &ReplicaSet, owner: &T) -> Pod {
     let template = replica_set.spec.as_ref().and_then(|spec| spec.template.clone());
     pods::from_template(template.unwrap_or_default(), owner)

@@ -22,32 +22,32 @@ use crate::deployment::revision::template_hash;
 use crate::ownership;
 use crate::pods::{PodControl, controlled_by};
 
-/// Label of a pod: the revision that it was made from.
+/// Pod label with the revision that the pod was created from.
 pub(crate) const REVISION_LABEL: &str = "controller-revision-hash";
-/// Belongs to the object, not to a version of its template.
+/// This annotation belongs to the object, not to a revision of its template.
 const NOT_COPIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// One write that brings the history up to date.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Change {
-    /// Takes over a revision that an earlier owner left behind.
+    /// Adopts a revision orphaned by an earlier owner.
     Adopt(Arc<ControllerRevision>),
-    /// Stores a template that was not there before.
+    /// Stores a new template.
     Create(Box<ControllerRevision>),
-    /// Makes an old revision the newest: somebody went back to it.
+    /// Makes an old revision the newest, after a rollback to it.
     Renumber(Box<ControllerRevision>),
-    /// Forgets a revision.
+    /// Deletes a revision.
     Delete(Arc<ControllerRevision>),
 }
 
-/// The revision of the current template, and what has to be written before it is one.
+/// The revision of the current template, and the write needed to make it current.
 #[derive(Debug)]
 pub(crate) struct History {
     /// Its name.
     pub(crate) name: String,
-    /// The end of its name.
+    /// The suffix of its name.
     pub(crate) hash: String,
-    /// What to store first; nothing else is to be done before.
+    /// A write that must precede all other actions.
     pub(crate) change: Option<Change>,
 }
 
@@ -76,14 +76,15 @@ impl History {
     }
 }
 
-/// Of the revisions that `owner` controls and those without controller: its own, and the adoptions that come before all else.
+/// Splits the revisions that `owner` controls and those without controller into its own, and the adoptions that must
+/// precede all other actions.
 pub(crate) fn sort(
     owner: &ObjectMeta,
     selector: &LabelSelector,
     seen: Vec<Arc<ControllerRevision>>,
 ) -> (Vec<Arc<ControllerRevision>>, Vec<Change>) {
     let claim = ownership::sort(owner, selector, seen);
-    // None is given up: pods may have been made from it.
+    // Revisions are never released, because pods may have been created from them.
     ([claim.owned, claim.release].concat(), claim.adopt.into_iter().map(Change::Adopt).collect())
 }
 
@@ -94,7 +95,7 @@ fn patch(template: &PodTemplateSpec) -> Value {
     json!({"spec": {"template": template}})
 }
 
-/// The template that a revision holds; `None` when it was not made here and holds none.
+/// The template in a revision; `None` for a foreign revision that holds none.
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let template = revision.data.as_ref()?.0.pointer("/spec/template")?;
     let holder = json!({"template": template}).to_string();
@@ -146,7 +147,7 @@ pub(crate) fn surplus(
     unused.into_iter().take(surplus).cloned().map(Change::Delete).collect()
 }
 
-/// Carries a change out. A revision that an owner of the same name left behind is taken over.
+/// Applies a change. A revision orphaned by an owner of the same name is adopted.
 pub(crate) async fn apply(context: &Context, control: &PodControl<'_>, change: Change) -> Result<(), Status> {
     match change {
         Change::Adopt(revision) => control.adopt(&*revision).await,
@@ -210,7 +211,7 @@ mod tests {
         }
     }
 
-    /// The history after the changes that these templates bring, one after the other.
+    /// The history after applying these templates in order.
     fn history(images: &[&str]) -> Vec<Arc<ControllerRevision>> {
         let mut owned: Vec<Arc<ControllerRevision>> = Vec::new();
         for image in images {

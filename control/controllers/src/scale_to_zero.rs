@@ -1,8 +1,8 @@
 //! Scales idle Deployments to zero, and back up when a node holds a request for them.
 //!
-//! The state is in the Deployment: `spec.replicas` is 0 and an annotation has the count to restore. Traffic is known only
-//! to the nodes, which this controller asks, so nothing is written at request rate and a new leader starts from scratch.
-//! It has its own loop because it also reacts to nodes, and asks them about many Deployments at once.
+//! The state is in the Deployment: `spec.replicas` is 0 and an annotation has the count to restore. Traffic is known
+//! only to the nodes, which this controller polls, so nothing is written at request rate and a new leader starts from
+//! scratch. It has its own loop because it also reacts to nodes, and queries them about many Deployments at once.
 
 mod failure;
 mod idle;
@@ -32,9 +32,9 @@ pub(crate) use self::write::NAME;
 /// Deployments that one round of idle checks covers, and the pause between two rounds.
 const ROUND_SIZE: usize = 256;
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
-/// Scale-ups that are written at once. Nodes repeat their demand for the others.
+/// Maximum number of concurrent scale-up writes. Nodes repeat their demand for the others.
 const WRITES_MAX: usize = 256;
-/// The pause after a failed request to a node grows from the first to the second.
+/// The initial and maximum back-off after a failed request to a node.
 const RETRY: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
 
 /// A finished task.
@@ -49,14 +49,14 @@ struct Controller {
     view: Arc<View>,
     /// The number of Deployments that scale to zero. Without any, no node is polled.
     enabled: usize,
-    /// When each of them that has replicas may be idle, and the same by time.
+    /// The next idle check of each one that has replicas. `schedule` holds the same, ordered by time.
     due: HashMap<ObjectKey, Instant>,
     schedule: BTreeSet<(Instant, ObjectKey)>,
-    /// Those of the last round, whose scale-down the view may not show yet.
+    /// The Deployments of the last round, whose scale-down the view may not show yet.
     checked: HashSet<ObjectKey>,
     /// When the next round may start; None while one runs.
     next_round: Option<Instant>,
-    /// Those to scale up once their old pods are being deleted, and those whose scale-up is being written.
+    /// Deployments to scale up once their old pods are terminating, and those whose scale-up is being written.
     wanted: HashSet<ObjectKey>,
     waking: HashSet<ObjectKey>,
     pollers: HashMap<ObjectKey, AbortOnDropHandle<()>>,
@@ -64,7 +64,7 @@ struct Controller {
     tasks: JoinSet<Done>,
 }
 
-/// Runs until the batches end.
+/// Runs until the batch channel closes.
 pub(crate) async fn run(context: Context, mut batches: mpsc::Receiver<Arc<Batch>>) {
     let (sender, mut demands) = mpsc::channel(64);
     let mut controller = Controller {
@@ -84,7 +84,7 @@ pub(crate) async fn run(context: Context, mut batches: mpsc::Receiver<Arc<Batch>
     loop {
         let round =
             controller.next_round.zip(controller.schedule.first()).map(|(next, (due, _))| next.max(*due));
-        // Cancel-safe: the channels and the set keep what was not taken.
+        // Cancel-safe: the channels and the set lose nothing when a branch is cancelled.
         tokio::select! {
             batch = batches.recv() => match batch {
                 Some(batch) => controller.observe(&batch),
@@ -155,7 +155,7 @@ impl Controller {
             old.metadata.generation == new.metadata.generation && (is_ready(old) || !is_ready(new))
         };
         if !old.is_some_and(is_same) || !self.due.contains_key(&delta.key) {
-            // The idle time counts from the first ready pod, unless none comes.
+            // Idle time counts from the first ready pod, or from the wake timeout if none becomes ready.
             let start = if is_ready(new) { Duration::ZERO } else { settings.wake_timeout };
             self.set_due(&delta.key, Some(Instant::now() + start + settings.after));
         }
@@ -249,7 +249,7 @@ impl Controller {
                 let now = Instant::now();
                 self.next_round = Some(now + ROUND_PAUSE);
                 for (key, wait) in again {
-                    // One that has changed meanwhile is scheduled already, or at zero.
+                    // A Deployment that changed meanwhile is already rescheduled, or at zero.
                     if self.due.get(&key).is_some_and(|due| !self.schedule.contains(&(*due, key.clone()))) {
                         self.set_due(&key, Some(now + wait));
                     }
@@ -259,7 +259,7 @@ impl Controller {
     }
 }
 
-/// Keeps a request open to a node, and passes its answers on.
+/// Long-polls a node and forwards its responses.
 async fn poll(context: Context, node: Arc<Node>, demands: mpsc::Sender<Demand>) {
     let (mut after, mut pause) = (None, RETRY[0]);
     loop {

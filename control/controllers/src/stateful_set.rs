@@ -22,37 +22,37 @@ use self::members::{Health, Members};
 use crate::ownership;
 use crate::revisions::{self, History};
 
-/// One write that brings the cluster nearer to the StatefulSet.
+/// One write that reconciles the StatefulSet.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Action {
-    /// Makes the set the controller of a pod of its own that has none.
+    /// Adopts one of the set's pods that has no controller.
     Adopt { pod: Arc<Pod> },
-    /// Gives up a pod that matches no more.
+    /// Releases a pod that the selector does not match any more.
     Release { pod: Arc<Pod> },
-    /// Brings the history of templates up to date.
+    /// Updates the revision history.
     Revise(revisions::Change),
     /// Creates pods, in order.
     Create { pods: Vec<Pod> },
     /// Deletes pods.
     Delete { pods: Vec<Arc<Pod>> },
-    /// Makes the claims of pods that come next.
+    /// Creates the claims of the next pods.
     Claim { claims: Vec<PersistentVolumeClaim> },
-    /// Gives claims another owner.
+    /// Changes the owner of claims.
     Reown { claims: Vec<PersistentVolumeClaim> },
 }
 
-/// What to write now, and when to look again if nothing changes.
+/// The writes to make now, and when to requeue.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) actions: Vec<Action>,
     /// The status to write, when it differs from the stored one.
     pub(crate) status: Option<StatefulSetStatus>,
-    /// The same while there are actions, to be written only if one fails: else the next pass has newer counts.
+    /// The status to write only if an action fails; otherwise the next pass writes newer counts.
     pub(crate) if_failed: Option<StatefulSetStatus>,
     pub(crate) again_after: Option<Duration>,
 }
 
-/// What a plan is made from, besides the StatefulSet.
+/// The inputs to [`plan`] other than the StatefulSet.
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     /// Pods of the namespace that the set controls, and those without controller.
@@ -63,7 +63,7 @@ pub(crate) struct Observed {
     pub(crate) claims: Vec<Arc<PersistentVolumeClaim>>,
 }
 
-/// The templates that pods are to have.
+/// The current and update templates.
 struct Versions {
     current: Version,
     update: Version,
@@ -75,7 +75,7 @@ struct Version {
     template: k8s_openapi::api::core::v1::PodTemplateSpec,
 }
 
-/// The next step towards `set`.
+/// Plans the next step for `set`.
 pub(crate) fn plan(set: &StatefulSet, observed: Observed, now: Timestamp) -> Plan {
     let Some(spec) = &set.spec else { return Plan::default() };
     let claim = ownership::sort(&set.metadata, &spec.selector, observed.pods);
@@ -110,7 +110,7 @@ pub(crate) fn plan(set: &StatefulSet, observed: Observed, now: Timestamp) -> Pla
     Plan { actions, status, if_failed, again_after: members.again_after }
 }
 
-/// Claims come before the pods that use them, and change hands before pods go.
+/// Prepends the claim actions: claims are created before their pods, and change owner before pods are deleted.
 fn with_claims(
     set: &StatefulSet,
     members: &Members,
@@ -142,21 +142,21 @@ fn versions(
         let revision = owned.iter().find(|own| own.metadata.name.as_ref() == Some(&name))?;
         Some(Version { template: revisions::template(revision)?, name })
     });
-    // A revision that somebody deleted cannot be made any more: the new one takes its place.
+    // If the current revision was deleted, pods cannot be created from it, so the update revision replaces it.
     let current =
         current.unwrap_or_else(|| Version { name: update.name.clone(), template: update.template.clone() });
     Versions { current, update }
 }
 
-/// Creates what is missing, then deletes what is too much, then replaces what is old. An ordered set takes one step, and
-/// none while a pod before it is not well.
+/// Creates missing pods, then deletes surplus ones, then replaces outdated ones. An ordered set takes one step at a
+/// time, and none while an earlier pod is unhealthy.
 fn step(set: &StatefulSet, spec: &StatefulSetSpec, members: &Members, versions: &Versions) -> Vec<Action> {
     let is_ordered = spec.pod_management_policy.as_deref() != Some("Parallel");
     let (mut created, mut deleted) = (Vec::new(), Vec::new());
     for slot in &members.slots {
         match &slot.pod {
             None => created.push(members::new_pod(set, slot.ordinal, versions.for_new(spec, slot.index))),
-            // It is done, and comes again under its name.
+            // A finished pod is deleted, and later recreated under the same name.
             Some(pod) if slot.health == Health::Ended => deleted.push(pod.clone()),
             Some(_) => {}
         }
@@ -190,13 +190,13 @@ fn actions(created: Vec<Pod>, deleted: Vec<Arc<Pod>>) -> Vec<Action> {
     actions
 }
 
-/// The pods to replace next, from the highest number down to the partition, as many as may be missing at once.
+/// The pods to replace next, from the highest ordinal down to the partition, within `maxUnavailable`.
 fn outdated(spec: &StatefulSetSpec, members: &Members, update: &str) -> Vec<Arc<Pod>> {
     let Some(partition) = partition(spec) else { return Vec::new() };
     let rolling = spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
     let most = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
     let mut left = most.map_or(1, |most| helpers::part_of(most, members.wanted).max(1));
-    // Pods with lower numbers may be missing already.
+    // Pods with lower ordinals may be unavailable already.
     let mut spare =
         left.saturating_sub(members.slots.iter().filter(|slot| slot.health != Health::Well).count());
     let mut outdated = Vec::new();
@@ -217,7 +217,7 @@ fn outdated(spec: &StatefulSetSpec, members: &Members, update: &str) -> Vec<Arc<
     outdated
 }
 
-/// The lowest place that a rollout may touch; `None` when pods are only replaced by whoever deletes them.
+/// The lowest index that a rollout may update; `None` for the `OnDelete` strategy.
 fn partition(spec: &StatefulSetSpec) -> Option<usize> {
     let strategy = spec.update_strategy.as_ref();
     if strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete") {
@@ -228,13 +228,13 @@ fn partition(spec: &StatefulSetSpec) -> Option<usize> {
 }
 
 impl Versions {
-    /// What a new pod in this place is made from: below the partition, what it was before.
+    /// The version for a new pod at this index: the current one below the partition, otherwise the update.
     fn for_new(&self, spec: &StatefulSetSpec, index: usize) -> &Version {
         if partition(spec).is_some_and(|partition| index < partition) { &self.current } else { &self.update }
     }
 }
 
-/// Revisions that neither the set nor a pod has any more, beyond those to be remembered.
+/// Deletes revisions beyond the history limit that neither the set nor a pod uses.
 fn forget(
     spec: &StatefulSetSpec,
     members: &Members,

@@ -16,18 +16,18 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-/// What becomes of a pod on a tainted node.
+/// The decision about a pod on a tainted node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It may stay as long as it likes.
+    /// It may stay indefinitely.
     Stays,
-    /// It may stay so much longer.
+    /// It may stay for this much longer.
     StaysFor(Duration),
-    /// It has to go.
+    /// It must be evicted.
     Leaves,
 }
 
-/// Judges a pod by the taints of its node.
+/// Decides about a pod from the taints of its node.
 pub(crate) fn judge(pod: &Pod, taints: &[Taint], now: Timestamp) -> Verdict {
     if helpers::is_terminating(&pod.metadata) || helpers::is_finished(pod) {
         return Verdict::Stays;
@@ -54,7 +54,7 @@ fn judge_taint(pod: &Pod, taint: &Taint, tolerations: &[Toleration], now: Timest
         return Verdict::Stays;
     };
     let allowed = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
-    // A pod that came after the taint has all of its time, too.
+    // A pod created after the taint gets its full toleration time too.
     let since = taint.time_added.clone().unwrap_or(Time(now));
     let since = pod.metadata.creation_timestamp.clone().map_or(since.clone(), |created| created.max(since));
     helpers::remaining(&since, allowed, now).map_or(Verdict::Leaves, Verdict::StaysFor)
@@ -63,13 +63,13 @@ fn judge_taint(pod: &Pod, taint: &Taint, tolerations: &[Toleration], now: Timest
 /// Evicts pods from tainted nodes. Its keys are pods.
 #[derive(Debug, Default)]
 pub(crate) struct TaintEviction {
-    /// By node, the taints that pods may have to leave for, each with its time.
+    /// The `NoExecute` taints of each node, with their times.
     taints: HashMap<String, Vec<Taint>>,
 }
 
 impl TaintEviction {
-    /// Takes over a node's taints; returns whether they are others than before. One that does not say when it was added, as
-    /// none of `kubectl taint` does, counts from when this member first saw it.
+    /// Records a node's taints, and returns whether they changed. A taint without `timeAdded`, like all from `kubectl
+    /// taint`, counts from when this member first saw it.
     fn observe_node(&mut self, name: &str, node: Option<&Node>) -> bool {
         let before = self.taints.remove(name).unwrap_or_default();
         let mut taints = node.map(evicting).unwrap_or_default();
@@ -131,7 +131,7 @@ impl Controller for TaintEviction {
     }
 }
 
-/// The taints that pods may have to leave for.
+/// The taints that can evict pods.
 fn evicting(node: &Node) -> Vec<Taint> {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
     taints.iter().filter(|taint| taint.effect == "NoExecute").cloned().collect()

@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
-/// Objects that a test puts there itself, but for the namespace `default`.
+/// A store that holds only the namespace `default` and the objects that the test adds.
 pub(crate) struct Fixture {
     pub(crate) objects: Objects,
     _dir: TempDir,
@@ -26,7 +26,7 @@ impl Fixture {
         Fixture { objects, _dir: dir }
     }
 
-    /// What controllers see now.
+    /// The controllers' current view.
     pub(crate) async fn view(&self) -> View {
         let mut feed = Feed::new(self.objects.clone());
         let mut batches = feed.subscribe();

@@ -22,33 +22,33 @@ use serde::Deserialize;
 
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
-/// Keeps the Secrets that ask for a token.
+/// Maintains ServiceAccount token Secrets.
 pub(crate) struct TokenSecrets {
-    /// Each with the name of its account. Others are never decoded.
+    /// The ServiceAccount name of each token Secret. Other Secrets are never decoded.
     secrets: BTreeMap<ObjectKey, String>,
     tokens: Arc<Tokens>,
     root_ca_pem: Arc<str>,
 }
 
-/// A Secret to look at.
+/// A Secret to check.
 pub(crate) struct Check {
     key: ObjectKey,
     tokens: Arc<Tokens>,
     root_ca_pem: Arc<str>,
 }
 
-/// What is to be done about a Secret.
+/// The action to take on a Secret.
 #[derive(Debug, PartialEq)]
 enum Verdict {
-    /// It is as it should be, or is no concern of ours.
+    /// It is up to date, or is not a token Secret.
     Stays,
-    /// Its account does not exist (any more).
+    /// Its ServiceAccount does not exist.
     Delete,
     /// Something is missing or wrong.
     Fill,
 }
 
-/// The part of a Secret's metadata that tells whether it asks for a token.
+/// The part of a Secret's metadata that shows whether it requests a token.
 #[derive(Deserialize)]
 struct Metadata {
     #[serde(default)]
@@ -56,12 +56,12 @@ struct Metadata {
 }
 
 impl TokenSecrets {
-    /// `root_ca_pem` is the certificate that the API server's own is signed with.
+    /// `root_ca_pem` is the CA certificate that signs the API server's certificate.
     pub(crate) fn new(tokens: Arc<Tokens>, root_ca_pem: &str) -> TokenSecrets {
         TokenSecrets { secrets: BTreeMap::new(), tokens, root_ca_pem: root_ca_pem.into() }
     }
 
-    /// Takes over the newest state of a Secret; whether it is one of ours.
+    /// Records the latest state of a Secret, and returns whether it names a ServiceAccount.
     fn learn(&mut self, key: &ObjectKey, entry: Option<&Entry>) -> bool {
         let metadata =
             entry.and_then(|entry| serde_json::from_slice::<Metadata>(&plain_metadata(&entry.value)).ok());
@@ -163,7 +163,7 @@ fn judge(secret: &Secret, account: Option<&ServiceAccount>, root_ca_pem: &str) -
     if is_filled { Verdict::Stays } else { Verdict::Fill }
 }
 
-/// Gives the Secret what a pod finds in its token volume; a token that is there stays.
+/// Fills the Secret with the contents of a pod's token volume. An existing token is kept.
 fn fill(secret: &mut Secret, account: &ServiceAccount, check: &Check, now: Timestamp) {
     let namespace = helpers::namespace(&secret.metadata).to_owned();
     let data = secret.data.get_or_insert_default();

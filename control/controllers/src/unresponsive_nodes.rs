@@ -44,7 +44,7 @@ const PERIOD_MIN: Duration = Duration::from_secs(2);
 const PERIOD_PER_NODE: Duration = Duration::from_millis(50);
 /// No routine probe starts while this many are running.
 const PROBES_MAX: usize = 64;
-/// Nodes, and pods, that are written at once.
+/// Maximum number of concurrent writes of nodes, and of pods.
 const WRITES_MAX: usize = 256;
 
 struct Controller {
@@ -56,14 +56,14 @@ struct Controller {
     writing: JoinSet<()>,
 }
 
-/// Runs until the batches end.
+/// Runs until the batch channel closes.
 pub(crate) async fn run(context: Context, mut batches: mpsc::Receiver<Arc<Batch>>) {
     let (probes, writing) = (JoinSet::new(), JoinSet::new());
     let mut controller = Controller { context, view: Arc::default(), nodes: HashMap::new(), probes, writing };
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        // Cancel-safe: the channel, the sets and the interval keep what was not taken.
+        // Cancel-safe: the channel, the sets and the interval lose nothing when a branch is cancelled.
         tokio::select! {
             batch = batches.recv() => match batch {
                 Some(batch) => controller.observe(&batch),
@@ -121,7 +121,7 @@ impl Controller {
     fn observe(&mut self, batch: &Batch) {
         self.view = Arc::clone(&batch.view);
         let now = Instant::now();
-        // First the nodes: a batch with the whole state may have their pods before them.
+        // Nodes first: a batch with the whole state may list pods before their nodes.
         for change in &batch.changes {
             if let Change::Node(delta) = change {
                 self.node_changed(delta, now);
@@ -237,7 +237,7 @@ fn plan(healths: &HashMap<ObjectKey, Health>, view: &View) -> (Vec<Arc<Node>>, V
     (nodes, pods)
 }
 
-/// After a failure, the next plan has the node again.
+/// After a failure, the next plan includes the node again.
 async fn toggle_taint(context: &Context, node: &Node) {
     let (mut changed, name) = (node.clone(), helpers::name(&node.metadata));
     let mut kept: Vec<Taint> = taints(node).filter(|taint| !is_unresponsive(taint)).cloned().collect();

@@ -15,23 +15,24 @@ use isopod_spec::helpers;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// Annotation of what this controller bound.
+/// Annotation of objects that this controller bound.
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// Annotation of a volume: who made it.
+/// Volume annotation with the name of its provisioner.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// Annotation of a volume: the uid of the Node that it was made for. One that has joined again since makes no directory for it.
+/// Volume annotation with the volumes ID of the Node that it was provisioned for. A node whose ID has changed since
+/// does not recreate the directory.
 const MADE_FOR: &str = "isopod.dev/node-uid";
-/// The label by which nodes are told apart.
+/// The label that identifies a node.
 const HOSTNAME: &str = "kubernetes.io/hostname";
-/// The binding mode of a class of which volumes are chosen together with the node of the first pod.
+/// The binding mode that delays choosing a volume until the first pod's node is chosen.
 const DELAYED: &str = "WaitForFirstConsumer";
 
-/// True for a volume that our provisioner made.
+/// True for a volume that our provisioner created.
 fn is_ours(volume: &PersistentVolume) -> bool {
     helpers::annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER)
 }
 
-/// The node that a volume of ours lies on.
+/// The node that holds one of our volumes.
 fn home_of(volume: &PersistentVolume) -> Option<&str> {
     let required = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
     let expressions =
@@ -40,7 +41,7 @@ fn home_of(volume: &PersistentVolume) -> Option<&str> {
     hosts.find_map(|own| own.values.as_ref()?.first().map(String::as_str))
 }
 
-/// True when nothing keeps the object any more but the protection that is ours to take away.
+/// True when the object has this protection finalizer.
 fn is_protected(meta: &ObjectMeta, finalizer: &str) -> bool {
     meta.finalizers.iter().flatten().any(|own| own == finalizer)
 }

@@ -18,11 +18,11 @@ use k8s_openapi::api::batch::v1::{CronJob, Job};
 use super::{Action, Plan, plan};
 use crate::pods::PodControl;
 
-/// Makes Jobs at set times.
+/// Creates Jobs on a schedule.
 #[derive(Debug, Default)]
 pub(crate) struct CronJobController {
     zones: Zones,
-    /// The last start that came too late, by CronJob. Lost with the leadership.
+    /// The last missed start of each CronJob. Lost when the leader changes.
     missed: HashMap<ObjectKey, Timestamp>,
 }
 
@@ -90,7 +90,7 @@ async fn create(context: &Context, control: &PodControl<'_>, job: Job) -> Result
             control.tell(Level::Normal, "SuccessfulCreate", format!("Created job {name}"));
             Ok(())
         }
-        // Somebody else's Job of that name, or our own of a moment ago: this time is taken.
+        // A Job with this name exists, created by another client or by us a moment ago, so this run is covered.
         Err(status) if outcome::is_taken(&status) || outcome::is_namespace_going(&status) => Ok(()),
         Err(status) => {
             control.tell(Level::Warning, "FailedCreate", format!("Error creating job: {status}"));

@@ -22,7 +22,7 @@ fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
 }
 
-/// A CronJob and its Jobs, in a cluster that carries out plans.
+/// A simulated cluster with a CronJob and its Jobs.
 struct World {
     cron_job: CronJob,
     jobs: Vec<Arc<Job>>,
@@ -57,7 +57,7 @@ impl World {
         plan(&self.cron_job, &self.jobs, Some(&TimeZone::UTC), self.missed, at(self.now))
     }
 
-    /// Waits, then plans and carries out until nothing is left to write.
+    /// Advances the clock, then plans and applies until there is nothing to write.
     fn pass(&mut self, seconds: i64) -> Option<Duration> {
         self.now += seconds;
         for _ in 0..10 {
@@ -85,7 +85,7 @@ impl World {
         self.jobs.push(Arc::new(job));
     }
 
-    /// The oldest Job that runs ends.
+    /// Finishes the oldest running Job.
     fn end(&mut self, condition: &str) {
         let time = Time(at(self.now));
         let job = self.jobs.iter_mut().find(|job| !is_finished(job)).expect("a job runs");
@@ -183,7 +183,7 @@ fn jobs_are_due_by_the_clock_of_the_zone() {
     for (schedule, now, due, wait_hours) in [
         ("0 3 * * *", "2026-03-07T08:00:00Z", "2026-03-07T03:00:00-05:00", 23),
         ("0 3 * * *", "2026-03-08T07:00:00Z", "2026-03-08T03:00:00-04:00", 24),
-        // The clock has no such time on the 8th.
+        // This local time does not exist on the 8th (daylight saving).
         ("30 2 * * *", "2026-03-08T06:30:00Z", "2026-03-07T02:30:00-05:00", 24),
     ] {
         let world = every_minute(|spec| spec.schedule = schedule.into());
@@ -254,8 +254,8 @@ fn nothing_is_made_while_suspended_or_without_a_known_zone() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever the pace of time and of the Jobs, every pass reaches a fixed point, no minute gets two Jobs, and the
-    /// history stays as short as it should.
+    /// For any timing of passes and Jobs, every pass reaches a fixed point, no minute gets two Jobs, and the history
+    /// stays within its limits.
     #[test]
     fn every_pass_comes_to_rest(
         policy in prop::sample::select(vec!["Allow", "Forbid", "Replace"]),

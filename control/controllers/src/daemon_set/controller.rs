@@ -16,7 +16,7 @@ use super::{Action, Observed, Plan, plan};
 use crate::pods::PodControl;
 use crate::revisions;
 
-/// Keeps DaemonSets' pods.
+/// Reconciles the pods of DaemonSets.
 #[derive(Debug, Default)]
 pub(crate) struct DaemonSetController;
 
@@ -89,7 +89,7 @@ async fn carry_out(context: &Context, set: &DaemonSet, actions: Vec<Action>) -> 
     Ok(())
 }
 
-/// What of a node a DaemonSet looks at: nodes report themselves often, and this changes rarely.
+/// The node fields that affect DaemonSets. They change rarely, unlike the node's status.
 fn traits(node: Option<&Node>) -> Option<(Option<&StringMap>, Option<&Vec<Taint>>)> {
     node.map(|node| (node.metadata.labels.as_ref(), node.spec.as_ref().and_then(|spec| spec.taints.as_ref())))
 }

@@ -11,18 +11,18 @@ use k8s_openapi::api::core::v1::{
 use super::pods;
 use crate::revisions::REVISION_LABEL;
 
-/// What a node is to the set.
+/// A node's eligibility for the DaemonSet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fit {
-    /// It should run a pod.
+    /// The node should run a pod.
     Suits,
-    /// It gets no new pod, and keeps one that runs.
+    /// The node gets no new pod, but keeps an existing one.
     Repels,
-    /// It should run none.
+    /// The node must not run a pod.
     Refuses,
 }
 
-/// Troubles of a node that a pod which belongs on every node lives with, by taint and effect.
+/// Node condition taints that every DaemonSet pod tolerates, as (key, effect).
 const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
@@ -33,10 +33,10 @@ const TOLERATED: [(&str, &str); 6] = [
 ];
 const NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
-/// The field by which a pod names its node before it is bound.
+/// The node field that a pod's affinity matches to select its node.
 const NAME_FIELD: &str = "metadata.name";
 
-/// Judges a node; `model` is a pod of the set, made for no node.
+/// Determines a node's eligibility; `model` is a pod of the set without a target node.
 pub(super) fn fit(spec: &DaemonSetSpec, model: &Pod, node: &Node) -> Fit {
     let mut asked = Pod { spec: spec.template.spec.clone(), ..Pod::default() };
     let named = asked.spec.as_mut().and_then(|spec| spec.node_name.take()).filter(|name| !name.is_empty());
@@ -60,7 +60,7 @@ pub(super) fn new_pod(set: &DaemonSet, spec: &DaemonSetSpec, node: &str, hash: &
     let mut pod = pods::from_template(spec.template.clone(), set);
     pod.metadata.labels.get_or_insert_default().insert(REVISION_LABEL.to_owned(), hash.to_owned());
     let own = pod.spec.get_or_insert_default();
-    // The node was judged by what the template asks for; the name says it all from here on.
+    // The node already satisfies the template's affinity, so matching its name is sufficient.
     let requirement = NodeSelectorRequirement {
         key: NAME_FIELD.to_owned(),
         operator: "In".to_owned(),
@@ -86,7 +86,7 @@ pub(super) fn new_pod(set: &DaemonSet, spec: &DaemonSetSpec, node: &str, hash: &
     pod
 }
 
-/// The node that a pod is bound to, or made for.
+/// The node that a pod is bound to, or was created for.
 pub(super) fn node_of(pod: &Pod) -> Option<&str> {
     helpers::node_name(pod).or_else(|| {
         let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;

@@ -11,19 +11,19 @@ use super::NodePods;
 use super::placement::Fit;
 use crate::revisions::REVISION_LABEL;
 
-/// Nodes to make a pod for, and pods to delete.
+/// Nodes to create a pod on, and pods to delete.
 #[derive(Debug, Default)]
 pub(super) struct Change {
     pub(super) created: Vec<String>,
     pub(super) deleted: Vec<Arc<Pod>>,
 }
 
-/// True when the pod has been ready for as long as the set asks for.
+/// True when the pod has been ready for `minReadySeconds`.
 pub(super) fn is_available(spec: &DaemonSetSpec, pod: &Pod, now: Timestamp) -> bool {
     helpers::availability(pod, helpers::seconds(spec.min_ready_seconds), now) == Availability::Available
 }
 
-/// On how many nodes there may be two pods at once.
+/// The number of nodes that may run two pods at once.
 pub(super) fn surge(spec: &DaemonSetSpec, sites: &[NodePods]) -> usize {
     let most = rolling(spec).and_then(|rolling| rolling.max_surge.as_ref());
     most.map_or(0, |most| helpers::part_of(most, wanted(sites)))
@@ -33,13 +33,13 @@ fn wanted(sites: &[NodePods]) -> usize {
     sites.iter().filter(|site| site.fit == Fit::Suits).count()
 }
 
-/// `None` when pods are only replaced by whoever deletes them.
+/// `None` for the `OnDelete` strategy.
 fn rolling(spec: &DaemonSetSpec) -> Option<&RollingUpdateDaemonSet> {
     let strategy = spec.update_strategy.as_ref()?;
     strategy.rolling_update.as_ref().filter(|_| strategy.type_.as_deref() != Some("OnDelete"))
 }
 
-/// What to replace next. Every node has its pod, or two, when this is asked.
+/// Chooses the next pods to replace. Called only when every node has one or two pods.
 pub(super) fn change(spec: &DaemonSetSpec, sites: &[NodePods], hash: &str, now: Timestamp) -> Change {
     let Some(rolling) = rolling(spec) else { return Change::default() };
     let sites_wanted: Vec<&NodePods> = sites.iter().filter(|site| site.fit == Fit::Suits).collect();
@@ -53,7 +53,7 @@ pub(super) fn change(spec: &DaemonSetSpec, sites: &[NodePods], hash: &str, now: 
     let mut left = most.saturating_sub(sites_wanted.len() - served);
     let mut change = Change::default();
     for pod in sites_wanted.iter().flat_map(|site| &site.pods).filter(|pod| is_old(pod, hash)) {
-        // One that serves nobody is missed by nobody.
+        // Deleting an unavailable pod does not count against `maxUnavailable`.
         let is_free = !is_available(spec, pod, now);
         if is_free || left > 0 {
             left -= usize::from(!is_free);
@@ -63,7 +63,7 @@ pub(super) fn change(spec: &DaemonSetSpec, sites: &[NodePods], hash: &str, now: 
     change
 }
 
-/// The new pod comes first, and the old one goes when the new one serves.
+/// Creates the new pod first, and deletes the old one once the new one is available.
 fn with_surge(spec: &DaemonSetSpec, sites: &[&NodePods], hash: &str, surge: usize, now: Timestamp) -> Change {
     let mut left = surge.saturating_sub(sites.iter().filter(|site| site.pods.len() > 1).count());
     let mut change = Change::default();

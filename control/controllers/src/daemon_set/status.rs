@@ -10,7 +10,7 @@ use super::NodePods;
 use super::placement::Fit;
 use crate::revisions::REVISION_LABEL;
 
-/// The status that these nodes give, and when a ready pod becomes available.
+/// Computes the status from these nodes, and the time until a ready pod becomes available.
 pub(super) fn of(
     set: &DaemonSet,
     spec: &DaemonSetSpec,
@@ -39,7 +39,7 @@ pub(super) fn of(
             }
         }
         let is_new = |pod| helpers::label(pod, REVISION_LABEL) == Some(hash);
-        // While an old pod serves beside the new one, nothing says that the new one ever will.
+        // A node is not updated while an old pod remains, since the new one may never become available.
         updated += usize::from(alive().count() > 0 && alive().all(|pod| is_new(&pod.metadata)));
     }
     let stored = set.status.as_ref();

@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::{Action, Observed, Plan, placement, plan, revisions};
 
-/// A set, its pods and the nodes, in a cluster that carries out plans.
+/// A simulated cluster with a DaemonSet, its pods and the nodes.
 struct World {
     set: DaemonSet,
     nodes: Vec<Arc<Node>>,
@@ -147,7 +147,7 @@ impl World {
         template.spec.as_mut().unwrap().containers[0].image = Some(image.into());
     }
 
-    /// Nodes with a pod, one for each pod.
+    /// The node of each pod.
     fn places(&self) -> Vec<&str> {
         let mut places: Vec<&str> = self.pods.iter().filter_map(|pod| helpers::node_name(pod)).collect();
         places.sort_unstable();
@@ -326,8 +326,8 @@ fn on_delete_waits_for_whoever_deletes() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever happens to nodes, pods and the template, the set comes to rest with one pod of the newest template on each
-    /// node that suits.
+    /// After any changes to nodes, pods and the template, the set converges to one up-to-date pod on each eligible
+    /// node.
     #[test]
     fn every_set_reaches_its_nodes(
         surge in any::<bool>(),

@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::{Action, Observed, Plan, Resize, plan, revision, status};
 
-/// Keeps Deployments' ReplicaSets.
+/// Reconciles the ReplicaSets of Deployments.
 #[derive(Debug, Default)]
 pub(crate) struct DeploymentController;
 
@@ -73,7 +73,7 @@ fn wake_owners(set: &ReplicaSet, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
     match helpers::controller_of(&set.metadata) {
         Some(owner) if owner.kind == "Deployment" => wake(ObjectKey::new(namespace, &owner.name)),
         Some(_) => {}
-        // Somebody may want to adopt it; such ReplicaSets are rare.
+        // Any Deployment in the namespace may adopt it; such ReplicaSets are rare.
         None => {
             view.deployments.in_namespace(namespace).for_each(|owner| wake(ObjectKey::of(&owner.metadata)))
         }
@@ -131,7 +131,7 @@ async fn carry_out(context: &Context, deployment: &mut Deployment, action: Actio
         }
         Action::SetRevision { revision: number } => {
             revision::annotate(&mut deployment.metadata, revision::REVISION, number);
-            // With the status, as upstream: otherwise a new annotation is a new generation.
+            // Written as a status update, as upstream; otherwise the new annotation would increment the generation.
             *deployment = context.objects.update_status(deployment).await?;
         }
     }
@@ -153,7 +153,7 @@ async fn create(context: &Context, deployment: &mut Deployment, set: ReplicaSet)
         Err(status) if outcome::is_taken(&status) => {
             let existing = context.objects.get::<ReplicaSet>(&namespace, &name).await?;
             match existing {
-                // Created before a restart that came between the create and what follows it.
+                // Created earlier, before a restart interrupted the steps that follow the create.
                 Some(existing) if is_same(&existing, &set, deployment) => Ok(()),
                 Some(_) => count_collision(context, deployment).await,
                 None => Err(status),
@@ -176,7 +176,7 @@ fn is_same(existing: &ReplicaSet, wanted: &ReplicaSet, deployment: &Deployment) 
         && revision::same_template(&template(existing), &template(wanted))
 }
 
-/// Another template has the same hash: the next name is made from the hash and this count.
+/// Increments `collisionCount` after a template hash collision, which changes the next hash.
 async fn count_collision(context: &Context, deployment: &mut Deployment) -> Result<(), Status> {
     let status = deployment.status.get_or_insert_default();
     status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);

@@ -6,13 +6,13 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 /// The bounds that hold at every moment of a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Limits {
-    /// Wanted pods.
+    /// The desired number of pods.
     pub(super) replicas: i32,
-    /// How many more than wanted there may be.
+    /// How many pods may exist above the desired number.
     pub(super) surge: i32,
-    /// How many of the wanted may be unavailable.
+    /// How many of the desired pods may be unavailable.
     pub(super) unavailable: i32,
-    /// False for `Recreate`, which knows neither bound.
+    /// False for `Recreate`, which has neither limit.
     pub(super) rolling: bool,
 }
 
@@ -36,7 +36,7 @@ impl Limits {
     }
 }
 
-/// A number, or a percentage of `replicas`; 25 % when absent. Validation has kept out everything else.
+/// Resolves a number or a percentage of `replicas`; 25 % when absent. Validation rejects other values.
 fn resolve(value: Option<&IntOrString>, round: fn(u64) -> u64, replicas: i32) -> i32 {
     let percent = match value {
         Some(IntOrString::Int(number)) => return (*number).max(0),

@@ -7,11 +7,11 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 
-/// Label that tells the pods of one template from those of another.
+/// Label that distinguishes the pods of different templates.
 pub(super) const HASH_LABEL: &str = "pod-template-hash";
-/// Annotation with the number of the rollout, on Deployment and ReplicaSet.
+/// Annotation with the revision number, on Deployments and ReplicaSets.
 pub(crate) const REVISION: &str = "deployment.kubernetes.io/revision";
-/// Annotation with earlier numbers of a ReplicaSet that was rolled back to.
+/// Annotation with the earlier revision numbers of a ReplicaSet that was rolled back to.
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 /// Annotation with the Deployment's `replicas` when this ReplicaSet was last sized.
 pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
@@ -29,7 +29,7 @@ const NOT_COPIED: [&str; 7] = [
 ];
 /// As in Kubernetes: the history annotation stays below this many bytes.
 const REVISION_HISTORY_BYTES: usize = 2000;
-/// Letters of generated names: no vowels, so no words.
+/// Characters of generated names; without vowels, so that they form no words.
 const NAME_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// The ReplicaSet, if any, whose template is the Deployment's; the oldest of several.
@@ -71,8 +71,8 @@ pub(super) fn annotate(meta: &mut ObjectMeta, key: &str, value: String) -> bool 
     true
 }
 
-/// Brings the annotations of the new ReplicaSet up to date: those of the Deployment, and its number, which only grows.
-/// True when that changed something.
+/// Copies the Deployment's annotations to the new ReplicaSet and sets its revision, which only increases. Returns true
+/// if anything changed.
 pub(super) fn update_annotations(meta: &mut ObjectMeta, deployment: &Deployment, number: i64) -> bool {
     let mut changed = false;
     for (key, value) in deployment.metadata.annotations.iter().flatten() {

@@ -11,7 +11,7 @@ use super::limits::Limits;
 use super::revision::{self, DESIRED_REPLICAS, MAX_REPLICAS};
 use super::{Action, Resize};
 
-/// A ReplicaSet as stored, and what this pass makes of it.
+/// A ReplicaSet as stored, and its changes in this pass.
 pub(super) struct Draft {
     stored: Arc<ReplicaSet>,
     edited: Option<Box<ReplicaSet>>,
@@ -27,12 +27,12 @@ impl Draft {
         &self.stored
     }
 
-    /// The object as this pass leaves it.
+    /// The object with the changes of this pass.
     pub(super) fn current(&self) -> &ReplicaSet {
         self.edited.as_deref().unwrap_or(&self.stored)
     }
 
-    /// The wanted number of pods.
+    /// The desired number of pods.
     pub(super) fn replicas(&self) -> i32 {
         wanted(self.current())
     }
@@ -42,7 +42,7 @@ impl Draft {
         self.stored.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0)
     }
 
-    /// Those of them that stay. The status of a ReplicaSet that has just shrunk still counts the pods that it is deleting.
+    /// Available pods that will remain. Right after a scale-down, the status still counts the pods being deleted.
     fn staying(&self) -> i32 {
         self.available().min(self.replicas())
     }
@@ -56,7 +56,7 @@ impl Draft {
         self.edited.get_or_insert_with(|| Box::new((*self.stored).clone()))
     }
 
-    /// Sets the wanted number of pods, and notes the Deployment's size at which that was decided.
+    /// Sets the desired number of pods, and records the Deployment's current size in the annotations.
     pub(super) fn resize(&mut self, replicas: i32, limits: &Limits) {
         let meta = &self.current().metadata;
         let noted = (revision::number(meta, DESIRED_REPLICAS), revision::number(meta, MAX_REPLICAS));
@@ -70,7 +70,7 @@ impl Draft {
         revision::annotate(&mut draft.metadata, MAX_REPLICAS, note.1.to_string());
     }
 
-    /// What has to be written, if anything.
+    /// The write for this ReplicaSet, if it changed.
     fn into_action(self) -> Option<Action> {
         let from = wanted(&self.stored);
         let replica_set = self.edited?;
@@ -114,7 +114,7 @@ impl<'a> Rollout<'a> {
         self.new.iter().chain(&self.old)
     }
 
-    /// The number that the new ReplicaSet has or gets.
+    /// The revision that the new ReplicaSet has or will get.
     pub(super) fn new_revision(&self) -> i64 {
         let highest_old =
             self.old.iter().map(|set| revision::revision(&set.stored.metadata)).max().unwrap_or(0);
@@ -122,7 +122,7 @@ impl<'a> Rollout<'a> {
         own.max(highest_old + 1)
     }
 
-    /// Keeps the new ReplicaSet's annotations and `minReadySeconds` as the Deployment has them.
+    /// Syncs the new ReplicaSet's annotations and `minReadySeconds` with the Deployment.
     pub(super) fn refresh_new(&mut self) {
         let number = self.new_revision();
         let min_ready = self.deployment.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
@@ -146,7 +146,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// One step of `Recreate`: first no old pod is left, then the new ones come.
+    /// One step of `Recreate`: new pods are created only after all old pods have ended.
     pub(super) fn recreate(&mut self, unfinished_old_pods: usize) {
         let mut shrunk = false;
         for set in self.old.iter_mut().filter(|set| set.replicas() > 0) {
@@ -171,7 +171,7 @@ impl<'a> Rollout<'a> {
         self.created = created.edited;
     }
 
-    /// How large the new ReplicaSet may be now, being `size` large.
+    /// The size that the new ReplicaSet may have now, given its current `size`.
     fn room_for_new(&self, size: i32) -> i32 {
         if !self.limits.rolling {
             return self.limits.replicas;
@@ -191,7 +191,7 @@ impl<'a> Rollout<'a> {
         target != size
     }
 
-    /// Takes pods from the old ReplicaSets as far as enough others are available: first those that do not work anyway.
+    /// Scales down the old ReplicaSets as far as `maxUnavailable` allows, removing unavailable pods first.
     fn shrink_old(&mut self) {
         let Some(new) = &self.new else { return };
         let total: i32 = self.all().map(Draft::replicas).sum();
@@ -233,12 +233,12 @@ impl<'a> Rollout<'a> {
     }
 }
 
-/// The wanted number of pods of a ReplicaSet.
+/// The desired number of pods of a ReplicaSet.
 pub(super) fn wanted(replica_set: &ReplicaSet) -> i32 {
     replica_set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
 }
 
-/// True when the ReplicaSet neither has nor wants pods, and its status says so of its current spec.
+/// True when the ReplicaSet has no desired and no actual pods, and its status reflects its current spec.
 fn is_empty(replica_set: &ReplicaSet) -> bool {
     let status = replica_set.status.clone().unwrap_or_default();
     let observed = status.observed_generation.unwrap_or(0) >= replica_set.metadata.generation.unwrap_or(0);

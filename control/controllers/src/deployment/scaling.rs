@@ -13,7 +13,7 @@ impl Rollout<'_> {
             .any(|desired| desired != self.limits.replicas)
     }
 
-    /// Sizes the ReplicaSets for the Deployment's `replicas` without going on with the rollout.
+    /// Resizes the ReplicaSets for the Deployment's `replicas` without advancing the rollout.
     pub(super) fn scale(&mut self) {
         let limits = self.limits;
         if let Some(only) = self.only_active() {
@@ -27,7 +27,7 @@ impl Rollout<'_> {
         }
     }
 
-    /// The ReplicaSet that alone has pods; when none has, the newest.
+    /// The only ReplicaSet with pods, or the newest if none has any.
     fn only_active(&mut self) -> Option<&mut Draft> {
         match self.all().filter(|set| set.replicas() > 0).count() {
             0 => self.new.as_mut().or(self.old.last_mut()),
@@ -36,7 +36,7 @@ impl Rollout<'_> {
         }
     }
 
-    /// True when the new ReplicaSet alone has all the pods that the Deployment wants, available.
+    /// True when the new ReplicaSet has all of the Deployment's desired pods, and they are available.
     fn is_saturated(&self) -> bool {
         let replicas = self.limits.replicas;
         self.new.as_ref().is_some_and(|new| {

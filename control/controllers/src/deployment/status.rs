@@ -13,7 +13,7 @@ const AVAILABLE: &str = "Available";
 const PROGRESSING: &str = "Progressing";
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// Why `Progressing` has its value. The words are Kubernetes'; clients wait for some of them.
+/// Reasons of the `Progressing` condition. They match Kubernetes', since clients wait for some of them.
 pub(super) mod reason {
     pub(super) const CREATED: &str = "NewReplicaSetCreated";
     pub(super) const FOUND: &str = "FoundNewReplicaSet";
@@ -25,16 +25,16 @@ pub(super) mod reason {
     pub(in super::super) const CREATE_ERROR: &str = "ReplicaSetCreateError";
 }
 
-/// What kind of pass the status is computed in.
+/// The kind of pass in which the status is computed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pass {
-    /// The rollout goes on: progress is judged.
+    /// The rollout is active, so progress is evaluated.
     Rollout,
     /// Paused, scaled or being deleted: only counts and availability.
     Hold,
 }
 
-/// The status after this pass, and when to look again although nothing changes.
+/// The status after this pass, and when to requeue.
 pub(super) fn status(rollout: &Rollout, pass: Pass, now: Timestamp) -> (DeploymentStatus, Option<Duration>) {
     let deployment = rollout.deployment;
     let before = deployment.status.clone().unwrap_or_default();
@@ -68,12 +68,12 @@ pub(super) fn failed_to_create(deployment: &Deployment, message: String, now: Ti
     status
 }
 
-/// True when `spec.paused` holds the rollout.
+/// True when `spec.paused` is set.
 pub(super) fn is_paused(deployment: &Deployment) -> bool {
     deployment.spec.as_ref().is_some_and(|spec| spec.paused == Some(true))
 }
 
-/// True when all wanted pods are of the new template and available, and no other is left.
+/// True when all desired pods are updated and available, and no old pod remains.
 pub(super) fn is_complete(status: &DeploymentStatus, limits: &Limits) -> bool {
     let is_all = |count: Option<i32>| count.unwrap_or(0) == limits.replicas;
     is_all(status.replicas) && is_all(status.updated_replicas) && is_all(status.available_replicas)
@@ -101,12 +101,12 @@ pub(super) fn counts(rollout: &Rollout, before: &DeploymentStatus) -> Deployment
 }
 
 impl Rollout<'_> {
-    /// The pods wanted of all ReplicaSets as stored: what is missing of them is unavailable.
+    /// The sum of the stored ReplicaSets' desired pods, from which the unavailable count is derived.
     fn all_wanted(&self) -> i32 {
         self.all().map(|set| super::rollout::wanted(set.stored())).sum()
     }
 
-    /// The name that messages give the rollout: its ReplicaSet, or else the Deployment.
+    /// The subject of condition messages: the new ReplicaSet, or else the Deployment.
     fn subject(&self) -> String {
         let created = self.created.as_deref();
         match self.new.as_ref().map(Draft::current).or(created) {
@@ -116,7 +116,7 @@ impl Rollout<'_> {
     }
 }
 
-/// `progressDeadlineSeconds`; `None` when progress is not watched.
+/// `progressDeadlineSeconds`; `None` when there is no deadline.
 fn deadline(deployment: &Deployment) -> Option<Duration> {
     let seconds = deployment.spec.as_ref()?.progress_deadline_seconds?;
     (seconds != i32::MAX).then(|| helpers::seconds(Some(seconds)))
@@ -182,7 +182,7 @@ fn judge_progress(
     }
 }
 
-/// True when new pods came, old ones went, or more became ready or available.
+/// True when new pods were created, old ones were removed, or more became ready or available.
 fn has_progressed(before: &DeploymentStatus, now: &DeploymentStatus) -> bool {
     fn counts(status: &DeploymentStatus) -> [i32; 4] {
         let updated = status.updated_replicas.unwrap_or(0);
@@ -192,7 +192,7 @@ fn has_progressed(before: &DeploymentStatus, now: &DeploymentStatus) -> bool {
     counts(now).iter().zip(counts(before)).any(|(now, before)| *now > before)
 }
 
-/// Repeats the first failure that a ReplicaSet reports, the new one's before the others'.
+/// Copies the first failure that a ReplicaSet reports, checking the new ReplicaSet first.
 fn note_failures(conditions: &mut Conditions, rollout: &Rollout) {
     let failure = rollout.all().find_map(|set| {
         let conditions = set.stored().status.as_ref()?.conditions.as_deref()?;
@@ -226,7 +226,7 @@ impl Conditions {
         self.list.retain(|condition| condition.type_ != kind);
     }
 
-    /// Sets a condition; one of the same value and reason stays as it is, with its times.
+    /// Sets a condition. One with the same status and reason is left unchanged, including its timestamps.
     fn set(&mut self, kind: &str, value: &str, reason: &str, message: String) {
         let same = self.get(kind).is_some_and(|c| c.status == value && c.reason.as_deref() == Some(reason));
         if !same {
@@ -234,7 +234,7 @@ impl Conditions {
         }
     }
 
-    /// Sets a condition and its update time in any case.
+    /// Sets a condition and its update time unconditionally.
     fn renew(&mut self, kind: &str, value: &str, reason: &str, message: String) {
         let now = helpers::stamp(self.now);
         let since = self.get(kind).filter(|c| c.status == value).and_then(|c| c.last_transition_time.clone());
@@ -252,7 +252,7 @@ impl Conditions {
         }
     }
 
-    /// True when progress was awaited for longer than the deadline.
+    /// True when there has been no progress for longer than the deadline.
     fn timed_out(&self, deadline: Duration) -> bool {
         let Some(condition) = self.get(PROGRESSING) else { return false };
         match condition.reason.as_deref() {
@@ -262,7 +262,7 @@ impl Conditions {
         }
     }
 
-    /// How long progress may still take; `None` when the deadline has passed or nothing is awaited.
+    /// The time until the progress deadline; `None` when it has passed or no progress is expected.
     fn deadline_in(&self, deadline: Duration) -> Option<Duration> {
         let condition = self.get(PROGRESSING)?;
         if matches!(condition.reason.as_deref(), Some(reason::TIMED_OUT | reason::PAUSED)) {

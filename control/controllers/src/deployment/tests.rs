@@ -406,7 +406,7 @@ fn names_are_stable_between_releases() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Pods come up in any order, the image and the size change at any time: bounds hold, and the end is reached.
+    /// Pods start in any order, and the image and size change at any time: the limits hold and the rollout completes.
     #[test]
     fn every_rollout_keeps_its_bounds_and_ends(
         replicas in 0..12_i32,

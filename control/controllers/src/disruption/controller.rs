@@ -16,16 +16,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use super::{Observed, needs_scale, plan};
 
-/// Keeps the status of disruption budgets.
+/// Maintains the status of PodDisruptionBudgets.
 #[derive(Debug, Default)]
 pub(crate) struct DisruptionController;
 
-/// A budget whose status may have to change, and what that is made from.
+/// A budget whose status may need updating, and the inputs to compute it.
 #[derive(Debug)]
 pub(crate) struct Task {
     budget: Arc<PodDisruptionBudget>,
     observed: Observed,
-    /// Who says besides how many pods there should be: custom resources, which only the store knows.
+    /// Owners whose scale must be read from the store because they are not cached, such as custom resources.
     others: Vec<OwnerReference>,
 }
 
@@ -43,7 +43,7 @@ impl Controller for DisruptionController {
                     }
                 }
             }
-            // How many pods there should be may have changed.
+            // The expected number of pods may have changed.
             _ if has_scale(change) => {
                 let budgets = view.pod_disruption_budgets.in_namespace(change.key().namespace());
                 let counting = budgets.filter(|budget| budget.spec.as_ref().is_some_and(needs_scale));
@@ -83,7 +83,7 @@ impl Controller for DisruptionController {
     }
 }
 
-/// Whether what changed may say how many pods there should be.
+/// Whether the changed object may have a replica count.
 fn has_scale(change: &Change) -> bool {
     match change {
         Change::Deployment(_)
@@ -100,8 +100,8 @@ fn covers(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
     selector.is_some_and(|chosen| Selector::of(Some(chosen)).matches(pod.metadata.labels.as_ref()))
 }
 
-/// How many pods all that keep these want together, and of whom the view does not say it. Pods that nobody
-/// keeps do not count.
+/// The total scale of the controllers of these pods, and the controllers whose scale is not in the view. Pods without a
+/// controller do not count.
 pub(super) fn expected(pods: &[Arc<Pod>], namespace: &str, view: &View) -> (usize, Vec<OwnerReference>) {
     let (mut scales, mut others) = (BTreeMap::new(), Vec::new());
     for owner in pods.iter().filter_map(|pod| helpers::controller_of(&pod.metadata)) {
@@ -118,7 +118,7 @@ pub(super) fn expected(pods: &[Arc<Pod>], namespace: &str, view: &View) -> (usiz
     (scales.into_values().sum(), others)
 }
 
-/// The uid of what decides how many pods there are (a Deployment for its ReplicaSets), and how many.
+/// The UID and scale of the object that determines the number of pods (the Deployment, for its ReplicaSets).
 fn scale<'a>(owner: &'a OwnerReference, namespace: &str, view: &'a View) -> Option<(&'a str, usize)> {
     let key = ObjectKey::new(namespace, &owner.name);
     let (uid, replicas) = match owner.kind.as_str() {
@@ -141,7 +141,7 @@ fn scale<'a>(owner: &'a OwnerReference, namespace: &str, view: &'a View) -> Opti
     Some((uid, usize::try_from(replicas.unwrap_or(1)).unwrap_or(0)))
 }
 
-/// How many pods an owner of any kind wants, if it has a scale.
+/// The desired replicas of an owner of any kind, if it has a scale.
 fn stored_scale(objects: &Objects, namespace: &str, owner: &OwnerReference) -> Option<usize> {
     let snapshot = objects.store().snapshot();
     let kinds = objects.kinds_at(&snapshot);

@@ -32,7 +32,7 @@ fn pod(number: usize, ready: bool) -> Arc<Pod> {
     })
 }
 
-/// So many pods that are ready, then so many that are not.
+/// `ready` ready pods, followed by `unready` unready ones.
 fn pods(ready: usize, unready: usize) -> Vec<Arc<Pod>> {
     (0..ready + unready).map(|number| pod(number, number < ready)).collect()
 }
@@ -110,7 +110,7 @@ fn nothing_may_go_while_it_is_unknown_how_many_there_should_be() {
     assert_eq!(status.conditions.unwrap()[0].reason, "SyncFailed");
 }
 
-/// Stores an owner of pods that wants so many of them; what its pods and sets refer to it by.
+/// Stores an owner with the given replica count, and returns a reference to it.
 async fn owner<T: Resource>(
     stage: &Fixture,
     name: &str,
@@ -161,7 +161,7 @@ async fn owners_say_how_many_pods_there_should_be() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// A status that was written is not written again, and never allows more than leaves the wanted number.
+    /// A written status is not written again, and never allows disruptions below the desired number of healthy pods.
     #[test]
     fn every_budget_comes_to_rest(
         least in 0..8_i32, as_percent in any::<bool>(), inverse in any::<bool>(), ready in 0..8_usize, unready in 0..8_usize,

@@ -22,14 +22,14 @@ use crate::pods::PodControl;
 /// Label of a node with its zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// Keeps Services' EndpointSlices.
+/// Reconciles the EndpointSlices of Services.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointSliceController;
 
 impl Controller for EndpointSliceController {
     const NAME: &'static str = "endpoint-slice-controller";
     type Plan = (Arc<Service>, Vec<Action>);
-    // A hundred pods that become ready together are one write or two, and nobody waits long for the first.
+    // A hundred pods that become ready together cause one or two writes, and the first is barely delayed.
     const REST: Duration = Duration::from_millis(10);
 
     fn wakes(&mut self, change: &Change, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
@@ -63,7 +63,7 @@ impl Controller for EndpointSliceController {
 
     async fn apply(context: Context, (service, actions): Self::Plan) -> Result<(), Status> {
         write(&context, actions).await.inspect_err(|status| {
-            // A slice that somebody changed meanwhile is no news: the next plan sees it.
+            // A concurrent change to a slice needs no Event: the next plan handles it.
             if !outcome::is_conflict(status) && !outcome::is_gone(status) {
                 let key = ObjectKey::of(&service.metadata);
                 let message = format!("Error updating Endpoint Slices for Service {key}: {status}");
@@ -74,7 +74,7 @@ impl Controller for EndpointSliceController {
     }
 }
 
-/// Slices get their Service's labels. This adds the one that tells nodes to hold requests while there is no pod.
+/// Slices inherit their Service's labels. This adds the label that makes nodes hold requests while there is no pod.
 fn with_wake_label(service: &Arc<Service>, view: &View) -> Arc<Service> {
     let all = view.deployments.scaling_to_zero_behind(service).filter_map(|own| settings(&own.metadata));
     let mut service = Arc::clone(service);
@@ -85,7 +85,7 @@ fn with_wake_label(service: &Arc<Service>, view: &View) -> Arc<Service> {
     service
 }
 
-/// Carries out actions, up to the first that fails.
+/// Applies the actions, stopping at the first failure.
 pub(crate) async fn write(context: &Context, actions: Vec<Action>) -> Result<(), Status> {
     for action in actions {
         match action {
@@ -137,7 +137,7 @@ pub(crate) fn wake_services(change: &Change, view: &View, wake: &mut dyn FnMut(O
     }
 }
 
-/// True when something that endpoints show differs.
+/// True when a pod field that appears in endpoints has changed.
 fn matters(delta: &Delta<Pod>) -> bool {
     let (Some(old), Some(new)) = (&delta.old, &delta.new) else { return true };
     let addresses =

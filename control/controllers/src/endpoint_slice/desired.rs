@@ -38,8 +38,8 @@ pub(crate) struct Group {
     pub(crate) endpoints: Vec<Endpoint>,
 }
 
-/// All endpoints of the Service. Each of its address families has at least one group, if only an empty one: a slice
-/// without endpoints says "nobody", no slice says "not known yet".
+/// All endpoints of the Service. Each address family has at least one group, possibly empty: an empty slice means "no
+/// endpoints", whereas no slice means "not known yet".
 pub(crate) fn groups(service: &Service, pods: &[Arc<Pod>], zones: &BTreeMap<String, String>) -> Vec<Group> {
     let mut groups = Vec::new();
     for family in families(service) {
@@ -72,7 +72,7 @@ fn families(service: &Service) -> Vec<Family> {
     families
 }
 
-/// The pod's address of this family, while the pod may still answer on it.
+/// The pod's address in this family, while the pod may still serve on it.
 fn address(pod: &Pod, family: Family) -> Option<&str> {
     if helpers::is_finished(pod) {
         return None;
@@ -111,7 +111,7 @@ fn endpoint(service: &Service, pod: &Pod, address: &str, zones: &BTreeMap<String
     }
 }
 
-/// The Service's ports as this pod has them. A named target port that the pod lacks is left out.
+/// The Service's ports resolved for this pod. A named target port that the pod lacks is omitted.
 fn ports(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
     let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
     let resolved = ports.iter().filter_map(|port| {

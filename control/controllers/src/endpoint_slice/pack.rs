@@ -29,7 +29,7 @@ pub(super) fn pack(service: &Service, groups: Vec<Group>, existing: &[Arc<Endpoi
     }
     let mut actions = Vec::new();
     for (group, mut mine) in packed {
-        // Rather than deleting a slice and creating one, change the ports of one that is not needed as it is.
+        // Reuse a spare slice by changing its ports, rather than deleting one slice and creating another.
         let reusable = spare.iter().position(|slice| slice.address_type == group.family.name());
         if let Some(position) = reusable.filter(|_| mine.is_empty()) {
             mine.push(spare.remove(position));
@@ -56,7 +56,7 @@ fn pack_group(service: &Service, group: &Group, slices: Vec<&Arc<EndpointSlice>>
     }
     let newcomers = group.endpoints.iter().filter(|endpoint| homeless.contains_key(identity(endpoint)));
     let mut newcomers = newcomers.cloned().peekable();
-    // Newcomers fill a slice that has to be written anyway, then the fullest with room, then new ones.
+    // New endpoints first fill slices that must be written anyway, then the fullest with room, then new slices.
     contents.sort_by_key(|(slice, kept)| (is_current(service, group, slice, kept), Reverse(kept.len())));
     for (_, kept) in &mut contents {
         let room = ENDPOINTS_PER_SLICE.saturating_sub(kept.len());
@@ -78,7 +78,7 @@ fn pack_group(service: &Service, group: &Group, slices: Vec<&Arc<EndpointSlice>>
     }
 }
 
-/// What makes an endpoint the same one although its address or readiness changed: its pod.
+/// An endpoint's identity across changes of address or readiness: its pod.
 fn identity(endpoint: &Endpoint) -> &str {
     endpoint.target_ref.as_ref().and_then(|pod| pod.uid.as_deref()).unwrap_or_default()
 }
@@ -116,7 +116,7 @@ fn new_slice(service: &Service, group: &Group) -> EndpointSlice {
     }
 }
 
-/// The Service's labels and those by which slices are found.
+/// The Service's labels, plus the labels used to look up slices.
 fn labels(service: &Service) -> StringMap {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS);

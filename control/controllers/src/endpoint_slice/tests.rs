@@ -285,7 +285,7 @@ fn changed_labels_of_the_service_reach_its_slices() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// However pods come and go, the slices list exactly those there are, none twice, and a second plan is empty.
+    /// After any pod changes, the slices list each existing pod exactly once, and a second plan is empty.
     #[test]
     fn slices_follow_the_pods(rounds in proptest::collection::vec(proptest::collection::btree_set(0..400_usize, 0..300), 1..4)) {
         let service = service(http());

@@ -14,14 +14,14 @@ use super::{Action, plan};
 use crate::endpoint_slice::controller::{pods_of, wake_services};
 use crate::endpoint_slice::{desired, is_kept};
 
-/// Keeps Services' Endpoints.
+/// Reconciles the Endpoints of Services.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointsController;
 
 impl Controller for EndpointsController {
     const NAME: &'static str = "endpoint-controller";
     type Plan = Action;
-    // One object holds all addresses of a Service, and what has to follow closely reads EndpointSlices.
+    // One object holds all addresses of a Service, and latency-sensitive clients read EndpointSlices.
     const REST: Duration = Duration::from_millis(200);
 
     fn wakes(&mut self, change: &Change, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
@@ -35,14 +35,14 @@ impl Controller for EndpointsController {
     fn plan(&mut self, key: &ObjectKey, view: &View, _now: Timestamp) -> Planned<Action> {
         let service = view.services.get(key).filter(|service| is_kept(service));
         let stored = view.endpoints.get(key);
-        // One that is being deleted may wait for its Endpoints to go.
+        // A terminating Service may be waiting for its Endpoints to be deleted.
         let Some(service) =
             service.filter(|service| stored.is_some() || !helpers::is_terminating(&service.metadata))
         else {
             return Planned::nothing();
         };
         let groups = desired::groups(service, &pods_of(service, view), &BTreeMap::new());
-        // Endpoints know one family of addresses: the Service's first.
+        // Endpoints support one address family: the Service's first.
         let first = groups.first().map(|group| group.family);
         let groups: Vec<_> = groups.into_iter().filter(|group| Some(group.family) == first).collect();
         Planned { plan: plan(service, &groups, stored.map(|stored| &**stored)), again_after: None }

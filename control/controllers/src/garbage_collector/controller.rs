@@ -17,24 +17,24 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use super::graph::{FOREGROUND, Graph, ORPHAN, Object};
 use super::{Verdict, judge};
 
-/// Collects what owners leave behind. Its keys are uids.
+/// Deletes objects whose owners are gone. Its keys are UIDs.
 #[derive(Debug, Default)]
 pub(crate) struct GarbageCollector {
     graph: Graph,
 }
 
-/// A verdict, and what it is about.
+/// A verdict and its target.
 #[derive(Debug)]
 pub(crate) struct Job {
     target: Identity,
     verdict: Verdict,
     /// Objects to unlink from the target, when it orphans them.
     dependents: Vec<Identity>,
-    /// An owner in another namespace, to be told about.
+    /// An owner in another namespace, to report in an Event.
     misplaced: Option<String>,
 }
 
-/// Which object, and that no other is meant.
+/// Identifies one object; the UID excludes a later object with the same name.
 #[derive(Debug, Clone)]
 struct Identity {
     kind: Arc<Kind>,
@@ -164,13 +164,13 @@ async fn remove_finalizer(context: &Context, target: &Identity, finalizer: &str)
     .await
 }
 
-/// Changes the target's metadata, whatever else changed meanwhile, as long as it is the same object.
+/// Edits the target's metadata despite concurrent changes, as long as its UID is the same.
 async fn change(
     context: &Context,
     target: &Identity,
     edit: impl Fn(&mut k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta) + Send + Sync,
 ) -> Result<(), Status> {
-    // A custom kind may have been defined anew since the target was seen.
+    // A custom kind may have been redefined since the target was observed.
     let kinds = target
         .kind
         .defined_by
@@ -193,7 +193,7 @@ async fn change(
         edit(object.meta_mut());
         Ok(object)
     });
-    // Only a change of the definition is a conflict here. It must not count as settled: no event of the target follows.
+    // Only a change of the CRD causes a conflict here. It must be retried, because no event for the target will follow.
     let again =
         |status: Status| if status.code == 409 { Status::unavailable(status.message) } else { status };
     changed.await.map(drop).map_err(again)

@@ -10,12 +10,12 @@ use serde::Deserialize;
 
 use super::OwnerState;
 
-/// Finalizer of an owner that goes after its dependents.
+/// Finalizer of an owner that is deleted after its dependents.
 pub(super) const FOREGROUND: &str = "foregroundDeletion";
-/// Finalizer of an owner that gives its dependents up before it goes.
+/// Finalizer of an owner that orphans its dependents before it is deleted.
 pub(super) const ORPHAN: &str = "orphan";
 
-/// What ownership depends on in an object.
+/// The fields of an object that garbage collection depends on.
 #[derive(Debug, Clone)]
 pub(crate) struct Object {
     pub(crate) kind: Arc<Kind>,
@@ -68,20 +68,22 @@ impl Dependent<'_> {
 #[derive(Debug, Default)]
 pub(crate) struct Graph {
     objects: HashMap<Arc<str>, Object>,
-    /// By kind (a position of `roots`) and key.
+    /// By kind (an index from `roots`) and key.
     by_key: HashMap<(usize, ObjectKey), Arc<str>>,
     dependents: HashMap<Arc<str>, BTreeSet<Arc<str>>>,
-    /// Owners that were seen to go and still have dependents, and whether they had a namespace. Their kind may be gone, too.
+    /// Owners whose deletion was observed and that still have dependents, and whether each was namespaced. Their kind
+    /// may be gone too.
     gone: HashMap<Arc<str>, bool>,
-    /// How the keys of each kind begin, which says which kind it is: a custom one is compiled anew when it changes.
+    /// The key prefix of each kind. It identifies the kind, because a custom `Kind` is recompiled whenever its CRD
+    /// changes.
     roots: HashMap<String, usize>,
-    /// The kinds that are served; those of the build until somebody says.
+    /// The served kinds; `None` stands for the built-in ones.
     kinds: Option<Arc<Kinds>>,
 }
 
 impl Graph {
-    /// Takes over an object's new state (`metadata` as JSON), or that it is gone. Returns the uids of which the verdict
-    /// may have changed.
+    /// Records an object's new state (`metadata` as JSON) or its deletion. Returns the UIDs whose verdict may have
+    /// changed.
     pub(crate) fn observe(
         &mut self,
         kind: &Arc<Kind>,
@@ -90,7 +92,7 @@ impl Graph {
     ) -> BTreeSet<Arc<str>> {
         let parsed = match metadata.map(serde_json::from_slice::<Metadata>).transpose() {
             Ok(parsed) => parsed,
-            // Nothing may be concluded from what cannot be read, least of all that the object is gone.
+            // Draw no conclusion from unreadable metadata, least of all that the object is gone.
             Err(error) => {
                 tracing::error!(%key, %error, "stored metadata is damaged");
                 return BTreeSet::new();
@@ -110,7 +112,7 @@ impl Graph {
         touched
     }
 
-    /// Takes over which kinds are served.
+    /// Updates the set of served kinds.
     pub(crate) fn serve(&mut self, kinds: &Arc<Kinds>) {
         self.kinds = Some(Arc::clone(kinds));
     }
@@ -153,7 +155,7 @@ impl Graph {
             return;
         }
         let mut old_owners = old.map(|old| old.owners.clone()).unwrap_or_default();
-        // Of those that it keeps it may be known that they are gone.
+        // Unlink only the removed owners, to preserve the record that a remaining one is gone.
         old_owners.retain(|old| object.owners.iter().all(|owner| owner.uid != old.uid));
         self.unlink(&uid, &old_owners, touched);
         for owner in &object.owners {
@@ -209,7 +211,7 @@ impl Graph {
         })
     }
 
-    /// Whether an object is among the dependents of another, or among theirs.
+    /// Whether an object is a direct or indirect dependent of another.
     pub(crate) fn is_below(&self, uid: &str, other: &str) -> bool {
         let (mut met, mut next) = (HashSet::from([other]), vec![other]);
         while let Some(owner) = next.pop() {
@@ -225,7 +227,7 @@ impl Graph {
         false
     }
 
-    /// How a reference of `dependent` stands.
+    /// The state of one owner of `dependent`.
     pub(crate) fn owner_state(&self, dependent: &Object, owner: &Owner) -> OwnerState {
         let kinds = self.kinds.as_deref().unwrap_or(isopod_spec::registry::builtin());
         self.state_among(kinds, dependent, owner)
@@ -250,7 +252,7 @@ impl Graph {
             }
             Some(_) => OwnerState::Present,
             None if self.gone.contains_key(owner.uid.as_str()) => OwnerState::Absent,
-            // That it is not here says something only if it would be: the version is served and the kind is followed.
+            // A missing owner counts as absent only if its version is served and its kind is tracked.
             None => match kinds.by_kind(&owner.api_version, &owner.kind) {
                 Some(kind) if kind.origin == Origin::Stored && kind.is_collected => OwnerState::Absent,
                 _ => OwnerState::Unknown,
@@ -258,7 +260,7 @@ impl Graph {
         }
     }
 
-    /// The first owner that lives in another namespace than its dependent, where it cannot own anything.
+    /// The first owner that is in a different namespace from its dependent, which is invalid.
     pub(crate) fn misplaced_owner<'a>(&self, dependent: &'a Object) -> Option<&'a Owner> {
         dependent.owners.iter().find(|owner| {
             let found = self.objects.get(owner.uid.as_str());

@@ -88,7 +88,7 @@ fn owners_of_unknown_kinds_and_impossible_places_keep_their_dependents() {
     let widget = json!({"ownerReferences": [{"apiVersion": "example.com/v1", "kind": "Widget", "name": "w", "uid": "w"}]});
     world.put("ns", "child", widget);
     assert_eq!(world.judge("child"), Verdict::Stays);
-    // But one that was seen to go is gone, also if its definition has followed it by now.
+    // But an owner whose deletion was observed is absent, even if its CRD has since been deleted too.
     world.put("ns", "w", json!({}));
     world.delete("ns", "w");
     assert_eq!(world.judge("child"), Verdict::Delete);

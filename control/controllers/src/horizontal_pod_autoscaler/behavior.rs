@@ -5,26 +5,26 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
 
-/// Before less pods are taken, all recommendations of so many seconds have to agree.
+/// The default stabilization window for scaling down.
 const DOWN_WINDOW_SECONDS: i32 = 300;
-/// The longest window, and the longest period of a policy, that the API takes.
+/// The longest stabilization window or policy period that the API accepts.
 const LONGEST: Duration = Duration::from_secs(3600);
 
-/// What was recommended, and what was done.
+/// Recent recommendations and scaling changes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct History {
     recommended: Vec<(Timestamp, i32)>,
-    /// More pods are positive.
+    /// Replica changes; positive for a scale-up.
     scaled: Vec<(Timestamp, i32)>,
 }
 
 impl History {
-    /// Notes that the target was given so many more pods.
+    /// Records a change of `more` replicas.
     pub(super) fn scaled(&mut self, now: Timestamp, more: i32) {
         self.scaled.push((now, more));
     }
 
-    /// Pods added and removed in the last `seconds`, together.
+    /// The net replica change in the last `seconds`.
     fn change_in(&self, seconds: i32, now: Timestamp) -> i32 {
         self.scaled.iter().filter(|(at, _)| is_within(*at, seconds, now)).map(|(_, more)| more).sum()
     }
@@ -43,7 +43,7 @@ fn is_within(at: Timestamp, seconds: i32, now: Timestamp) -> bool {
 /// A reason and its message.
 type Cause = (&'static str, &'static str);
 
-/// What of a wish is followed now, and what holds it back.
+/// The replica count after applying the scaling behavior, and what limited it.
 #[derive(Debug, PartialEq)]
 pub(super) struct Stabilized {
     pub(super) replicas: i32,
@@ -51,7 +51,7 @@ pub(super) struct Stabilized {
     pub(super) limited: Option<Cause>,
 }
 
-/// Holds a wish back as far as the autoscaler's behaviour says. Notes it for the next time.
+/// Limits a recommendation according to the autoscaler's behavior, and records it in the history.
 pub(super) fn pace(
     spec: &HorizontalPodAutoscalerSpec,
     history: &mut History,
@@ -64,7 +64,7 @@ pub(super) fn pace(
     let up = Rules::up(behavior.and_then(|behavior| behavior.scale_up.as_ref()));
     let down = Rules::down(behavior.and_then(|behavior| behavior.scale_down.as_ref()));
     if history.recommended.is_empty() {
-        // After a change of the leader nothing is known: the present size is taken for what was wanted until now.
+        // After a leader change there is no history, so the current size is taken as the previous recommendation.
         history.recommended.push((now, current));
     }
     let steady = stabilize(history, current, wanted, (up.window_seconds, down.window_seconds), now);
@@ -103,7 +103,7 @@ pub(super) fn pace(
     Stabilized { replicas, stabilized, limited }
 }
 
-/// The present size, moved no further than every recommendation of the window agrees to.
+/// Moves the current size only as far as all recommendations in the window agree.
 fn stabilize(
     history: &History,
     current: i32,
@@ -120,7 +120,7 @@ fn stabilize(
     current.max(lowest).min(highest)
 }
 
-/// Bounds in one direction, complete.
+/// The scaling rules for one direction, with defaults applied.
 struct Rules<'a> {
     window_seconds: i32,
     select: &'a str,
@@ -161,7 +161,7 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// As far as the target may go now.
+    /// The furthest replica count that the policies allow now.
     fn limit(&self, history: &History, current: i32, now: Timestamp) -> i32 {
         if self.select == "Disabled" {
             return current;
@@ -170,7 +170,7 @@ impl<'a> Rules<'a> {
             let before = current - history.change_in(policy.period_seconds, now);
             policy.limit(before, self.is_up)
         });
-        // The policy with the greatest change counts, unless the least is asked for.
+        // The policy with the greatest change applies, unless `selectPolicy` is `Min`.
         let furthest = (self.select != "Min") == self.is_up;
         let chosen = if furthest { bounds.max() } else { bounds.min() };
         chosen.unwrap_or(current)
@@ -186,11 +186,11 @@ impl<'a> Policy<'a> {
         Policy { kind: &given.type_, value: given.value, period_seconds: given.period_seconds }
     }
 
-    /// As far as it lets a target go that had so many pods when the period began.
+    /// The furthest replica count that this policy allows, given the count at the start of its period.
     fn limit(&self, before: i32, is_up: bool) -> i32 {
         let change = match (self.kind, is_up) {
             ("Pods", _) => i64::from(self.value),
-            // Up is rounded up; down so that at least as many go.
+            // The change is rounded up in both directions.
             (_, _) => (i64::from(before) * i64::from(self.value) + 99) / 100,
         };
         let bound = if is_up { i64::from(before) + change } else { i64::from(before) - change };

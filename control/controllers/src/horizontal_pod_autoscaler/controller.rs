@@ -23,10 +23,10 @@ use super::behavior::History;
 use super::requests::{self, Load, Traffic};
 use super::{Amounts, Observed, Plan, Sample, ScaleEvent, plan, unable};
 
-/// Between two looks at the load, as upstream.
+/// Interval between evaluations, as upstream.
 const PERIOD: Duration = Duration::from_secs(15);
 
-/// The time over which the first look measures traffic.
+/// The window over which the first evaluation measures traffic.
 const FIRST_WINDOW: Duration = Duration::from_secs(2);
 
 /// The reports of nodes, by name.
@@ -35,13 +35,13 @@ type Reports = HashMap<String, Report>;
 /// Scales targets by their load.
 #[derive(Debug, Default)]
 pub(crate) struct AutoscalingController {
-    /// What was done lately, by autoscaler. Lost with the leadership, as upstream.
+    /// The recent history of each autoscaler. Lost when the leader changes, as upstream.
     histories: HashMap<ObjectKey, Arc<Mutex<History>>>,
-    /// The traffic counters at the last look.
+    /// The traffic counters at the last evaluation.
     reports: HashMap<ObjectKey, Arc<Mutex<Reports>>>,
 }
 
-/// An autoscaler to be looked after, and all that was seen.
+/// An autoscaler to evaluate, and the observed state.
 pub(crate) struct Task {
     autoscaler: Arc<HorizontalPodAutoscaler>,
     view: View,
@@ -60,7 +60,7 @@ impl Controller for AutoscalingController {
                 self.histories.remove(&delta.key);
                 self.reports.remove(&delta.key);
             }
-            // Its status is written here, after each look.
+            // Ignore status changes, which this controller writes after each evaluation.
             (Some(old), Some(new)) if old.spec == new.spec => {}
             _ => {
                 self.reports.remove(&delta.key);
@@ -95,7 +95,7 @@ impl Controller for AutoscalingController {
     }
 }
 
-/// The number of pods that a target should have, and which they are.
+/// A target's desired replica count and its pod selector.
 struct Scale {
     kind: Arc<Kind>,
     replicas: i32,
@@ -155,7 +155,7 @@ impl Task {
         Ok(Scale { kind, replicas: scale.spec.and_then(|spec| spec.replicas).unwrap_or(0), selector })
     }
 
-    /// What these pods use, as far as their nodes say.
+    /// The resource usage of these pods, as far as their nodes report it.
     async fn usage(&self, context: &Context, pods: &[Arc<Pod>]) -> BTreeMap<String, Sample> {
         let mut names: Vec<&str> = pods.iter().filter_map(|pod| helpers::node_name(pod)).collect();
         names.sort_unstable();
@@ -192,14 +192,14 @@ impl Task {
         own.into_iter().filter_map(load).collect()
     }
 
-    /// The traffic since the last look, if a metric needs it.
+    /// The traffic since the last evaluation, if a metric needs it.
     async fn traffic(&self, context: &Context, pods: &[Arc<Pod>]) -> Traffic {
         let mut earlier = std::mem::take(&mut *self.reports.lock().unwrap_or_else(PoisonError::into_inner));
         if pods.is_empty() || !self.autoscaler.spec.metrics.iter().flatten().any(requests::is_used_by) {
             return Traffic { services: self.services(&[]), is_partial: true };
         }
         let services = self.services(pods);
-        // A Service that is new among these has no earlier counters to compare with.
+        // A newly added Service has no earlier counters to compare with.
         let is_known = |name: &String| {
             earlier.values().all(|report| report.services.iter().any(|own| own.name == *name))
         };
@@ -219,7 +219,7 @@ impl Task {
         traffic
     }
 
-    /// The counters of exactly these Services on all ready nodes, and whether some node did not answer.
+    /// The counters of exactly these Services on all ready nodes, and whether some node did not respond.
     async fn fetch(&self, context: &Context, services: &BTreeMap<String, Load>) -> (Reports, bool) {
         let nodes = self.view.nodes.iter().map(|(_, node)| node).filter(|node| traffic::is_ready(node));
         let (nodes, namespace) = (nodes.cloned().collect(), helpers::namespace(&self.autoscaler.metadata));

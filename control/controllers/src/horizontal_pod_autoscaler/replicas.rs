@@ -16,48 +16,48 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 
 use super::{Amounts, Observed, Sample};
 
-/// The ratio of use to target may be off by so much without anything being done.
+/// No scaling happens while the ratio of usage to target is within this distance of 1.
 const TOLERANCE: f64 = 0.1;
-/// A pod so young may still use more than it will later.
+/// During this time after its start, a pod's usage may be inflated by initialization.
 const STARTING: Duration = Duration::from_secs(300);
-/// A pod that was ready before this had passed has been ready; one that became unready later is only that.
+/// An unready pod whose readiness last changed within this time of its start is assumed never to have been ready.
 const FIRST_READY: Duration = Duration::from_secs(30);
 
-/// What a metric asks for.
+/// The replica count that one metric recommends.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Recommendation {
     pub(super) replicas: i32,
-    /// In words, for a person.
+    /// A human-readable description of the metric.
     pub(super) metric: String,
 }
 
-/// Why a metric asks for nothing.
+/// Why a metric gives no recommendation.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Failure {
-    /// Of the condition, and of the event.
+    /// The reason in the condition and the Event.
     pub(super) reason: &'static str,
     pub(super) message: String,
-    /// Which metric it was.
+    /// The metric that failed.
     pub(super) metric: String,
 }
 
-/// A resource of pods, or of one of their containers, and what it should be like.
+/// A resource of pods, or of one of their containers, and its target.
 struct Measure<'a> {
     resource: &'a str,
     container: Option<&'a str>,
     target: &'a MetricTarget,
 }
 
-/// What the pods use, and the verdict on each.
+/// The pods' usage, and how each pod is classified.
 #[derive(Default)]
 struct Pods<'a> {
-    /// Use in thousandths, of those that count.
+    /// Usage in thousandths, of the pods that count.
     used: BTreeMap<&'a str, i64>,
     unready: Vec<&'a str>,
     missing: Vec<&'a str>,
 }
 
-/// What one metric asks for, and how it stands.
+/// Computes one metric's recommendation and status.
 pub(super) fn wanted(
     metric: &MetricSpec,
     behavior: Option<&HorizontalPodAutoscalerBehavior>,
@@ -104,7 +104,7 @@ impl<'a> Measure<'a> {
         Failure { reason, message, metric: format!("{} {kind}", self.resource) }
     }
 
-    /// What a pod uses of it, as far as that was measured.
+    /// A pod's usage of the resource, if it was measured.
     fn used(&self, sample: &Sample) -> Option<i64> {
         let of = |amounts: &Amounts| match self.resource {
             "cpu" => Some(amounts.cpu_milli),
@@ -155,7 +155,7 @@ impl<'a> Measure<'a> {
         Ok(pods)
     }
 
-    /// Use by target, the values for the status, and the metric's name.
+    /// The ratio of usage to target, the values for the status, and the metric's name.
     fn ratio(
         &self,
         pods: &Pods<'_>,
@@ -192,7 +192,7 @@ impl<'a> Measure<'a> {
         })
     }
 
-    /// What each pod asks for in its spec, in thousandths.
+    /// Each pod's resource request, in thousandths.
     fn requests<'p>(&self, observed: &'p Observed) -> Result<BTreeMap<&'p str, i64>, String> {
         observed.pods.iter().map(|pod| Ok((helpers::name(&pod.metadata), self.request(pod)?))).collect()
     }
@@ -236,7 +236,7 @@ impl<'a> Measure<'a> {
     }
 }
 
-/// Whether what a pod uses says more of its start than of its work.
+/// Whether a pod's usage reflects its startup rather than its load.
 fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     let ready = helpers::pod_condition(pod, "Ready");
     let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
@@ -252,7 +252,7 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     is_unready && after(started.0, FIRST_READY) > since
 }
 
-/// How far use may be off the target.
+/// How far usage may deviate from the target without scaling.
 pub(super) struct Tolerance {
     up: f64,
     down: f64,
@@ -275,7 +275,7 @@ impl Tolerance {
     }
 }
 
-/// So many pods that use and target meet.
+/// The replica count at which usage meets the target.
 fn follow(
     measure: &Measure<'_>,
     pods: &Pods<'_>,
@@ -289,7 +289,7 @@ fn follow(
         let wanted = if tolerated.covers(ratio) { current } else { ceil(ratio * pods.used.len() as f64) };
         return Ok(wanted);
     }
-    // Those of which nothing is known are taken to use what speaks against a change.
+    // For pods without metrics, assume the usage that works against the change.
     let mut used = pods.used.clone();
     if ratio > 1.0 {
         used.extend(pods.missing.iter().map(|name| (*name, 0)));
@@ -313,7 +313,7 @@ fn follow(
 }
 
 impl Measure<'_> {
-    /// What a pod is taken to use that was not measured, when less pods might do.
+    /// The usage assumed for a pod without metrics when scaling down.
     fn at_least_wanted(&self, pod: &str, observed: &Observed) -> Result<i64, String> {
         match self.target.average_utilization {
             Some(percent) => {

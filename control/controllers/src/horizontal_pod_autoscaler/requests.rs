@@ -16,7 +16,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use super::Observed;
 use super::replicas::{Failure, Recommendation, Tolerance, ceil};
 
-/// The traffic of a namespace since the last look.
+/// The traffic of a namespace since the last evaluation.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic {
     /// By name, every Service that the autoscaler refers to or that selects the target's pods.
@@ -84,7 +84,7 @@ fn quantity(value: f64) -> Option<Quantity> {
     Some(Amount::millis((value * 1000.0).round() as i64).into())
 }
 
-/// What a metric of type `Pods` or `Object` asks for, and how it stands.
+/// Computes the recommendation and status of a `Pods` or `Object` metric.
 pub(super) fn wanted(
     metric: &MetricSpec,
     tolerance: &Tolerance,

@@ -13,7 +13,7 @@ fn at(second: i64) -> Timestamp {
 /// Everything happens after this second.
 const BEGIN: i64 = 1_000_000;
 
-/// An autoscaler of 1 to 10 pods by `more` of its spec.
+/// An autoscaler for 1 to 10 pods, with `more` merged into its spec.
 fn autoscaler(more: Value) -> HorizontalPodAutoscaler {
     let mut spec =
         json!({"minReplicas": 1, "maxReplicas": 10, "scaleTargetRef": {"kind": "Deployment", "name": "web"}});
@@ -26,7 +26,7 @@ fn by_cpu(percent: i32) -> HorizontalPodAutoscaler {
     autoscaler(json!({"metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": target}}]}))
 }
 
-/// A pod that was ready long ago and asks for a tenth of a core.
+/// A pod that became ready long ago and requests a tenth of a core.
 fn pod(number: usize, ready: &str, started: i64) -> Arc<Pod> {
     let since = at(started).to_string();
     Arc::new(
@@ -48,7 +48,7 @@ fn sample(cpu_milli: i64, now: Timestamp) -> Sample {
     Sample { at: now, window: Duration::from_secs(15), containers: [("app".to_owned(), amounts)].into() }
 }
 
-/// Pods that have long run and use so many thousandths of a core each; `None` was not measured.
+/// Long-running pods with the given usage in millicores; `None` means no metrics.
 fn observed(used: &[Option<i64>], now: Timestamp) -> Observed {
     let samples = used
         .iter()
@@ -62,7 +62,7 @@ fn observed(used: &[Option<i64>], now: Timestamp) -> Observed {
     }
 }
 
-/// The conditions as `type=status reason`, then what was done and told.
+/// The conditions as `type=status reason`, then the scaling decision and the Events.
 fn told(plan: &Plan) -> String {
     let mut lines = Vec::new();
     for own in plan.status.conditions.iter().flatten() {
@@ -93,10 +93,10 @@ fn more_load_asks_for_more_pods() {
         (vec![Some(56)], 2),
         (vec![Some(100)], 2),
         (vec![Some(100), Some(50)], 3),
-        // No more than four, or than there were, at once; and never beyond the maximum.
+        // One step adds at most four pods or doubles the count, and never exceeds the maximum.
         (vec![Some(900)], 5),
         (vec![Some(200); 6], 10),
-        // A pod that was not measured is taken for idle when there should be more, and for busy when less.
+        // A pod without metrics is assumed idle when scaling up, and busy when scaling down.
         (vec![Some(100), None], 2),
         (vec![Some(150), None], 3),
         (vec![Some(10), None], 2),
@@ -129,7 +129,7 @@ fn what_a_pod_uses_at_its_start_asks_for_nothing() {
         ("True", BEGIN - 10, 2),
         ("True", BEGIN - 20, 10),
         ("False", BEGIN - 100, 2),
-        // It was ready once, and is not now: its work counts.
+        // It was ready once and is not now, so its usage counts.
         ("False", 1000, 2),
     ] {
         seen.pods[1] = pod(1, ready, started);
@@ -138,7 +138,7 @@ fn what_a_pod_uses_at_its_start_asks_for_nothing() {
     }
 }
 
-/// How many pods the load of cpu asks for, however fast that may be followed.
+/// The replica count that CPU usage recommends, ignoring rate limits.
 fn load_of(autoscaler: &HorizontalPodAutoscaler, seen: &Observed) -> i32 {
     let spec = &autoscaler.spec;
     let metric = &spec.metrics.as_ref().unwrap()[0];
@@ -338,7 +338,7 @@ fn policies_bound_the_change_in_a_period() {
         (60, 500, 4),
         (90, 500, 4),
         (120, 500, 6),
-        // One less than there were when the period began: the two that came in it go too.
+        // One fewer than at the start of the period: the two pods added during it are removed too.
         (130, 0, 3),
         (180, 0, 3),
         (200, 0, 2),
@@ -359,8 +359,8 @@ fn policies_bound_the_change_in_a_period() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Under a load that stays, the number of pods comes to rest within the bounds, where each uses what it should as
-    /// far as they allow; and then the plan says the same again.
+    /// Under constant load, the replica count converges within the bounds, with usage as close to the target as they
+    /// allow, and further plans change nothing.
     #[test]
     fn every_load_finds_its_number_of_pods(
         load_milli in 0..3000_i64, percent in 20..100_i32, begin in 1..10_usize, least in 1..4_i32,

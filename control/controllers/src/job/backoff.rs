@@ -10,13 +10,13 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-/// The wait after the first failure; it doubles with each one more.
+/// The delay after the first failure; it doubles with each further one.
 const FIRST: Duration = Duration::from_secs(10);
 const LONGEST: Duration = Duration::from_secs(600);
-/// After so many failures the wait is the longest.
+/// The number of failures at which the delay reaches its maximum.
 const FAILURES_MAX: usize = 7;
 
-/// A Job's failures since its last success, ignored ones too. Remembered from plan to plan, for pods may be deleted.
+/// A Job's failures since its last success, including ignored ones. Stored between plans, because pods may be deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Streak {
     last_success: Option<Timestamp>,
@@ -25,7 +25,7 @@ pub(crate) struct Streak {
 }
 
 impl Streak {
-    /// The streak with these pods' ends in it. A pod that is known already changes nothing.
+    /// The streak updated with these finished pods. Pods that are already recorded change nothing.
     pub(super) fn with(&self, ended: &[Arc<Pod>], now: Timestamp) -> Streak {
         let Streak { mut last_success, mut failures } = self.clone();
         for pod in ended {
@@ -41,19 +41,19 @@ impl Streak {
         Streak { last_success, failures: since.into_iter().rev().take(FAILURES_MAX).collect() }
     }
 
-    /// How much longer to wait.
+    /// The remaining back-off.
     pub(super) fn wait(&self, now: Timestamp) -> Option<Duration> {
         wait_after(*self.failures.values().max()?, self.failures.len(), now)
     }
 }
 
-/// How much longer to wait after the last of so many failures.
+/// The remaining back-off after `failures` failures, the last of them at `last`.
 pub(super) fn wait_after(last: Timestamp, failures: usize, now: Timestamp) -> Option<Duration> {
     let failures = u32::try_from(failures.max(1)).unwrap_or(u32::MAX);
     helpers::remaining(&Time(last), exponential(FIRST, LONGEST, failures), now)
 }
 
-/// When a pod ended: when its last container did, or when it was told to go.
+/// When a pod ended: when its last container terminated, or else when its deletion was requested.
 pub(super) fn ended_at(pod: &Pod, now: Timestamp) -> Timestamp {
     let containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
     let finished = containers.filter_map(|own| own.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());

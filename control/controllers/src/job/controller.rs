@@ -19,17 +19,17 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use super::{Action, Plan, Streak, TRACKING, is_tracked, plan};
 use crate::pods::PodControl;
 
-/// The name, which no Job can have, of the key for the pods of a namespace that their Jobs have left behind.
+/// Name of the per-namespace key for cleaning up orphaned Job pods. No Job can have this name.
 const LEFT_BEHIND: &str = "";
 
 /// Runs Jobs.
 #[derive(Debug, Default)]
 pub(crate) struct JobController {
-    /// By the Job's uid. Lost with the leadership: then the pods that are still there tell.
+    /// By Job UID. Lost when the leader changes, and then rebuilt from the remaining pods.
     streaks: HashMap<String, Streak>,
 }
 
-/// What to do about a Job, or about pods that have none any more.
+/// Work for a Job, or for orphaned Job pods.
 #[derive(Debug)]
 pub(crate) enum Task {
     Advance { job: Arc<Job>, plan: Box<Plan> },
@@ -118,7 +118,7 @@ fn wake_owners(pod: &Pod, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
     }
 }
 
-/// Whether the pod is held for a Job that has given it up, or is gone.
+/// Whether the pod still has the tracking finalizer although its Job has released it or is gone.
 fn is_left_behind(pod: &Pod, view: &View) -> bool {
     let is_gone = |owner: &OwnerReference| {
         let job = view.jobs.get(&ObjectKey::new(helpers::namespace(&pod.metadata), &owner.name));
@@ -127,7 +127,7 @@ fn is_left_behind(pod: &Pod, view: &View) -> bool {
     is_tracked(pod) && helpers::controller_of(&pod.metadata).is_none_or(is_gone)
 }
 
-/// Such pods wait for nobody.
+/// Plans removing the finalizer from orphaned Job pods.
 fn let_go(namespace: &str, view: &View) -> Planned<Task> {
     let left = view.pods.in_namespace(namespace).filter(|pod| is_left_behind(pod, view));
     let pods: Vec<Arc<Pod>> = left.cloned().collect();
@@ -135,7 +135,7 @@ fn let_go(namespace: &str, view: &View) -> Planned<Task> {
     Planned { plan, again_after: None }
 }
 
-/// Takes the finalizer off pods; a pod that changed meanwhile is seen again.
+/// Removes the finalizer from pods; a pod that changed concurrently is observed again.
 async fn untrack(context: &Context, pods: &[Arc<Pod>]) -> Result<(), Status> {
     let writes = pods.iter().map(|pod| async {
         let free = |pod: &mut Pod| {

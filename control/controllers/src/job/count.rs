@@ -15,33 +15,33 @@ use super::indexes::{self, Indexes};
 use super::is_tracked;
 use super::policy::{self, Verdict as PolicyVerdict};
 
-/// A Job's pods, sorted by what they count as.
+/// A Job's pods, classified by state.
 #[derive(Debug)]
 pub(super) struct Tally {
-    /// The stored status with what has ended noted or counted.
+    /// The stored status, with finished pods recorded or counted.
     pub(super) status: JobStatus,
-    /// Pods that run or will.
+    /// Pending and running pods.
     pub(super) active: Vec<Arc<Pod>>,
-    /// Pods that are on their way out and have not ended yet.
+    /// Terminating pods that have not ended yet.
     pub(super) terminating: Vec<Arc<Pod>>,
-    /// Pods that have ended, in any way, and are still there; none that the Job has dismissed.
+    /// Finished pods that still exist, except those that the Job has dismissed.
     pub(super) ended: Vec<Arc<Pod>>,
-    /// Ended pods that are noted, and may go.
+    /// Finished pods that are recorded, so their finalizer can be removed.
     pub(super) untrack: Vec<Arc<Pod>>,
-    /// Failed pods that are noted, and stay until their number is tried again.
+    /// Failed pods that are recorded, and are retained until their index is retried.
     pub(super) held: Vec<Arc<Pod>>,
-    /// Numbers that have succeeded, of an Indexed Job.
+    /// The succeeded indexes of an Indexed Job.
     pub(super) completed: Indexes,
-    /// Numbers that are given up.
+    /// Indexes that have failed permanently.
     pub(super) given_up: Indexes,
-    /// How often each number was tried.
+    /// The failure count of each index.
     pub(super) tries: IndexFailures,
-    /// The message of a pod that fails the whole Job.
+    /// The message for a pod failure that fails the whole Job.
     pub(super) fails_job: Option<String>,
 }
 
 impl Tally {
-    /// Sorts the pods and counts what can be counted.
+    /// Classifies the pods and updates the counts.
     pub(super) fn of(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>]) -> Tally {
         let mut status = job.status.clone().unwrap_or_default();
         let numbers = |text: &Option<String>| {
@@ -87,12 +87,12 @@ impl Tally {
             }
             Some(_) if !leaves => self.ended.push(pod.clone()),
             None if !leaves => self.active.push(pod.clone()),
-            // Told to go by the Job itself, noted before, or not to be judged yet.
+            // Deleted by the Job itself, already recorded, or not finished yet.
             Some(_) | None => {}
         }
     }
 
-    /// Notes the end of a pod that is still held, and lets it go.
+    /// Records the result of a tracked pod, and schedules the removal of its finalizer.
     fn note(&mut self, pod: &Arc<Pod>, end: End, spec: &JobSpec) {
         let verdict = policy::judge(spec.pod_failure_policy.as_ref(), pod);
         match end == End::Failed && self.is_tried_again(pod, &verdict, spec) {
@@ -127,7 +127,7 @@ impl Tally {
         }
     }
 
-    /// Whether the number of a failed pod has its next pod still to come; gives the number up after its last failure.
+    /// Whether a failed pod's index is still to be retried. Marks the index as failed after its last allowed failure.
     fn is_tried_again(&mut self, pod: &Pod, verdict: &PolicyVerdict, spec: &JobSpec) -> bool {
         let known = spec.completions.unwrap_or(0);
         let index = indexes::of(pod).filter(|index| *index < known && self.is_open(*index));
@@ -143,12 +143,12 @@ impl Tally {
         !is_last
     }
 
-    /// Whether a number has neither succeeded nor is given up.
+    /// Whether an index has neither succeeded nor failed permanently.
     pub(super) fn is_open(&self, index: i32) -> bool {
         !self.completed.contains(index) && !self.given_up.contains(index)
     }
 
-    /// The numbers below `count` that are open, in order.
+    /// The open indexes below `count`, in order.
     pub(super) fn open(&self, count: i32) -> impl Iterator<Item = i32> {
         let from = move |mut index: i32| {
             while let Some(last) = self.completed.end_of(index).or_else(|| self.given_up.end_of(index)) {
@@ -159,13 +159,13 @@ impl Tally {
         std::iter::successors(from(0), move |index| from(index + 1))
     }
 
-    /// How many pods have succeeded, noted ones included.
+    /// The number of succeeded pods, including those in `uncountedTerminatedPods`.
     pub(super) fn succeeded(&self) -> usize {
         let noted = self.noted().and_then(|noted| noted.succeeded.as_ref()).map_or(0, Vec::len);
         usize::try_from(self.status.succeeded.unwrap_or(0)).unwrap_or(0) + noted
     }
 
-    /// How many pods have failed, noted ones included.
+    /// The number of failed pods, including those in `uncountedTerminatedPods`.
     pub(super) fn failed(&self) -> usize {
         let noted = self.noted().and_then(|noted| noted.failed.as_ref()).map_or(0, Vec::len);
         usize::try_from(self.status.failed.unwrap_or(0)).unwrap_or(0) + noted
@@ -175,14 +175,15 @@ impl Tally {
         self.status.uncounted_terminated_pods.as_ref()
     }
 
-    /// True when nothing that has ended waits to be counted.
+    /// True when no finished pod remains to be counted.
     pub(super) fn is_counted(&self) -> bool {
         let none = |list: &Option<Vec<String>>| list.as_ref().is_none_or(|list| list.is_empty());
         self.untrack.is_empty()
             && self.noted().is_none_or(|noted| none(&noted.succeeded) && none(&noted.failed))
     }
 
-    /// Fills in how many pods there are once so many are deleted. New ones count when they are seen: they may be refused.
+    /// Sets the pod counts, assuming `deleted` pods are deleted. New pods count only once observed, since their
+    /// creation may be refused.
     pub(super) fn fill(&self, status: &mut JobStatus, deleted: usize) {
         let ready = self.active.iter().filter(|pod| helpers::is_ready(pod)).count();
         status.active = count(self.active.len().saturating_sub(deleted));
@@ -196,7 +197,7 @@ fn count(count: usize) -> Option<i32> {
     some_count(i32::try_from(count).unwrap_or(i32::MAX))
 }
 
-/// Notes of pods that are free or gone become counts.
+/// Moves uncounted pods that have lost their finalizer or are gone into the counts.
 fn count_noted(status: &mut JobStatus, pods: &[Arc<Pod>]) {
     let Some(noted) = &mut status.uncounted_terminated_pods else { return };
     let is_held =
@@ -222,7 +223,7 @@ enum End {
     Failed,
 }
 
-/// A pod that leaves counts as failed at once, unless the Job wants to see its end.
+/// A terminating pod counts as failed at once, unless the Job replaces only finished pods.
 fn end_of(pod: &Pod, spec: &JobSpec) -> Option<End> {
     match helpers::phase(pod) {
         "Succeeded" => Some(End::Succeeded),
@@ -237,7 +238,7 @@ fn is_removed(pod: &Pod) -> bool {
     helpers::is_terminating(&pod.metadata) && pod.metadata.deletion_grace_period_seconds.unwrap_or(0) == 0
 }
 
-/// True when a pod that leaves keeps its place until it has ended.
+/// True when a terminating pod is not replaced until it has ended.
 pub(super) fn replaces_only_ended(spec: &JobSpec) -> bool {
     spec.pod_replacement_policy.as_deref() == Some("Failed")
 }

@@ -18,7 +18,7 @@ use super::{backoff, indexes, is_tracked};
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
-/// How many pods of a number have failed.
+/// The failure counts of an index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Failures {
     /// Those that count against the limit.
@@ -39,14 +39,14 @@ impl Failures {
     }
 }
 
-/// The newest pod of each number; empty where failures are not limited by number.
+/// The newest pod of each index; empty without `backoffLimitPerIndex`.
 #[derive(Debug, Default)]
 pub(super) struct IndexFailures {
     newest: BTreeMap<i32, Arc<Pod>>,
 }
 
 impl IndexFailures {
-    /// Finds the newest pods that are held: one that the Job has dismissed was no try.
+    /// Finds the newest tracked pod of each index. A pod that the Job has dismissed does not count as an attempt.
     pub(super) fn of(spec: &JobSpec, pods: &[Arc<Pod>]) -> IndexFailures {
         let mut newest: BTreeMap<i32, Arc<Pod>> = BTreeMap::new();
         if spec.backoff_limit_per_index.is_some() {
@@ -61,20 +61,20 @@ impl IndexFailures {
         IndexFailures { newest }
     }
 
-    /// Whether the count of a number is known from this pod only.
+    /// Whether this pod is the only record of its index's failure count.
     pub(super) fn is_newest(&self, pod: &Pod) -> bool {
         let newest = indexes::of(pod).and_then(|index| self.newest.get(&index));
         newest.is_some_and(|newest| newest.metadata.uid == pod.metadata.uid)
     }
 
-    /// How much longer a number rests after its last failure.
+    /// The remaining back-off of an index after its last failure.
     pub(super) fn wait(&self, index: i32, now: Timestamp) -> Option<Duration> {
         let last = self.newest.get(&index)?;
         let failures = usize::try_from(Failures::before(last).all()).unwrap_or(0) + 1;
         backoff::wait_after(backoff::ended_at(last, now), failures, now)
     }
 
-    /// Tells the next pod of a number how many have failed before it.
+    /// Annotates the next pod of an index with the number of earlier failures.
     pub(super) fn tell(&self, spec: &JobSpec, index: i32, pod: &mut Pod) {
         if spec.backoff_limit_per_index.is_none() {
             return;
@@ -95,7 +95,7 @@ impl IndexFailures {
     }
 }
 
-/// Whether this failure is the last that the pod's number may have.
+/// Whether this failure exhausts the back-off limit of the pod's index.
 pub(super) fn is_last(spec: &JobSpec, pod: &Pod) -> bool {
     spec.backoff_limit_per_index.is_some_and(|limit| Failures::before(pod).counted >= limit)
 }

@@ -6,23 +6,23 @@ use std::fmt;
 use isopod_spec::helpers;
 use k8s_openapi::api::core::v1::Pod;
 
-/// Annotation and label of a pod: its number.
+/// Pod annotation and label with the completion index.
 pub(super) const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
-/// A pod's number.
+/// A pod's completion index.
 pub(super) fn of(pod: &Pod) -> Option<i32> {
     helpers::annotation(&pod.metadata, INDEX)?.parse().ok().filter(|index| *index >= 0)
 }
 
-/// A set of numbers, kept as ranges: a few bytes of a spec may name two billion.
+/// A set of indexes, stored as ranges because a few bytes of a spec may name two billion.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Indexes {
-    /// The last of each range by its first. They neither overlap nor touch.
+    /// Maps the start of each range to its inclusive end. Ranges neither overlap nor touch.
     ranges: BTreeMap<i32, i32>,
 }
 
 impl Indexes {
-    /// Reads ranges; what is malformed, or not below `count`, is left out.
+    /// Parses ranges, skipping anything malformed or not below `count`.
     pub(super) fn parse(text: &str, count: i32) -> Indexes {
         let ranges = text.split(',').filter_map(|part| {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -47,7 +47,7 @@ impl Indexes {
         self.ranges.insert(first, last);
     }
 
-    /// The last number of the range that `index` is in, if it is in one.
+    /// The end of the range that contains `index`, if any.
     pub(super) fn end_of(&self, index: i32) -> Option<i32> {
         self.ranges.range(..=index).next_back().map(|(_, last)| *last).filter(|last| *last >= index)
     }
@@ -60,7 +60,7 @@ impl Indexes {
         self.ranges.iter().map(|(first, last)| length(*first, *last)).sum()
     }
 
-    /// How many numbers are in both.
+    /// The size of the intersection.
     pub(super) fn shared_with(&self, other: &Indexes) -> usize {
         let within = |(&first, &last): (&i32, &i32)| {
             let met = other.ranges.range(..=last).rev().take_while(move |(_, to)| **to >= first);
@@ -74,7 +74,7 @@ fn length(first: i32, last: i32) -> usize {
     last.abs_diff(first) as usize + 1
 }
 
-/// Of two neighbours both are named, of more the first and the last.
+/// Two consecutive indexes are listed individually; longer runs are written as `first-last`.
 impl fmt::Display for Indexes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = self.ranges.iter().map(|(first, last)| match last - first {

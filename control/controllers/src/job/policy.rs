@@ -6,20 +6,20 @@ use k8s_openapi::api::batch::v1::{
 };
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
-/// What a failure counts as.
+/// How a pod failure is handled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// One of those that the Job may have.
+    /// It counts against the back-off limit.
     Counts,
-    /// None at all: the pod is replaced.
+    /// It is not counted, and the pod is replaced.
     Ignored,
-    /// The end of the pod's number: it is not tried again.
+    /// The pod's index fails and is not retried.
     FailsIndex,
-    /// The end of the Job, with this message.
+    /// The Job fails with this message.
     FailsJob(String),
 }
 
-/// Judges a failed pod.
+/// Evaluates the policy for a failed pod.
 pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
     let rules = policy.map(|policy| policy.rules.as_slice()).unwrap_or_default();
     for (index, rule) in rules.iter().enumerate() {
@@ -34,7 +34,7 @@ pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
     Verdict::Counts
 }
 
-/// What of the pod the rule fits.
+/// A description of the match, if the rule matches the pod.
 fn fits(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     let (namespace, name) = (helpers::namespace(&pod.metadata), helpers::name(&pod.metadata));
     if let Some(codes) = &rule.on_exit_codes {
@@ -50,7 +50,7 @@ fn fits(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     pattern.map(|pattern| format!("Pod {namespace}/{name} has condition {}", pattern.type_))
 }
 
-/// The first container that failed as the rule says, and its exit code.
+/// The first container whose exit code matches the rule, and that code.
 fn exit_code<'a>(codes: &PodFailurePolicyOnExitCodesRequirement, pod: &'a Pod) -> Option<(&'a str, i32)> {
     let status = pod.status.as_ref()?;
     let all =

@@ -17,9 +17,9 @@ use super::{TRACKING, indexes};
 use crate::pods;
 use crate::replica_set::ranking;
 
-/// At most so many pods are created in one pass.
+/// Maximum number of pods created in one pass.
 const PODS_PER_PASS: usize = 500;
-/// The variable by which a container knows its pod's number.
+/// The environment variable with the pod's completion index.
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
 /// Pods to create and to delete.
@@ -30,11 +30,11 @@ pub(super) struct Change {
     pub(super) dismissed: Vec<Arc<Pod>>,
     /// To delete, and to be counted.
     pub(super) stopped: Vec<Arc<Pod>>,
-    /// When more may be created.
+    /// When more pods may be created.
     pub(super) again_after: Option<Duration>,
 }
 
-/// Brings the number of pods that run at once to what the Job wants now.
+/// Brings the number of active pods to the desired number.
 pub(super) fn change(job: &Job, spec: &JobSpec, tally: &Tally, streak: &Streak, now: Timestamp) -> Change {
     let wanted = wanted(spec, tally);
     let (mut kept, mut dismissed) =
@@ -49,7 +49,7 @@ pub(super) fn change(job: &Job, spec: &JobSpec, tally: &Tally, streak: &Streak, 
     if missing == 0 {
         return Change { dismissed, ..Change::default() };
     }
-    // Where failures are limited by number, each number rests by itself.
+    // With `backoffLimitPerIndex`, each index has its own back-off.
     let wait = match spec.backoff_limit_per_index {
         None => streak.wait(now),
         Some(_) => None,
@@ -83,13 +83,13 @@ fn wanted(spec: &JobSpec, tally: &Tally) -> usize {
             let over = tally.succeeded() + tally.given_up.len();
             usize::try_from(completions).unwrap_or(0).saturating_sub(over).min(at_once)
         }
-        // One success says that the work is done: the others may finish, and none follows.
+        // One success means that the work is done: other pods may finish, but no new ones start.
         None if tally.succeeded() > 0 => tally.active.len().min(at_once),
         None => at_once,
     }
 }
 
-/// One pod for each number that is still open is kept; any other has nothing to do.
+/// Keeps one pod for each open index; all others are surplus.
 fn split_by_index(spec: &JobSpec, tally: &Tally) -> (Vec<Arc<Pod>>, Vec<Arc<Pod>>) {
     let mut taken = BTreeSet::new();
     tally.active.iter().cloned().partition(|pod| {
@@ -123,7 +123,7 @@ fn indexed_pod(job: &Job, spec: &JobSpec, tally: &Tally, index: i32) -> Pod {
     pod
 }
 
-/// Adds the variable, unless the author has it for something else.
+/// Adds the index variable, unless the container already defines it.
 fn tell_index(container: &mut Container) {
     let variables = container.env.get_or_insert_default();
     if variables.iter().any(|own| own.name == INDEX_VARIABLE) {

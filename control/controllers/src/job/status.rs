@@ -12,18 +12,18 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use super::count::Tally;
 use super::success;
 
-/// What becomes of the Job.
+/// The outcome of the Job so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It goes on.
+    /// It is still running.
     Runs,
     /// Enough pods have succeeded.
     Succeeds(Cause),
-    /// It is given up.
+    /// It has failed.
     Fails(Cause),
 }
 
-/// Why a Job comes to its end, for programs and for people.
+/// The reason and message for a Job's outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Cause {
     reason: String,
@@ -40,7 +40,7 @@ impl Cause {
     }
 }
 
-/// Something to tell about the Job.
+/// An Event to record for the Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JobEvent {
     pub(crate) level: Level,
@@ -54,7 +54,7 @@ const POLICY: &str = "PodFailurePolicy";
 const INDEXES_EXCEEDED: &str = "MaxFailedIndexesExceeded";
 const INDEXES: &str = "FailedIndexes";
 
-/// Judges the Job by what its pods have done. A verdict that was given stands.
+/// Determines the outcome from the Job's pods. An outcome that is already recorded is final.
 pub(super) fn verdict(spec: &JobSpec, tally: &Tally, now: Timestamp) -> Verdict {
     if let Some(given) = condition(&tally.status, "FailureTarget") {
         return Verdict::Fails(Cause::of(given));
@@ -97,7 +97,7 @@ pub(super) fn verdict(spec: &JobSpec, tally: &Tally, now: Timestamp) -> Verdict 
     }
 }
 
-/// Containers that are started again in place are failures as well.
+/// In-place container restarts count as failures too.
 fn restarts_exceed(spec: &JobSpec, tally: &Tally, limit: usize) -> bool {
     let policy = spec.template.spec.as_ref().and_then(|pod| pod.restart_policy.as_deref());
     if policy != Some("OnFailure") {
@@ -113,20 +113,20 @@ fn restarts_exceed(spec: &JobSpec, tally: &Tally, limit: usize) -> bool {
     all > 0 && all >= limit
 }
 
-/// How long until the Job has run for too long.
+/// The time until `activeDeadlineSeconds` expires.
 pub(super) fn deadline(spec: &JobSpec, status: &JobStatus, now: Timestamp) -> Option<Duration> {
     let seconds = u64::try_from(spec.active_deadline_seconds?).unwrap_or(0);
     helpers::remaining(status.start_time.as_ref()?, Duration::from_secs(seconds), now)
 }
 
-/// When the Job came to its end.
+/// When the Job finished.
 pub(super) fn ended_at(job: &Job) -> Option<&Time> {
     let status = job.status.as_ref()?;
     let end = condition(status, "Complete").or_else(|| condition(status, "Failed"))?;
     end.last_transition_time.as_ref()
 }
 
-/// Begins, rests or goes on.
+/// Updates the `Suspended` condition and the start time.
 pub(super) fn set_suspended(
     status: &mut JobStatus,
     is_suspended: bool,
@@ -149,7 +149,7 @@ pub(super) fn set_suspended(
     status.start_time.get_or_insert_with(|| helpers::stamp(now));
 }
 
-/// Writes the verdict down: first what is going to be, and once nothing runs or waits to be counted, that it is so.
+/// Sets the interim condition for the outcome, then the final one once no pod is running or uncounted.
 pub(super) fn conclude(
     status: &mut JobStatus,
     verdict: &Verdict,
@@ -182,7 +182,7 @@ fn tell(happened: &mut Vec<JobEvent>, level: Level, reason: &'static str, messag
     happened.push(JobEvent { level, reason, message: message.to_owned() });
 }
 
-/// A condition that holds.
+/// The condition of this type, if it is true.
 fn condition<'a>(status: &'a JobStatus, kind: &str) -> Option<&'a JobCondition> {
     status.conditions.iter().flatten().find(|own| own.type_ == kind && own.status == "True")
 }

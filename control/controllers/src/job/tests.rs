@@ -21,7 +21,7 @@ use proptest::prelude::*;
 
 use super::{Action, Plan, Streak, TRACKING, is_finished, is_tracked, plan};
 
-/// What a Job's pods find out over time: a cluster that carries out plans, and lets pods end as told.
+/// A simulated cluster with a Job and its pods, which end when the test says so.
 struct World {
     job: Job,
     pods: Vec<Pod>,
@@ -63,7 +63,7 @@ impl World {
         plan(&self.job, self.pods.iter().cloned().map(Arc::new).collect(), &self.streak, self.time())
     }
 
-    /// Plans and carries out until nothing is left to do; what to wait for then.
+    /// Plans and applies until there is nothing to do; returns the requeue delay.
     fn settle(&mut self) -> Option<Duration> {
         for _ in 0..20 {
             let mut plan = self.plan();
@@ -118,7 +118,7 @@ impl World {
         });
     }
 
-    /// The nodes end what was told to go.
+    /// Simulates the nodes stopping terminating pods.
     fn reap(&mut self) {
         let time = Time(self.time());
         for pod in &mut self.pods {
@@ -158,7 +158,7 @@ impl World {
         (status.active.unwrap_or(0), status.succeeded.unwrap_or(0), status.failed.unwrap_or(0))
     }
 
-    /// Conditions that hold, with the reason.
+    /// The true conditions, with their reasons.
     fn conditions(&self) -> Vec<String> {
         let conditions = self.status().conditions.unwrap_or_default();
         let holding = conditions.into_iter().filter(|own| own.status == "True");
@@ -314,7 +314,7 @@ fn numbers_with_a_limit_of_their_own_are_given_up_one_by_one() {
     assert_eq!(failures(&world), ["0", "0"]);
     world.end(1);
     assert_eq!(world.settle(), Some(Duration::from_secs(10)));
-    // Somebody deletes the failed pod: it stays until its number is tried again, and so does the count.
+    // The failed pod is deleted, but it and its failure count are retained until its index is retried.
     let failed = world.pods[0].clone();
     world.delete(&failed);
     world.reap();
@@ -450,7 +450,7 @@ fn new_pods_are_held_until_they_are_counted() {
     let first = world.plan();
     let noted = first.status.as_ref().unwrap().uncounted_terminated_pods.clone().unwrap();
     assert_eq!(noted.succeeded, Some(vec!["p1".to_owned()]));
-    // The write after the status fails: the next pass lets the pod go all the same.
+    // The write after the status fails; the next pass still removes the finalizer.
     world.job.status = first.status;
     assert_eq!(world.plan().actions.len(), 1);
     world.settle();
@@ -460,8 +460,8 @@ fn new_pods_are_held_until_they_are_counted() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever becomes of its pods, a Job comes to rest after each change, every end is counted once, and it is complete
-    /// or has failed in the end.
+    /// For any pod results, a Job converges after each change, counts every finished pod once, and eventually completes
+    /// or fails.
     #[test]
     fn every_job_ends(
         completions in 0..6_i32, parallelism in 1..5_i32, limit in 0..4_i32, indexed in any::<bool>(),
@@ -498,7 +498,7 @@ proptest! {
         prop_assert!(is_finished(&world.job), "{:?}", world.status());
         let (active, counted_succeeded, counted_failed) = world.counts();
         prop_assert_eq!((active, counted_succeeded), (0, succeeded));
-        // Those that were running when the Job was given up are counted as well.
+        // Pods that were running when the Job failed are counted as well.
         prop_assert!(counted_failed >= failed && counted_failed <= failed + parallelism);
     }
 }

@@ -10,7 +10,7 @@ fn node(address: &str, ready: &str) -> Node {
     serde_json::from_value(json!({"metadata": {}, "status": status})).unwrap()
 }
 
-/// A load balancer with port 80, made at this second, with more in its spec.
+/// A LoadBalancer Service with port 80, created at `second`, with `more` merged into its spec.
 fn service(name: &str, second: u8, more: &Value) -> Service {
     let mut spec = json!({"type": "LoadBalancer", "ports": [{"port": 80}]});
     spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -19,7 +19,7 @@ fn service(name: &str, second: u8, more: &Value) -> Service {
     serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
 }
 
-/// Carries out the plan, after which there is nothing to do; returns what was written, and what was said.
+/// Applies the plan and checks that nothing is left to do; returns the writes and the messages.
 fn settle(services: &mut [Service], nodes: &[Node]) -> (Vec<String>, String) {
     let nodes: Vec<&Node> = nodes.iter().collect();
     let Plan { changed, pending } = plan(&services.iter().collect::<Vec<_>>(), &nodes, &[], &[]);

@@ -21,13 +21,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::{Content, finalized, is_emptied, plan};
 use crate::debounce::Debounce;
 
-/// Deletions under way at the same time.
+/// Maximum number of concurrent deletions.
 const TOGETHER: usize = 256;
 
 /// Empties namespaces that are being deleted.
 #[derive(Debug, Default)]
 pub(crate) struct NamespaceController {
-    /// Those that are being deleted.
+    /// The terminating namespaces.
     leaving: HashMap<ObjectKey, Debounce>,
 }
 
@@ -60,7 +60,7 @@ impl Controller for NamespaceController {
     }
 
     async fn apply(context: Context, namespace: Arc<Namespace>) -> Result<(), Status> {
-        // Nothing can be created in the namespace any more, so what this snapshot lacks is gone for good.
+        // No more objects can be created in the namespace, so the snapshot is complete.
         let snapshot = context.objects.store().snapshot();
         let kinds = context.objects.kinds_at(&snapshot);
         let content = content(&kinds, &snapshot, helpers::name(&namespace.metadata));

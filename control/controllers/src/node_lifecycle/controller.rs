@@ -24,38 +24,38 @@ pub(crate) const LEASES: &str = "kube-node-lease";
 /// Reason of the events about a silent node.
 const NOT_READY: &str = "NodeNotReady";
 
-/// Every node is looked at this often though nothing changes, so that a member that was itself held up notices.
+/// Every node is requeued at this interval even without changes, so that a member can detect its own stalls.
 const LOOK: Duration = Duration::from_secs(5);
-/// When nothing was looked at for so long, this member was held up (stopped, or starved): what it did not hear meanwhile
-/// tells nothing about the nodes.
+/// A gap this long between passes means that this member was stalled (stopped or starved), so heartbeats missed
+/// meanwhile say nothing about the nodes.
 const HELD_UP: Duration = Duration::from_secs(15);
-/// Whoever was heard within this time may take pods of others: a Lease is renewed twice in it.
+/// A node with a heartbeat within this time may take over pods; its Lease is renewed twice in this time.
 const LATELY: Duration = Duration::from_secs(20);
-/// The least grace for a node that disconnected before this member led. It could not reconnect without a leader, and may be
-/// restarting in the same process as a member.
+/// The minimum grace period for a node that disconnected before this member became leader. It could not reconnect
+/// without a leader, and may be restarting in the same process as a member.
 const AFTER_ELECTION: Duration = Duration::from_secs(15);
 
-/// Watches over nodes.
+/// Monitors node heartbeats.
 #[derive(Debug)]
 pub(crate) struct NodeLifecycle {
     config: Config,
     rates: EvictionRates,
     /// When the eviction of each node that is still silent was allowed.
     evicting: HashMap<ObjectKey, Instant>,
-    /// The last that this member saw of each node.
+    /// The last observation of each node.
     heard: HashMap<ObjectKey, LastSeen>,
     /// The last count of healthy nodes, and its time.
     healthy: Option<(Instant, usize)>,
-    /// When this controller last did anything.
+    /// When this controller was last active.
     worked: Instant,
-    /// Nodes that this controller has not told of yet.
+    /// Nodes whose registration Event has not been recorded yet.
     new: HashSet<ObjectKey>,
 }
 
-/// The last that was seen of a node.
+/// The last observation of a node.
 #[derive(Debug, Clone, Copy)]
 enum LastSeen {
-    /// It said that it lives.
+    /// It sent a heartbeat.
     Alive(Instant),
     /// Its connection ended.
     Disconnected(Instant),
@@ -101,7 +101,7 @@ impl NodeLifecycle {
         }
     }
 
-    /// Forgets how long nodes have been silent when this member could not hear them.
+    /// Restarts all grace periods if this member was stalled and could not observe heartbeats.
     fn notice_pause(&mut self) {
         let paused = self.worked.elapsed();
         self.worked = Instant::now();
@@ -141,7 +141,7 @@ impl NodeLifecycle {
         Heartbeat::Silent(if self.may_evict(key, view) { Fallback::Somewhere } else { Fallback::Nowhere })
     }
 
-    /// Whether a silent node's pods may be evicted now. A node keeps its turn, so that a failed write can be repeated.
+    /// Whether a silent node's pods may be evicted now. The permission persists, so that a failed write can be retried.
     fn may_evict(&mut self, key: &ObjectKey, view: &View) -> bool {
         if self.evicting.contains_key(key) || view.nodes.get(key).is_some_and(|node| is_evicting(node)) {
             return true;
@@ -155,8 +155,8 @@ impl NodeLifecycle {
         is_allowed
     }
 
-    /// The nodes that can take over pods. Every silent node asks, so a count is reused for longer the more it costs: 100 ms with
-    /// 5,000 nodes, and not at all with fewer than 50.
+    /// Counts the nodes that can take over pods. It is called for every silent node, so the count is cached in
+    /// proportion to its cost: 100 ms with 5,000 nodes, and not at all with fewer than 50.
     fn count_healthy(&mut self, view: &View) -> usize {
         let valid = Duration::from_millis(view.nodes.len() as u64 / 50);
         if let Some((_, count)) = self.healthy.filter(|(at, _)| at.elapsed() < valid) {
@@ -200,7 +200,7 @@ impl Controller for NodeLifecycle {
                     (true, None) => LastSeen::FoundDisconnected,
                 };
                 self.heard.insert(key.clone(), sign(Instant::now()));
-                // A renewal of a living node is the most frequent write of all and changes nothing.
+                // A Lease renewal by a healthy node is the most frequent write of all, and needs no plan.
                 if is_over || was_given_up {
                     wake(key);
                 }
@@ -242,7 +242,7 @@ impl Controller for NodeLifecycle {
         for pod in plan.unready {
             match make_unready(&context, &pod).await {
                 Err(status) if outcome::is_gone(&status) => {}
-                // Of a changed pod it has to be asked again whether it counts as ready.
+                // On a conflict, retry: the changed pod's readiness must be checked again.
                 made => made?,
             }
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 const UNHEALTHY_MIN: usize = 3;
 const UNHEALTHY_PERCENT: usize = 55;
 
-/// Silent nodes per second whose pods are evicted. Zero evicts none.
+/// Eviction rates, in silent nodes per second. Zero disables eviction.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[non_exhaustive]
 pub struct EvictionRates {
@@ -26,7 +26,8 @@ impl Default for EvictionRates {
 }
 
 impl EvictionRates {
-    /// Whether another node's eviction may start, `since_last` after that of the last node that is still away.
+    /// Whether another node's eviction may start. `since_last` is the time since that of the last node that is still
+    /// silent.
     pub(super) fn allow(self, since_last: Option<Duration>, healthy: usize, nodes: usize) -> bool {
         let unhealthy = nodes - healthy;
         let is_disrupted = unhealthy >= UNHEALTHY_MIN && unhealthy * 100 >= nodes * UNHEALTHY_PERCENT;

@@ -109,7 +109,7 @@ fn a_silent_node_is_given_up_after_the_grace_period() {
     written.status = late.status;
     written.spec.as_mut().unwrap().taints = late.taints;
     assert!(plan(&written, SILENT, &[], now()).is_met());
-    // What has begun is not taken back while the node is silent, but when it has said that it is there.
+    // A started eviction is cancelled only when the node reports Ready, not while it is silent.
     assert!(plan(&written, Heartbeat::Silent(Fallback::Nowhere), &[], now()).is_met());
     assert!(plan(&written, HEARD, &[], now()).is_met());
     written.status = Some(conditions_of(&[("Ready", "True")]));

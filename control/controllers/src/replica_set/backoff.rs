@@ -11,16 +11,16 @@ use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-/// Pods that last longer come and go slowly enough by themselves.
+/// The loss of an older pod causes no back-off, since such churn is slow enough anyway.
 const YOUNG: Duration = Duration::from_secs(10);
-/// The first wait, which a single mishap hardly feels; each further one is twice as long ...
+/// The first delay, short enough to be harmless after a single failure. It doubles each time ...
 const WAIT_FIRST: Duration = Duration::from_millis(100);
-/// ... up to this, so that pods come soon after the cause is gone.
+/// ... up to this limit, so that pods are created soon after the cause is fixed.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// A loss so long after the last wait began is a first one again.
+/// The back-off resets if the next loss comes this long after the last delay began.
 const FORGOTTEN: SignedDuration = SignedDuration::from_secs(60);
 
-/// True when a change of a pod is such a loss; `new` is `None` if it is gone.
+/// True when a pod change is an early loss; `new` is `None` if the pod is gone.
 pub(super) fn is_early_loss(set: &ReplicaSet, old: &Pod, new: Option<&Pod>, now: Timestamp) -> bool {
     let created = old.metadata.creation_timestamp.as_ref();
     let is_young = created.is_some_and(|created| helpers::remaining(created, YOUNG, now).is_some());
@@ -30,14 +30,15 @@ pub(super) fn is_early_loss(set: &ReplicaSet, old: &Pod, new: Option<&Pod>, now:
     if new.is_some_and(|new| !helpers::is_terminating(&new.metadata)) {
         return true;
     }
-    // A taint is also how a dead node loses its pods. The scheduler puts the next one elsewhere, if it is asked.
+    // A dead node also loses its pods by taint eviction. The replacement is scheduled elsewhere, unless the template
+    // names the node.
     let template = set.spec.as_ref().and_then(|spec| spec.template.as_ref()?.spec.as_ref());
     let names_node = template.and_then(|spec| spec.node_name.as_ref()).is_some_and(|node| !node.is_empty());
     let disruption = helpers::pod_condition(new.unwrap_or(old), "DisruptionTarget");
     names_node && disruption.is_some_and(|own| own.reason.as_deref() == Some("DeletionByTaintManager"))
 }
 
-/// The last wait of one set.
+/// The back-off state of one set.
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     since: Timestamp,
@@ -46,7 +47,7 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// Notes a loss. Those during a wait share it.
+    /// Records a loss. Losses during a delay share that delay.
     pub(super) fn lose(&mut self, now: Timestamp) {
         if self.holds(now).is_some() {
             self.places += 1;
@@ -57,7 +58,8 @@ impl Backoff {
         *self = Backoff { since: now, failures, places: 1 };
     }
 
-    /// How many places stay empty, and for how long. A clock that is set back does not make that longer than the wait.
+    /// The number of delayed pods, and the remaining delay. Setting the clock back does not extend it beyond the full
+    /// delay.
     pub(super) fn holds(&self, now: Timestamp) -> Option<(usize, Duration)> {
         let wait = exponential(WAIT_FIRST, WAIT_MAX, self.failures);
         let left = helpers::remaining(&Time(self.since), wait, now)?;

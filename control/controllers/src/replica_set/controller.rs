@@ -17,7 +17,7 @@ use super::backoff::{Backoff, is_early_loss};
 use super::{Action, Observed, Plan, new_pod, plan, status};
 use crate::pods::PodControl;
 
-/// A kind that keeps a number of pods alike, and its form as a ReplicaSet, which plans are made for.
+/// A kind that maintains identical replicas. It is converted to a ReplicaSet for planning.
 pub(crate) trait Replicated: Cached {
     /// The name of its controller.
     const CONTROLLER: &'static str;
@@ -25,17 +25,17 @@ pub(crate) trait Replicated: Cached {
     /// The change, if it is of this kind.
     fn delta(change: &Change) -> Option<&Delta<Self>>;
 
-    /// The same wish and state as a ReplicaSet.
+    /// The object's spec and status as a ReplicaSet.
     fn as_replica_set(object: &Arc<Self>) -> Arc<ReplicaSet>;
 
     /// The object with this status.
     fn with_status(&self, status: ReplicaSetStatus) -> Self;
 }
 
-/// Keeps the pods of a kind of sets.
+/// Reconciles the pods of ReplicaSets or ReplicationControllers.
 #[derive(Debug)]
 pub(crate) struct ReplicaSetController<T = ReplicaSet> {
-    /// Of the sets that have lost a young pod since their spec last changed.
+    /// The back-off of each set that has lost a young pod since its spec last changed.
     backoffs: HashMap<ObjectKey, Backoff>,
     kind: PhantomData<fn() -> T>,
 }
@@ -47,7 +47,7 @@ impl<T> Default for ReplicaSetController<T> {
 }
 
 impl<T: Replicated> ReplicaSetController<T> {
-    /// Notes it if a set has lost a young pod by this change.
+    /// Records the loss if this change removed a young pod from a set.
     fn note_loss(&mut self, delta: &Delta<Pod>, view: &View) {
         let new = delta.new.as_deref();
         let Some(old) = delta.old.as_deref().filter(|_| !new.is_some_and(helpers::is_active)) else { return };
@@ -96,7 +96,7 @@ impl<T: Replicated> Controller for ReplicaSetController<T> {
         let (held_back, wait) = self.backoffs.get(key).and_then(|backoff| backoff.holds(now)).unzip();
         let mut plan =
             plan(&replica_set, Observed { pods, siblings, held_back: held_back.unwrap_or(0) }, now);
-        // Not every kind has a place for all that a ReplicaSet's status says.
+        // Not every kind has all the status fields of a ReplicaSet.
         plan.status = plan.status.filter(|status| object.with_status(status.clone()) != **object);
         let again_after = helpers::sooner(plan.again_after, wait);
         let is_met = plan.actions.is_empty() && plan.status.is_none();
@@ -160,7 +160,7 @@ fn siblings(replica_set: &ReplicaSet, pods: &[Arc<Pod>], view: &View) -> Vec<Arc
     pods.filter(|pod| helpers::is_active(pod)).cloned().collect()
 }
 
-/// Says in the status that a pod could not be created or deleted; the error stands.
+/// Records in the status that a pod could not be created or deleted, and returns the error.
 async fn fail<T: Replicated>(
     context: &Context,
     object: &Arc<T>,

@@ -8,11 +8,11 @@ use isopod_spec::helpers;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
-/// Annotation by which a user says how much a pod would be missed; lower goes first.
+/// Annotation with the user-assigned cost of deleting a pod; pods with a lower cost are deleted first.
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-/// Sorts `pods` so that the first is to be deleted first: unassigned, pending, not ready, cheap by annotation, crowded
-/// (with many of `siblings` on its node), ready for a shorter time, restarted more often, younger.
+/// Sorts `pods` into deletion order: unassigned, pending, not ready, lower deletion cost, more `siblings` on the same
+/// node, ready for a shorter time, restarted more often, younger.
 pub(crate) fn sort_for_deletion(pods: &mut [Arc<Pod>], siblings: &[Arc<Pod>]) {
     let mut crowd: HashMap<&str, usize> = HashMap::new();
     for node in siblings.iter().filter_map(|pod| helpers::node_name(pod)) {

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// The status that these pods give, and when a ready pod becomes available.
+/// Computes the status from these pods, and the time until a ready pod becomes available.
 pub(super) fn met(
     replica_set: &ReplicaSet,
     owned: &[Arc<Pod>],
@@ -71,7 +71,7 @@ pub(super) fn failed(
     status
 }
 
-/// A failure that was reported is over once the number of pods is as wanted.
+/// The conditions without `ReplicaFailure`, which is cleared once the desired number of pods exists.
 fn other_conditions(replica_set: &ReplicaSet) -> Option<Vec<ReplicaSetCondition>> {
     let mut conditions = replica_set.status.as_ref()?.conditions.clone()?;
     conditions.retain(|condition| condition.type_ != REPLICA_FAILURE);

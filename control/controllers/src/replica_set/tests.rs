@@ -128,7 +128,7 @@ async fn a_set_that_loses_a_young_pod_waits_until_its_spec_changes() {
     let lost = Delta { key: ObjectKey::new("default", "a"), old: Some(Arc::new(young)), new: Some(failed) };
     let lost = Change::Pod(lost);
     let mut controller = ReplicaSetController::<ReplicaSet>::default();
-    // A wait may be over before the plan is made; the next one is longer.
+    // A delay may elapse before the plan is made; the next one is longer.
     let waits = (0..10).any(|_| {
         controller.wakes(&lost, &view, &mut drop);
         controller.plan(&key, &view, Timestamp::now()).again_after.is_some()
@@ -250,7 +250,7 @@ fn a_new_pod_carries_the_template_and_its_owner() {
     assert_eq!((owner.kind.as_str(), owner.uid.as_str()), ("ReplicaSet", "rs-uid"));
 }
 
-/// A ReplicationController cannot say that a pod is on its way out.
+/// A ReplicationController's status has no count of terminating pods.
 #[tokio::test]
 async fn the_status_of_a_replication_controller_comes_to_rest() {
     let stage = Fixture::new().await;
@@ -288,7 +288,7 @@ async fn the_status_of_a_replication_controller_comes_to_rest() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever pods there are, a few passes give the wanted number, and then there is nothing left to do.
+    /// From any set of pods, a few passes reach the desired number and leave nothing to do.
     #[test]
     fn every_set_reaches_its_size(replicas in 0..20_i32, states in proptest::collection::vec(0..6_u8, 0..20)) {
         let mut set = replica_set(replicas);

@@ -1,4 +1,4 @@
-//! Explains why a Deployment that was scaled up from zero takes no requests.
+//! Explains why a Deployment that was scaled up from zero serves no requests.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use crate::node_lifecycle::is_unreachable;
 use crate::unresponsive_nodes::is_acknowledged;
 
-/// Unreachable nodes that a message names.
+/// Maximum number of unreachable nodes named in a message.
 const NAMED_MAX: usize = 3;
 
 pub(super) fn reason(deployment: &Deployment, pods: &[&Arc<Pod>], view: &View) -> String {

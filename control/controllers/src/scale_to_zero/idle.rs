@@ -1,7 +1,7 @@
-//! One round of idle checks: asks every ready node about some Deployments, and scales the idle ones to zero.
+//! One round of idle checks: queries every ready node about some Deployments, and scales the idle ones to zero.
 //!
-//! Before the write, each node retires the pods, in the same step in which it confirms that it has no traffic for them. A
-//! request that arrives later waits for a new pod, so none reaches a pod that is being deleted.
+//! Before the write, each node retires the pods, in the same step in which it confirms that it has no traffic for them.
+//! A request that arrives later waits for a new pod, so none reaches a pod that is being deleted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +21,9 @@ use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use super::write;
 use crate::endpoint_slice::is_kept;
 
-/// How soon a Deployment that could not be checked or written is tried again.
+/// Retry delay for a Deployment that could not be checked or written.
 const RETRY: Duration = Duration::from_secs(5);
-/// The same for one that no request could wake.
+/// Retry delay for a Deployment without a Service through which a request could wake it.
 const RETRY_WITHOUT_SERVICE: Duration = Duration::from_secs(30);
 
 /// A Deployment that may be idle.
@@ -95,7 +95,7 @@ fn checks(candidates: &[Candidate], action: Action) -> Vec<IdleCheck> {
 }
 
 impl Round {
-    /// Splits the candidates into those that are idle on all nodes, and the others, which it schedules again.
+    /// Splits the candidates into those that are idle on all nodes, and the others, which it reschedules.
     async fn ask(&mut self, candidates: Vec<Candidate>, action: Action) -> (Vec<Candidate>, Vec<Candidate>) {
         let (mut idle, mut others) = (Vec::new(), Vec::new());
         if candidates.is_empty() {

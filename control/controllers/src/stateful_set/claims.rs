@@ -13,13 +13,13 @@ use super::members::{self, Members};
 /// Changes of the set's claims.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Changes {
-    /// To be made before the pods that use them.
+    /// Claims to create before the pods that use them.
     pub(super) create: Vec<PersistentVolumeClaim>,
-    /// To belong to another owner than before.
+    /// Claims whose owner changes.
     pub(super) update: Vec<PersistentVolumeClaim>,
 }
 
-/// Gives the pod the volumes of its claims; one of the template with the same name makes way.
+/// Adds the volumes for the pod's claims, replacing template volumes of the same name.
 pub(super) fn mount(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
     let claims = templates(set).map(|template| Volume {
         name: helpers::name(&template.metadata).to_owned(),
@@ -38,7 +38,8 @@ pub(super) fn mount(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
     volumes.extend(claims);
 }
 
-/// The claims to make for the new pods and for those that wait, whose claims may have gone since; and those whose owner has to change.
+/// The claims to create for new pods and for pending ones (whose claims may have been deleted), and the claims whose
+/// owner must change.
 pub(super) fn changes(
     set: &StatefulSet,
     members: &Members,
@@ -72,7 +73,7 @@ pub(super) fn changes(
     changes
 }
 
-/// True when a claim of this name may be one of the set's.
+/// True when a claim of this name may belong to the set.
 pub(super) fn may_be_of(set: &StatefulSet, claim: &str) -> bool {
     let set_name = helpers::name(&set.metadata);
     templates(set).any(|template| {
@@ -113,7 +114,7 @@ fn new(
     }
 }
 
-/// Who takes the claim along when it goes: the set, the pod that is too much, or nobody.
+/// The owner whose deletion also deletes the claim: the set, the surplus pod, or none.
 fn owner(set: &StatefulSet, surplus: Option<&Pod>) -> Option<OwnerReference> {
     let policy = set
         .spec
@@ -132,7 +133,7 @@ fn owner(set: &StatefulSet, surplus: Option<&Pod>) -> Option<OwnerReference> {
     Some(OwnerReference { api_version, kind, name, uid, controller: None, block_owner_deletion: None })
 }
 
-/// The claim with this owner instead of the set and its pods; `None` when it has it already.
+/// The claim with this owner in place of the set and its pods; `None` if nothing changes.
 fn with_owner(
     set: &StatefulSet,
     claim: &PersistentVolumeClaim,

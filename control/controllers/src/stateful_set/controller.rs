@@ -17,7 +17,7 @@ use super::{Action, Observed, Plan, claims, members, plan};
 use crate::pods::PodControl;
 use crate::revisions;
 
-/// Keeps StatefulSets' pods.
+/// Reconciles the pods of StatefulSets.
 #[derive(Debug, Default)]
 pub(crate) struct StatefulSetController;
 
@@ -38,7 +38,7 @@ impl Controller for StatefulSetController {
             Change::Pod(delta) => {
                 delta.both().for_each(|pod| wake_owners(pod, view, wake));
                 if let (Some(gone), None) = (&delta.old, &delta.new) {
-                    // Whoever had it, its name is free now.
+                    // Its name is free now, regardless of who owned it.
                     wake_namesakes(gone, view, wake);
                 }
             }
@@ -106,7 +106,7 @@ async fn carry_out(context: &Context, set: &StatefulSet, actions: Vec<Action>) -
     Ok(())
 }
 
-/// A claim that is there already is the set's as well: its name says so.
+/// An existing claim is not an error: its name makes it the set's.
 async fn create_claims(
     context: &Context,
     control: &PodControl<'_>,
@@ -139,7 +139,7 @@ fn wake_owners(pod: &Pod, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
     }
 }
 
-/// Wakes the set that gives its pods such names.
+/// Wakes the set whose pod names have this pod's prefix.
 fn wake_namesakes(pod: &Pod, view: &View, wake: &mut dyn FnMut(ObjectKey)) {
     let sets = view.stateful_sets.in_namespace(helpers::namespace(&pod.metadata));
     let own = sets.filter(|set| members::ordinal(set, pod).is_some());

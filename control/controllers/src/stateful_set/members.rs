@@ -13,31 +13,31 @@ use super::{Version, claims};
 use crate::pods;
 use crate::revisions::REVISION_LABEL;
 
-/// Label of a pod: its name, so that a Service can pick one.
+/// Pod label with its name, so that a Service can select a single pod.
 const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
-/// Label of a pod: its number.
+/// Pod label with its ordinal.
 const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
-/// Missing pods that one pass knows of, and so makes: a set may want two billion.
+/// Maximum number of missing pods that one pass tracks and creates, since `replicas` may be two billion.
 const MISSING_MAX: usize = 500;
 
-/// How a pod is.
+/// A pod's health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Health {
-    /// It runs and has been ready for long enough.
+    /// It is running and has been ready for `minReadySeconds`.
     Well,
-    /// It is missing, starting, not ready, or leaving.
+    /// It is missing, starting, not ready, or terminating.
     Unwell,
-    /// It has ended although it should not.
+    /// It has finished unexpectedly.
     Ended,
 }
 
-/// A number, and the pod that has it.
+/// An ordinal and its pod.
 #[derive(Debug)]
 pub(super) struct Slot {
-    /// The place among the wanted pods, from 0.
+    /// The position among the desired pods, from 0.
     pub(super) index: usize,
-    /// The number in the name.
+    /// The ordinal in the pod's name.
     pub(super) ordinal: i32,
     pub(super) pod: Option<Arc<Pod>>,
     pub(super) health: Health,
@@ -46,13 +46,13 @@ pub(super) struct Slot {
 /// All pods of a set.
 #[derive(Debug)]
 pub(super) struct Members {
-    /// How many pods are wanted.
+    /// The desired number of pods.
     pub(super) wanted: usize,
-    /// One for each wanted pod that is there, and for the first of those that are not, in order.
+    /// One slot for each desired pod that exists, and for the first missing ones, in order.
     pub(super) slots: Vec<Slot>,
-    /// Pods with other numbers, the highest first.
+    /// Pods with ordinals outside the desired range, highest first.
     pub(super) surplus: Vec<Arc<Pod>>,
-    /// When a ready pod will have been ready for long enough.
+    /// The time until a ready pod becomes available.
     pub(super) again_after: Option<Duration>,
 }
 
@@ -86,7 +86,7 @@ impl Members {
         }
     }
 
-    /// Every pod, wanted or not.
+    /// All pods, including surplus ones.
     pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Pod>> {
         self.slots.iter().filter_map(|slot| slot.pod.as_ref()).chain(&self.surplus)
     }
@@ -106,14 +106,14 @@ fn health(pod: &Pod, spec: &StatefulSetSpec, now: Timestamp) -> (Health, Option<
     }
 }
 
-/// The number at the end of the pod's name, if the rest is the set's.
+/// The ordinal in the pod's name, if the prefix is the set's name.
 pub(super) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
     let (parent, number) = helpers::name(&pod.metadata).rsplit_once('-')?;
     let ordinal: i32 = number.parse().ok()?;
     (parent == helpers::name(&set.metadata) && ordinal.to_string() == number).then_some(ordinal)
 }
 
-/// The pod with this number.
+/// Builds the pod with this ordinal.
 pub(super) fn new_pod(set: &StatefulSet, ordinal: i32, version: &Version) -> Pod {
     let mut pod = pods::from_template(version.template.clone(), set);
     let name = format!("{}-{ordinal}", helpers::name(&set.metadata));

@@ -8,7 +8,7 @@ use super::members::{Health, Members};
 use super::{Versions, partition};
 use crate::revisions::REVISION_LABEL;
 
-/// The status that these pods give.
+/// Computes the status from these pods.
 pub(super) fn of(set: &StatefulSet, members: &Members, versions: &Versions) -> StatefulSetStatus {
     let all = || members.all().filter(|pod| !helpers::is_finished(pod));
     let of_version = |name: &str| {

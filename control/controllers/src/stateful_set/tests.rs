@@ -16,7 +16,7 @@ use proptest::prelude::*;
 
 use super::{Action, Observed, Plan, plan, revisions};
 
-/// A set and its pods, in a cluster that carries out plans.
+/// A simulated cluster with a StatefulSet and its pods.
 struct World {
     set: StatefulSet,
     pods: Vec<Arc<Pod>>,
@@ -376,8 +376,8 @@ fn claims_go_with_the_set_or_with_the_pod_that_is_too_much() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever happens to its pods and to its wish, the set comes to rest with the pods that it wants, all of the newest
-    /// template, and never two of a name.
+    /// After any changes to its pods and spec, the set converges to the desired pods, all up to date, and never has two
+    /// pods with one name.
     #[test]
     fn every_set_reaches_its_pods(
         parallel in any::<bool>(),

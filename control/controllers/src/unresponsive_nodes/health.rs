@@ -47,12 +47,12 @@ impl Health {
         }
     }
 
-    /// The node has written to the API.
+    /// Records a write by the node to the API.
     pub(super) fn heard(&mut self, now: Instant) {
         (self.suspicion, self.heard_at) = (None, now);
     }
 
-    /// It has written the first status of a pod.
+    /// Records that the node has written a pod's first status.
     pub(super) fn acknowledged(&mut self, now: Instant) {
         self.heard(now);
         self.acknowledged_at = now;
@@ -80,7 +80,7 @@ impl Health {
         }
     }
 
-    /// Whether a probe is due. `period` applies unless there is a reason to hurry; with `None`, only that counts.
+    /// Whether a probe is due. `period` applies unless a probe is urgent; with `None`, only urgent probes are due.
     pub(super) fn wants_probe(&self, period: Option<Duration>, now: Instant) -> bool {
         let is_urgent = self.suspicion == Some(Suspicion::NoResponse) || self.waited(now) >= URGENT;
         let pause = if is_urgent { Some(URGENT) } else { period };

@@ -20,12 +20,12 @@ use k8s_openapi::{Metadata as _, Resource as _};
 
 use super::{BOUND_BY_CONTROLLER, DELAYED, annotate, is_protected, unprotect};
 
-/// One write, or something to tell about the claim.
+/// One write, or an Event to record for the claim.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Action {
     /// Replaces a volume.
     PutVolume(Box<PersistentVolume>),
-    /// Makes a volume.
+    /// Creates a volume.
     CreateVolume(Box<PersistentVolume>),
     /// Replaces the claim.
     PutClaim(Box<PersistentVolumeClaim>),
@@ -35,18 +35,18 @@ pub(crate) enum Action {
     Tell(Level, &'static str, String),
 }
 
-/// What a plan for a claim is made from.
+/// The inputs to the plan for a claim.
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     /// The volume that the claim names.
     pub(crate) named: Option<Arc<PersistentVolume>>,
-    /// The volumes of its class, and those that name it. Not asked for once it names one.
+    /// The volumes of its class, and those that name it. Not looked up once the claim names a volume.
     pub(crate) of_class: Vec<Arc<PersistentVolume>>,
     /// Its class.
     pub(crate) class: Option<Arc<StorageClass>>,
     /// The node that was chosen for its first pod.
     pub(crate) node: Option<Arc<Node>>,
-    /// A pod that uses it and has not ended: one without a node if there is one, but for a claim that is being deleted one with.
+    /// An unfinished pod that uses it. An unscheduled pod is preferred, or a scheduled one if the claim is terminating.
     pub(crate) user: Option<User>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct User {
     pub(crate) has_node: bool,
 }
 
-/// The next step for `ownership`.
+/// Plans the next step for `claim`.
 pub(crate) fn plan(claim: &PersistentVolumeClaim, observed: &Observed) -> Vec<Action> {
     if helpers::is_terminating(&claim.metadata) {
         return unprotected(claim, observed).into_iter().collect();
@@ -68,7 +68,8 @@ pub(crate) fn plan(claim: &PersistentVolumeClaim, observed: &Observed) -> Vec<Ac
     }
 }
 
-/// A claim that is being deleted goes when no pod on a node uses it any more. One without a node would never get one.
+/// Removes a terminating claim's protection once no scheduled pod uses it. An unscheduled pod could never be scheduled
+/// with it.
 fn unprotected(claim: &PersistentVolumeClaim, observed: &Observed) -> Option<Action> {
     if !is_protected(&claim.metadata, PROTECTION) || observed.user.as_ref().is_some_and(|user| user.has_node)
     {
@@ -146,11 +147,11 @@ fn unnamed(claim: &PersistentVolumeClaim, observed: &Observed) -> Vec<Action> {
     }
 }
 
-/// The volume is this claim's from now on.
+/// Reserves the volume for this claim.
 fn reserve(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Action {
     let mut volume = volume.clone();
     let spec = volume.spec.get_or_insert_default();
-    // Whoever made a volume for one claim wants to see it stay that one's.
+    // A volume that the user pre-bound to the claim is not marked as bound by the controller.
     let was_free = spec.claim_ref.is_none();
     spec.claim_ref = Some(reference(claim));
     if was_free {
@@ -172,7 +173,7 @@ fn reference(claim: &PersistentVolumeClaim) -> ObjectReference {
     }
 }
 
-/// The claim names the volume that is reserved for it.
+/// Points the claim at the volume that is reserved for it.
 fn take(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Action {
     let mut claim = claim.clone();
     claim.spec.get_or_insert_default().volume_name.clone_from(&volume.metadata.name);
@@ -180,7 +181,7 @@ fn take(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Action {
     Action::PutClaim(Box::new(claim))
 }
 
-/// What is left of a binding once claim and volume name each other.
+/// The remaining steps of a binding, once claim and volume refer to each other.
 fn finish(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Vec<Action> {
     if helpers::annotation(&claim.metadata, BIND_COMPLETED).is_none() {
         let mut claim = claim.clone();
@@ -201,7 +202,7 @@ fn lost(claim: &PersistentVolumeClaim, reason: &'static str, message: &str) -> V
     let phase = Some("Lost".to_owned());
     let status = PersistentVolumeClaimStatus { phase, ..claim.status.clone().unwrap_or_default() };
     let put = with_status(claim, status);
-    // Told once, when it is found out.
+    // The Event is recorded only once, when the phase changes.
     let told = put.is_some().then(|| Action::Tell(Level::Warning, reason, message.to_owned()));
     put.into_iter().chain(told).collect()
 }

@@ -15,20 +15,20 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::pods::{PodControl, controlled_by};
 
-/// Makes them. Its keys are pods.
+/// Creates ephemeral claims. Its keys are pods.
 #[derive(Debug, Default)]
 pub(crate) struct EphemeralController;
 
 /// What a pod's volumes need.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
-    /// Claims to make.
+    /// Claims to create.
     create: Vec<PersistentVolumeClaim>,
-    /// Names that claims of others have.
+    /// Claim names that are taken by claims which the pod does not own.
     taken: Vec<String>,
 }
 
-/// The claims that the pod needs and that are not there.
+/// Finds the pod's missing claims.
 fn plan(pod: &Pod, claim: impl Fn(&str) -> Option<Arc<PersistentVolumeClaim>>) -> Plan {
     let mut plan = Plan::default();
     if !helpers::is_active(pod) {

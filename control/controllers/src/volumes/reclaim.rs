@@ -20,15 +20,15 @@ pub(crate) enum Action {
     PutStatus(Box<PersistentVolume>),
     /// Replaces the volume.
     Put(Box<PersistentVolume>),
-    /// Has the directory removed; nothing after it is done before that. Without a node there is nobody to ask.
+    /// Has the node, if it still exists, remove the directory. Later actions run only after this succeeds.
     RemoveDirectory(Option<Arc<Node>>),
     /// Deletes the object.
     Delete,
-    /// Tells why it cannot be removed, or used again.
+    /// Records an Event on why the volume cannot be deleted or recycled.
     Tell(&'static str, String),
 }
 
-/// What a plan for a volume is made from.
+/// The inputs to the plan for a volume.
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     /// The claim that it names.
@@ -37,18 +37,18 @@ pub(crate) struct Observed {
     pub(crate) node: Option<Arc<Node>>,
 }
 
-/// How a volume stands to claims.
+/// A volume's binding state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Use {
-    /// No claim has it.
+    /// It has no claim.
     Free,
-    /// A claim has it, or is about to.
+    /// It is bound to a claim, or is being bound.
     Taken,
-    /// The claim that had it is gone.
+    /// Its claim was deleted.
     Left,
 }
 
-/// What to do about a volume.
+/// Plans the actions for a volume.
 pub(crate) fn plan(volume: &PersistentVolume, observed: &Observed) -> Vec<Action> {
     let (found, claim) = (use_of(volume, observed.claim.as_deref()), observed.claim.as_deref());
     if helpers::is_terminating(&volume.metadata) && found != Use::Taken {
@@ -58,7 +58,7 @@ pub(crate) fn plan(volume: &PersistentVolume, observed: &Observed) -> Vec<Action
         Use::Free => phase(volume, "Available", None),
         Use::Taken => {
             let is_done = claim.and_then(volume_name) == volume.metadata.name.as_deref();
-            // In the moment between the two writes of a binding it is neither free nor bound.
+            // Between the two writes of a binding, it is neither available nor bound.
             if is_done { phase(volume, "Bound", None) } else { Vec::new() }
         }
         Use::Left => after_claim(volume),
@@ -85,7 +85,7 @@ fn after_claim(volume: &PersistentVolume) -> Vec<Action> {
     let maker = helpers::annotation(&volume.metadata, PROVISIONED_BY);
     match policy {
         Some("Delete") if is_ours(volume) => vec![Action::Delete],
-        // Whoever made it removes it.
+        // Its external provisioner deletes it.
         Some("Delete") if maker.is_some() => phase(volume, "Released", None),
         Some("Delete") => {
             let name = helpers::name(&volume.metadata);
@@ -109,7 +109,7 @@ fn fail(volume: &PersistentVolume, reason: &'static str, why: String) -> Vec<Act
     actions
 }
 
-/// The status with this phase, if it is another one.
+/// A status write with this phase, if the phase differs.
 fn phase(volume: &PersistentVolume, phase: &str, why: Option<(&str, &str)>) -> Vec<Action> {
     let stored = volume.status.clone().unwrap_or_default();
     let status = PersistentVolumeStatus {
@@ -124,7 +124,7 @@ fn phase(volume: &PersistentVolume, phase: &str, why: Option<(&str, &str)>) -> V
     vec![Action::PutStatus(Box::new(PersistentVolume { status: Some(status), ..volume.clone() }))]
 }
 
-/// A volume that is being deleted and that nobody has.
+/// The actions for a terminating volume that is not bound.
 fn remove(volume: &PersistentVolume, observed: &Observed) -> Vec<Action> {
     if !is_protected(&volume.metadata, PROTECTION) {
         return Vec::new();

@@ -51,7 +51,7 @@ fn on(host: &str) -> Value {
         [{"key": "kubernetes.io/hostname", "operator": "In", "values": [host]}]}]}})
 }
 
-/// The plan in words.
+/// Formats the plan as text.
 fn told(claim: &PersistentVolumeClaim, observed: &claims::Observed) -> Vec<String> {
     let actions = claims::plan(claim, observed).into_iter().map(|action| match action {
         claims::Action::PutVolume(volume) => format!("reserve {}", helpers::name(&volume.metadata)),
@@ -152,10 +152,10 @@ fn a_volume_is_made_on_the_node_of_the_first_pod_unless_one_is_there() {
     assert_eq!(spec.local.as_ref().unwrap().path, "/data/claims/pvc-c1");
     assert_eq!(spec.persistent_volume_reclaim_policy.as_deref(), Some("Delete"));
     assert_eq!(super::home_of(made), Some("n1"));
-    // The node is gone meanwhile: another one is to be chosen.
+    // The node has been deleted, so another must be chosen.
     let claims::Action::PutClaim(free) = &claims::plan(&wanting, &with(vec![], None))[0] else { panic!() };
     assert_eq!(helpers::annotation(&free.metadata, SELECTED_NODE), None);
-    // And so where the node's volumes are made by hand, and none is left.
+    // The same applies when volumes are provisioned manually and none is left on the node.
     let by_hand = claims::Observed {
         class: class("kubernetes.io/no-provisioner", "WaitForFirstConsumer"),
         ..with(vec![], node("n1"))
@@ -192,7 +192,7 @@ fn a_claim_whose_volume_is_gone_or_anothers_is_lost() {
     assert_eq!(told(&bound, &named), ["FailedBinding: volume \"v\" already bound to a different claim."]);
 }
 
-/// The plan for a volume in words.
+/// Formats the plan for a volume as text.
 fn done(volume: &PersistentVolume, claim: Option<PersistentVolumeClaim>) -> Vec<String> {
     let observed = reclaim::Observed { claim: claim.map(Arc::new), node: None };
     let actions = reclaim::plan(volume, &observed).into_iter().map(|action| match action {
@@ -245,7 +245,7 @@ fn a_volume_tells_how_it_stands_and_goes_as_its_policy_says() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever volumes there are, plans for one claim end, and then the two sides name each other or nobody was changed.
+    /// For any volumes, planning for one claim terminates, with both sides referring to each other or nothing changed.
     #[test]
     fn binding_reaches_an_end(
         sizes in proptest::collection::vec((1..6_u32, any::<bool>(), any::<bool>()), 0..6),

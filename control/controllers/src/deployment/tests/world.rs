@@ -83,7 +83,7 @@ impl World {
         Arc::make_mut(set.expect("the plan names stored sets"))
     }
 
-    /// Writes what a plan says.
+    /// Applies a plan.
     pub(super) fn apply(&mut self, plan: Plan) {
         for action in plan.actions {
             match action {
@@ -123,7 +123,7 @@ impl World {
         Time(Timestamp::from_second(self.now).unwrap())
     }
 
-    /// All ReplicaSets get their pods, available as far as `available` (of the name and the wanted number) says.
+    /// Gives all ReplicaSets their pods; `available` maps a set and its desired count to its available count.
     pub(super) fn run_pods(&mut self, available: impl Fn(&ReplicaSet, i32) -> i32) {
         for set in &mut self.replica_sets {
             let set = Arc::make_mut(set);
@@ -153,7 +153,7 @@ impl World {
         panic!("no fixed point after 100 passes: {:?}", self.plan());
     }
 
-    /// One plan in words.
+    /// Formats a plan as text.
     pub(super) fn describe(&self, plan: &Plan) -> String {
         let mut lines: Vec<String> = plan.actions.iter().map(|action| self.describe_action(action)).collect();
         let conditions = plan.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -184,7 +184,7 @@ impl World {
         }
     }
 
-    /// Goes on until nothing changes, all pods coming up at once, and tells every step.
+    /// Runs until nothing changes, with all pods starting at once, and returns a description of every step.
     pub(super) fn story(&mut self) -> String {
         let mut story = Vec::new();
         loop {

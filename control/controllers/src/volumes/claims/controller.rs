@@ -17,14 +17,14 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use super::{Action, Observed, User, plan};
 use crate::pods::PodControl;
 
-/// Gives claims their volumes.
+/// Binds claims to volumes.
 #[derive(Debug, Default)]
 pub(crate) struct ClaimController {
-    /// The pods that use a claim, ended ones included.
+    /// The pods that use each claim, including finished ones.
     users: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
 }
 
-/// A claim, and what to do for it.
+/// A claim and its actions.
 #[derive(Debug)]
 pub(crate) struct Task {
     claim: Arc<PersistentVolumeClaim>,

@@ -13,7 +13,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::{Action, Observed, reference, tell};
 use crate::volumes::{DELAYED, HOSTNAME, MADE_FOR, PROVISIONED_BY, annotate};
 
-/// Annotations of a claim: who is to make its volume.
+/// Claim annotations that name its provisioner.
 const MAKERS: [&str; 2] =
     ["volume.beta.kubernetes.io/storage-provisioner", "volume.kubernetes.io/storage-provisioner"];
 
@@ -28,7 +28,7 @@ pub(super) fn plan(claim: &PersistentVolumeClaim, observed: &Observed) -> Vec<Ac
     };
     match class.provisioner.as_str() {
         PROVISIONER => ours(claim, class, observed),
-        // Another claim was quicker to take what its node had.
+        // Another claim took the selected node's matching volume first.
         NO_PROVISIONER if helpers::annotation(&claim.metadata, SELECTED_NODE).is_some() => elsewhere(claim),
         NO_PROVISIONER => {
             vec![tell("FailedBinding", "no persistent volumes available for this claim".to_owned())]
@@ -37,7 +37,7 @@ pub(super) fn plan(claim: &PersistentVolumeClaim, observed: &Observed) -> Vec<Ac
     }
 }
 
-/// The scheduler has to choose another node.
+/// Makes the scheduler choose another node.
 fn elsewhere(claim: &PersistentVolumeClaim) -> Vec<Action> {
     let mut claim = claim.clone();
     claim.metadata.annotations.iter_mut().for_each(|own| drop(own.remove(SELECTED_NODE)));
@@ -48,7 +48,7 @@ fn failed(message: String) -> Action {
     Action::Tell(Level::Warning, "ProvisioningFailed", message)
 }
 
-/// Somebody else makes it, and hears of the claim by its annotation.
+/// Annotates the claim so that an external provisioner picks it up.
 fn foreign(claim: &PersistentVolumeClaim, provisioner: &str) -> Vec<Action> {
     let message = format!(
         "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
@@ -91,7 +91,7 @@ fn ours(claim: &PersistentVolumeClaim, class: &StorageClass, observed: &Observed
     ]
 }
 
-/// What a directory of a node cannot be.
+/// Why a directory on a node cannot satisfy the claim or class.
 fn unfit(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static str> {
     let wanted = spec_of(claim);
     if class.volume_binding_mode.as_deref() != Some(DELAYED) {

@@ -18,11 +18,11 @@ use super::{Action, Observed, plan};
 use crate::pods::PodControl;
 use crate::volumes::home_of;
 
-/// Keeps the phases of volumes, and removes those that are done with.
+/// Maintains the phases of volumes, and deletes released ones.
 #[derive(Debug, Default)]
 pub(crate) struct VolumeController;
 
-/// A volume, and what to do about it.
+/// A volume and its actions.
 #[derive(Debug)]
 pub(crate) struct Task {
     volume: Arc<PersistentVolume>,
@@ -39,7 +39,7 @@ impl Controller for VolumeController {
             Change::PersistentVolumeClaim(delta) => {
                 let named = delta.both().filter_map(|claim| volume_name(claim));
                 named.for_each(|name| wake(ObjectKey::new("", name)));
-                // A volume may be kept for a claim that does not name it yet.
+                // A volume may be reserved for a claim that does not name it yet.
                 let class = delta.latest().map(|claim| isopod_reconcile::volumes::class_of(claim));
                 for volume in class.into_iter().flat_map(|class| view.persistent_volumes.by_index(class)) {
                     let reference = claim_ref(volume);
@@ -94,7 +94,7 @@ impl Controller for VolumeController {
     }
 }
 
-/// Asks the node to remove the directory. One that is no part of the cluster any more has taken it along.
+/// Requests that the node remove the directory. Does nothing if the node has left the cluster.
 async fn remove_directory(
     context: &Context,
     volume: &PersistentVolume,
