@@ -19,7 +19,7 @@ use crate::requirements::{Candidate, PodRequirements, Recent};
 use crate::topology::{Domains, Topologies};
 use crate::volumes::{Needs, Volumes};
 
-/// The nodes, each at its slot for as long as it or a pod of it exists.
+/// The nodes. Each keeps its slot for as long as the Node or any of its pods exists.
 #[derive(Debug, Default)]
 pub(super) struct SchedulerCache {
     nodes: Vec<NodeState>,
@@ -38,7 +38,7 @@ pub(super) struct SchedulerCache {
     pod_counts: PodCounts,
     cluster_state: ClusterState,
     volumes: Volumes,
-    /// How many pods use a claim on each node, of those that are placed or for which room is kept.
+    /// The number of placed or nominated pods that use each claim, per node.
     users: HashMap<ObjectKey, crate::volumes::Users>,
     recent: Recent,
 }
@@ -52,24 +52,24 @@ pub(super) struct Placed {
     /// The binding is being written, or waits for claims; the store does not show it yet.
     is_assumed: bool,
     pub(super) presence: Presence,
-    /// It was decided that it has to leave; the store may not show it yet.
+    /// It was chosen as a preemption victim; the store may not show that yet.
     is_doomed: bool,
 }
 
 impl Placed {
-    /// True when it leaves to make room for another.
+    /// True when it is being preempted.
     pub(super) fn is_preempted(&self) -> bool {
         let reason = || helpers::pod_condition(&self.pod, DISRUPTED)?.reason.as_deref();
         self.is_doomed || (self.presence == Presence::Leaves && reason() == Some(PREEMPTED))
     }
 }
 
-/// Room that is kept for a pod.
+/// Resources reserved for a nominated pod.
 #[derive(Debug)]
 pub(super) struct Reservation {
     slot: usize,
     requirements: Arc<PodRequirements>,
-    /// The store shows it.
+    /// The nomination has been written to the store.
     is_written: bool,
 }
 
@@ -79,7 +79,7 @@ impl SchedulerCache {
         &self.nodes
     }
 
-    /// A node, to try something that is taken back.
+    /// A mutable node, for trial changes that are later undone.
     pub(super) fn node_mut(&mut self, slot: usize) -> &mut NodeState {
         &mut self.nodes[slot]
     }
@@ -89,7 +89,7 @@ impl SchedulerCache {
         self.existing
     }
 
-    /// What else matters.
+    /// The other state that affects scheduling.
     pub(super) fn cluster_state(&self) -> &ClusterState {
         &self.cluster_state
     }
@@ -99,7 +99,7 @@ impl SchedulerCache {
         self.images.get(image).copied().unwrap_or(0)
     }
 
-    /// What nodes offer to components.
+    /// The interfaces that nodes offer to components.
     pub(super) fn offers(&self) -> &Offers {
         &self.offers
     }
@@ -109,7 +109,7 @@ impl SchedulerCache {
         self.nodes[slot].pods.iter().filter_map(|key| Some((key, self.placed.get(key)?)))
     }
 
-    /// The pods for which room is kept, and where.
+    /// The reservations, as (slot, requirements).
     pub(super) fn reservations(&self) -> Vec<(usize, Arc<PodRequirements>)> {
         self.reserved.values().map(|kept| (kept.slot, Arc::clone(&kept.requirements))).collect()
     }
@@ -130,7 +130,7 @@ impl SchedulerCache {
         self.topologies.get(topology)
     }
 
-    /// How many such pods each node has.
+    /// The number of matching pods on each node.
     pub(super) fn count(&mut self, subject: &Subject) -> &BySlot {
         let candidates = || -> Vec<&Placed> {
             match subject.queries.iter().find_map(|query| query.candidates(&self.placed_by_label)) {
@@ -138,7 +138,7 @@ impl SchedulerCache {
                 None => self.placed.values().collect(),
             }
         };
-        // Looked for only if nobody asked before.
+        // Evaluated only if the counts are not cached.
         let pods = std::iter::once_with(candidates)
             .flatten()
             .map(|placed| (placed.slot, &*placed.requirements, placed.presence));
@@ -150,12 +150,12 @@ impl SchedulerCache {
         &self.pod_counts
     }
 
-    /// Forgets counts that are not asked for any more.
+    /// Evicts cached counts that are unused.
     pub(super) fn thin_out(&mut self) {
         self.pod_counts.thin_out();
     }
 
-    /// Takes over a change of something else; true when it can help a waiting pod.
+    /// Records a change of another kind; returns true if it may help a pending pod.
     pub(super) fn observe_other(&mut self, change: &Change) -> bool {
         let has_relabelled = self.cluster_state.observe(change);
         if has_relabelled {
@@ -164,12 +164,12 @@ impl SchedulerCache {
         has_relabelled
     }
 
-    /// Takes over a change of a claim, a volume or a class; true when it is one.
+    /// Records a change of a claim, volume or class; returns true if it is one.
     pub(super) fn observe_volumes(&mut self, change: &Change) -> bool {
         self.volumes.observe(change)
     }
 
-    /// What the claims of such pods ask of a node.
+    /// The node constraints from the claims of pods with these requirements.
     pub(super) fn needs(&self, requirements: &PodRequirements) -> Result<Needs, Rejection> {
         self.volumes.needs(requirements, |claim| self.users.get(claim).cloned().unwrap_or_default())
     }
@@ -185,7 +185,7 @@ impl SchedulerCache {
         }
     }
 
-    /// Takes over a change of a node; true when that can help a waiting pod.
+    /// Records a node change; returns true if it may help a pending pod.
     pub(super) fn observe_node(&mut self, change: &Delta<Node>) -> bool {
         let slot = self.slot(change.key.name());
         self.count_stock(slot, |count| *count = count.saturating_sub(1));
@@ -201,7 +201,7 @@ impl SchedulerCache {
         }
         self.topologies.observe(slot, &self.nodes[slot]);
         self.drop_if_gone(slot);
-        // Also one that is gone: it may have been the last of a domain that others had to be even with.
+        // A deleted node matters too: it may have been the last of a domain that limited the skew.
         matters
     }
 
@@ -215,7 +215,7 @@ impl SchedulerCache {
         }
     }
 
-    /// Takes over a change of a pod; returns whom that can help.
+    /// Records a pod change, and returns the cluster events that it causes.
     pub(super) fn observe_pod(&mut self, change: &Delta<Pod>) -> ClusterEvents {
         let living = change.new.as_ref().filter(|pod| !helpers::is_finished(pod));
         let Some((pod, node)) = living.and_then(|pod| Some((pod, helpers::node_name(pod)?))) else {
@@ -255,7 +255,7 @@ impl SchedulerCache {
         ClusterEvents { pods_leave: was_there, pods_come: true, ..ClusterEvents::default() }
     }
 
-    /// Keeps what the pod's status says about room that is reserved for it.
+    /// Syncs the pod's reservation with the nominated node in its status.
     fn observe_nomination(&mut self, key: &ObjectKey, pod: Option<&Arc<Pod>>) {
         let nominated = pod.and_then(|pod| pod.status.as_ref()?.nominated_node_name.as_deref());
         let nominated = nominated.filter(|node| !node.is_empty());
@@ -266,7 +266,7 @@ impl SchedulerCache {
                 return;
             }
             if nominated.is_none() && !known.is_written {
-                // What was decided a moment ago is not written yet.
+                // A recent nomination has not been written yet.
                 return;
             }
         }
@@ -285,7 +285,7 @@ impl SchedulerCache {
         slot: usize,
         requirements: Arc<PodRequirements>,
     ) {
-        // Its old place may have been the last thing that kept a slot; the chosen one has a node.
+        // Forgetting the pod may free its old slot, but not the chosen one, which has a Node.
         self.forget(key);
         let (pod, presence) = (pod.clone(), Presence::Stays);
         self.place(key, Placed { pod, requirements, slot, is_assumed: true, presence, is_doomed: false });
@@ -299,7 +299,7 @@ impl SchedulerCache {
         self.placed.get(&pod.key).filter(|placed| placed.is_assumed).map(|placed| placed.slot)
     }
 
-    /// Takes back what is not written.
+    /// Undoes an assumed placement.
     pub(super) fn unassume(&mut self, key: &ObjectKey) {
         if self.placed.get(key).is_some_and(|placed| placed.is_assumed) {
             self.forget(key);
@@ -309,12 +309,12 @@ impl SchedulerCache {
         }
     }
 
-    /// The pod will be gone soon, as was decided.
+    /// Marks the pod as a preemption victim.
     pub(super) fn expect_to_leave(&mut self, key: &ObjectKey) {
         self.replace(key, |placed| (placed.presence, placed.is_doomed) = (Presence::Leaves, true));
     }
 
-    /// The pod does not have to leave after all.
+    /// Unmarks a preemption victim.
     pub(super) fn spare(&mut self, key: &ObjectKey) {
         self.replace(key, |placed| {
             placed.is_doomed = false;
@@ -329,7 +329,7 @@ impl SchedulerCache {
         self.place(key, placed);
     }
 
-    /// Keeps room on a node.
+    /// Reserves resources on a node.
     pub(super) fn reserve(&mut self, key: &ObjectKey, slot: usize, requirements: Arc<PodRequirements>) {
         self.unreserve(key);
         self.keep_room(key, Reservation { slot, requirements, is_written: false });
@@ -341,7 +341,7 @@ impl SchedulerCache {
         self.reserved.insert(key.clone(), reservation);
     }
 
-    /// Keeps no room any more; returns the slot where it was kept.
+    /// Cancels a reservation, and returns its slot.
     pub(super) fn unreserve(&mut self, key: &ObjectKey) -> Option<usize> {
         self.take_reservation(key).map(|reservation| reservation.slot)
     }
@@ -354,9 +354,9 @@ impl SchedulerCache {
         Some(reservation)
     }
 
-    /// Takes out what is reserved for pods of a lower priority, for [`SchedulerCache::reserve_again`].
+    /// Removes the reservations of lower-priority pods, to be restored by [`SchedulerCache::reserve_again`].
     pub(super) fn unreserve_below(&mut self, priority: i32) -> Vec<(ObjectKey, Reservation)> {
-        // A slot without a node would be given up with its last reservation.
+        // Skip slots without a Node, which would be freed with their last reservation.
         let is_meant =
             |kept: &Reservation| kept.requirements.priority < priority && self.nodes[kept.slot].exists();
         let lower = self.reserved.iter().filter(|(_, kept)| is_meant(kept));
@@ -364,7 +364,7 @@ impl SchedulerCache {
         lower.into_iter().filter_map(|key| self.take_reservation(&key).map(|kept| (key, kept))).collect()
     }
 
-    /// Keeps the room again, except on the node that is `taken`.
+    /// Restores reservations, except on the node that is `taken`.
     pub(super) fn reserve_again(&mut self, lower: Vec<(ObjectKey, Reservation)>, taken: Option<&str>) {
         for (key, reservation) in lower {
             if taken != Some(&*self.nodes[reservation.slot].name) {
@@ -439,13 +439,13 @@ impl SchedulerCache {
     }
 }
 
-/// True when what was worked out about the old pod holds for the new one.
+/// True when the requirements computed for the old pod are valid for the new one.
 fn asks_the_same(old: &Pod, new: &Pod) -> bool {
     old.metadata.generation == new.metadata.generation && old.metadata.labels == new.metadata.labels
 }
 
-/// The condition of a pod that is made to leave ...
+/// The condition of an evicted pod ...
 pub(crate) const DISRUPTED: &str = "DisruptionTarget";
 
-/// ... and its reason when that is for another pod.
+/// ... and its reason for a preemption.
 pub(crate) const PREEMPTED: &str = "PreemptionByScheduler";

@@ -15,7 +15,7 @@ use crate::score::{self, Raw, Scale};
 use crate::topology_spread::TopologySpread;
 use crate::volumes::{HOSTNAME, Needs};
 
-/// A pod that a pass has placed, which changes what other pods find.
+/// A placement made in this pass, which affects later pods.
 #[derive(Debug, Clone)]
 pub(super) struct Move {
     pub(super) slot: usize,
@@ -26,17 +26,17 @@ pub(super) struct Move {
 #[derive(Debug)]
 pub(super) struct Class {
     pub(super) requirements: Arc<PodRequirements>,
-    /// Nodes that suit such pods, by slot.
+    /// Nodes that pass the load-independent filters, by slot.
     entries: Vec<Entry>,
-    /// The nodes that do not.
+    /// Rejection counts of the other nodes.
     unsuitable: RejectionCounts,
     unsuitable_count: usize,
     inter_pod_affinity: InterPodAffinity,
     spreading: TopologySpread,
     needs: Needs,
-    /// How many of the pass's moves are taken into account.
+    /// The number of the pass's moves already applied.
     seen: usize,
-    /// What was told to the last pod that found no node, and after how many moves.
+    /// The error of the last pod that fit no node, and the number of moves at that time.
     refused: Option<(usize, FitError)>,
     /// If `entries` is only a sample: how many more pods may be placed with it.
     sample_uses: Option<usize>,
@@ -50,12 +50,12 @@ struct Entry {
     images: f64,
     /// The score of its load; `None` while there is no room.
     load: Option<f64>,
-    /// `None` while it cannot take such a pod.
+    /// `None` while the node is infeasible.
     raw: Option<Raw>,
 }
 
 impl Class {
-    /// The class of pods that want this.
+    /// The class of pods with these requirements.
     pub(super) fn new(cache: &mut SchedulerCache, requirements: Arc<PodRequirements>, seen: usize) -> Class {
         let (mut entries, mut unsuitable_count) = (Vec::new(), 0);
         let mut unsuitable = RejectionCounts::among(cache.existing());
@@ -78,8 +78,8 @@ impl Class {
         Class { unsuitable, unsuitable_count, ..class }
     }
 
-    /// The class over a [`sample`] of the nodes that can take such a pod and have no taint that discourages it. It can place
-    /// pods, but not say why one fits nowhere. `None` if all nodes have to be scored.
+    /// The class over a [`sample`] of the feasible nodes without an untolerated `PreferNoSchedule` taint. It can place
+    /// pods, but cannot explain why one fits nowhere. `None` if all nodes must be scored.
     pub(super) fn sample(
         cache: &mut SchedulerCache,
         requirements: &Arc<PodRequirements>,
@@ -143,7 +143,7 @@ impl Class {
         uses > 0 && self.entries.iter().any(|entry| entry.raw.is_some())
     }
 
-    /// Takes the moves of the pass into account that came since the last time.
+    /// Applies the moves made since the last call.
     pub(super) fn follow(&mut self, cache: &SchedulerCache, moves: &[Move]) {
         let new = moves.get(self.seen..).unwrap_or_default();
         self.seen = moves.len();
@@ -154,7 +154,7 @@ impl Class {
                 self.entries[position].raw = self.raw(&self.entries[position]);
             }
         }
-        // One pod changes whole domains.
+        // With these rules, one pod affects whole domains.
         let has_rules =
             self.inter_pod_affinity.has_rules() || self.spreading.has_rules() || self.needs.is_contended();
         if !new.is_empty() && has_rules {
@@ -169,7 +169,7 @@ impl Class {
         }
     }
 
-    /// The slot of the best node that can take such a pod; of equally good ones the first from `start` on.
+    /// The slot of the best feasible node; ties go to the first from `start` on.
     pub(super) fn best(&self, start: usize) -> Option<usize> {
         if self.entries.is_empty() {
             return None;
@@ -187,13 +187,13 @@ impl Class {
         best.map(|(_, slot)| slot)
     }
 
-    /// True when this node can take such a pod.
+    /// True when this node is feasible.
     pub(super) fn allows(&self, slot: usize) -> bool {
         let position = self.entries.binary_search_by_key(&slot, |entry| entry.slot);
         position.is_ok_and(|position| self.entries[position].raw.is_some())
     }
 
-    /// `None` for a node that cannot take the pod.
+    /// `None` for an infeasible node.
     fn raw(&self, entry: &Entry) -> Option<Raw> {
         let (slot, load) = (entry.slot, entry.load?);
         let is_kept_out =
@@ -210,17 +210,17 @@ impl Class {
         })
     }
 
-    /// The slots of the nodes that suit such pods.
+    /// The slots of the nodes that pass the load-independent filters.
     pub(super) fn slots(&self) -> Vec<usize> {
         self.entries.iter().map(|entry| entry.slot).collect()
     }
 
-    /// How many nodes do not suit them.
+    /// The number of nodes that fail the load-independent filters.
     pub(super) fn unsuitable_count(&self) -> usize {
         self.unsuitable_count
     }
 
-    /// What stands in the way on a node that suits: all that is missing, or the first other thing.
+    /// Why a node that passes those filters is infeasible: all resource shortages, or else the first other reason.
     pub(super) fn obstacles(&self, cache: &SchedulerCache, slot: usize) -> Vec<Rejection> {
         let missing = cache.nodes()[slot].shortages(&self.requirements);
         if !missing.is_empty() {
@@ -231,7 +231,7 @@ impl Class {
         rule.into_iter().collect()
     }
 
-    /// What stands in the way on all nodes.
+    /// The rejection reasons, counted over all nodes.
     pub(super) fn all_obstacles(&self, cache: &SchedulerCache) -> RejectionCounts {
         let mut all = self.unsuitable.clone();
         for entry in &self.entries {
@@ -252,17 +252,17 @@ impl Class {
         Some(format!("The pod's volume is on node {home}, which {state}."))
     }
 
-    /// What the last pod was told, if nothing has moved since.
+    /// The last pod's error, if no pod has been placed since.
     pub(super) fn cached_fit_error(&self, moves: usize) -> Option<FitError> {
         self.refused.as_ref().filter(|(then, _)| *then == moves).map(|(_, fit_error)| fit_error.clone())
     }
 
-    /// Keeps what a pod was told.
+    /// Caches a pod's error.
     pub(super) fn keep_refusal(&mut self, moves: usize, fit_error: &FitError) {
         self.refused = Some((moves, fit_error.clone()));
     }
 
-    /// As if a pod had left the node. [`Class::put_back`] undoes it.
+    /// Simulates removing a pod from the node. [`Class::put_back`] undoes it.
     pub(super) fn take_away(
         &mut self,
         cache: &mut SchedulerCache,
@@ -274,7 +274,7 @@ impl Class {
         self.shift(cache, slot, pod, presence, -1);
     }
 
-    /// As if a pod had come back to the node.
+    /// Simulates adding a pod back to the node.
     pub(super) fn put_back(
         &mut self,
         cache: &mut SchedulerCache,

@@ -13,10 +13,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 use crate::requirements::PodRequirements;
 use crate::terms::{Namespaces, Query, Spread};
 
-/// How pods are spread whose author says nothing about it, as Kubernetes does: by node, and less by zone.
+/// Kubernetes' default spread constraints, as (topology key, `maxSkew`).
 const USUAL: [(&str, i64); 2] = [("kubernetes.io/hostname", 3), ("topology.kubernetes.io/zone", 5)];
 
-/// Kept up to date change by change.
+/// Updated incrementally.
 #[derive(Debug, Default)]
 pub(super) struct ClusterState {
     namespaces: Namespaces,
@@ -29,7 +29,7 @@ pub(super) struct ClusterState {
 }
 
 impl ClusterState {
-    /// Takes over a change; true when the labels of a namespace changed.
+    /// Records a change; returns true if a namespace's labels changed.
     pub(super) fn observe(&mut self, change: &Change) -> bool {
         match change {
             Change::Namespace(delta) => {
@@ -101,8 +101,8 @@ impl ClusterState {
         &self.namespaces
     }
 
-    /// How such pods are spread when they do not say it themselves: together with those that the same Services and
-    /// the same controller select.
+    /// The default spread constraints, for pods that specify none. They count the pods that the same Services and the
+    /// same controller select.
     pub(super) fn usual_spread(&self, requirements: &PodRequirements) -> Vec<Spread> {
         let services = self.services_by_label.selecting(&requirements.namespace, Some(&requirements.labels));
         let services = services.into_iter().filter_map(|key| self.services.get(key));
@@ -131,7 +131,7 @@ impl ClusterState {
         USUAL.into_iter().map(|(topology, skew)| Spread::usual(query.clone(), topology, skew)).collect()
     }
 
-    /// Counts down what the budgets allow for each of the pods, in order; true for those that one does not allow.
+    /// For each pod in order, whether evicting it would violate a disruption budget, given the evictions before it.
     pub(super) fn violations(&self, pods: &[Arc<Pod>]) -> Vec<bool> {
         let mut allowed: BTreeMap<&ObjectKey, i32> = BTreeMap::new();
         let mut violates = |pod: &Pod| {
@@ -156,7 +156,7 @@ impl ClusterState {
     }
 }
 
-/// A budget without labels to look for covers nothing here.
+/// A budget with an empty selector covers nothing here.
 fn covers(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
     let selector = Selector::of(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
     !selector.requirements().is_empty() && selector.matches(pod.metadata.labels.as_ref())

@@ -7,7 +7,7 @@ use isopod_spec::node::runtime_class::DOCKER;
 
 use crate::requirements::Runtime;
 
-/// Why a pod cannot go to a node.
+/// Why a node is infeasible for a pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Rejection {
     Unschedulable,
@@ -19,37 +19,37 @@ pub(super) enum Rejection {
     PortsTaken,
     TooManyPods,
     Insufficient(String),
-    /// The node has not even that much in all.
+    /// The node's total allocatable amount is too small.
     NeverEnough(String),
-    /// The node is not part of a topology that the pod is to be spread over.
+    /// The node lacks the topology label of a spread constraint.
     OutsideTopology,
     Skewed,
     NotNear,
     NotApart,
-    /// A pod that is there keeps such pods away.
+    /// An existing pod's anti-affinity excludes the pod.
     KeptAway,
     /// There is no such claim.
     ClaimMissing(String),
-    /// The claim is not made yet.
+    /// The ephemeral claim has not been created yet.
     ClaimNotMade(String),
     /// The claim is being deleted.
     ClaimLeaves(String),
-    /// The claim has no volume, and gets none by a pod.
+    /// The claim is unbound and uses immediate binding.
     ClaimUnbound,
-    /// Another pod uses the claim, which only one may.
+    /// Another pod uses the `ReadWriteOncePod` claim.
     ClaimInUse,
-    /// A pod on another node uses the claim, which only one node may.
+    /// A pod on another node uses the `ReadWriteOnce` claim.
     ClaimOnOtherNode,
     /// The volume of a claim is gone.
     VolumeMissing(String),
-    /// The volume is somewhere else.
+    /// The node does not match the volume's node affinity.
     VolumeElsewhere,
-    /// There is no volume for the claim, and none can be made.
+    /// No volume matches the claim, and none can be provisioned.
     NoVolume,
 }
 
 impl Rejection {
-    /// The reason in an event.
+    /// The reason as worded in an event.
     pub(super) fn words(&self) -> String {
         let words = match self {
             Rejection::Unschedulable => "node(s) were unschedulable",
@@ -101,7 +101,7 @@ impl Rejection {
         words.to_owned()
     }
 
-    /// True when the pod could come in if others left the node.
+    /// True when preempting other pods could resolve it.
     pub(super) fn is_resolvable(&self) -> bool {
         match self {
             Rejection::PortsTaken
@@ -147,7 +147,7 @@ impl Rejection {
     }
 }
 
-/// Kinds of changes of the cluster: those that happened, or those that may help a refused pod.
+/// A set of cluster change types: those that occurred, or those that may help an unschedulable pod.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct ClusterEvents {
     pub(super) nodes_change: bool,
@@ -157,11 +157,11 @@ pub(super) struct ClusterEvents {
 }
 
 impl ClusterEvents {
-    /// Of those whom any change may help.
+    /// All change types.
     pub(super) const ANY: ClusterEvents =
         ClusterEvents { nodes_change: true, pods_leave: true, pods_come: true, volumes_change: true };
 
-    /// True when one of these changes may help those with such hopes.
+    /// True when the two sets intersect.
     pub(super) fn meet(self, other: ClusterEvents) -> bool {
         (self.nodes_change && other.nodes_change)
             || (self.pods_leave && other.pods_leave)
@@ -169,7 +169,7 @@ impl ClusterEvents {
             || (self.volumes_change && other.volumes_change)
     }
 
-    /// Both.
+    /// The union.
     pub(super) fn or(self, other: ClusterEvents) -> ClusterEvents {
         ClusterEvents {
             nodes_change: self.nodes_change || other.nodes_change,
@@ -180,7 +180,7 @@ impl ClusterEvents {
     }
 }
 
-/// Nodes counted by what stands in the way there.
+/// The number of nodes per rejection reason.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RejectionCounts {
     nodes: usize,
@@ -188,12 +188,12 @@ pub(super) struct RejectionCounts {
 }
 
 impl RejectionCounts {
-    /// Of a cluster with so many nodes.
+    /// Empty counts for a cluster of `nodes` nodes.
     pub(super) fn among(nodes: usize) -> RejectionCounts {
         RejectionCounts { nodes, reasons: BTreeMap::new() }
     }
 
-    /// One more node with these.
+    /// Counts one node with these reasons.
     pub(super) fn add(&mut self, reasons: &[Rejection]) {
         for reason in reasons {
             *self.reasons.entry(reason.clone()).or_default() += 1;
@@ -212,7 +212,7 @@ impl RejectionCounts {
         listed(self.nodes, &counts)
     }
 
-    /// What could help.
+    /// The cluster events that could make a node feasible.
     pub(super) fn retry_on(&self) -> ClusterEvents {
         let nodes = ClusterEvents { nodes_change: true, ..ClusterEvents::default() };
         self.reasons.keys().map(Rejection::retry_on).fold(nodes, ClusterEvents::or)
@@ -226,7 +226,7 @@ pub(super) fn listed(nodes: usize, counts: &BTreeMap<String, usize>) -> String {
     format!("0/{nodes} nodes are available: {}.", reasons.join(", "))
 }
 
-/// What a pod without node is told.
+/// Why a pod is unschedulable, and when to retry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FitError {
     pub(super) message: Arc<str>,

@@ -10,10 +10,10 @@ use isopod_spec::component::{is_among, is_offered, listed};
 
 use crate::requirements::{Candidate, PodRequirements, Shortfall};
 
-/// How many nodes make each offer, spelt as they publish it.
+/// The number of nodes with each set of interfaces, keyed by its published text.
 pub(super) type Offers = BTreeMap<Arc<str>, usize>;
 
-/// Lets pods know which of the offers are not enough for them.
+/// Adds to each pod's requirements the interface sets that are insufficient for it.
 pub(super) fn compare(pods: &mut [Candidate], offers: &Offers, imports_of: impl Fn(&str) -> Vec<String>) {
     let mut known: HashMap<String, Vec<Shortfall>> = HashMap::new();
     for pod in pods {

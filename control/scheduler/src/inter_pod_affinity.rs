@@ -9,29 +9,29 @@ use crate::requirements::PodRequirements;
 use crate::terms::Query;
 use crate::topology::PerDomain;
 
-/// The rules between pods which want the same and those that are there.
+/// The affinity rules between one class of pods and the existing pods.
 #[derive(Debug, Default)]
 pub(super) struct InterPodAffinity {
     near: Option<Near>,
-    /// Pods to be apart from, by domain, for each term.
+    /// For each required anti-affinity term, the matching pods per domain.
     apart: Vec<(Query, PerDomain)>,
-    /// Pods that keep such pods away, by domain, for each topology.
+    /// For each topology, the pods per domain whose anti-affinity excludes this class.
     kept_away: Vec<(Arc<str>, PerDomain)>,
-    /// How much better or worse off such pods are, by domain, for each topology.
+    /// For each topology, the affinity score per domain.
     pull: Vec<(Arc<str>, PerDomain)>,
 }
 
-/// Pods that must be near. One counts if it is meant by every term.
+/// Required pod affinity. A pod counts only if it matches every term.
 #[derive(Debug)]
 struct Near {
     subject: Subject,
     terms: Vec<PerDomain>,
-    /// Such a pod may be the first of them.
+    /// The pod matches its own terms, so it may be the first such pod.
     means_itself: bool,
 }
 
 impl InterPodAffinity {
-    /// The rules for such pods.
+    /// Builds the rules for pods with these requirements.
     pub(super) fn new(cache: &mut SchedulerCache, requirements: &PodRequirements) -> InterPodAffinity {
         let mut rules = InterPodAffinity { near: near(cache, requirements), ..InterPodAffinity::default() };
         for term in &requirements.apart {
@@ -61,7 +61,8 @@ impl InterPodAffinity {
                 }
             }
         }
-        // A pod for which room is kept is none to be near yet; but who is made to leave for it must not come back.
+        // A nominated pod does not satisfy affinity yet. Anti-affinity does apply, so that pods evicted for it do not
+        // return.
         for (slot, pod) in cache.reservations() {
             pod.apart.iter().for_each(|term| drop(cache.domains(&term.topology)));
             rules.shift_apart(cache, requirements, slot, &pod, 1);
@@ -69,7 +70,7 @@ impl InterPodAffinity {
         rules
     }
 
-    /// A pod came to a node (`number` is 1) or left it (-1).
+    /// Records that a pod was added to a node (`number` is 1) or removed from it (-1).
     pub(super) fn shift(
         &mut self,
         cache: &SchedulerCache,
@@ -100,7 +101,7 @@ impl InterPodAffinity {
         }
     }
 
-    /// The part of that which keeps pods apart, in both directions.
+    /// The anti-affinity part of `shift`, in both directions.
     fn shift_apart(
         &mut self,
         cache: &SchedulerCache,
@@ -121,7 +122,7 @@ impl InterPodAffinity {
         }
     }
 
-    /// Why a node cannot take such a pod.
+    /// Why these rules make a node infeasible.
     pub(super) fn obstacle(&self, slot: usize) -> Option<Rejection> {
         let any = |counts: &PerDomain| counts.at(slot).is_some_and(|count| count > 0);
         if self.near.as_ref().is_some_and(|near| !near.allows(slot)) {
@@ -135,18 +136,18 @@ impl InterPodAffinity {
         }
     }
 
-    /// How much better or worse off such a pod is there than with nobody around.
+    /// The node's raw affinity score; zero without matching pods.
     pub(super) fn pull(&self, slot: usize) -> i64 {
         self.pull.iter().filter_map(|(_, counts)| counts.at(slot)).sum()
     }
 
-    /// True when it matters at all where other pods are.
+    /// True when the placement of other pods matters.
     pub(super) fn has_rules(&self) -> bool {
         let has_obstacles = self.near.is_some() || !self.apart.is_empty() || !self.kept_away.is_empty();
         has_obstacles || self.has_wishes()
     }
 
-    /// True when nodes differ in their score.
+    /// True when these rules affect the score.
     pub(super) fn has_wishes(&self) -> bool {
         !self.pull.is_empty()
     }

@@ -47,19 +47,19 @@ use self::pending::Pending;
 use self::reporting::FailureReporter;
 use self::write::{Outcome, Resolution};
 
-/// How many pods a pass may decide. The first of a scheduler has 256; as many follow as fit in [`PASS_TIME`].
+/// Bounds on the number of pods in a pass. The first pass has 256; later ones as many as fit in [`PASS_TIME`].
 const PODS_PER_PASS: RangeInclusive<usize> = 64..=4096;
 const FIRST_PASS: usize = 256;
-/// A pass must not keep the loop from seeing changes for longer than about this.
+/// The target duration of a pass, during which the loop sees no changes.
 const PASS_TIME: Duration = Duration::from_millis(10);
 /// Decisions written by one task.
 const PODS_PER_WRITE: usize = 64;
-/// Tasks that write at the same time; with that many under way, waiting pods wait.
+/// Maximum number of concurrent write tasks; at the limit, no new pass starts.
 const WRITES_MAX: usize = 32;
-/// Tasks that tell refused pods why at the same time.
+/// Maximum number of concurrent tasks that report unschedulable pods.
 const REPORTS_MAX: usize = 2;
 
-/// Decides and binds.
+/// Chooses nodes for pods and binds them.
 pub struct Scheduler {
     context: Context,
     cache: SchedulerCache,
@@ -68,14 +68,14 @@ pub struct Scheduler {
     writing: JoinSet<Vec<Outcome>>,
     reporter: FailureReporter,
     reports: JoinSet<Duration>,
-    /// Passes over equally good nodes begin at another one each time.
+    /// The number of pods decided so far; it rotates the choice among equally good nodes.
     decided: usize,
-    /// Pods of the next pass.
+    /// The size of the next pass.
     per_pass: usize,
 }
 
 impl Scheduler {
-    /// A scheduler that has seen nothing yet.
+    /// A scheduler with an empty cache.
     pub fn new(context: Context) -> Scheduler {
         Scheduler {
             artifacts: Runtimes::new(context.objects.store().clone()),
@@ -90,7 +90,7 @@ impl Scheduler {
         }
     }
 
-    /// Runs until `shutdown`, or until the batches end.
+    /// Runs until `shutdown`, or until the batch channel closes.
     pub async fn run(mut self, mut batches: mpsc::Receiver<Arc<Batch>>, shutdown: CancellationToken) {
         loop {
             while let Ok(batch) = batches.try_recv() {
@@ -100,7 +100,7 @@ impl Scheduler {
             self.tell();
             let due = if self.writing.len() < WRITES_MAX { self.pending.next_due() } else { None };
             let tell = if self.reports.len() < REPORTS_MAX { self.reporter.due() } else { None };
-            // Every branch is cancel-safe: channels, the set and the timer keep what they hold.
+            // Every branch is cancel-safe: the channels, the set and the timer lose nothing when cancelled.
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 batch = batches.recv() => match batch {
@@ -141,7 +141,7 @@ impl Scheduler {
         }
     }
 
-    /// Makes one pass; true when another can follow at once.
+    /// Runs one pass; returns true when another can follow at once.
     fn decide(&mut self) -> bool {
         let now = Instant::now();
         if self.writing.len() >= WRITES_MAX || !self.pending.has_active(now) {
@@ -176,7 +176,7 @@ impl Scheduler {
         self.writing.len() < WRITES_MAX && self.pending.has_active(now)
     }
 
-    /// Lets some refused pods know why.
+    /// Reports the next batch of unschedulable pods.
     fn tell(&mut self) {
         if self.reports.len() >= REPORTS_MAX {
             return;
@@ -191,7 +191,7 @@ impl Scheduler {
         let outcomes = match written {
             Ok(outcomes) => outcomes,
             Err(error) => {
-                // Its pods count as chosen until the scheduler starts anew with the next term.
+                // Its pods remain assumed until the scheduler restarts in the next term.
                 tracing::error!(%error, "scheduler panicked while writing decisions");
                 return;
             }
@@ -201,7 +201,7 @@ impl Scheduler {
             spared.iter().for_each(|key| self.cache.spare(key));
             match resolution {
                 Resolution::Bound => {}
-                // It keeps its place, since its volumes are made there.
+                // It stays assumed on its node, since its volumes are provisioned there.
                 Resolution::Awaits if self.pending.awaits(&key, now) => {}
                 Resolution::Awaits => {
                     self.cache.unassume(&key);
@@ -217,10 +217,10 @@ impl Scheduler {
     }
 }
 
-/// How many pods the next pass has, after one of `planned` that had `pods` and took so long.
+/// The size of the next pass, after one that was sized for `planned` pods and decided `pods` in `took`.
 fn next_pass(planned: usize, pods: usize, took: Duration) -> usize {
     let fit = pods as u128 * PASS_TIME.as_nanos() / took.as_nanos().max(1);
-    // A few pods say little about many.
+    // A partly filled pass is too small a sample to justify growing.
     let most = if pods < planned { planned } else { planned * 2 };
     usize::try_from(fit).unwrap_or(most).min(most).clamp(*PODS_PER_PASS.start(), *PODS_PER_PASS.end())
 }
@@ -232,5 +232,5 @@ async fn sleep_until(due: Option<Instant>) {
     }
 }
 
-/// What a pass decided, with the pod it is about.
+/// A pod and the decision about it.
 type Decided = (requirements::Candidate, Decision);

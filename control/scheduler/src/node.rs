@@ -22,14 +22,14 @@ const CORDON: &str = "node.kubernetes.io/unschedulable";
 #[derive(Debug, Clone)]
 pub(super) struct NodeState {
     pub(super) name: Arc<str>,
-    /// `None` while pods are bound to a node that does not exist (any more).
+    /// `None` while pods are bound to a node that does not exist.
     facts: Option<NodeInfo>,
     load: Load,
     /// The pods that are counted here.
     pub(super) pods: BTreeSet<ObjectKey>,
 }
 
-/// What the Node object says.
+/// The fields of the Node object that scheduling uses.
 #[derive(Debug, Clone, PartialEq)]
 struct NodeInfo {
     labels: StringMap,
@@ -39,15 +39,15 @@ struct NodeInfo {
     pods_max: i64,
     /// It has a directory for volumes.
     makes_volumes: bool,
-    /// The handlers that it has. One that does not tell is taken to have all.
+    /// Its runtime handlers. A node that reports none is assumed to have all.
     runtimes: Option<Vec<String>>,
-    /// The interfaces that components may import. One that does not tell is taken to offer all.
+    /// The interfaces that components may import. A node that reports none is assumed to offer all.
     offer: Option<Arc<str>>,
     /// Sizes of the images that it has, by each of their names.
     images: BTreeMap<String, i64>,
 }
 
-/// What pods take.
+/// The resources that pods request.
 #[derive(Debug, Clone, Default)]
 struct Load {
     used: Resources,
@@ -57,7 +57,7 @@ struct Load {
     ports: Vec<HostPort>,
 }
 
-/// Shares of cpu and memory that are taken, each from 0 to 1.
+/// The requested fractions of CPU and memory, each from 0 to 1.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Shares {
     pub(super) cpu: f64,
@@ -70,11 +70,11 @@ impl NodeState {
         NodeState { name, facts: None, load: Load::default(), pods: BTreeSet::new() }
     }
 
-    /// Takes over what the Node object says now; true when that can matter to a waiting pod.
+    /// Updates from the Node object; returns true if the change may matter to a pending pod.
     pub(super) fn observe(&mut self, node: Option<&Node>) -> bool {
         let mut facts = node.map(NodeInfo::of);
         if let (Some(new), Some(old)) = (&mut facts, &mut self.facts) {
-            // Images only make a node better or worse.
+            // Images affect only the score.
             std::mem::swap(&mut old.images, &mut new.images);
             let changed = old != new;
             std::mem::swap(&mut old.images, &mut new.images);
@@ -86,7 +86,7 @@ impl NodeState {
         changed
     }
 
-    /// True when there is such a node.
+    /// True when the Node object exists.
     pub(super) fn exists(&self) -> bool {
         self.facts.is_some()
     }
@@ -106,7 +106,7 @@ impl NodeState {
         self.facts.iter().flat_map(|facts| &facts.images).map(|(name, size)| (name, *size))
     }
 
-    /// What it offers to components, if it tells.
+    /// The interfaces that it offers to components, if reported.
     pub(super) fn offer(&self) -> Option<&Arc<str>> {
         self.facts.as_ref()?.offer.as_ref()
     }
@@ -116,7 +116,7 @@ impl NodeState {
         self.facts.as_ref()?.images.get(image).copied()
     }
 
-    /// Counts what a pod takes.
+    /// Adds a pod's requests.
     pub(super) fn add(&mut self, requirements: &PodRequirements) {
         let load = &mut self.load;
         load.pods += 1;
@@ -140,7 +140,7 @@ impl NodeState {
         }
     }
 
-    /// Whether the node suits such pods at all, whatever runs on it.
+    /// Runs the load-independent filters.
     pub(super) fn suits(&self, requirements: &PodRequirements) -> Result<(), Rejection> {
         let Some(facts) = &self.facts else { return Err(Rejection::Unschedulable) };
         if facts.is_unschedulable && !tolerates_cordon(requirements) {
@@ -163,7 +163,7 @@ impl NodeState {
         }
     }
 
-    /// True when such pods tolerate its taints.
+    /// True when the pod tolerates its taints.
     pub(super) fn is_tolerated(&self, requirements: &PodRequirements) -> bool {
         let taints = self.facts.as_ref().map(|facts| facts.taints.as_slice()).unwrap_or_default();
         let mut repelling = taints.iter().filter(|taint| taints::repels(taint));
@@ -178,18 +178,18 @@ impl NodeState {
         })
     }
 
-    /// True when it is one of the nodes that such pods insist on.
+    /// True when it matches the pod's node selector and required node affinity.
     pub(super) fn is_selected(&self, requirements: &PodRequirements) -> bool {
         let (selector, wanted) = (&requirements.node_selector, requirements.node_affinity.as_ref());
         self.labels().is_some_and(|labels| affinity::admits(selector, wanted, &self.name, labels))
     }
 
-    /// Its labels, if there is such a node.
+    /// Its labels, if the Node object exists.
     pub(super) fn labels(&self) -> Option<&StringMap> {
         self.facts.as_ref().map(|facts| &facts.labels)
     }
 
-    /// True when it makes volumes for claims.
+    /// True when it can provision volumes.
     pub(super) fn makes_volumes(&self) -> bool {
         self.facts.as_ref().is_some_and(|facts| facts.makes_volumes)
     }
@@ -207,7 +207,7 @@ impl NodeState {
             && asked.other.iter().all(|(name, asked)| fits(*asked, used.of_other(name), all.of_other(name)))
     }
 
-    /// Why there is no room: every reason.
+    /// All reasons why the pod does not fit.
     pub(super) fn shortages(&self, requirements: &PodRequirements) -> Vec<Rejection> {
         let Some(facts) = &self.facts else { return vec![Rejection::Unschedulable] };
         if self.has_port_taken(requirements) {
@@ -238,20 +238,21 @@ impl NodeState {
         requirements.ports.iter().any(|port| self.load.ports.iter().any(|taken| taken.collides(port)))
     }
 
-    /// The weight of the pod's node preferences that it meets, and the number of taints that discourage the pod.
+    /// The total weight of the pod's node preferences that it meets, and the number of untolerated `PreferNoSchedule`
+    /// taints.
     pub(super) fn preference(&self, requirements: &PodRequirements) -> (i64, i64) {
         let Some(facts) = &self.facts else { return (0, 0) };
         let discouraging = taints::discouraging(&facts.taints, &requirements.tolerations);
         (affinity::preference(requirements.node_affinity.as_ref(), &self.name, &facts.labels), discouraging)
     }
 
-    /// What is taken once the pod is here, with a default for containers that do not say what they take.
+    /// The requested fractions with the pod added, using defaults for containers without requests.
     pub(super) fn counted_with(&self, requirements: &PodRequirements) -> Shares {
         let cpu = self.load.counted_cpu_milli + requirements.request.counted_cpu_milli;
         self.shares(cpu, self.load.counted_memory_bytes + requirements.request.counted_memory_bytes)
     }
 
-    /// What is taken once the pod is here, as stated.
+    /// The requested fractions with the pod added, without defaults.
     pub(super) fn stated_with(&self, requirements: &PodRequirements) -> Shares {
         let (used, asked) = (&self.load.used, &requirements.request.stated);
         self.shares(used.cpu_milli + asked.cpu_milli, used.memory_bytes + asked.memory_bytes)
@@ -259,7 +260,7 @@ impl NodeState {
 
     fn shares(&self, cpu_milli: i128, memory_bytes: i128) -> Shares {
         let Some(facts) = &self.facts else { return Shares { cpu: 1.0, memory: 1.0 } };
-        // Through 64 bits, which the processor converts by itself; what a node has fits in them.
+        // Convert via 64 bits, which the CPU does natively; a node's capacity fits.
         #[expect(clippy::cast_precision_loss, reason = "amounts are far below 2^52")]
         let share =
             |used: i128, all: i128| if used >= all { 1.0 } else { used as i64 as f64 / all as i64 as f64 };

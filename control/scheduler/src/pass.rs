@@ -11,19 +11,19 @@ use crate::fit_error::{self, ClusterEvents, FitError};
 use crate::preemption::{self, Plan, Victim};
 use crate::requirements::Candidate;
 
-/// What a pass says about one pod.
+/// The decision about one pod.
 #[derive(Debug, Clone)]
 pub(super) enum Decision {
-    /// It goes to this node.
+    /// Bind it to this node.
     Bind(Arc<str>),
-    /// No node can take it; `incremental` is the node on which room is kept for it.
+    /// No node is feasible; `kept` is its nominated node, if any.
     Refuse { fit_error: FitError, kept: Option<Arc<str>> },
-    /// It waits for others to leave this node.
+    /// Preempt these victims on this node, and wait for them to terminate.
     Preempt { node: Arc<str>, victims: Vec<Victim>, fit_error: FitError },
 }
 
-/// Decides about the pods in the given order. A decided pod counts on its node for those after it. Of equally good nodes
-/// the first from `start` on is taken.
+/// Decides about the pods in the given order. A placed pod counts on its node for the later ones. Ties go to the first
+/// node from `start` on.
 pub(super) fn pass(cache: &mut SchedulerCache, pods: &[Candidate], start: usize) -> Vec<Decision> {
     cache.thin_out();
     let mut pass = Pass { cache, classes: Vec::new(), moves: Vec::new() };
@@ -33,7 +33,7 @@ pub(super) fn pass(cache: &mut SchedulerCache, pods: &[Candidate], start: usize)
 
 struct Pass<'a> {
     cache: &'a mut SchedulerCache,
-    /// The class of the last pod comes last.
+    /// The most recently used class is last.
     classes: Vec<Class>,
     moves: Vec<Move>,
 }
@@ -61,7 +61,7 @@ impl Pass<'_> {
         } else {
             let decision = self.insist(pod, &mut class, kept, find);
             let Decision::Refuse { fit_error, kept: None } = &decision else {
-                // The room that is kept has changed, and the others counted on it.
+                // The reservations have changed, which invalidates the other classes.
                 self.classes.clear();
                 return decision;
             };
@@ -72,8 +72,8 @@ impl Pass<'_> {
         decision
     }
 
-    /// Decides about a pod that finds no free room. What is kept for pods that matter less is not in its way, but they
-    /// lose it only on the node that it takes.
+    /// Decides about a pod that fits nowhere. Reservations of lower-priority pods are ignored, but are cancelled only
+    /// on the node that it takes.
     fn insist(
         &mut self,
         pod: &Candidate,
@@ -104,7 +104,7 @@ impl Pass<'_> {
         Decision::Bind(self.cache.nodes()[slot].name.clone())
     }
 
-    /// The class of a pod, taken out of the known ones, and up to date. It is a sample only if that has a node for the pod.
+    /// Takes the pod's class out of `classes` and updates it. It is a sample only if the sample has a feasible node.
     fn class(&mut self, pod: &Candidate, start: usize) -> Class {
         let is_same = |class: &Class| {
             Arc::ptr_eq(&class.requirements, &pod.requirements) || class.requirements == pod.requirements
@@ -161,7 +161,7 @@ impl Pass<'_> {
         pods.any(|(_, placed)| placed.requirements.priority < priority && placed.is_preempted())
     }
 
-    /// Why there is no node, and why nobody makes room.
+    /// Builds the error that says why no node is feasible and why preemption does not help.
     fn told(&self, class: &Class, preemption: &str) -> FitError {
         let obstacles = class.all_obstacles(self.cache);
         let mut message = obstacles.message();

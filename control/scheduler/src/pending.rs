@@ -14,24 +14,24 @@ use tokio::time::Instant;
 use crate::fit_error::ClusterEvents;
 use crate::requirements::{Candidate, Recent};
 
-/// The scheduler that pods name when they name none.
+/// The default `schedulerName`.
 pub(super) const SCHEDULER: &str = "default-scheduler";
-/// Wait after the first refusal; each further one doubles it ...
+/// Delay after the first failed attempt; each further one doubles it ...
 const BACKOFF_FIRST: Duration = Duration::from_secs(1);
 /// ... up to this.
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// A refused pod is tried again after this even if nothing seems to have changed.
+/// An unschedulable pod is retried after this long even without a cluster event.
 const PARKED_MAX: Duration = Duration::from_secs(300);
-/// A pod keeps its place for so long while its claims are not bound: they may never be.
+/// How long a pod stays assumed on a node while its claims are unbound, since they may never bind.
 pub(super) const AWAITED_MAX: Duration = Duration::from_secs(600);
 
-/// The waiting pods.
+/// The pending pods.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
     waiting: HashMap<ObjectKey, Waiting>,
     active: BTreeSet<Rank>,
     timers: BTreeSet<(Instant, ObjectKey)>,
-    /// Refused pods that wait for a change of the cluster.
+    /// Unschedulable pods that wait for a cluster event.
     hoping: BTreeSet<ObjectKey>,
     arrivals: u64,
     recent: Recent,
@@ -43,19 +43,19 @@ struct Waiting {
     rank: Rank,
     stage: Stage,
     attempts: u32,
-    /// When it first had a node, but for its claims.
+    /// When it was first assigned a node and began to wait for its claims.
     awaits_since: Option<Instant>,
 }
 
 impl Waiting {
-    /// True when the pod has other labels only, and was refused for what has nothing to do with other pods.
+    /// True when only the pod's labels changed, and it was rejected for reasons unrelated to other pods.
     fn stays_refused(&self, old: &Pod, new: &Pod) -> bool {
         let Stage::Parked { retry_on, .. } = self.stage else { return false };
         old.metadata.generation == new.metadata.generation && !retry_on.pods_leave && !retry_on.pods_come
     }
 }
 
-/// Higher priority first, then who came first.
+/// Higher priority first, then arrival order.
 type Rank = (Reverse<i32>, u64, ObjectKey);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,12 +64,12 @@ enum Stage {
     Active,
     /// Decided; the decision is being written.
     Deciding,
-    /// Refused, not to be tried before the first time, and to be tried at the second.
+    /// Unschedulable; not retried before `not_before`, and retried at `timer` at the latest.
     Parked { not_before: Instant, timer: Instant, retry_on: ClusterEvents },
 }
 
 impl Pending {
-    /// Takes over a change of a pod.
+    /// Records a pod change.
     pub(super) fn observe(&mut self, change: &Delta<Pod>) {
         let Some(pod) = change.new.as_ref().filter(|pod| waits(pod)) else {
             self.remove(&change.key);
@@ -98,7 +98,7 @@ impl Pending {
             .insert(change.key.clone(), Waiting { candidate, rank, stage, attempts: 0, awaits_since: None });
     }
 
-    /// The cluster changed in such ways: refused pods whom that may help are tried again once their backoff is over.
+    /// Requeues the unschedulable pods that these events may help, once their backoff has ended.
     pub(super) fn wake(&mut self, changes: ClusterEvents, now: Instant) {
         let may_help = |key: &&ObjectKey| match self.waiting.get(*key).map(|waiting| waiting.stage) {
             Some(Stage::Parked { retry_on, .. }) => retry_on.meet(changes),
@@ -126,7 +126,7 @@ impl Pending {
         !self.active.is_empty()
     }
 
-    /// The next pods to decide, at most so many; they are out of the way until their decision is known.
+    /// Takes up to `max` pods to decide; they are not returned again until their outcome is known.
     pub(super) fn take(&mut self, max: usize) -> Vec<Candidate> {
         let mut taken = Vec::new();
         while taken.len() < max {
@@ -139,7 +139,7 @@ impl Pending {
         taken
     }
 
-    /// No node could take the pod: it waits for a change of the cluster that may help.
+    /// Marks the pod as unschedulable until a cluster event that may help it.
     pub(super) fn refused(&mut self, key: &ObjectKey, retry_on: ClusterEvents, now: Instant) {
         let not_before = now + self.backoff(key);
         self.park(key, not_before, now + PARKED_MAX, retry_on);
@@ -148,20 +148,20 @@ impl Pending {
         }
     }
 
-    /// The pod of this name as it is now, while it waits because no node could take it.
+    /// The current state of the pod, if it is waiting as unschedulable.
     pub(super) fn refused_pod(&self, key: &ObjectKey) -> Option<Arc<Pod>> {
         let waiting = self.waiting.get(key)?;
         matches!(waiting.stage, Stage::Parked { .. }).then(|| waiting.candidate.pod.clone())
     }
 
-    /// The decision could not be written: the pod is tried again soon.
+    /// Retries the pod soon, after its decision could not be written.
     pub(super) fn failed(&mut self, key: &ObjectKey, now: Instant) {
         let due = now + self.backoff(key);
         self.park(key, due, due, ClusterEvents::default());
     }
 
-    /// The pod has a node once its claims are bound: it is tried again at the next change of a volume. Says whether it may keep
-    /// its place until then.
+    /// Marks the pod as waiting for its claims; it is retried at the next volume change. Returns whether it may stay
+    /// assumed on its node until then.
     pub(super) fn awaits(&mut self, key: &ObjectKey, now: Instant) -> bool {
         let retry_on = ClusterEvents { volumes_change: true, ..ClusterEvents::default() };
         let Some(waiting) = self.waiting.get_mut(key) else { return true };
@@ -169,13 +169,13 @@ impl Pending {
         if keeps_place {
             self.park(key, now, now + self.backoff(key), retry_on);
         } else {
-            // Not again at once: it would take the place back, and from those that have come to it meanwhile.
+            // Do not retry at once, or it would take the node back from pods that have been waiting for it.
             self.refused(key, retry_on, now);
         }
         keeps_place
     }
 
-    /// When a pod has to be tried although nothing changes.
+    /// The next time at which a pod is retried without a cluster event.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.timers.first().map(|(due, _)| *due)
     }
@@ -224,7 +224,7 @@ fn waits(pod: &Pod) -> bool {
     is_ours && !is_gated && helpers::node_name(pod).is_none() && helpers::is_active(pod)
 }
 
-/// True when a decision about the old pod says nothing about the new one.
+/// True when a decision about the old pod is not valid for the new one.
 fn asks_anew(old: &Pod, new: &Pod) -> bool {
     let (old, new) = (&old.metadata, &new.metadata);
     old.uid != new.uid || old.generation != new.generation || old.labels != new.labels

@@ -6,54 +6,54 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::requirements::PodRequirements;
 use crate::terms::{Namespaces, Query, Term};
 
-/// Numbers by the slot of a node.
+/// Counts indexed by node slot.
 pub(super) type BySlot = Vec<u32>;
 
-/// More groups than this are thinned out: only those that were asked for lately are kept. Every pod that comes or goes is
-/// matched against each group, whereas the label index rebuilds one from its own pods.
+/// Above this many groups, those not recently used are evicted. Every added or removed pod is matched against each
+/// group, whereas the label index rebuilds a group from only its own pods.
 const GROUPS_MAX: usize = 128;
 
 /// Which pods are counted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Subject {
-    /// Those that all of these mean.
+    /// A pod must match all of these.
     pub(super) queries: Vec<Query>,
-    /// Whether those count that are on their way out.
+    /// Whether terminating pods count.
     pub(super) leaving: Leaving,
 }
 
-/// Whether a pod is on its way out.
+/// Whether a pod is terminating.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
-    /// It is not.
+    /// Not terminating.
     Stays,
-    /// It is.
+    /// Terminating.
     Leaves,
 }
 
 impl Presence {
-    /// As the pod says.
+    /// Reads it from the pod.
     pub(super) fn of(pod: &Pod) -> Presence {
         if helpers::is_terminating(&pod.metadata) { Presence::Leaves } else { Presence::Stays }
     }
 }
 
-/// Whether pods count that are on their way out.
+/// Whether terminating pods are counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leaving {
-    /// They do.
+    /// They are counted.
     Counts,
-    /// They do not.
+    /// They are excluded.
     IsLeftOut,
 }
 
 impl Subject {
-    /// The pods of a term of affinity.
+    /// The pods that match affinity terms, including terminating ones.
     pub(super) fn all(queries: Vec<Query>) -> Subject {
         Subject { queries, leaving: Leaving::Counts }
     }
 
-    /// The pods that are spread.
+    /// The pods that match a spread constraint, excluding terminating ones.
     pub(super) fn staying(query: Query) -> Subject {
         Subject { queries: vec![query], leaving: Leaving::IsLeftOut }
     }
@@ -65,19 +65,19 @@ impl Subject {
     }
 }
 
-/// What a pod that is there says about pods that are not.
+/// The effect of an existing pod's affinity term on incoming pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AffinityRole {
-    /// They must not come into the same domain.
+    /// They must not be placed in the same domain.
     Apart,
-    /// They are better or worse off there.
+    /// This weight is added to their score in that domain.
     Weighs(i64),
 }
 
-/// What the required affinity of a pod that is there weighs for a pod that it wants near: Kubernetes' default.
+/// The score weight of an existing pod's required affinity: Kubernetes' default.
 const REQUIRED_WEIGHT: i64 = 1;
 
-/// The bonds of a pod.
+/// A pod's affinity terms and their roles.
 pub(super) fn bonds(requirements: &PodRequirements) -> impl Iterator<Item = (AffinityRole, &Term)> {
     let apart = requirements.apart.iter().map(|term| (AffinityRole::Apart, term));
     let near = requirements.near.iter().map(|term| (AffinityRole::Weighs(REQUIRED_WEIGHT), term));
@@ -93,7 +93,7 @@ struct Group {
     was_asked: bool,
 }
 
-/// A rule of pods that are there, and how many of each node have it.
+/// An affinity rule of existing pods, and the number of pods with it on each node.
 #[derive(Debug)]
 pub(super) struct ExistingRule {
     pub(super) bond: AffinityRole,
@@ -110,7 +110,7 @@ pub(super) struct PodCounts {
 }
 
 impl PodCounts {
-    /// Counts a pod in.
+    /// Adds a pod to the counts.
     pub(super) fn add(
         &mut self,
         slot: usize,
@@ -133,7 +133,7 @@ impl PodCounts {
         }
     }
 
-    /// Counts a pod out that was counted in.
+    /// Removes a previously added pod from the counts.
     pub(super) fn remove(
         &mut self,
         slot: usize,
@@ -156,7 +156,7 @@ impl PodCounts {
         }
     }
 
-    /// How many such pods each node has. They are counted among `pods` when nobody asked before.
+    /// The number of matching pods on each node. On a cache miss, they are counted from `pods`.
     pub(super) fn of<'a>(
         &mut self,
         subject: &Subject,
@@ -177,19 +177,19 @@ impl PodCounts {
         &group.counts
     }
 
-    /// The rules of pods that are there.
+    /// The affinity rules of existing pods.
     pub(super) fn carried(&self) -> &[ExistingRule] {
         &self.carried
     }
 
-    /// Forgets what nobody asked for since the last time that there was too much.
+    /// When there are too many groups, evicts those unused since the last eviction.
     pub(super) fn thin_out(&mut self) {
         if self.groups.len() > GROUPS_MAX {
             self.groups.retain_mut(|group| std::mem::take(&mut group.was_asked));
         }
     }
 
-    /// Forgets counts for which the labels of namespaces matter: these changed.
+    /// Evicts the counts that depend on namespace labels, after those have changed.
     pub(super) fn forget_by_namespace(&mut self) {
         self.groups.retain(|group| !group.subject.queries.iter().any(Query::asks_namespaces));
     }

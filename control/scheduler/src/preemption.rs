@@ -17,31 +17,31 @@ use crate::class::Class;
 use crate::fit_error::Rejection;
 use crate::pod_counts::Presence;
 
-/// Nodes on which it is tried: a tenth of all, but not fewer than this while there are more.
+/// Preemption is evaluated on a tenth of the nodes, but on at least this many.
 const TRIED_MIN: usize = 100;
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 
-/// Who leaves, and where.
+/// The chosen node and its victims.
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) slot: usize,
-    /// None when enough pods are on their way out already.
+    /// Empty when enough pods are terminating already.
     pub(super) victims: Vec<Victim>,
 }
 
-/// A pod that has to leave.
+/// A pod to preempt.
 #[derive(Debug, Clone)]
 pub(super) struct Victim {
     pub(super) key: ObjectKey,
     pub(super) pod: Arc<Pod>,
 }
 
-/// What a node loses; the least is taken: budgets violated, the highest priority, all priorities, pods, and then the
-/// node whose most important victim started last.
+/// The cost of preempting on a node; the lowest wins. In order: violated budgets, the highest priority, the sum of
+/// priorities, the number of pods, and the latest start of the most important victim.
 type Loss = (usize, i32, i64, usize, Reverse<Option<Timestamp>>);
 
-/// Finds the node that loses least, or says how many nodes there are for each reason that there is none.
+/// Finds the node with the lowest cost, or returns the number of nodes per reason why preemption does not help.
 pub(super) fn find(cache: &mut SchedulerCache, class: &mut Class) -> Result<Plan, BTreeMap<String, usize>> {
     let mut reasons: BTreeMap<String, usize> = BTreeMap::new();
     let mut count = |words: &str, number: usize| {
@@ -73,7 +73,7 @@ pub(super) fn find(cache: &mut SchedulerCache, class: &mut Class) -> Result<Plan
     best.map(|(_, plan)| plan).ok_or(reasons)
 }
 
-/// The pods that have to leave this node, or why that would not help.
+/// The victims on this node, or why preemption would not help.
 fn victims(
     cache: &mut SchedulerCache,
     class: &mut Class,
@@ -111,7 +111,7 @@ fn victims(
     Ok((loss, leaving.into_iter().map(|(key, placed)| Victim { key, pod: placed.pod }).collect()))
 }
 
-/// Which pods can stay, and how many budgets those violate that cannot.
+/// Which pods can stay, and the number of budget violations among the victims.
 struct Chosen {
     stays: Vec<bool>,
     violations: usize,
@@ -123,7 +123,7 @@ impl Chosen {
     }
 }
 
-/// Lets as many pods come back as there is room for besides the new one. They are in the order of their importance.
+/// Restores as many pods as fit alongside the new one. They are ordered by importance.
 fn choose(
     cache: &mut SchedulerCache,
     class: &mut Class,
@@ -150,7 +150,7 @@ fn choose(
 
 fn loss(violations: usize, leaving: &[(ObjectKey, Placed)]) -> Loss {
     let highest = leaving.iter().map(|(_, placed)| placed.requirements.priority).max().unwrap_or(i32::MIN);
-    // Each counts more than nothing, whatever its priority.
+    // Every victim has a positive weight, whatever its priority.
     let weight = |placed: &Placed| i64::from(placed.requirements.priority) - i64::from(i32::MIN) + 1;
     let sum = leaving.iter().map(|(_, placed)| weight(placed)).sum();
     let most_important = leaving.iter().filter(|(_, placed)| placed.requirements.priority == highest);
@@ -158,7 +158,7 @@ fn loss(violations: usize, leaving: &[(ObjectKey, Placed)]) -> Loss {
     (violations, highest, sum, leaving.len(), Reverse(earliest))
 }
 
-/// When the pod started, or, before its node says so, was made.
+/// The pod's start time, or its creation time until its node reports one.
 fn started(pod: &Pod) -> Option<Timestamp> {
     let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
     started.or(pod.metadata.creation_timestamp.as_ref()).map(|time| time.0)

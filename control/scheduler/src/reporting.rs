@@ -11,56 +11,57 @@ use tokio::time::Instant;
 
 use crate::fit_error::FitError;
 
-/// So many are told at once after a quiet second ...
+/// Number of reports sent without delay after a quiet second ...
 const BURST: usize = 256;
-/// ... and one more each time this has passed: a thousand in a second.
+/// ... after which one more is allowed per this interval: a thousand per second.
 const EVERY: Duration = Duration::from_millis(1);
-/// While more wait, so many are told together, to share the store's batches.
+/// With a backlog, reports are sent in groups of this size, to share the store's batches.
 const TOGETHER: usize = 32;
 
-/// After telling some it rests for so many times as long as that took: a tenth of its time, and of what users wait for.
+/// After each group, reporting pauses for this multiple of the time that it took, which limits it to a tenth of the
+/// time.
 const REST_FACTOR: u32 = 9;
 
-/// Why a pod has no node, and the node on which room is kept for it.
+/// Why a pod is unschedulable, and its nominated node.
 pub(super) type Reason = (FitError, Option<Arc<str>>);
 
-/// What pods have yet to be told.
+/// The queue of unsent reports.
 #[derive(Debug)]
 pub(super) struct FailureReporter {
     /// Each key that `reasons` has, once, the oldest first.
     queue: VecDeque<ObjectKey>,
     reasons: HashMap<ObjectKey, Reason>,
-    /// The time up to which the pace is used up; in the past, what may be told at once has gathered.
+    /// The time up to which the rate budget is spent; the further in the past, the larger the available burst.
     spent: Instant,
 }
 
 impl FailureReporter {
-    /// Nobody has to be told anything.
+    /// An empty queue.
     pub(super) fn new(now: Instant) -> FailureReporter {
         FailureReporter { queue: VecDeque::new(), reasons: HashMap::new(), spent: now - EVERY * BURST as u32 }
     }
 
-    /// The pod has to be told this, and no longer what it was to be told before.
+    /// Queues a report, replacing any earlier one for the pod.
     pub(super) fn push(&mut self, key: ObjectKey, reason: Reason) {
         if self.reasons.insert(key.clone(), reason).is_none() {
             self.queue.push_back(key);
         }
     }
 
-    /// Some were told, which took so long: the busier the member, the longer the others wait.
+    /// Pauses after a group of reports that took `took`, so that a busier member reports more slowly.
     pub(super) fn rest(&mut self, took: Duration, now: Instant) {
         let until = now + took * REST_FACTOR;
         self.spent = self.spent.max(until - EVERY * TOGETHER as u32);
     }
 
-    /// When somebody can be told.
+    /// When the next report may be sent.
     pub(super) fn due(&self) -> Option<Instant> {
         let together = self.queue.len().min(TOGETHER) as u32;
         (together > 0).then(|| self.spent + EVERY * together)
     }
 
-    /// Those that are to be told now; none before it is [due](Telling::due). Those that `waits` is `None` for need not
-    /// be told any more.
+    /// The reports to send now; none before they are [due](Self::due). Pods for which `waits` returns `None` are
+    /// dropped.
     pub(super) fn take<T>(
         &mut self,
         now: Instant,

@@ -16,13 +16,13 @@ use crate::terms::{Spread, Term};
 /// A runtime that a node must have.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Runtime {
-    /// What nodes call it in their status.
+    /// Its name in a node's status.
     pub(super) handler: String,
-    /// What of the pod needs it: its class, or an image.
+    /// The part of the pod that needs it: its RuntimeClass, or an image.
     pub(super) needed_by: String,
 }
 
-/// Pods of one template want the same, so verdicts are shared between them.
+/// Pods of one template have equal requirements, so they share filter and score results.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct PodRequirements {
     /// The uid of the pod's controller.
@@ -30,7 +30,7 @@ pub(super) struct PodRequirements {
     pub(super) namespace: Arc<str>,
     pub(super) labels: StringMap,
     pub(super) priority: i32,
-    /// Never takes the place of another pod.
+    /// It never preempts other pods.
     pub(super) is_patient: bool,
     pub(super) request: Request,
     pub(super) ports: BTreeSet<HostPort>,
@@ -39,9 +39,9 @@ pub(super) struct PodRequirements {
     pub(super) tolerations: Vec<Toleration>,
     pub(super) images: Vec<String>,
     pub(super) runtime_class: Option<String>,
-    /// Not in the pod: [`ask_for_runtimes`] finds it out.
+    /// Not read from the pod, but set by [`ask_for_runtimes`].
     pub(super) runtime: Option<Runtime>,
-    /// Not in the pod either: [`crate::imports::compare`] finds them.
+    /// Not read from the pod, but set by [`crate::imports::compare`].
     pub(super) shortfalls: Vec<Shortfall>,
     pub(super) claims: Vec<ClaimName>,
     pub(super) spread: Vec<Spread>,
@@ -54,7 +54,7 @@ pub(super) struct PodRequirements {
 }
 
 impl PodRequirements {
-    /// What the pod says.
+    /// Reads the requirements from a pod.
     pub(super) fn of(pod: &Pod) -> PodRequirements {
         let namespace: Arc<str> = helpers::namespace(&pod.metadata).into();
         let labels = pod.metadata.labels.clone().unwrap_or_default();
@@ -113,7 +113,7 @@ impl PodRequirements {
     }
 }
 
-/// The images of the containers, each with a tag, as nodes name those that they have.
+/// The containers' images, each with a tag, as nodes list them in their status.
 fn images(spec: &PodSpec) -> Vec<String> {
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let named = containers.filter_map(|container| container.image.as_deref());
@@ -125,7 +125,8 @@ fn with_tag(image: &str) -> String {
     if last.contains([':', '@']) { image.to_owned() } else { format!("{image}:latest") }
 }
 
-/// Lets pods want the handler of their class, or Docker if their images need it. What pods share is looked up once.
+/// Adds the runtime requirement: the handler of the pod's RuntimeClass, or Docker if its images need it. Pods with
+/// equal requirements share one lookup.
 pub(super) fn ask_for_runtimes(
     pods: &mut [Candidate],
     handler_of: impl Fn(&str) -> Option<String>,
@@ -155,15 +156,15 @@ pub(super) fn ask_for_runtimes(
     }
 }
 
-/// Wants that were worked out a moment ago. Most pods come in crowds that want the same: they share one copy.
+/// Recently computed requirements. Most pods arrive in groups with equal requirements, which share one copy.
 #[derive(Debug, Default)]
 pub(super) struct Recent(VecDeque<Arc<PodRequirements>>);
 
-/// How many are kept.
+/// Capacity of [`Recent`].
 const RECENT_MAX: usize = 32;
 
 impl Recent {
-    /// What the pod wants, shared if a recent one wanted the same.
+    /// The pod's requirements, shared with a recent pod if they are equal.
     pub(super) fn of(&mut self, pod: &Pod) -> Arc<PodRequirements> {
         let requirements = PodRequirements::of(pod);
         if let Some(known) = self.0.iter().find(|known| ***known == requirements) {
@@ -184,7 +185,7 @@ pub(crate) struct Candidate {
     pub(crate) requirements: Arc<PodRequirements>,
 }
 
-/// An offer that is not enough for an image.
+/// A node's set of interfaces that is insufficient for an image.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Shortfall {
     pub(crate) offer: Arc<str>,
@@ -196,7 +197,7 @@ pub(crate) struct Shortfall {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ClaimName {
     pub(crate) name: String,
-    /// It is made for the pod.
+    /// It belongs to an ephemeral volume of the pod.
     pub(crate) is_ephemeral: bool,
 }
 
@@ -206,7 +207,7 @@ pub(crate) fn claims_of(pod: &Pod) -> Vec<ClaimName> {
     let claims = volumes.filter_map(|volume| {
         Some(ClaimName { name: claim_of(pod, volume)?, is_ephemeral: volume.ephemeral.is_some() })
     });
-    // Two volumes may name the same.
+    // Two volumes may name the same claim.
     let mut seen = BTreeSet::new();
     claims.filter(|claim| seen.insert(claim.name.clone())).collect()
 }

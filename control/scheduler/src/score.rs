@@ -11,27 +11,27 @@ const LEAST_ALLOCATED: f64 = 1.0;
 const BALANCE: f64 = 1.0;
 const IMAGES: f64 = 1.0;
 
-/// Images that are smaller all together are pulled soon enough.
+/// Below this total size, images are quick to pull and do not affect the score.
 const IMAGES_MIN_BYTES: f64 = 23.0 * 1024.0 * 1024.0;
-/// Larger ones, for each container, make no more difference.
+/// Above this size per container, the score does not increase further.
 const IMAGE_MAX_BYTES: f64 = 1000.0 * 1024.0 * 1024.0;
 
-/// What is known of a node before it is compared with others.
+/// A node's scores before normalization.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Raw {
-    /// The part that no other node changes.
+    /// The part that does not depend on other nodes.
     pub(super) alone: f64,
     /// The weight of the pod's node preferences.
     pub(super) affinity: i64,
-    /// Taints that discourage the pod.
+    /// The number of untolerated `PreferNoSchedule` taints.
     pub(super) taints: i64,
-    /// What other pods pull.
+    /// The inter-pod affinity score.
     pub(super) pull: i64,
-    /// How crowded its domains are; `None` outside of a topology.
+    /// The topology spread score, higher for fuller domains; `None` if the node lacks a topology label.
     pub(super) crowding: Option<f64>,
 }
 
-/// The bounds of what is compared.
+/// The bounds used to normalize scores.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Scale {
     affinity_max: i64,
@@ -41,7 +41,7 @@ pub(super) struct Scale {
 }
 
 impl Scale {
-    /// Over all nodes that the pod can go to.
+    /// Computes the bounds over all feasible nodes.
     pub(super) fn of<'a>(nodes: impl Iterator<Item = &'a Raw>) -> Scale {
         let empty = Scale {
             affinity_max: 0,
@@ -60,7 +60,7 @@ impl Scale {
         })
     }
 
-    /// The whole score of a node.
+    /// A node's total score.
     pub(super) fn score(&self, node: &Raw) -> f64 {
         let affinity = share(node.affinity, self.affinity_max);
         let taints = 1.0 - share(node.taints, self.taints_max);
@@ -76,7 +76,7 @@ impl Scale {
     }
 }
 
-/// A part of a whole; nothing of nothing.
+/// `part / whole`, or 0 if `whole` is 0.
 #[expect(clippy::cast_precision_loss, reason = "weights and counts are small")]
 fn share(part: i64, whole: i64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
@@ -97,13 +97,13 @@ fn least_allocated(taken: Shares) -> f64 {
     1.0 - f64::midpoint(taken.cpu, taken.memory)
 }
 
-/// One less the standard deviation of two shares.
+/// One minus the standard deviation of the two fractions.
 fn balance(taken: Shares) -> f64 {
     1.0 - (taken.cpu - taken.memory).abs() / 2.0
 }
 
-/// The score of the images that a node has. Each is its size and the share of nodes that have it, which keeps pods from
-/// crowding on the only node that has a large one.
+/// The image locality score. Each image is given as its size and the fraction of nodes that have it, which keeps pods
+/// from crowding onto the only node with a large image.
 pub(super) fn images(found: impl Iterator<Item = (f64, f64)>, containers: usize) -> f64 {
     let bytes: f64 = found.map(|(bytes, nodes)| bytes * nodes).sum();
     #[expect(clippy::cast_precision_loss, reason = "containers are few")]

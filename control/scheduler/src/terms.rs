@@ -12,11 +12,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 /// The labels of each namespace.
 pub(super) type Namespaces = HashMap<String, StringMap>;
 
-/// Pods by the namespace they are in and the labels they have.
+/// Selects pods by namespace and labels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Query {
     namespaces: BTreeSet<String>,
-    /// Namespaces with such labels are looked at as well.
+    /// Namespaces that match this selector are included too.
     selected: Option<Selector>,
     selector: Selector,
 }
@@ -41,7 +41,7 @@ impl Query {
         }
     }
 
-    /// True when a pod of this namespace with these labels is meant.
+    /// True when a pod with this namespace and these labels matches.
     pub(super) fn matches(&self, namespace: &str, labels: &StringMap, namespaces: &Namespaces) -> bool {
         let is_selected = || {
             let selected = self.selected.as_ref();
@@ -50,7 +50,7 @@ impl Query {
         (self.namespaces.contains(namespace) || is_selected()) && self.selector.matches(Some(labels))
     }
 
-    /// The pods of the index that may be meant; `None` when any may.
+    /// The indexed pods that may match; `None` when any pod may.
     pub(super) fn candidates<'a>(&self, index: &'a LabelIndex) -> Option<Vec<&'a ObjectKey>> {
         if self.asks_namespaces() {
             return None;
@@ -60,7 +60,7 @@ impl Query {
         Some(each.collect::<Option<Vec<_>>>()?.concat())
     }
 
-    /// True when the labels of namespaces decide.
+    /// True when the result depends on namespace labels.
     pub(super) fn asks_namespaces(&self) -> bool {
         self.selected.is_some()
     }
@@ -70,7 +70,7 @@ impl Query {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Term {
     pub(super) query: Query,
-    /// The label of nodes.
+    /// The node label key.
     pub(super) topology: Arc<str>,
 }
 
@@ -81,7 +81,7 @@ impl Term {
     }
 }
 
-/// Whether a rule about spreading must hold.
+/// Whether a spread constraint is required or preferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Enforcement {
     /// `DoNotSchedule`.
@@ -90,7 +90,7 @@ pub(super) enum Enforcement {
     Should,
 }
 
-/// Whether nodes that the pod cannot go to are left out where domains are compared.
+/// Whether nodes that are ineligible for the pod are excluded when domains are compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Inclusion {
     /// They are left out.
@@ -109,13 +109,13 @@ impl Inclusion {
     }
 }
 
-/// That the matching pods are spread over the domains of a topology.
+/// A topology spread constraint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Spread {
     pub(super) term: Term,
     pub(super) force: Enforcement,
     pub(super) max_skew: i64,
-    /// With fewer domains than this, each counts as if another one were empty.
+    /// With fewer domains than this, the minimum pod count is taken to be zero.
     pub(super) min_domains: i64,
     pub(super) affinity: Inclusion,
     pub(super) taints: Inclusion,
@@ -137,7 +137,7 @@ impl Spread {
         }
     }
 
-    /// As pods are spread whose author says nothing about it.
+    /// A default constraint, for pods that specify none.
     pub(super) fn usual(query: Query, topology: &str, max_skew: i64) -> Spread {
         Spread {
             term: Term { query, topology: topology.into() },
@@ -150,8 +150,8 @@ impl Spread {
     }
 }
 
-/// The selector for pods that, besides, have the same value of some labels as this one, and another one of others. A
-/// label that this one does not have narrows nothing.
+/// Extends the selector with `matchLabelKeys` and `mismatchLabelKeys`, using this pod's label values. Keys that the pod
+/// lacks are ignored.
 fn narrowed(
     selector: Option<&LabelSelector>,
     labels: &StringMap,

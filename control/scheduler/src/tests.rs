@@ -124,7 +124,7 @@ fn candidate(pod: Pod) -> Candidate {
     }
 }
 
-/// The node of each pod, or the reason why it has none; after that, who has to leave which node for it.
+/// For each pod, its node or the reason why it has none, followed by any victims and their node.
 fn decide(cache: &mut SchedulerCache, pods: Vec<Pod>) -> Vec<String> {
     let candidates: Vec<Candidate> = pods.into_iter().map(candidate).collect();
     decide_about(cache, &candidates)
@@ -298,7 +298,7 @@ fn room_comes_back_when_a_pod_ends_or_a_binding_fails() {
     let large = |name| pod(name, &[("cpu", "1")]);
     assert_eq!(one(&mut cache, large("a")), "n1");
     assert_ne!(one(&mut cache, large("b")), "n1");
-    // The change that shows the assumed pod unbound still is older than the decision.
+    // A change that still shows the assumed pod as unbound predates the decision.
     assert!(!cache.observe_pod(&created(&large("a").metadata, &large("a"))).pods_leave);
     assert_ne!(one(&mut cache, large("b")), "n1");
     cache.unassume(&ObjectKey::new("ns", "a"));

@@ -16,7 +16,7 @@ pub(super) struct Topologies(Vec<Topology>);
 struct Topology {
     key: Arc<str>,
     domains: Domains,
-    /// The number of each domain, by the value of the label. Numbers are not used again.
+    /// The ID of each domain, by label value. IDs are not reused.
     numbers: HashMap<String, usize>,
 }
 
@@ -27,7 +27,7 @@ impl Topologies {
         known.map(|topology| topology.domains.clone()).unwrap_or_default()
     }
 
-    /// Works out the domains of a topology, if that was not done before.
+    /// Computes the domains of a topology, unless they are cached.
     pub(super) fn prepare(&mut self, key: &Arc<str>, nodes: &[NodeState]) {
         if self.0.iter().any(|topology| topology.key == *key) {
             return;
@@ -40,7 +40,7 @@ impl Topologies {
         self.0.push(topology);
     }
 
-    /// Takes over the labels of a node.
+    /// Updates the domains from a node's labels.
     pub(super) fn observe(&mut self, slot: usize, node: &NodeState) {
         self.0.iter_mut().for_each(|topology| topology.observe(slot, node));
     }
@@ -61,7 +61,7 @@ impl Topology {
     }
 }
 
-/// Numbers by domain of one topology.
+/// A count per domain of one topology.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PerDomain {
     domains: Domains,
@@ -83,14 +83,14 @@ impl PerDomain {
         self.numbers[domain] += number;
     }
 
-    /// Adds numbers of nodes, each by its slot.
+    /// Adds weighted per-node counts, indexed by slot.
     pub(super) fn add_all(&mut self, by_slot: &[u32], weight: i64) {
         for (slot, number) in by_slot.iter().enumerate().filter(|(_, number)| **number > 0) {
             self.add(slot, i64::from(*number) * weight);
         }
     }
 
-    /// The number of the domain of a node; `None` for a node outside the topology.
+    /// The count of a node's domain; `None` for a node outside the topology.
     pub(super) fn at(&self, slot: usize) -> Option<i64> {
         self.domain(slot).map(|domain| self.numbers.get(domain).copied().unwrap_or(0))
     }
@@ -100,7 +100,7 @@ impl PerDomain {
         self.domains.get(slot).copied().flatten()
     }
 
-    /// The number of one domain.
+    /// The count of one domain.
     pub(super) fn of(&self, domain: usize) -> i64 {
         self.numbers.get(domain).copied().unwrap_or(0)
     }

@@ -10,15 +10,15 @@ use crate::requirements::PodRequirements;
 use crate::terms::{Enforcement, Inclusion, Spread, Term};
 use crate::topology::PerDomain;
 
-/// Domains when there are none to compare with.
+/// The minimum pod count used when there is no eligible domain.
 const NO_DOMAIN: i64 = i32::MAX as i64;
 
-/// The rules of spreading that hold for pods which want the same.
+/// The spread constraints of one class of pods.
 #[derive(Debug, Default)]
 pub(super) struct TopologySpread {
     must: Vec<Rule>,
     should: Vec<Rule>,
-    /// Nodes outside of a topology that the author named are the worst.
+    /// Nodes that lack the topology label of an explicit constraint get the lowest score.
     needs_all: bool,
 }
 
@@ -27,12 +27,12 @@ struct Rule {
     subject: Subject,
     max_skew: i64,
     min_domains: i64,
-    /// 1 when the pod is one of those that it is spread with.
+    /// 1 if the pod matches its own selector, otherwise 0.
     own: i64,
-    /// Pods by domain, on nodes that are compared.
+    /// Matching pods per domain, on eligible nodes.
     counts: PerDomain,
     is_compared: Vec<bool>,
-    /// Empty unless the rule must hold: a score does not depend on `least`.
+    /// Empty unless the constraint is required: a score does not depend on `least`.
     domains: BTreeSet<usize>,
     least: i64,
     /// How much a pod weighs in the score: more where there are more domains.
@@ -40,7 +40,8 @@ struct Rule {
 }
 
 impl TopologySpread {
-    /// The rules for such pods, of which `suitable` says which nodes suit them.
+    /// Builds the rules for pods with these requirements. `suitable` lists the nodes that pass the load-independent
+    /// filters.
     pub(super) fn new(
         cache: &mut SchedulerCache,
         requirements: &PodRequirements,
@@ -68,7 +69,7 @@ impl TopologySpread {
         TopologySpread { must, should, needs_all }
     }
 
-    /// A pod came to a node (`number` is 1) or left it (-1).
+    /// Records that a pod was added to a node (`number` is 1) or removed from it (-1).
     pub(super) fn shift(
         &mut self,
         cache: &SchedulerCache,
@@ -86,7 +87,7 @@ impl TopologySpread {
         }
     }
 
-    /// Why a node cannot take such a pod.
+    /// Why these rules make a node infeasible.
     pub(super) fn obstacle(&self, slot: usize) -> Option<Rejection> {
         self.must.iter().find_map(|rule| match rule.counts.at(slot) {
             None => Some(Rejection::OutsideTopology),
@@ -95,17 +96,18 @@ impl TopologySpread {
         })
     }
 
-    /// True when it matters at all where other pods are.
+    /// True when the placement of other pods matters.
     pub(super) fn has_rules(&self) -> bool {
         !self.must.is_empty() || self.has_wishes()
     }
 
-    /// True when nodes differ in their score.
+    /// True when these rules affect the score.
     pub(super) fn has_wishes(&self) -> bool {
         !self.should.is_empty()
     }
 
-    /// How crowded the domains of a node are; `None` for one that is outside of a topology.
+    /// A node's spread score, higher for fuller domains; `None` if it lacks the topology label of an explicit
+    /// constraint.
     pub(super) fn crowding(&self, slot: usize) -> Option<f64> {
         let mut sum = 0.0;
         for rule in &self.should {

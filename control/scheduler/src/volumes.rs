@@ -19,14 +19,14 @@ use crate::fit_error::Rejection;
 use crate::node::NodeState;
 use crate::requirements::PodRequirements;
 
-/// The mode of a claim that one pod at a time may use.
+/// The access mode that allows one pod at a time.
 const EXCLUSIVE: &str = "ReadWriteOncePod";
-/// The mode of a claim that one node at a time may use.
+/// The access mode that allows one node at a time.
 const SINGLE_NODE: &str = "ReadWriteOnce";
 pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
 const DELAYED: &str = "WaitForFirstConsumer";
 
-/// Claims, volumes and classes, kept up to date change by change.
+/// Claims, volumes and classes, updated incrementally.
 #[derive(Debug, Default)]
 pub(super) struct Volumes {
     claims: BTreeMap<ObjectKey, Arc<PersistentVolumeClaim>>,
@@ -34,24 +34,24 @@ pub(super) struct Volumes {
     classes: BTreeMap<ObjectKey, Arc<StorageClass>>,
 }
 
-/// What one claim asks of a node.
+/// One claim's constraint on the node.
 #[derive(Debug)]
 enum Need {
-    /// To be near this volume.
+    /// It must be able to reach this volume.
     Near(Arc<PersistentVolume>),
-    /// To be this node, which was chosen before.
+    /// It must be this previously selected node.
     On(String),
-    /// To be near one of these, or to be where the class can make one.
+    /// It must be able to reach one of these volumes, or the class must be able to provision one on it.
     AnyOf { free: Vec<Arc<PersistentVolume>>, class: Arc<StorageClass> },
 }
 
-/// What the claims of a class of pods ask of a node.
+/// The constraints that the claims of a class of pods put on the node.
 #[derive(Debug, Default)]
 pub(super) struct Needs {
     all: Vec<Need>,
     /// Claims that one pod at a time may use.
     exclusive: Vec<String>,
-    /// How often other pods use them.
+    /// The number of uses of those claims by other pods.
     uses: i64,
     /// Claims that one node at a time may use, with their users. Terminating pods count: a silent node may still run them.
     single_node: Vec<(String, Users)>,
@@ -76,7 +76,7 @@ impl Users {
 }
 
 impl Volumes {
-    /// Takes over a change; true when it may help a pod that waits for a claim.
+    /// Records a change; returns true if it may help a pod that waits for a claim.
     pub(super) fn observe(&mut self, change: &Change) -> bool {
         match change {
             Change::PersistentVolumeClaim(delta) => put(&mut self.claims, delta),
@@ -87,7 +87,7 @@ impl Volumes {
         true
     }
 
-    /// What such pods need, or why no node will do.
+    /// The volume constraints of these pods, or why no node can satisfy them.
     pub(super) fn needs(
         &self,
         requirements: &PodRequirements,
@@ -142,7 +142,7 @@ fn put<T>(map: &mut BTreeMap<ObjectKey, Arc<T>>, delta: &Delta<T>) {
     }
 }
 
-/// True when the class can make a volume for a pod on the node.
+/// True when the class can provision a volume on the node.
 fn can_make(class: &StorageClass, node: &NodeState) -> bool {
     let has_maker = match class.provisioner.as_str() {
         NO_PROVISIONER => false,
@@ -153,7 +153,7 @@ fn can_make(class: &StorageClass, node: &NodeState) -> bool {
     has_maker && (allowed.is_empty() || allowed.iter().any(|term| is_within(term, node)))
 }
 
-/// True when the node has all labels of the term. An empty term means no node.
+/// True when the node has all labels of the term. An empty term matches no node.
 fn is_within(term: &TopologySelectorTerm, node: &NodeState) -> bool {
     let labels = term.match_label_expressions.as_deref().unwrap_or_default();
     !labels.is_empty()
@@ -163,7 +163,7 @@ fn is_within(term: &TopologySelectorTerm, node: &NodeState) -> bool {
 }
 
 impl Needs {
-    /// Whether the node will do.
+    /// Checks the node against the constraints.
     pub(super) fn met_by(&self, node: &NodeState) -> Result<(), Rejection> {
         let is_near = |volume: &PersistentVolume| {
             node.labels().is_some_and(|labels| matching::is_near(volume, &node.name, labels))
@@ -219,7 +219,7 @@ impl Needs {
         self.single_node.iter().any(|(_, users)| is_elsewhere(users)).then_some(Rejection::ClaimOnOtherNode)
     }
 
-    /// Another pod came to a node (`number` is 1) or left it (-1).
+    /// Records that another pod was added to a node (`number` is 1) or removed from it (-1).
     pub(super) fn shift(&mut self, own: &PodRequirements, slot: usize, other: &PodRequirements, number: i64) {
         let is_used = |name: &str| {
             own.namespace == other.namespace && other.claims.iter().any(|claim| claim.name == name)

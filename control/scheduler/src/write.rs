@@ -24,21 +24,21 @@ use crate::preemption::Victim;
 use crate::reporting::Reason;
 use crate::requirements::Candidate;
 
-/// What became of a decision.
+/// The result of writing a decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Outcome {
     pub(super) key: ObjectKey,
     pub(super) resolution: Resolution,
-    /// Pods that were to leave and do not.
+    /// Victims that could not be evicted.
     pub(super) spared: Vec<ObjectKey>,
 }
 
 /// How a decision ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Resolution {
-    /// The pod has its node.
+    /// The pod is bound.
     Bound,
-    /// The pod has none, and was told why; such changes may help it.
+    /// The pod is unschedulable; these events may help it.
     Refused(ClusterEvents),
     /// The node is chosen, and the pod's claims are to be bound first.
     Awaits,
@@ -46,7 +46,7 @@ pub(super) enum Resolution {
     Failed,
 }
 
-/// Writes decisions, all at the same time so that they share the store's batches.
+/// Writes decisions concurrently, so that they share the store's batches.
 pub(super) async fn write(context: Context, decided: Vec<Decided>) -> Vec<Outcome> {
     let writes = decided.into_iter().map(|(candidate, decision)| {
         let context = &context;
@@ -87,7 +87,7 @@ async fn bind(context: &Context, candidate: &Candidate, node: &str) -> Resolutio
     match context.objects.bind_seen(&candidate.pod, node).await {
         Ok(()) => {
             let message = format!("Successfully assigned {} to {node}", candidate.key);
-            // The node may have started the pod by now.
+            // The node may have started the pod by now, so the event is dated earlier.
             context
                 .recorder
                 .record_at(occurrence(&candidate.pod, Level::Normal, "Scheduled", message), began);
@@ -100,7 +100,7 @@ async fn bind(context: &Context, candidate: &Candidate, node: &str) -> Resolutio
     }
 }
 
-/// Chooses the node for the claims that wait for one; true when all have their volumes.
+/// Sets the selected node on claims that wait for one; returns true when all claims are bound.
 async fn have_claims(context: &Context, candidate: &Candidate, node: &str) -> Result<bool, Status> {
     let mut are_bound = true;
     for claim in &candidate.requirements.claims {
@@ -120,7 +120,7 @@ async fn have_claims(context: &Context, candidate: &Candidate, node: &str) -> Re
     Ok(are_bound)
 }
 
-/// Tells pods why they have no node; returns how long that took.
+/// Reports why the pods are unschedulable, and returns how long that took.
 pub(super) async fn report_unschedulable(context: Context, told: Vec<(Arc<Pod>, Reason)>) -> Duration {
     let (context, began) = (&context, Instant::now());
     let told = told.into_iter().map(|(pod, (fit_error, kept))| async move {
@@ -134,13 +134,13 @@ async fn refuse(context: &Context, pod: &Pod, fit_error: &FitError, node: Option
     let message = &*fit_error.message;
     tell(context, pod, Level::Warning, "FailedScheduling", message.to_owned());
     if let Err(status) = note_refusal(context, pod, message, node).await {
-        // Somebody else changed the pod: the condition is written at the next refusal.
+        // The pod changed concurrently; the condition is written after the next failed attempt.
         let key = ObjectKey::of(&pod.metadata);
         tracing::debug!(pod = %key, %status, "failed to mark a pod as unschedulable");
     }
 }
 
-/// Says in the pod's status why it has no node, and on which one room is kept for it.
+/// Writes the unschedulable condition and the nominated node to the pod's status.
 async fn note_refusal(context: &Context, pod: &Pod, message: &str, node: Option<&str>) -> Result<(), Status> {
     let known = helpers::pod_condition(pod, "PodScheduled");
     let since =
@@ -173,7 +173,7 @@ fn put_condition(pod: &mut Pod, new: PodCondition) {
     }
 }
 
-/// Makes room for a pod; returns those that could not be made to leave.
+/// Evicts the victims, and returns those that could not be evicted.
 async fn preempt(context: &Context, candidate: &Candidate, node: &str, victims: &[Victim]) -> Vec<ObjectKey> {
     let evictions = victims.iter().map(|victim| async move {
         match evict(context, &victim.pod).await {
@@ -192,7 +192,7 @@ async fn preempt(context: &Context, candidate: &Candidate, node: &str, victims: 
     join_all(evictions).await.into_iter().flatten().collect()
 }
 
-/// Says in the pod's status why it goes, and deletes it with its grace period.
+/// Records the preemption in the pod's status, and deletes it with its grace period.
 async fn evict(context: &Context, pod: &Pod) -> Result<(), Status> {
     let meta = &pod.metadata;
     let mut marked = pod.clone();
@@ -210,7 +210,7 @@ async fn evict(context: &Context, pod: &Pod) -> Result<(), Status> {
     );
     match context.objects.update_status(&marked).await {
         Ok(_) => {}
-        // Whoever writes the status at the same time has the newer word; the pod goes all the same.
+        // A concurrent status write takes precedence; the pod is deleted anyway.
         Err(status) if outcome::is_conflict(&status) => {}
         Err(status) if outcome::is_gone(&status) => return Ok(()),
         Err(status) => return Err(status),

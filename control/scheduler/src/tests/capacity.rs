@@ -10,7 +10,7 @@ use super::{cache, decide, node, pod};
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// No node is ever given more than it has, and a pod is refused only if it fits nowhere.
+    /// No node is ever overcommitted, and a pod is rejected only if it fits nowhere.
     #[test]
     fn nodes_are_never_overcommitted(
         nodes in proptest::collection::vec((1..8_i64, 1..6_usize), 1..6),

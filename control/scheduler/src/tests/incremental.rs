@@ -18,7 +18,7 @@ use crate::requirements::PodRequirements;
 /// Something that happens to one of a few pods or nodes.
 #[derive(Debug, Clone)]
 enum Step {
-    /// A pod is seen on a node, perhaps on its way out.
+    /// A pod is observed on a node, possibly terminating.
     Pod {
         pod: usize,
         node: usize,
@@ -49,7 +49,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What exists, and the picture that was told of each change.
+/// The existing objects, and a cache that has observed each change.
 #[derive(Default)]
 struct Kept {
     pods: BTreeMap<usize, Pod>,
@@ -102,7 +102,7 @@ impl Kept {
     }
 }
 
-/// The nodes that can take such a pod.
+/// The feasible nodes for a pod.
 fn takers(cache: &mut SchedulerCache, pod: &Pod) -> BTreeSet<String> {
     let class = Class::new(cache, Arc::new(PodRequirements::of(pod)), 0);
     let slots = class.slots().into_iter().filter(|slot| class.allows(*slot));

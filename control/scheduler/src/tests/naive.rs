@@ -12,7 +12,7 @@ use super::{cache, decide, labelled, node, pod, selector, string_map, with};
 const TOPOLOGIES: [&str; 2] = ["zone", "kubernetes.io/hostname"];
 const APPS: [&str; 3] = ["a", "b", "c"];
 
-/// What a generated pod asks for; indexes of [`APPS`] and [`TOPOLOGIES`].
+/// A generated pod's requirements, as indexes into [`APPS`] and [`TOPOLOGIES`].
 #[derive(Debug, Clone)]
 pub(super) struct Asked {
     app: usize,
@@ -71,7 +71,7 @@ impl Asked {
     }
 }
 
-/// All that is there.
+/// The existing nodes and pods.
 struct World {
     nodes: Vec<(Node, i64)>,
     placed: Vec<(Asked, String)>,
@@ -144,7 +144,7 @@ impl World {
     }
 }
 
-/// A node of a zone, or of none, with so many cpus.
+/// Nodes with an optional zone and a CPU count.
 fn nodes() -> impl Strategy<Value = Vec<(Node, i64)>> {
     let one = (proptest::option::weighted(0.9, 0..3_usize), 2..8_i64);
     proptest::collection::vec(one, 1..7).prop_map(|nodes| {

@@ -150,7 +150,7 @@ fn room_is_kept_for_the_pod_until_it_can_come() {
     assert!(one(&mut cache, new()).contains("n1 without"));
     expect!["0/1 nodes are available: 1 Insufficient cpu. preemption: not eligible due to a terminating pod on the nominated node."].assert_eq(&one(&mut cache, new()));
     cache.observe_pod(&deleted(&victim.metadata, &victim));
-    // Whoever matters less finds no room, and nobody to send away.
+    // A lower-priority pod finds no room and no victims.
     assert!(one(&mut cache, quarter("small", 5)).starts_with("0/1 nodes are available: 1 Insufficient cpu."));
     assert_eq!(one(&mut cache, new()), "n1");
 }

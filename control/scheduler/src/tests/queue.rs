@@ -37,7 +37,7 @@ async fn a_refused_pod_waits_for_the_cluster_to_change_and_at_least_its_backoff(
     pending.observe(&created(&pod.metadata, &pod));
     pending.take(1);
     pending.refused(&key, ClusterEvents::ANY, now);
-    // Its own condition and event come back as a change that is no news.
+    // The write of its own condition comes back as a change, which must not requeue it.
     pending.observe(&created(&pod.metadata, &pod));
     assert!(!pending.has_active(now + Duration::from_secs(60)));
     pending.wake(ClusterEvents::ANY, now + Duration::from_millis(100));
@@ -62,7 +62,7 @@ async fn the_backoff_doubles_up_to_ten_seconds() {
         pending.refused(key, ClusterEvents::ANY, now);
         pending.wake(ClusterEvents::ANY, now);
     };
-    // Nothing has to change for a pod whose binding failed.
+    // A pod whose binding failed is retried without a cluster event.
     let failed: End = |pending, key, now| pending.failed(key, now);
     for (what, end) in [("refused", refused), ("not bound", failed)] {
         let (mut pending, now) = (Pending::default(), Instant::now());

@@ -83,7 +83,7 @@ fn spreading(pod: Pod, constraints: Vec<TopologySpreadConstraint>) -> Pod {
     with(pod, |spec| spec.topology_spread_constraints = Some(constraints))
 }
 
-/// The nodes that take such a pod while others are refused it; all are tried by hand.
+/// The feasible nodes for a pod, found by trying each node.
 fn takers(nodes: &[Node], there: &[Pod], pod: &Pod) -> Vec<String> {
     let all = nodes.iter().filter_map(|node| node.metadata.name.clone());
     let taking = all.filter(|name| {
@@ -275,7 +275,7 @@ fn wishes_decide_among_nodes_that_can_take_the_pod() {
     let nodes = &nodes()[..3];
     assert_eq!(one(&mut cache(nodes, &db), wish(towards(10, term("db", HOST)))), "a2");
     assert_eq!(one(&mut cache(nodes, &db), wish(away(10, term("db", ZONE)))), "b1");
-    // Who is there has wishes, too, and its required affinity draws others.
+    // Existing pods' preferences count too, and their required affinity attracts other pods.
     let fond = with(bound(app("old", "db"), "a2"), |spec| {
         spec.affinity = Some(towards(10, term("web", HOST)));
     });

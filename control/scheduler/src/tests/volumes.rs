@@ -42,7 +42,7 @@ fn class_within(provisioner: &str, mode: &str, topologies: Value) -> Change {
     Change::StorageClass(created(&class.metadata, &class))
 }
 
-/// Two nodes, of which the second makes volumes.
+/// Two nodes, of which the second provisions volumes.
 fn world(changes: Vec<Change>) -> SchedulerCache {
     let mut second = node("n2", "8", "8Gi", "110");
     second.metadata.annotations = Some(string_map(&[(DIRECTORY, "/data")]));
@@ -118,7 +118,7 @@ fn two_claims_of_a_pod_need_two_volumes() {
 fn one_pod_at_a_time_has_a_claim_that_only_one_may_use() {
     let alone = claim("data", json!({"accessModes": ["ReadWriteOncePod"]}), json!({}));
     let mut cache = world(vec![alone, class(PROVISIONER, "WaitForFirstConsumer")]);
-    // Both in one pass, where only the second hears of the first.
+    // Both are in one pass, so the second must account for the first one's placement.
     let found = decide(&mut cache, vec![using("a", "data"), using("b", "data")]);
     assert_eq!(found[0], "n2");
     assert!(found[1].contains("ReadWriteOncePod access mode"), "{found:?}");

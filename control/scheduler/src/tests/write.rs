@@ -25,7 +25,7 @@ use crate::fit_error::ClusterEvents;
 use crate::pending::AWAITED_MAX;
 use crate::{PODS_PER_PASS, PODS_PER_WRITE, Scheduler};
 
-/// The objects of a directory. Writes wait until the driver runs.
+/// Opens a store in a directory. Writes wait until the driver runs.
 async fn open(directory: &Path) -> (Objects, Driver) {
     let (store, driver) = Store::open(Config::new(directory)).await.unwrap();
     (Objects::new(store, Policy { service_range: "127.43.0.0/16".parse().unwrap() }), driver)
@@ -103,7 +103,7 @@ async fn thousands_of_pods_are_decided_in_one_pass_and_their_bindings_share_entr
     scheduler.per_pass = *PODS_PER_PASS.end();
     scheduler.decide();
     assert_eq!(scheduler.writing.len(), 2000_usize.div_ceil(PODS_PER_WRITE));
-    // Its turn comes after those of the tasks that write, so it finds the bindings of all of them.
+    // The driver is polled after the write tasks, so it sees all of their bindings.
     tokio::spawn(driver.run(CancellationToken::new()));
     finish_writing(&mut scheduler).await;
     let bound = pods(&objects).iter().filter(|pod| helpers::node_name(pod) == Some("n1")).count();
@@ -135,7 +135,7 @@ async fn a_pod_keeps_its_place_while_its_claim_is_bound() {
     }
     let second = whole("second");
     scheduler.pending.observe(&created(&second.metadata, &second));
-    // The first finds no node any more; the second hears of it although it was refused.
+    // The first pod now fits no node; the second is requeued although it was unschedulable.
     let key = ObjectKey::of(&second.metadata);
     let taken = scheduler.pending.take(2);
     scheduler.pending.refused(
