@@ -34,24 +34,24 @@ pub use key::ObjectKey;
 pub use labels::LabelIndex;
 pub use store::Store;
 
-/// A kind that is kept decoded.
+/// A kind whose objects are cached in decoded form.
 pub trait Cached: Resource {
-    /// Where its objects are.
+    /// This kind's store in the view.
     fn store(view: &View) -> &Store<Self>;
-    /// The same, to change it.
+    /// This kind's store in the view, mutably.
     fn store_mut(view: &mut View) -> &mut Store<Self>;
-    /// Erases the kind of a change.
+    /// Converts a typed change to a [`Change`].
     fn change(delta: Delta<Self>) -> Change;
-    /// What is read of its objects: what nobody decides by is left out, since there are many of some kinds. Writes go
-    /// through [`isopod_storage::objects::Objects::amend`].
+    /// The fields that are decoded. Fields that no decision uses are skipped, since some kinds have many objects.
+    /// Writes go through [`isopod_storage::objects::Objects::amend`].
     const PART: Part = Part::WHOLE;
-    /// Takes out what reading a part leaves.
+    /// Drops unneeded data that remains after partial decoding.
     fn slim(&mut self) {}
-    /// By what else than key and owner its objects are looked for.
+    /// A secondary index key, in addition to the object's key and owner.
     fn index_key(&self) -> Option<String> {
         None
     }
-    /// Follows a change in the index of labels, if its objects are looked for by them.
+    /// Updates the label index for a change, if this kind is looked up by labels.
     fn index_labels(_index: &mut LabelIndex, _key: &ObjectKey, _old: Option<&Self>, _new: Option<&Self>) {}
 }
 
@@ -67,7 +67,7 @@ pub struct Delta<T> {
 }
 
 impl<T> Delta<T> {
-    /// The object before and after, as far as it existed.
+    /// The old and new object, where they exist.
     pub fn both(&self) -> impl Iterator<Item = &Arc<T>> {
         self.old.iter().chain(&self.new)
     }
@@ -92,7 +92,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// The keys of objects of a kind that is not cached, of which there is a state that was not seen before.
+    /// The keys of the created or updated objects of an uncached kind.
     pub fn touched<T: Resource>(&self) -> Vec<ObjectKey> {
         let kind = registry::kind_of::<T>();
         match &self.raw {
@@ -109,10 +109,10 @@ impl Batch {
     }
 }
 
-/// The same changes for those who look at objects of all kinds.
+/// Undecoded changes, for consumers that track objects of all kinds.
 #[derive(Debug)]
 pub enum Raw {
-    /// The whole state was read; what is not in it does not exist.
+    /// The whole state was read; objects absent from it do not exist.
     Whole(Snapshot),
     /// These keys changed, in this order.
     Events(Vec<RawEvent>),
@@ -129,13 +129,13 @@ pub struct RawEvent {
     pub entry: Option<Arc<Entry>>,
 }
 
-/// Declares the cached kinds: a store of the view, a variant of [`Change`], and how events reach them.
+/// Declares the cached kinds: for each, a store in the view, a variant of [`Change`], and the dispatch of events.
 macro_rules! cached {
     ($($store:ident: $kind:ident $(by $index_key:path)? $(, filed by $index_labels:path)? $(, slimmed by $slim:path $(, read as $part:path)?)?);+ $(;)?) => {
         /// Decoded objects at one revision. Cloning costs a few pointers per kind; a clone never changes.
         #[derive(Clone)]
         pub struct View {
-            /// The revision this is the state of.
+            /// The revision of this view.
             pub revision: Revision,
             $(#[doc = concat!("All `", stringify!($kind), "` objects.")] pub $store: Store<$kind>,)+
         }
@@ -160,7 +160,7 @@ macro_rules! cached {
         }
 
         impl Change {
-            /// Which object changed.
+            /// The key of the changed object.
             pub fn key(&self) -> &ObjectKey {
                 match self {
                     $(Change::$kind(delta) => &delta.key,)+
@@ -191,7 +191,7 @@ macro_rules! cached {
             })?
         })+
 
-        /// The cached kinds, erased.
+        /// The cached kinds, type-erased.
         pub(crate) fn sources() -> Vec<feed::Source> {
             vec![$(feed::Source::of::<$kind>(registry::kind_of::<$kind>()),)+]
         }
@@ -240,7 +240,7 @@ fn its_labels(index: &mut LabelIndex, key: &ObjectKey, old: Option<&Pod>, new: O
     index.set_labels(key, old, new);
 }
 
-/// Only Deployments that scale to zero are looked for.
+/// Only Deployments that scale to zero are indexed.
 fn its_template_labels(
     index: &mut LabelIndex,
     key: &ObjectKey,

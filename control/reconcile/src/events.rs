@@ -21,20 +21,20 @@ use tokio_util::sync::CancellationToken;
 
 use self::correlate::{Correlator, Decision};
 
-/// Events that wait for the writer; more than this at once are dropped.
+/// Capacity of the event queue; events are dropped when it is full.
 const WAITING_MAX: usize = 8192;
-/// Events written together.
+/// Maximum number of events written in one batch.
 const BATCH_MAX: usize = 256;
-/// The first of them waits so long for others. They share one sync of the disk, and the write that follows from what they tell of,
-/// as the status of a pod that was scheduled, does not wait for it.
+/// How long the first event of a batch waits for more. A batch shares one disk sync, and the write that follows the
+/// reported action, such as a scheduled pod's status, does not wait for that sync.
 const GATHER: Duration = Duration::from_millis(20);
 
-/// How an event is to be read.
+/// An Event's `type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Level {
-    /// All is well.
+    /// Informational.
     Normal,
-    /// A user should look.
+    /// May need a user's attention.
     Warning,
 }
 
@@ -50,19 +50,19 @@ impl Level {
 /// One thing that happened to one object.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Occurrence {
-    /// Who tells it.
+    /// The reporting component.
     pub component: &'static str,
-    /// What it happened to.
+    /// The object involved.
     pub about: ObjectReference,
     /// Normal or Warning.
     pub level: Level,
-    /// One word in camel case, for programs.
+    /// A machine-readable reason in CamelCase.
     pub reason: &'static str,
-    /// For people.
+    /// A human-readable description.
     pub message: String,
 }
 
-/// Takes occurrences. Cloning costs a pointer.
+/// Queues occurrences for the [`Writer`]. Cheap to clone.
 #[derive(Clone)]
 pub struct Recorder {
     waiting: mpsc::Sender<(Occurrence, Timestamp)>,
@@ -75,12 +75,12 @@ impl Recorder {
         (Recorder { waiting }, Writer { objects, receiver, correlator: Correlator::default() })
     }
 
-    /// Tells that something happened. Never waits.
+    /// Records an occurrence. Never blocks.
     pub fn record(&self, occurrence: Occurrence) {
         self.record_at(occurrence, Timestamp::now());
     }
 
-    /// The same for what began `at` an earlier time, and is to be listed before what others have made of it since.
+    /// Records an occurrence with an earlier timestamp, so that it sorts before the events that it caused.
     pub fn record_at(&self, occurrence: Occurrence, at: Timestamp) {
         if self.waiting.try_send((occurrence, at)).is_err() {
             tracing::debug!("dropped an event: the queue is full");
@@ -88,7 +88,7 @@ impl Recorder {
     }
 }
 
-/// A reference to an object, as events carry it.
+/// A reference to an object, for use in events.
 pub fn reference<T: Resource>(object: &T) -> ObjectReference {
     let meta = object.metadata();
     ObjectReference {
@@ -102,7 +102,7 @@ pub fn reference<T: Resource>(object: &T) -> ObjectReference {
     }
 }
 
-/// Stores what a [`Recorder`] takes.
+/// Stores the occurrences that a [`Recorder`] queues.
 pub struct Writer {
     objects: Objects,
     receiver: mpsc::Receiver<(Occurrence, Timestamp)>,
@@ -123,7 +123,7 @@ impl Writer {
                 tokio::time::sleep(GATHER).await;
                 taken.extend(std::iter::from_fn(|| self.receiver.try_recv().ok()).take(room));
             }
-            // One event that is counted up several times in one batch is written once.
+            // An event that is incremented several times in one batch is written once.
             let mut writes: BTreeMap<String, (Decision, Event)> = BTreeMap::new();
             for (occurrence, at) in taken.drain(..) {
                 let Some((decision, event)) = self.correlator.correlate(occurrence, at) else { continue };
@@ -149,7 +149,7 @@ impl Writer {
     }
 }
 
-/// An event as stored, `count` times seen.
+/// Builds the stored Event, with `count` occurrences.
 fn event(occurrence: &Occurrence, name: String, first: Timestamp, last: Timestamp, count: i32) -> Event {
     let about = &occurrence.about;
     let namespace = about.namespace.clone().unwrap_or_else(|| "default".to_owned());

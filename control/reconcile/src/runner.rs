@@ -29,37 +29,37 @@ use self::queue::{Completion, Queue};
 use crate::cache::{Batch, Change, ObjectKey, View};
 use crate::events::Recorder;
 
-/// Plans that one controller applies at the same time.
+/// Maximum number of plans that one controller applies concurrently.
 const IN_FLIGHT_MAX: usize = 64;
-/// Plans made in one go: other tasks of the thread, and newer changes, come in between.
+/// Plans made before yielding to other tasks and to newer changes.
 const PLANS_PER_TURN: usize = 128;
 
-/// A key that wants to wait for longer is looked at in between: objects may name times beyond what a clock can count.
+/// Upper limit of a requeue delay, since objects may name times that overflow the clock.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// A key rests after its plan for so many times as long as the plan took to make: a single object with ten thousand
-/// pods takes a tenth of a core at most, and one with ten hardly rests.
+/// After planning, a key is delayed by this multiple of the planning time. An object with ten thousand pods thus uses
+/// at most a tenth of a core, and one with ten is hardly delayed.
 const REST_FACTOR: u32 = 9;
 
-/// What a controller applies its plans with.
+/// The clients that a controller uses to apply its plans.
 #[derive(Clone)]
 pub struct Context {
-    /// Writes land in the leader's term only.
+    /// Writes succeed only during the leader's term.
     pub objects: Objects,
-    /// Events about what was done.
+    /// Records Events.
     pub recorder: Recorder,
-    /// Asks nodes.
+    /// Sends requests to nodes.
     pub nodes: Arc<dyn NodeApi>,
-    /// Asks them what their pods use.
+    /// Fetches pod resource usage from nodes.
     pub usage: Arc<Usage>,
 }
 
-/// What to do about a key.
+/// The result of planning for a key.
 #[derive(Debug)]
 pub struct Planned<P> {
-    /// What to apply; `None` when the wanted state is met.
+    /// The plan to apply; `None` when the desired state is reached.
     pub plan: Option<P>,
-    /// When to look again although nothing changes.
+    /// The delay after which to requeue the key even without changes.
     pub again_after: Option<Duration>,
 }
 
@@ -70,36 +70,36 @@ impl<P> Planned<P> {
     }
 }
 
-/// A controller: how changes reach its keys, a plan for a key, and how a plan is carried out.
+/// A controller: maps changes to keys, plans for a key, and applies plans.
 pub trait Controller: Send + 'static {
     /// Its name in logs, and the `source.component` of its events.
     const NAME: &'static str;
-    /// What it decided about one key.
+    /// Its decision about one key.
     type Plan: Send + 'static;
-    /// The least time between the end of the work on a key and the next plan for it: for objects that are large and
-    /// change in bursts, since each write of one sends all of it to every watcher.
+    /// The minimum time between finishing a key and planning for it again. Useful for large objects that change in
+    /// bursts, since each write sends the whole object to every watcher.
     const REST: Duration = Duration::ZERO;
 
     /// Calls `wake` for each key whose plan may differ after this change. The view is that after the change.
     fn wakes(&mut self, change: &Change, view: &View, wake: &mut dyn FnMut(ObjectKey));
 
-    /// Takes over a batch of changes. Only a controller that looks at objects of all kinds overrides this.
+    /// Processes a batch of changes. Only controllers that track uncached kinds need to override this.
     fn observe(&mut self, batch: &Batch, wake: &mut dyn FnMut(ObjectKey)) {
         for change in &batch.changes {
             self.wakes(change, &batch.view, wake);
         }
     }
 
-    /// What to do about a key, from what is seen.
+    /// Plans for a key from the current view.
     fn plan(&mut self, key: &ObjectKey, view: &View, now: Timestamp) -> Planned<Self::Plan>;
 
-    /// Carries a plan out. May stop at any action: the rest is planned again.
+    /// Applies a plan. It may stop at any action; the rest is planned again.
     fn apply(context: Context, plan: Self::Plan)
     -> impl Future<Output = Result<(), Status>> + Send + 'static;
 }
 
-/// A controller, whatever its plans are. So the loop is in the program once and not once for each controller: every write
-/// wakes them all, and only the first has to fetch its code from memory.
+/// A type-erased controller, so that the loop is compiled once rather than per controller. Every write wakes all
+/// controllers, and only the first then has to load the loop's code into the CPU cache.
 pub trait AnyController: Send {
     /// [`Controller::NAME`]
     fn name(&self) -> &'static str;
@@ -107,7 +107,7 @@ pub trait AnyController: Send {
     fn rest(&self) -> Duration;
     /// [`Controller::observe`]
     fn take_over(&mut self, batch: &Batch, wake: &mut dyn FnMut(ObjectKey));
-    /// Plans for a key; the plan is the work of applying it, not yet begun.
+    /// Plans for a key; the result is a future, not yet polled, that applies the plan.
     fn work_on(&mut self, key: &ObjectKey, view: &View, context: &Context) -> Planned<Applying>;
 }
 
@@ -132,7 +132,7 @@ impl<C: Controller> AnyController for C {
     }
 }
 
-/// Runs a controller until its batches end.
+/// Runs a controller until the batch channel closes.
 pub async fn run(
     controller: Box<dyn AnyController>,
     context: Context,
@@ -153,7 +153,7 @@ pub async fn run(
         }
         let has_more = runner.start_due();
         let due = runner.next_due();
-        // Every branch is cancel-safe: channels, the set and the timer keep what they hold.
+        // Every branch is cancel-safe: the channels, the set and the timer lose nothing when cancelled.
         tokio::select! {
             batch = batches.recv() => match batch {
                 Some(batch) => runner.observe(&batch),
@@ -166,7 +166,7 @@ pub async fn run(
     }
 }
 
-/// Timers are not finer than this; less is no rest.
+/// The timer resolution; shorter delays are skipped.
 const REST_MIN: Duration = Duration::from_millis(1);
 
 fn rest_after(planning: Duration) -> Duration {
@@ -201,13 +201,13 @@ impl Runner {
     fn observe(&mut self, batch: &Batch) {
         self.view = Arc::clone(&batch.view);
         self.queue.reach(batch.view.revision);
-        // The clock is read once for a batch, and not at all for one that wakes nothing.
+        // The clock is read once per batch, and not at all if the batch wakes nothing.
         let mut now = None;
         self.controller
             .take_over(batch, &mut |key| self.queue.add(key, *now.get_or_insert_with(Instant::now)));
     }
 
-    /// Plans what is due, as far as there is room to apply it; true when more may be due.
+    /// Plans due keys, up to the in-flight limit; returns true when more may be due.
     fn start_due(&mut self) -> bool {
         for _ in 0..PLANS_PER_TURN {
             if self.running.len() >= IN_FLIGHT_MAX {
@@ -215,7 +215,7 @@ impl Runner {
             }
             let Some(key) = self.queue.take(Instant::now()) else { return false };
             let began = Instant::now();
-            // An object that no plan can be made for must not keep all others from theirs.
+            // A panic while planning for one object must not block all the others.
             let planned =
                 catch_unwind(AssertUnwindSafe(|| self.controller.work_on(&key, &self.view, &self.context)));
             let Ok(Planned { plan, again_after }) = planned else {
@@ -246,7 +246,7 @@ impl Runner {
         true
     }
 
-    /// When the runner has something to do by itself: never while it is full.
+    /// When the next timer is due; `None` while the in-flight limit is reached.
     fn next_due(&self) -> Option<Instant> {
         if self.running.len() < IN_FLIGHT_MAX { self.queue.next_due() } else { None }
     }
@@ -269,7 +269,7 @@ impl Runner {
                 Completion::Failed
             }
         };
-        // Whatever the plan wrote has this revision at most.
+        // An upper bound on the revisions that the plan wrote.
         let floor = self.context.objects.store().snapshot().revision();
         self.queue.done(&key, ended, floor, Instant::now(), rest);
     }

@@ -7,19 +7,19 @@ use k8s_openapi::api::core::v1::{
     ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, Pod, Volume,
 };
 
-/// Who makes the volumes of the class that every cluster has.
+/// The provisioner of the built-in StorageClass.
 pub const PROVISIONER: &str = "isopod.dev/local-path";
 
-/// The provisioner of a class whose volumes somebody makes by hand.
+/// The provisioner of a class whose volumes are created manually.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
-/// Annotation of a Node: the directory in which it makes volumes.
+/// Node annotation with the directory in which it creates volumes.
 pub const DIRECTORY: &str = "isopod.dev/volumes-folder";
 
-/// Annotation of a claim: the node that its first pod goes to.
+/// Claim annotation with the node chosen for its first pod.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
-/// Annotation of a claim of which the binding was carried out.
+/// Annotation of a claim whose binding is complete.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 
 /// The name of the claim behind a pod's volume.
@@ -37,7 +37,7 @@ pub fn claims_of(pod: &Pod) -> impl Iterator<Item = String> {
     volumes.filter_map(|volume| claim_of(pod, volume))
 }
 
-/// What a claim asks for.
+/// A claim's spec.
 pub fn spec_of(claim: &PersistentVolumeClaim) -> &PersistentVolumeClaimSpec {
     static NOTHING: PersistentVolumeClaimSpec = PersistentVolumeClaimSpec {
         access_modes: None,
@@ -53,7 +53,7 @@ pub fn spec_of(claim: &PersistentVolumeClaim) -> &PersistentVolumeClaimSpec {
     claim.spec.as_ref().unwrap_or(&NOTHING)
 }
 
-/// The class of a claim; empty for one that wants none.
+/// The class of a claim; empty if it has none.
 pub fn class_of(claim: &PersistentVolumeClaim) -> &str {
     spec_of(claim).storage_class_name.as_deref().unwrap_or_default()
 }
@@ -63,35 +63,35 @@ pub fn class_of_volume(volume: &PersistentVolume) -> &str {
     volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref()).unwrap_or_default()
 }
 
-/// The volume that a claim has, or asks for by name.
+/// The volume that a claim is bound to, or requests by name.
 pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     spec_of(claim).volume_name.as_deref().filter(|name| !name.is_empty())
 }
 
-/// True when the claim has its volume for good.
+/// True when the claim's binding is complete.
 pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim).is_some() && helpers::annotation(&claim.metadata, BIND_COMPLETED).is_some()
 }
 
-/// The claim that a volume is kept for.
+/// The claim that a volume is reserved for.
 pub fn claim_ref(volume: &PersistentVolume) -> Option<&ObjectReference> {
     volume.spec.as_ref()?.claim_ref.as_ref()
 }
 
-/// Whether a volume is this claim's.
+/// Which claim a volume is reserved for, relative to a given claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Holder {
-    /// Nobody's.
+    /// No claim.
     Nobody,
-    /// The claim's, by its name only: whoever made the volume could not know the uid.
+    /// This claim, by name only: the volume's creator could not know the UID.
     ByName,
-    /// The claim's.
+    /// This claim.
     This,
-    /// Another one's.
+    /// Another claim.
     Other,
 }
 
-/// Whose the volume is.
+/// Compares the volume's `claimRef` with the claim.
 pub fn holder(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Holder {
     let Some(reference) = claim_ref(volume) else { return Holder::Nobody };
     let text = |text: &Option<String>| text.clone().unwrap_or_default();

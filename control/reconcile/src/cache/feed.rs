@@ -15,14 +15,14 @@ use tokio_util::sync::CancellationToken;
 use super::throttle::Throttle;
 use super::{Batch, Cached, Change, Delta, ObjectKey, Raw, RawEvent, View};
 
-/// Batches that may wait for a subscriber. When one lags further, the feed waits for it; when the store then forgets
-/// what the feed has not read, the feed reads the whole state again.
+/// Capacity of each subscriber's channel. When it is full, the feed waits; if the store then compacts revisions that
+/// the feed has not read, the feed reads the whole state again.
 const BATCHES_WAITING: usize = 16;
 
-/// Why the feed ended by itself.
+/// Why the feed stopped without a shutdown.
 #[derive(Debug, thiserror::Error)]
 pub enum FeedError {
-    /// The first read was not answered.
+    /// The initial read failed.
     #[error("failed to read the store")]
     Read(#[source] ReadError),
     /// The store was closed.
@@ -30,7 +30,7 @@ pub enum FeedError {
     Watch(#[source] WatchEnd),
 }
 
-/// Reads the store for everybody who wants [`Batch`]es.
+/// Watches the store and sends [`Batch`]es to all subscribers.
 pub struct Feed {
     objects: Objects,
     follower: Follower,
@@ -55,7 +55,7 @@ impl Feed {
     /// Runs until `shutdown`, or until the store is closed.
     pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), FeedError> {
         match shutdown.run_until_cancelled(self.follow()).await {
-            // The store hears of the shutdown too, and may close before this does.
+            // The store also reacts to the shutdown, and may close first.
             Some(Err(_)) if shutdown.is_cancelled() => Ok(()),
             ended => ended.unwrap_or(Ok(())),
         }
@@ -85,7 +85,7 @@ impl Feed {
     async fn follow_watch(&mut self, mut watch: Watch) -> Result<(), WatchEnd> {
         loop {
             let events = watch.next().await?;
-            // Clients who watch were woken too, and hear of it before the controllers take the processors.
+            // Watching clients were woken too; let them run before the controllers take the CPUs.
             tokio::task::yield_now().await;
             let before = Arc::clone(&self.follower.kinds);
             let (changes, located) = self.follower.apply(&events, &self.objects);
@@ -101,8 +101,8 @@ impl Feed {
         }
     }
 
-    /// Whether a kind that was not served `before` is again, with objects older than `since`. No event tells of these, and
-    /// what they own would be collected.
+    /// Whether a kind that was not served in `before` is served again and has objects older than `since`. No event
+    /// reports those objects, so their dependents would be garbage-collected.
     fn has_unseen(&self, before: &Arc<Kinds>, since: Revision) -> bool {
         let has_old = |prefix: Vec<u8>| {
             let state = self.objects.store().snapshot();
@@ -118,13 +118,13 @@ impl Feed {
         let (view, kinds) = (Arc::new(self.follower.view.clone()), Arc::clone(&self.follower.kinds));
         let batch = Arc::new(Batch { view, changes, kinds, raw });
         for subscriber in &self.subscribers {
-            // One that is gone has ended, and its end is handled where it runs.
+            // A closed receiver means that the subscriber has ended, which is handled where it runs.
             let _ = subscriber.send(batch.clone()).await;
         }
     }
 }
 
-/// One cached kind, erased.
+/// One cached kind, type-erased.
 #[derive(Clone, Copy)]
 pub(crate) struct Source {
     kind: &'static Arc<Kind>,
@@ -138,12 +138,12 @@ impl Source {
     }
 }
 
-/// The view, and how events change it.
+/// Maintains the view from store events.
 pub(super) struct Follower {
     view: View,
     sources: Vec<Source>,
     definitions: Definitions,
-    /// The kinds at the view's revision, so that no event of a kind is missed or taken for another's.
+    /// The kinds at the view's revision, so that no event is missed or attributed to the wrong kind.
     kinds: Arc<Kinds>,
 }
 
@@ -153,7 +153,7 @@ impl Follower {
         Follower { view: View::default(), sources, definitions: Definitions::default(), kinds }
     }
 
-    /// Brings the view to the snapshot; returns what differs.
+    /// Updates the view to the snapshot, and returns the differences.
     pub(super) fn resync(&mut self, snapshot: &Snapshot, known: &Definitions) -> Vec<Change> {
         self.definitions = Definitions::of(snapshot, known);
         self.kinds = Arc::new(self.definitions.kinds());
@@ -167,14 +167,14 @@ impl Follower {
         changes
     }
 
-    /// Brings the view past `events`; returns what changed.
+    /// Applies `events` to the view, and returns the changes.
     fn apply(&mut self, events: &[Arc<Event>], objects: &Objects) -> (Vec<Change>, Vec<RawEvent>) {
         let prefix = custom::prefix();
         let mut changes = Vec::with_capacity(events.len());
         let mut located = Vec::with_capacity(events.len());
         for event in events {
             if event.key.starts_with(&prefix) {
-                // Whoever serves requests may have compiled it already.
+                // The API server may have compiled it already.
                 self.definitions.set(&event.key, event.entry.as_deref(), &objects.definitions());
                 self.kinds = Arc::new(self.definitions.kinds());
             }
@@ -204,7 +204,7 @@ fn apply<T: Cached>(view: &mut View, key: &ObjectKey, event: &Event) -> Option<C
     set(view, key, new.or_else(|| decode(key, event.entry.as_deref()?)))
 }
 
-/// What an event makes of an object, if it changes only labels, finalizers and the like: the rest is not decoded again.
+/// Applies a metadata-only change to a cached object, without decoding the rest again.
 fn with_new_metadata<T: Cached>(known: &T, event: &Event) -> Option<T> {
     let (previous, entry) = (event.previous.as_ref()?, event.entry.as_ref()?);
     if !resource::same_but_for_metadata(&previous.value, &entry.value) {
@@ -245,7 +245,7 @@ fn resync<T: Cached>(
     }
 }
 
-/// An object that cannot be decoded counts as absent: nothing can be decided about it.
+/// An object that cannot be decoded is treated as absent, since nothing can be decided about it.
 fn decode<T: Cached>(key: &ObjectKey, entry: &Entry) -> Option<T> {
     let decoded = try_decode_part::<T>(entry, T::PART);
     let mut object =

@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// `namespace/name`, or `name` for a cluster-scoped object. Cloning costs a pointer; keys of one namespace are
-/// neighbours in order.
+/// `namespace/name`, or `name` for a cluster-scoped object. Cheap to clone; keys of one namespace sort together.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey(Arc<str>);
 
@@ -27,7 +26,7 @@ impl ObjectKey {
         ObjectKey::new(&part(&meta.namespace), &part(&meta.name))
     }
 
-    /// From the rest of a store key after its kind's prefix, which has the same form.
+    /// Parses the part of a store key after its kind's prefix, which has the same format.
     pub fn from_store(rest: &[u8]) -> Option<ObjectKey> {
         std::str::from_utf8(rest).ok().map(|text| ObjectKey(text.into()))
     }

@@ -10,12 +10,13 @@ use super::ObjectKey;
 /// The hash of a namespace, a label and its value.
 type Term = u64;
 
-/// Objects by their labels, or else by their selectors. It names candidates: whoever asks checks each. Cloning costs a pointer.
+/// An index of objects by their labels or by their selectors. It returns candidates, which the caller must check. Cheap
+/// to clone.
 #[derive(Debug, Clone, Default)]
 pub struct LabelIndex(OrdSet<(Term, ObjectKey)>);
 
 impl LabelIndex {
-    /// Files an object under each of its labels, for [`Self::having`].
+    /// Indexes an object under each of its labels, for [`Self::having`].
     pub fn set_labels(&mut self, key: &ObjectKey, old: Option<&StringMap>, new: Option<&StringMap>) {
         if old != new {
             self.remove(key, old);
@@ -23,7 +24,7 @@ impl LabelIndex {
         }
     }
 
-    /// Those that may have all of these labels, in key order; `None` for no labels, which narrow nothing.
+    /// The objects that may have all of these labels, in key order; `None` if no labels are given.
     pub fn having<'l>(
         &self,
         namespace: &str,
@@ -32,8 +33,8 @@ impl LabelIndex {
         Some(self.under(self.rarest(namespace, labels)?).filter(|key| key.namespace() == namespace).collect())
     }
 
-    /// Files an object under one label of its selector, for [`Self::selecting`]: the one with the fewest so far, since a label such
-    /// as `tier=web` may be in all of them. An empty selector selects nothing.
+    /// Indexes an object under one label of its selector, for [`Self::selecting`]: the one with the fewest entries so
+    /// far, since a label such as `tier=web` may be in all selectors. An empty selector selects nothing.
     pub fn set_selector(&mut self, key: &ObjectKey, old: Option<&StringMap>, new: Option<&StringMap>) {
         if old != new {
             self.remove(key, old);
@@ -43,7 +44,7 @@ impl LabelIndex {
         }
     }
 
-    /// Those that may select an object with these labels.
+    /// The objects that may select an object with these labels.
     pub fn selecting(&self, namespace: &str, labels: Option<&StringMap>) -> Vec<&ObjectKey> {
         let filed = pairs(labels).flat_map(|label| self.under(term(namespace, label)));
         filed.filter(|key| key.namespace() == namespace).collect()
@@ -60,7 +61,7 @@ impl LabelIndex {
         from.take_while(move |(filed, _)| *filed == term).map(|(_, key)| key)
     }
 
-    /// Walks their lists in step, so that it takes no longer than the shortest is long.
+    /// The label with the fewest entries. Walks the lists in lockstep, so the cost depends on the shortest.
     fn rarest<'l>(&self, namespace: &str, labels: impl Iterator<Item = (&'l str, &'l str)>) -> Option<Term> {
         let terms: Vec<_> = labels.map(|label| term(namespace, label)).collect();
         if terms.len() < 2 {

@@ -5,8 +5,8 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-/// A pod's volumes count only as far as they are claims, and its containers by their names, images, ports and resources:
-/// what else there is of them need not be read. That is a third of what the whole takes in memory.
+/// Decodes only a pod's claim volumes and its containers' names, images, ports and resources, and skips their other
+/// fields. That is a third of a whole pod's memory.
 pub(super) const POD: Part = {
     const ALL: Part = Part::WHOLE;
     const CONTAINERS: Part = Part::only(&[
@@ -25,7 +25,7 @@ pub(super) const POD: Part = {
     Part::with_others(&[("spec", SPEC)])
 };
 
-/// Takes out what is left of volumes that are no claims, and what a decoder makes room for.
+/// Drops the remains of volumes that are not claims, and the decoder's spare capacity.
 pub(super) fn pod(pod: &mut Pod) {
     fit(&mut pod.metadata.owner_references);
     if let Some(status) = &mut pod.status {
@@ -46,8 +46,8 @@ pub(super) fn pod(pod: &mut Pod) {
     spec.containers.iter_mut().for_each(|container| fit(&mut container.ports));
 }
 
-/// This and the following kinds lose nothing but spare capacity: a decoder makes room for four of everything, and a container
-/// takes over a kilobyte.
+/// This and the following kinds lose only spare capacity: the decoder allocates at least four elements per list, and a
+/// container takes over a kilobyte.
 pub(super) fn deployment(deployment: &mut Deployment) {
     deployment.spec.iter_mut().for_each(|spec| template(&mut spec.template));
     deployment.status.iter_mut().for_each(|status| fit(&mut status.conditions));

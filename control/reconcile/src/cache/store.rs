@@ -18,17 +18,17 @@ use super::labels::{LabelIndex, pairs};
 #[derive(Clone)]
 pub struct Store<T> {
     objects: OrdMap<ObjectKey, Arc<T>>,
-    /// (uid of the controller, key); an object without controller stands under `""`, with its namespace.
+    /// (controller UID, key). An object without controller is indexed under a placeholder for its namespace.
     by_owner: OrdSet<(Arc<str>, ObjectKey)>,
-    /// (what [`super::Cached::index_key`] says, key).
+    /// ([`super::Cached::index_key`], key).
     by_place: OrdSet<(Arc<str>, ObjectKey)>,
     index_key: fn(&T) -> Option<String>,
-    /// As [`Cached::index_labels`] keeps it.
+    /// Maintained by [`Cached::index_labels`].
     by_label: LabelIndex,
 }
 
 impl<T: Resource> Store<T> {
-    /// An empty shelf whose objects are also found by their `index_key`.
+    /// An empty store whose objects are also indexed by `index_key`.
     pub fn new(index_key: fn(&T) -> Option<String>) -> Store<T> {
         Store {
             objects: OrdMap::new(),
@@ -67,7 +67,7 @@ impl<T: Resource> Store<T> {
     /// The objects of one namespace.
     pub fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Arc<T>> {
         let mut found = Vec::new();
-        // Every controller asks this for every pod that changes, and of many kinds there is nothing.
+        // Every controller calls this for every pod change, and many kinds have no objects.
         if !self.objects.is_empty() {
             // '0' is the character after '/': the bounds enclose exactly the keys that begin with `namespace/`.
             let (start, end) = (format!("{namespace}/"), format!("{namespace}0"));
@@ -87,7 +87,7 @@ impl<T: Resource> Store<T> {
         self.indexed(&self.by_owner, &orphans_of(namespace))
     }
 
-    /// The objects in this place.
+    /// The objects with this index key.
     pub fn by_index(&self, index_key: &str) -> impl Iterator<Item = &Arc<T>> {
         self.indexed(&self.by_place, index_key)
     }
@@ -106,7 +106,7 @@ impl<T: Resource> Store<T> {
         found.into_iter()
     }
 
-    /// Puts an object in, or takes it out; returns what was there.
+    /// Inserts or removes an object, and returns the previous one.
     pub fn set(&mut self, key: &ObjectKey, object: Option<Arc<T>>) -> Option<Arc<T>>
     where
         T: Cached,
@@ -193,7 +193,7 @@ fn owner<T: Resource>(object: &T) -> String {
         .map_or_else(|| orphans_of(helpers::namespace(meta)), |owner| owner.uid.clone())
 }
 
-/// No uid contains a slash.
+/// The placeholder owner of a namespace's orphans. It cannot collide with a UID, which has no slash.
 fn orphans_of(namespace: &str) -> String {
     format!("/{namespace}")
 }

@@ -102,7 +102,7 @@ fn describe(change: &Change) -> String {
     format!("{} {what}", delta.key)
 }
 
-/// A running store, and the objects in it.
+/// A running store and its objects.
 struct Running {
     store: isopod_raft_store::Store,
     objects: Objects,

@@ -6,25 +6,25 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// So many batches go out at once after a quiet time ...
+/// Number of batches sent without delay after a quiet period ...
 const BURST: u32 = 16;
-/// ... and one more each time this has passed.
+/// ... after which one more is allowed per this interval.
 const EVERY: Duration = Duration::from_millis(2);
 
-/// When the next batch may go out.
+/// Decides when the next batch may be sent.
 #[derive(Debug)]
 pub(super) struct Throttle {
-    /// The time up to which the pace is used up.
+    /// The time up to which the rate budget is spent.
     spent: Instant,
 }
 
 impl Throttle {
-    /// Nothing has gone out lately.
+    /// A throttle with its full burst available.
     pub(super) fn new(now: Instant) -> Throttle {
         Throttle { spent: now }
     }
 
-    /// A batch goes out; returns when the next one may. Changes that come until then go together.
+    /// Records a sent batch, and returns when the next may be sent. Changes until then are coalesced.
     pub(super) fn spend(&mut self, now: Instant) -> Instant {
         self.spent = self.spent.max(now) + EVERY;
         self.spent.checked_sub(EVERY * BURST).unwrap_or(now)

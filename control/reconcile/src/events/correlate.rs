@@ -12,20 +12,20 @@ use k8s_openapi::api::core::v1::Event;
 
 use super::{Level, Occurrence, event};
 
-/// Events an object may get at once ...
+/// Burst size of an object's event budget ...
 const BURST: f64 = 25.0;
-/// ... and how long it takes until it may get one more.
+/// ... and the time to refill it by one event.
 const REFILL: Duration = Duration::from_secs(300);
-/// Different texts of one reason about one object before they are combined ...
+/// Number of distinct messages with the same object and reason before they are combined ...
 const TEXTS_MAX: usize = 10;
 /// ... unless they are further apart than this.
 const TEXTS_WINDOW: Duration = Duration::from_secs(600);
-/// Entries remembered of each sort; the oldest are forgotten.
+/// Capacity of each cache; the oldest entries are evicted.
 const REMEMBERED_MAX: usize = 4096;
-/// What Kubernetes puts before the latest text of a combined event.
+/// Kubernetes' prefix for the latest message of a combined event.
 const COMBINED: &str = "(combined from similar events): ";
 
-/// What to do with the event.
+/// How to write the event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Decision {
     /// It is new.
@@ -34,7 +34,7 @@ pub(super) enum Decision {
     CountUp,
 }
 
-/// Remembers what was told lately.
+/// Tracks recently recorded events.
 #[derive(Debug, Default)]
 pub(super) struct Correlator {
     budgets: Memory<(&'static str, String), Budget>,
@@ -141,7 +141,7 @@ impl Messages {
     }
 }
 
-/// A map that forgets the entries that were not used for longest.
+/// A map that evicts the least recently used entries.
 #[derive(Debug)]
 struct Memory<K, V> {
     entries: HashMap<K, (u64, V)>,

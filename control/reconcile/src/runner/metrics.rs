@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 type Name = [(&'static str, &'static str); 1];
 type Durations = Family<Name, Histogram, fn() -> Histogram>;
 
-/// The numbers of all queues of a member. Clones share them.
+/// The metrics of all work queues of a member. Clones share them.
 #[derive(Clone)]
 pub struct WorkQueues {
     adds: Family<Name, Counter>,
@@ -19,7 +19,7 @@ pub struct WorkQueues {
     worked: Durations,
 }
 
-/// The numbers of one queue; [`WorkQueues::register`] says what each means.
+/// The metrics of one queue, described in [`WorkQueues::register`].
 #[derive(Debug)]
 pub struct QueueMetrics {
     pub(super) adds: Counter,
@@ -45,7 +45,7 @@ impl Default for WorkQueues {
 }
 
 impl WorkQueues {
-    /// Has `registry` show the numbers.
+    /// Registers the metrics in `registry`.
     pub fn register(&self, registry: &mut Registry) {
         let WorkQueues { adds, depth, retries, waited, worked } = self.clone();
         let registry = registry.sub_registry_with_prefix("workqueue");
@@ -60,7 +60,7 @@ impl WorkQueues {
         registry.register("work_duration_seconds", "Time to reconcile a key, in seconds", worked);
     }
 
-    /// The numbers of the controller with this name.
+    /// The metrics of the named controller.
     pub fn of(&self, name: &'static str) -> QueueMetrics {
         let name = [("name", name)];
         QueueMetrics {
@@ -74,14 +74,14 @@ impl WorkQueues {
 }
 
 impl Default for QueueMetrics {
-    /// Numbers that nobody reads.
+    /// Metrics that are not registered anywhere.
     fn default() -> QueueMetrics {
         WorkQueues::default().of("")
     }
 }
 
 impl Drop for QueueMetrics {
-    /// Nothing waits at a member that leads no more.
+    /// A member that has lost the leadership has no queued keys.
     fn drop(&mut self) {
         self.depth.set(0);
     }

@@ -10,17 +10,17 @@ use tokio::time::Instant;
 use super::metrics::QueueMetrics;
 use crate::cache::ObjectKey;
 
-/// Wait after the first failure; each further one doubles it ...
+/// Delay after the first failure; each further one doubles it ...
 const BACKOFF_FIRST: Duration = Duration::from_millis(5);
-/// ... up to this: a controller that fails for long tries again twice a minute.
+/// ... up to this, so a persistently failing key is retried twice a minute.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// How the work on a key ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Completion {
-    /// Nothing is left to do, as far as was seen.
+    /// No retry is needed.
     Succeeded,
-    /// It has to be tried again after a backoff.
+    /// The key must be retried after a backoff.
     Failed,
 }
 
@@ -31,12 +31,12 @@ pub(super) struct Queue {
     ready: VecDeque<ObjectKey>,
     /// Keys that wait for the cache to reach a revision.
     held: BTreeSet<(Revision, ObjectKey)>,
-    /// Keys with nothing to do, of which only that revision is kept: they are forgotten when the cache has reached it.
+    /// Idle keys for which only that revision is stored; they are removed once the cache reaches it.
     lingering: BTreeSet<(Revision, ObjectKey)>,
     timers: BTreeSet<(Instant, ObjectKey)>,
-    /// Keys that were worked on lately, and until when they rest.
+    /// Recently processed keys, and when their cooldown ends.
     resting: BTreeSet<(Instant, ObjectKey)>,
-    /// What the cache has reached.
+    /// The cache's current revision.
     reached: Revision,
     metrics: QueueMetrics,
 }
@@ -44,13 +44,13 @@ pub(super) struct Queue {
 #[derive(Debug, Default)]
 struct Item {
     place: Place,
-    /// The key has to be looked at again after the work on it and the rest.
+    /// The key must be processed again after the current work and the cooldown.
     again: bool,
     failures: u32,
-    /// The revision that the cache must have reached before the key is looked at: that of its last writes.
+    /// The revision of the key's last writes, which the cache must reach before the key is processed again.
     floor: Revision,
     timer: Option<Instant>,
-    /// When it began to wait, or to be worked on.
+    /// When it was queued, or when its processing began.
     since: Option<Instant>,
 }
 
@@ -65,12 +65,12 @@ enum Place {
 }
 
 impl Queue {
-    /// An empty queue that counts in `metrics`.
+    /// An empty queue that reports to `metrics`.
     pub(super) fn new(metrics: QueueMetrics) -> Queue {
         Queue { metrics, ..Queue::default() }
     }
 
-    /// The key has to be looked at.
+    /// Queues the key.
     pub(super) fn add(&mut self, key: ObjectKey, now: Instant) {
         let item = self.items.entry(key.clone()).or_default();
         match item.place {
@@ -97,7 +97,7 @@ impl Queue {
         self.metrics.depth.set(i64::try_from(self.ready.len() + self.held.len()).unwrap_or(i64::MAX));
     }
 
-    /// The key has to be looked at when `due` comes, if not before. A sooner time replaces a later one.
+    /// Queues the key at `due` at the latest. An earlier time replaces a later one.
     pub(super) fn add_at(&mut self, key: ObjectKey, due: Instant) {
         let item = self.items.entry(key.clone()).or_default();
         if item.timer.is_some_and(|timer| timer <= due) {
@@ -109,7 +109,7 @@ impl Queue {
         self.timers.insert((due, key));
     }
 
-    /// The cache has reached `revision`.
+    /// Records that the cache has reached `revision`.
     pub(super) fn reach(&mut self, revision: Revision) {
         self.reached = revision;
         while self.lingering.first().is_some_and(|(floor, _)| *floor <= revision)
@@ -127,7 +127,7 @@ impl Queue {
         }
     }
 
-    /// The next key to work on, if one is due at `now`. It is worked on until [`Queue::done`].
+    /// The next key that is due at `now`. It is in progress until [`Queue::done`].
     pub(super) fn take(&mut self, now: Instant) -> Option<ObjectKey> {
         while let Some((due, key)) = self.timers.first().filter(|(due, _)| *due <= now).cloned() {
             self.timers.remove(&(due, key.clone()));
@@ -147,8 +147,8 @@ impl Queue {
         Some(key)
     }
 
-    /// The work on a key has ended. What it wrote is seen once the cache has reached `floor`. It is not worked on again
-    /// before it has had its `rest`.
+    /// Finishes the work on a key. It is not processed again until the cache has reached `floor`, which covers its
+    /// writes, and the cooldown `rest` has passed.
     pub(super) fn done(
         &mut self,
         key: &ObjectKey,
@@ -164,7 +164,7 @@ impl Queue {
         match ended {
             Completion::Succeeded => item.failures = 0,
             Completion::Failed => {
-                // The backoff decides alone when the key comes again.
+                // Only the backoff determines when the key is retried.
                 item.again = false;
                 item.failures += 1;
                 let wait = exponential(BACKOFF_FIRST, BACKOFF_MAX, item.failures);
@@ -179,7 +179,7 @@ impl Queue {
         }
     }
 
-    /// The key has rested.
+    /// Ends the key's cooldown.
     fn wake(&mut self, key: &ObjectKey, now: Instant) {
         let Some(item) = self.items.get_mut(key) else { return };
         item.place = Place::Nowhere;
@@ -189,7 +189,7 @@ impl Queue {
         self.forget_if_idle(key);
     }
 
-    /// When the next key is due by time alone.
+    /// When the next timer expires.
     pub(super) fn next_due(&self) -> Option<Instant> {
         let first = |times: &BTreeSet<(Instant, ObjectKey)>| times.first().map(|(due, _)| *due);
         [first(&self.timers), first(&self.resting)].into_iter().flatten().min()
@@ -208,7 +208,7 @@ impl Queue {
 }
 
 impl Item {
-    /// Seconds since it began to wait or to be worked on; what follows begins `now`.
+    /// Returns the seconds since the key was queued or taken, and restarts that timer at `now`.
     fn lap(&mut self, now: Instant) -> f64 {
         self.since.replace(now).map_or(0.0, |since| now.saturating_duration_since(since).as_secs_f64())
     }

@@ -10,13 +10,13 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use super::{class_of, class_of_volume, spec_of};
 
-/// What keeps a claim from a volume that it asks for by name, in the words of its event.
+/// Why a claim cannot bind to the volume that it requests by name, worded for its Event.
 pub fn mismatch(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<&'static str> {
     unfit(claim, volume)
         .or((class_of(claim) != class_of_volume(volume)).then_some("storageClassName does not match"))
 }
 
-/// The same whatever their classes are, which do not matter where the volume names the claim.
+/// Like [`mismatch`], but ignores the classes, which do not matter when the volume names the claim.
 pub fn unfit(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<&'static str> {
     let (wanted, offered) = (spec_of(claim), volume.spec.as_ref()?);
     let filesystem = || Some("Filesystem".to_owned());
@@ -32,7 +32,7 @@ pub fn unfit(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option
     }
 }
 
-/// True when the volume is free and all that the claim asks for.
+/// True when the volume is free and satisfies the claim.
 pub fn suits(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
     let selector = spec_of(claim).selector.as_ref();
     let selected =
@@ -43,7 +43,7 @@ pub fn suits(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
         && mismatch(claim, volume).is_none()
 }
 
-/// The smallest volume that suits; of equally large ones the first by name.
+/// The smallest matching volume; ties are broken by name.
 pub fn best<'a>(
     claim: &PersistentVolumeClaim,
     volumes: impl Iterator<Item = &'a Arc<PersistentVolume>>,
@@ -58,7 +58,7 @@ pub fn is_near(volume: &PersistentVolume, node: &str, labels: &StringMap) -> boo
     affinity.is_none_or(|selector| is_any(selector, node, labels))
 }
 
-/// How much a claim asks for.
+/// The storage that a claim requests.
 pub(super) fn request(claim: &PersistentVolumeClaim) -> Option<Amount> {
     let requests = spec_of(claim).resources.as_ref()?.requests.as_ref()?;
     Amount::parse(&requests.get("storage")?.0).ok()
