@@ -18,13 +18,13 @@ pub struct BlobHold {
 }
 
 impl Registry {
-    /// Keeps the blobs of a snapshot that is taken after this call.
+    /// Retains the blobs of a snapshot that is taken after this call.
     pub fn hold_blobs(&self) -> BlobHold {
         BlobHold { _count: Arc::clone(&self.blobs.holds) }
     }
 
-    /// A blob and its length, fetched from another member if it is missing or damaged. `None` if no reachable member has a
-    /// sound copy.
+    /// A blob and its length, fetched from another member if it is missing or damaged. `None` if no reachable member
+    /// has an intact copy.
     pub async fn open_blob(&self, digest: &Digest) -> io::Result<Option<(File, u64)>> {
         if !self.ensure_sound(&RepositoryName::of_members(), digest).await {
             return Ok(None);

@@ -27,9 +27,9 @@ use crate::reference::Digest;
 use crate::space::Reserve;
 use crate::{Body, Limits};
 
-/// An upload to which nothing was added for so long was given up by its client, which need not say so.
+/// An upload that is idle for this long is considered abandoned, since clients need not cancel.
 const ABANDONED: Duration = Duration::from_secs(600);
-/// The free disk space is checked before each so many bytes of an upload.
+/// Free disk space is checked at this interval, in bytes of an upload.
 const SPACE_CHECK_BYTES: u64 = 256 << 10;
 /// Callers with rights to only some repositories share this fraction of the open uploads per first path component.
 const SCOPE_SHARE: usize = 4;
@@ -43,7 +43,7 @@ static REMOVAL: Mutex<()> = Mutex::new(());
 pub struct OpenError {
     /// The directory.
     pub path: PathBuf,
-    /// What the system said.
+    /// The underlying I/O error.
     #[source]
     pub source: io::Error,
 }
@@ -53,17 +53,17 @@ pub(super) struct Blobs {
     directory: PathBuf,
     limits: Limits,
     pub(super) reserve: Reserve,
-    /// Each further reference is a backup in progress.
+    /// Each additional reference is a backup in progress.
     pub(super) holds: Arc<()>,
     uploads: Mutex<HashMap<String, Upload>>,
 }
 
-/// How far an upload is. The hash runs along, so a blob is read once.
+/// An upload's progress. The hash is computed incrementally, so a blob is read only once.
 #[derive(Clone)]
 struct Upload {
     hasher: Sha256,
     length: u64,
-    /// Whose share of the open uploads it counts against.
+    /// The scope whose share of the open uploads it counts against.
     scope: Option<String>,
 }
 
@@ -77,7 +77,7 @@ impl Blobs {
         for path in [uploads, directory.join("blobs/sha256")] {
             create_directory(&path).map_err(|source| failed(&path, source))?;
         }
-        // What the API gives only to those who may have it is not for every user of the machine.
+        // Other users of the host must not be able to bypass the API's access control.
         std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o700))
             .map_err(|source| failed(directory, source))?;
         Ok(Blobs {
@@ -89,7 +89,7 @@ impl Blobs {
         })
     }
 
-    /// Where the blobs are.
+    /// The directory of the blobs.
     pub(super) fn directory(&self) -> PathBuf {
         self.directory.join("blobs/sha256")
     }
@@ -117,12 +117,12 @@ impl Blobs {
         Ok(file.metadata()?.len())
     }
 
-    /// Length in bytes of a blob that is here.
+    /// Length in bytes of a locally stored blob.
     pub(super) async fn length(&self, digest: &Digest) -> Option<u64> {
         fs::metadata(self.path(digest)).await.ok().map(|metadata| metadata.len())
     }
 
-    /// Reads a blob through, and removes it if the disk has changed it.
+    /// Reads a whole blob, and removes it if it does not match its digest.
     pub(super) async fn remove_if_damaged(&self, digest: &Digest) -> io::Result<()> {
         let Ok(mut file) = fs::File::open(self.path(digest)).await else { return Ok(()) };
         let (mut hasher, mut buffer) = (Sha256::new(), vec![0; 256 << 10]);
@@ -175,7 +175,7 @@ impl Blobs {
         Ok(id)
     }
 
-    /// By their files, which those have too whose writer was dropped with them in hand.
+    /// Removes abandoned uploads. Scans their files, which also covers uploads whose writer was dropped mid-append.
     pub(super) async fn forget_abandoned(&self) -> io::Result<()> {
         let mut drafts = fs::read_dir(self.directory.join("uploads")).await?;
         while let Some(draft) = drafts.next_entry().await? {
@@ -192,10 +192,10 @@ impl Blobs {
         self.uploads().get(id).map(|upload| upload.length).ok_or_else(Error::upload_unknown)
     }
 
-    /// Appends a body; returns the new length. `from`, when told, must be where the upload stands.
+    /// Appends a body, and returns the new length. `from`, if given, must equal the current length.
     ///
-    /// The upload is taken out of the table meanwhile, so that two writers of one id cannot mix; it goes back
-    /// only with what was received, and a body that broke off can be resumed from there.
+    /// The upload is removed from the table meanwhile, so that two writers of one ID cannot interleave. It is put back
+    /// with the bytes received, so an interrupted body can be resumed from there.
     pub(super) async fn append<B>(&self, id: &str, from: Option<u64>, body: B) -> Result<u64, Error>
     where
         B: http_body::Body<Data = Bytes> + Unpin,
@@ -271,14 +271,14 @@ impl Blobs {
         fs::File::open(directory).await?.sync_all().await
     }
 
-    /// Ends an upload without a blob.
+    /// Cancels an upload.
     pub(super) async fn cancel(&self, id: &str) -> Result<(), Error> {
         self.uploads().remove(id).ok_or_else(Error::upload_unknown)?;
         self.discard(&self.upload_path(id)).await;
         Ok(())
     }
 
-    /// As [`cancel`](Self::cancel), also for an upload whose writer was dropped with it in hand.
+    /// Like [`cancel`](Self::cancel), but also works for an upload whose writer was dropped mid-append.
     pub(super) async fn forget(&self, id: &str) {
         self.uploads().remove(id);
         self.discard(&self.upload_path(id)).await;
@@ -293,12 +293,12 @@ impl Blobs {
     }
 }
 
-/// Where a blob is below the registry's directory.
+/// The path of a blob in the registry's directory.
 pub(crate) fn path_in(directory: &Path, digest: &Digest) -> PathBuf {
     directory.join("blobs/sha256").join(&digest.hex()[..2]).join(digest.hex())
 }
 
-/// Notes that somebody may be about to name this blob. False if it is not here.
+/// Marks a blob as recently used, since a manifest may be about to reference it. False if it is not stored locally.
 pub(crate) fn touch(path: &Path) -> bool {
     let _ordered = REMOVAL.lock().unwrap_or_else(PoisonError::into_inner);
     let Ok(blob) = File::options().write(true).open(path) else { return false };
@@ -308,7 +308,7 @@ pub(crate) fn touch(path: &Path) -> bool {
     true
 }
 
-/// A range of a blob that is here.
+/// Streams a range of a locally stored blob.
 pub(crate) async fn file_body(blobs: &Blobs, digest: &Digest, range: Range<u64>) -> Result<Body, Error> {
     let file = fs::File::open(blobs.path(digest)).await;
     let mut file = file.map_err(|e| Error::internal("open a blob", &e))?;

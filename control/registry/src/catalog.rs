@@ -11,7 +11,7 @@ use crate::keys::{self, MANIFESTS, PLATFORMS, PUSHES, Push, Release, UPLOADS, WA
 use crate::manifest::Parts;
 use crate::reference::{Digest, Reference, RepositoryName};
 
-/// How often a conditional write is tried while others change what it depends on.
+/// Maximum attempts of a conditional write that conflicts with concurrent changes.
 pub(crate) const TRIES: usize = 8;
 
 /// A stored manifest.
@@ -50,7 +50,7 @@ impl Catalog {
         read.map_err(|error| Error::unavailable(format!("cannot read the registry's catalog: {error}")))
     }
 
-    /// Whether the conditions held.
+    /// Commits a transaction, and returns whether its conditions held.
     pub(crate) async fn commit(&self, txn: Txn) -> Result<bool, Error> {
         let outcome =
             self.store.propose(txn).await.map_err(|e| Error::internal("write the registry's catalog", &e))?;
@@ -94,7 +94,7 @@ pub(crate) fn deletion(snapshot: &Snapshot, name: &RepositoryName, manifests: &[
     Txn { compares: vec![unchanged(keys::range(MANIFESTS, name)), unchanged(keys::tags(name))], ops }
 }
 
-/// Tells all members to remove those blobs of the manifests that no other manifest names.
+/// Writes that make all members remove the manifests' blobs, unless another manifest references them.
 pub(crate) fn releases(manifests: &[&Manifest]) -> Vec<Op> {
     let blobs: HashSet<Digest> =
         manifests.iter().flat_map(|manifest| manifest.parts().blobs).map(|blob| blob.digest).collect();
@@ -116,7 +116,7 @@ pub(crate) fn manifests(snapshot: &Snapshot, name: &RepositoryName) -> Vec<Manif
     manifests_in(snapshot, &keys::range(MANIFESTS, name)).into_iter().map(|(_, manifest)| manifest).collect()
 }
 
-/// Those that have the digest anywhere in their text, which is cheaper to tell than what they refer to.
+/// The manifests that contain the digest anywhere in their text, which is cheaper to check than their references.
 pub(crate) fn mentioning(snapshot: &Snapshot, range: &KeyRange, digest: &Digest) -> Vec<Manifest> {
     let finder = memchr::memmem::Finder::new(digest.hex());
     let found = snapshot.range(range).filter(|(_, entry)| finder.find(&entry.value).is_some());
@@ -129,7 +129,7 @@ pub(crate) fn names_blob(snapshot: &Snapshot, range: &KeyRange, digest: &Digest)
     candidates.iter().any(|manifest| manifest.parts().blobs.iter().any(|blob| blob.digest == *digest))
 }
 
-/// Whether the blob was uploaded to this repository, or a manifest of it names the blob.
+/// Whether the blob was uploaded to this repository, or one of its manifests references the blob.
 pub(crate) fn has_blob(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> bool {
     snapshot.get(&keys::of(UPLOADS, name, digest)).is_some()
         || names_blob(snapshot, &keys::range(MANIFESTS, name), digest)
@@ -170,7 +170,7 @@ pub(crate) fn tags_by_digest(snapshot: &Snapshot, name: &RepositoryName) -> BTre
     by_digest
 }
 
-/// The digest that a tag or digest names, as far as the snapshot knows.
+/// Resolves a tag or digest to a digest in the snapshot.
 pub(crate) fn resolve(
     snapshot: &Snapshot,
     name: &RepositoryName,
@@ -190,13 +190,13 @@ pub(crate) fn stored(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest
     Some(Manifest::decode(digest.clone(), snapshot.get(&keys::of(MANIFESTS, name, digest))?))
 }
 
-/// The last push of a manifest; `None` if a member of an earlier release took it.
+/// The last push of a manifest; `None` if a member of an earlier release handled it.
 pub(crate) fn last_push(snapshot: &Snapshot, name: &RepositoryName, manifest: &Manifest) -> Option<Push> {
     let entry = snapshot.get(&keys::of(PUSHES, name, &manifest.digest))?;
     keys::decode(entry).filter(|_| entry.modified >= manifest.revision)
 }
 
-/// What the container image with this digest is for, `linux/amd64`.
+/// The platform of the container image with this digest, such as `linux/amd64`.
 pub(crate) fn platform(snapshot: &Snapshot, name: &RepositoryName, digest: &Digest) -> Option<String> {
     let entry = snapshot.get(&keys::of(PLATFORMS, name, digest))?;
     Some(String::from_utf8_lossy(&entry.value).into_owned())

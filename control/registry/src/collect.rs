@@ -18,7 +18,7 @@ use crate::rights::{self, Caller, DELETE};
 use crate::unused::{self, Mode};
 use crate::usage::Usage;
 
-/// Manifests that one transaction deletes.
+/// Maximum number of manifests deleted in one transaction.
 const BATCH: usize = 32;
 /// Seconds for which a prune keeps what was pushed by digest.
 const RECENT: i64 = 600;
@@ -27,7 +27,7 @@ const RECORD_LIFE: i64 = 3600;
 /// Bounds of the time between two collections, which is a quarter of the retention time.
 const PERIOD: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
 
-/// What a prune is asked to do.
+/// The options of a prune.
 pub(crate) struct Prune {
     /// Only this repository.
     pub(crate) repository: Option<RepositoryName>,
@@ -46,7 +46,7 @@ impl Registry {
         }
     }
 
-    /// Notes since when each manifest is unused, and deletes those that have been for the retention time.
+    /// Records when each manifest became unused, and deletes those that have been unused for the retention time.
     pub(crate) async fn collect(&self, now: i64) -> Result<(), Error> {
         let mut snapshot = self.catalog.newest().await?;
         for txn in stale_records(&snapshot, now) {
@@ -124,7 +124,7 @@ impl Registry {
         self.delete_all(snapshot, name, &manifests, false).await.map(drop)
     }
 
-    /// Deletes manifests in order until somebody else changes the repository. Returns how many it deleted.
+    /// Deletes manifests in order, stopping if the repository changes concurrently. Returns the number deleted.
     async fn delete_all(
         &self,
         snapshot: &Snapshot,

@@ -126,7 +126,7 @@ impl Error {
         Error::new(StatusCode::FORBIDDEN, "DENIED", reason)
     }
 
-    /// Something on our side; logged here, where the cause is still at hand.
+    /// An internal error. It is logged here, while the cause is still available.
     pub(crate) fn internal(doing: &str, cause: &(dyn std::error::Error + 'static)) -> Error {
         tracing::error!(error = cause, "registry: cannot {doing}");
         Error::new(StatusCode::INTERNAL_SERVER_ERROR, "UNKNOWN", format!("cannot {doing}: {cause}"))
@@ -146,7 +146,7 @@ impl Error {
     }
 }
 
-/// A body that is all there.
+/// An in-memory body.
 pub(super) fn whole(bytes: impl Into<bytes::Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }

@@ -40,11 +40,11 @@ pub(crate) struct Push {
     pub(crate) tagged: bool,
     /// An earlier release stored it first, so only a prune removes it.
     pub(crate) legacy: bool,
-    /// When the collector first found that nothing names it.
+    /// When the collector first found it unreferenced.
     pub(crate) unused_since: Option<i64>,
 }
 
-/// A blob that was uploaded or mounted to a repository, and that no manifest there names yet.
+/// A blob that was uploaded or mounted to a repository, and that no manifest there references yet.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Upload {
     pub(crate) at: i64,

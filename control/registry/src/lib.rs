@@ -49,16 +49,16 @@ pub use runtimes::is_component;
 pub use runtimes::unmet_imports;
 use tokio_util::sync::CancellationToken;
 
-/// Answers of the registry: small JSON, or a blob streamed from disk.
+/// A response body: small JSON, or a blob streamed from disk.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 
 /// Any error of a body.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Largest manifest, in bytes (the distribution specification asks for at least 4 MiB).
+/// Largest manifest, in bytes (the distribution specification recommends at least 4 MiB).
 pub const MANIFEST_BYTES_MAX: usize = 4 << 20;
 
-/// Bounds of a registry.
+/// Size and concurrency limits of a registry.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Largest blob, in bytes.
@@ -68,19 +68,20 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// 1 GiB a blob; 64 uploads at once.
+    /// 1 GiB per blob and 64 concurrent uploads.
     fn default() -> Limits {
         Limits { blob_bytes_max: 1 << 30, uploads_max: 64 }
     }
 }
 
-/// When the registry frees disk space, and how much it leaves.
+/// Retention and disk space settings.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Settings {
-    /// How long a displaced image is kept after the last object has stopped naming it.
+    /// How long a superseded image is retained after the last object has stopped referencing it.
     pub retention: Duration,
-    /// Bytes of the disk that blobs never take, besides twice the store's size. `None` is a tenth, from 64 MiB to 4 GiB.
+    /// Disk space in bytes that blobs never use, in addition to twice the store's size. `None` is a tenth of the disk,
+    /// clamped to between 64 MiB and 4 GiB.
     pub disk_reserve: Option<u64>,
 }
 
@@ -100,12 +101,12 @@ pub struct Registry {
     retention: Duration,
     /// Held while the store is searched for images in use.
     scanning: Arc<tokio::sync::Mutex<()>>,
-    /// Tells the repair loop that a damaged blob was removed.
+    /// Notifies the repair loop that a damaged blob was removed.
     damaged: Arc<tokio::sync::Notify>,
 }
 
 impl Registry {
-    /// Opens the registry whose blobs lie below `<data>/registry`.
+    /// Opens the registry whose blobs are under `<data>/registry`.
     ///
     /// Uploads that were open when the process ended are removed: their clients must start again anyway.
     pub fn open(
@@ -117,7 +118,7 @@ impl Registry {
         Registry::open_with(data_dir, store, others, limits, Settings::default())
     }
 
-    /// As [`Registry::open`], with other than the default settings.
+    /// Like [`Registry::open`], with custom settings.
     pub fn open_with(
         data_dir: &Path,
         store: Store,
@@ -138,7 +139,7 @@ impl Registry {
         shutdown.run_until_cancelled(Box::pin(all)).await;
     }
 
-    /// Answers one request below `/v2`, as far as the caller's rights allow.
+    /// Handles one request under `/v2`, subject to the caller's permissions.
     pub async fn handle_as<B>(&self, caller: &dyn Caller, request: http::Request<B>) -> Response<Body>
     where
         B: http_body::Body<Data = Bytes> + Unpin,
@@ -147,7 +148,7 @@ impl Registry {
         serve::answer(self, caller, request).await
     }
 
-    /// Answers one request below `/v2`. The caller has all rights.
+    /// Handles one request under `/v2`, with all permissions.
     pub async fn handle<B>(&self, request: http::Request<B>) -> Response<Body>
     where
         B: http_body::Body<Data = Bytes> + Unpin,
@@ -157,7 +158,7 @@ impl Registry {
     }
 }
 
-/// The answer to a caller who may not do what they asked.
+/// The response to a caller who lacks permission.
 pub fn denied(reason: &str) -> Response<Body> {
     error::Error::denied(reason).into_response()
 }

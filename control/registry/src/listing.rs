@@ -22,7 +22,7 @@ pub(crate) fn visible(snapshot: &Snapshot, caller: &dyn Caller) -> Vec<Repositor
     names
 }
 
-/// What goes before the name of a repository that the caller creates for a namespace.
+/// The name prefix of a repository that the caller creates for a namespace.
 pub(crate) fn prefix(snapshot: &Snapshot, caller: &dyn Caller, namespace: &str) -> String {
     let (owner, name) = (Owner::below(snapshot, namespace), format!("{namespace}/*"));
     let may_push = caller.may_request("put", &format!("/v2/{name}"))

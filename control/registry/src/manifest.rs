@@ -9,7 +9,7 @@ pub(crate) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const INDEX_TYPES: [&str; 2] = [OCI_INDEX, "application/vnd.docker.distribution.manifest.list.v2+json"];
 const IMAGE_TYPES: [&str; 2] =
     ["application/vnd.oci.image.manifest.v1+json", "application/vnd.docker.distribution.manifest.v2+json"];
-/// Most layers of an image, and most entries of an index.
+/// Maximum number of layers in an image, and of entries in an index.
 const DESCRIPTORS_MAX: usize = 4096;
 
 /// A reference to content, with the size that the manifest states.
@@ -26,7 +26,7 @@ pub(crate) struct Parts {
     pub(crate) blobs: Vec<Descriptor>,
     /// The entries of an index.
     pub(crate) children: Vec<Descriptor>,
-    /// The manifest that this one is attached to, as a signature is.
+    /// The manifest that this one is attached to, for example as its signature.
     pub(crate) subject: Option<Digest>,
 }
 

@@ -1,4 +1,4 @@
-//! Stores a pushed manifest, once all that it refers to is in its repository and on a majority of the members.
+//! Stores a pushed manifest, once everything it references is in its repository and on a majority of the members.
 
 use bytes::Bytes;
 use http::Response;
@@ -18,7 +18,8 @@ use crate::{Body, MANIFEST_BYTES_MAX, Registry, catalog, quota, replication, res
 const WASM_CONFIG: &str = "application/vnd.wasm.config.v0+json";
 /// A larger config is not read.
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
-/// Imports that are remembered of one artifact, of those that are offered and of the others: more than nodes offer.
+/// Maximum number of imports stored per artifact, separately for supported and unsupported ones. It exceeds the number
+/// that nodes offer.
 const WANTS_MAX: usize = 128;
 
 /// A request to store a manifest.
@@ -27,7 +28,7 @@ pub(crate) struct Pushed<'a> {
     pub(crate) reference: &'a Reference,
     pub(crate) content_type: Option<&'a str>,
     pub(crate) content: Bytes,
-    /// The caller may name the blobs of any repository.
+    /// The caller may reference the blobs of any repository.
     pub(crate) is_unrestricted: bool,
 }
 
@@ -148,7 +149,7 @@ fn transaction(
     txn
 }
 
-/// What a container image is for, by its config, which is here. `None` where there is no config that tells.
+/// A container image's platform, from its locally stored config. `None` if no config states it.
 async fn platform(blobs: &Blobs, manifest: &Value) -> Option<String> {
     let digest = Digest::parse(manifest["config"]["digest"].as_str()?).ok()?;
     if blobs.length(&digest).await? > MANIFEST_BYTES_MAX as u64 {
@@ -160,8 +161,8 @@ async fn platform(blobs: &Blobs, manifest: &Value) -> Option<String> {
     Some(format!("{os}/{architecture}"))
 }
 
-/// What the component of a manifest imports, by what its config says of it (the CNCF's "Wasm OCI
-/// Artifact layout"). Configs that say nothing are left to the nodes.
+/// The imports of a manifest's component, according to its config (the CNCF's "Wasm OCI Artifact layout"). If the
+/// config lists none, the check is left to the nodes.
 async fn imports(registry: &Registry, named: &Value) -> Vec<String> {
     let config = &named["config"];
     let has_wasm_layer = || {

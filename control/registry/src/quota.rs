@@ -15,7 +15,7 @@ use crate::reference::RepositoryName;
 /// The annotation of a namespace that limits the total size of its blobs.
 const LIMIT_ANNOTATION: &str = "isopod.dev/registry-limit";
 const DEFAULT_LIMIT: &str = "10Gi";
-/// What a namespace's manifests, tags and uploads may take in the replicated store.
+/// Maximum bytes of a namespace's manifests, tags and uploads in the replicated store.
 const CATALOG_BYTES_MAX: usize = 32 << 20;
 
 /// Refuses to add the blobs, and `catalog_bytes` in the store, to a repository whose namespace would exceed a limit.

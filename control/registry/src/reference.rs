@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::error::Error;
 
-/// Longest repository name: room for a host name in front within 255 characters.
+/// Longest repository name, which leaves room for a host name within 255 characters.
 const NAME_MAX: usize = 200;
 /// Longest tag.
 const TAG_MAX: usize = 128;
@@ -92,7 +92,7 @@ impl fmt::Display for Digest {
     }
 }
 
-/// What a manifest is asked for by.
+/// The tag or digest by which a manifest is requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Reference {
     Tag(String),

@@ -14,16 +14,16 @@ use crate::keys::MANIFESTS;
 use crate::reference::{Digest, RepositoryName};
 use crate::{Registry, catalog, replication};
 
-/// From one look for blobs that are missing to the next, unless the members change.
+/// Interval between scans for missing blobs, unless the members change.
 const PERIOD: Duration = Duration::from_secs(600);
 /// How often new manifests are checked, and the first pause after a round that failed.
 const CHECK: Duration = Duration::from_secs(5);
-/// How often blobs are given anew because one was damaged; a disk may damage each that it is given.
+/// Maximum number of rounds of copying blobs after finding one damaged; a bad disk may damage every new copy.
 const ROUNDS_MAX: usize = 16;
 
 impl Registry {
-    /// Fetches what manifests name and this member lacks: now, after a push that it missed, whenever the members change or
-    /// a blob is damaged, and from time to time; until `shutdown`.
+    /// Fetches referenced blobs that this member lacks, until `shutdown`: at the start, after a missed push, when the
+    /// members change or a blob is damaged, and periodically.
     pub async fn keep_complete(self, mut members: watch::Receiver<Members>, shutdown: CancellationToken) {
         let rounds = async {
             let mut retry = CHECK;
@@ -56,7 +56,7 @@ impl Registry {
         shutdown.run_until_cancelled(rounds).await;
     }
 
-    /// Returns when a manifest that was written after `since` names a blob that is not here.
+    /// Returns when a manifest written after `since` references a blob that is not stored locally.
     async fn missed_push(&self, mut since: Revision) {
         loop {
             tokio::time::sleep(CHECK).await;
@@ -72,7 +72,7 @@ impl Registry {
         }
     }
 
-    /// Whether this member has a copy that matches the digest. Reads it through, and removes it if it is damaged.
+    /// Whether this member has a copy that matches the digest. Reads the whole blob, and removes it if it is damaged.
     pub(crate) async fn verify(&self, digest: &Digest) -> io::Result<bool> {
         self.blobs.remove_if_damaged(digest).await?;
         let is_sound = self.blobs.length(digest).await.is_some();
@@ -89,7 +89,7 @@ impl Registry {
             match self.verify(digest).await {
                 Ok(true) => return true,
                 Ok(false) => {}
-                // The error may pass and this may be the only copy, so it stays until it is replaced.
+                // The error may be transient and this may be the only copy, so it stays until it is replaced.
                 Err(error) => {
                     tracing::error!(%digest, %error, "registry: failed to read a blob; fetching it from another member");
                     return replication::fetch_from(others, &mut others.addresses(), blobs, name, digest)
@@ -100,13 +100,13 @@ impl Registry {
         replication::ensure(others, blobs, name, digest).await
     }
 
-    /// Returns when a majority of those who stay has all blobs that any member could give. `leaving` is the address of the
-    /// member that is to go; `None` when that is this one. One that `answers` must give what only it has. The error is a sentence
-    /// for the person who removes it.
+    /// Returns once a majority of the remaining members has every blob that any member could provide. `leaving` is the
+    /// address of the member being removed, or `None` for this member. If it is reachable (`answers`), it must provide
+    /// the blobs that only it has. The error is a message for the operator.
     pub async fn do_without(&self, leaving: Option<&str>, answers: bool) -> Result<(), String> {
         let mut staying = self.others.addresses();
         if leaving.is_some_and(|leaving| !staying.iter().any(|address| address == leaving)) {
-            // It has no vote, and no push has counted on it.
+            // It is not a voter, so no push has relied on it.
             return Ok(());
         }
         staying.retain(|address| Some(address.as_str()) != leaving);
@@ -119,7 +119,7 @@ impl Registry {
             let (here, _) = self.gather(leaving.filter(|_| answers)).await?;
             let give = |address| replication::give(&self.others, address, &self.blobs, &name, &here);
             let given = join_all(staying.iter().map(String::as_str).map(give)).await;
-            // One that was found damaged is gone now, and another member may have a sound copy.
+            // A blob that was found damaged has been removed, and another member may have an intact copy.
             if here.iter().all(|digest| self.blobs.path(digest).exists()) || rounds.next().is_none() {
                 break given;
             }
@@ -139,7 +139,7 @@ impl Registry {
         Ok(catalog::blobs_in(&snapshot))
     }
 
-    /// The only sound copy of a blob may be on the member that leaves.
+    /// Removes damaged local blobs, whose only intact copy may be on the leaving member.
     async fn remove_damaged(&self) -> Result<(), String> {
         for digest in self.named_blobs().await? {
             if let Err(error) = self.blobs.remove_if_damaged(&digest).await {
@@ -149,8 +149,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Fetches what is missing, and returns all that manifests name and that is here then, and how many are not. It is an
-    /// error if the member at `needed` fails to give something.
+    /// Fetches missing blobs. Returns the referenced blobs that are now stored locally, and the number still missing.
+    /// Fails if a blob is missing and a request to the member at `needed` has failed.
     async fn gather(&self, needed: Option<&str>) -> Result<(Vec<Digest>, usize), String> {
         let named = self.named_blobs().await?;
         let (mut here, name) = (Vec::with_capacity(named.len()), RepositoryName::of_members());

@@ -23,29 +23,29 @@ use crate::error::{Error, whole};
 use crate::reference::{Digest, RepositoryName};
 use crate::{Body, BoxError};
 
-/// What the query of a request between members holds.
+/// The query parameter that marks a request between members.
 pub(super) const FROM_MEMBER: (&str, &str) = ("from", "member");
-/// How long a member may take to begin an answer. One that was stopped takes connections and never does.
+/// Timeout for a member's response headers. A stopped process accepts connections but never responds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Once a majority has responded, how long the other members are waited for.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
-/// A blob under way may take this, and a second more for each [`BYTES_PER_SECOND`].
+/// Base timeout of a blob transfer; one second is added per [`BYTES_PER_SECOND`].
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const BYTES_PER_SECOND: u64 = 4 << 20;
 
 /// The registries of the other members.
 pub trait PeerRegistries: Send + Sync {
-    /// `host:port` of the API of every other member that votes.
+    /// The API `host:port` of every other voting member.
     fn addresses(&self) -> Vec<String>;
 
     /// Sends a request, whose URI is a path, to one of them.
     fn ask(&self, address: String, request: Request<Body>) -> PeerResponse;
 }
 
-/// An answer under way.
+/// A pending response.
 pub type PeerResponse = BoxFuture<'static, Result<Response<Body>, BoxError>>;
 
-/// The one member of a cluster has no others.
+/// The peers of a single-member cluster: none.
 #[derive(Debug, Clone, Copy)]
 pub struct NoPeers;
 
@@ -59,14 +59,14 @@ impl PeerRegistries for NoPeers {
     }
 }
 
-/// Asks the other members over mutual TLS.
+/// Sends requests to the other members over mutual TLS.
 pub struct TlsPeers<F> {
     client: Client<HttpsConnector<HttpConnector>, Body>,
     addresses: F,
 }
 
 impl<F: Fn() -> Vec<String> + Send + Sync> TlsPeers<F> {
-    /// `tls` shows the member's certificate; `addresses` tells where the others are now.
+    /// `tls` presents the member's certificate; `addresses` returns the current addresses of the other members.
     pub fn new(tls: rustls::ClientConfig, addresses: F) -> TlsPeers<F> {
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().build();
         TlsPeers { client: Client::builder(TokioExecutor::new()).build(connector), addresses }
@@ -89,8 +89,8 @@ impl<F: Fn() -> Vec<String> + Send + Sync> PeerRegistries for TlsPeers<F> {
     }
 }
 
-/// Whether the blob is here, or was just fetched from another member. It stays for the time in which a manifest may come
-/// to name it.
+/// Whether the blob is stored locally, after fetching it from another member if needed. It is then retained long enough
+/// for a manifest to reference it.
 pub(super) async fn ensure(
     others: &Arc<dyn PeerRegistries>,
     blobs: &Blobs,
@@ -142,7 +142,8 @@ async fn by_responsiveness(
     [responsive, silent]
 }
 
-/// As [`ensure`], from the members at `addresses`, from which those are taken that fail: they need not be asked for the next one.
+/// Like [`ensure`], from the members at `addresses`. Members that fail are removed from the list, so that later calls
+/// skip them.
 pub(super) async fn ensure_from(
     others: &Arc<dyn PeerRegistries>,
     addresses: &mut Vec<String>,
@@ -153,7 +154,7 @@ pub(super) async fn ensure_from(
     touch(&blobs.path(digest)) || fetch_from(others, addresses, blobs, name, digest).await
 }
 
-/// As [`ensure_from`], but replaces the blob if it is here.
+/// Like [`ensure_from`], but replaces any local copy.
 pub(super) async fn fetch_from(
     others: &Arc<dyn PeerRegistries>,
     addresses: &mut Vec<String>,
@@ -247,7 +248,7 @@ pub(super) async fn spread(
     )))
 }
 
-/// Gives one member what it lacks. A blob that it refuses because it is damaged here is not here any more afterwards.
+/// Uploads the blobs that one member lacks. If it rejects one because the local copy is damaged, that copy is removed.
 pub(super) async fn give(
     others: &Arc<dyn PeerRegistries>,
     address: &str,

@@ -12,10 +12,10 @@ use crate::error::{Error, whole};
 use crate::reference::{Digest, RepositoryName};
 
 pub(crate) const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
-/// Most names in one page of tags or repositories.
+/// Maximum number of names in one page of tags or repositories.
 const PAGE_MAX: usize = 1000;
 
-/// A part of a list, and where the `next` is (RFC 5988).
+/// One page of a list, with a link to the `next` (RFC 5988).
 pub(crate) fn page(list: &Value, next: Option<String>) -> Response<Body> {
     let mut response = json(list);
     response.headers_mut().extend(next.map(|next| (header::LINK, text(&format!("<{next}>; rel=\"next\"")))));
@@ -51,7 +51,7 @@ pub(crate) fn json(value: &Value) -> Response<Body> {
     response
 }
 
-/// Header text from what was validated to be plain ASCII, or from a client's own media type.
+/// A header value from text validated as plain ASCII, or from a client's own media type.
 pub(crate) fn text(value: &str) -> HeaderValue {
     HeaderValue::from_str(value).unwrap_or_else(|_| HeaderValue::from_static("application/octet-stream"))
 }
@@ -91,7 +91,7 @@ impl Query<'_> {
         self.get("repository").map(|name| RepositoryName::parse(&name)).transpose()
     }
 
-    /// `n` items after `last`, and if there are more, the address of those at `path`.
+    /// `n` items after `last`, and if there are more, the URL of the next page at `path`.
     pub(crate) fn page<T>(
         self,
         path: &str,

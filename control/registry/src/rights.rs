@@ -20,7 +20,7 @@ pub(crate) const PULL: &str = "pull";
 pub(crate) const PUSH: &str = "push";
 pub(crate) const DELETE: &str = "delete";
 
-/// A question to RBAC about [`RESOURCE`].
+/// An RBAC check on [`RESOURCE`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Right<'a> {
     /// `pull`, `push` or `delete`.
@@ -60,8 +60,8 @@ impl Caller for Administrator {
     }
 }
 
-/// Whether the caller may read and write all repositories. Only such callers reach a blob by its digest alone; nodes do not,
-/// since they fetch what pods' authors tell them to.
+/// Whether the caller may read and write all repositories. Only such callers can access a blob by its digest alone;
+/// nodes cannot, since pod authors control what they fetch.
 pub(crate) fn is_unrestricted(caller: &dyn Caller) -> bool {
     let everywhere = |method, verb| {
         caller.may_request(method, "/v2/*") || caller.may(&Right { verb, namespace: "", name: "" })
@@ -84,7 +84,7 @@ pub(crate) fn allows(caller: &dyn Caller, snapshot: &Snapshot, verb: &str, name:
         || grants(&|right| caller.may(right), verb, &Owner::of(snapshot, name), name.as_str())
 }
 
-/// Whether a rule for [`RESOURCE`] allows a request that needs the verb. Clients that push check with HEAD what exists.
+/// Whether a rule for [`RESOURCE`] allows a request that needs the verb. Pushing clients use HEAD to check what exists.
 pub(crate) fn allows_request(
     caller: &dyn Caller,
     owner: &Owner,
@@ -105,8 +105,9 @@ pub(crate) fn refusal(caller: &dyn Caller, verb: &str, name: &RepositoryName) ->
     ))
 }
 
-/// Refuses a pod or pod template that names an image which is not available to its namespace. `may` answers for the pod's
-/// service account. Images that `old` names too are not checked again. The error is the clause after "is forbidden: ".
+/// Refuses a pod or pod template that names an image which is not available to its namespace. `may` checks the rights
+/// of the pod's service account. Images that `old` names too are not checked again. The error is the clause after "is
+/// forbidden: ".
 pub fn check_images(
     snapshot: &Snapshot,
     namespace: &str,

@@ -5,7 +5,7 @@ use http::Method;
 use crate::error::Error;
 use crate::reference::{Digest, Reference, RepositoryName};
 
-/// One operation of the distribution API. `head` asks for headers only.
+/// One operation of the distribution API. `head` requests headers only.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Operation {
     Base,
@@ -27,14 +27,14 @@ pub(super) enum Operation {
     CancelUpload { name: RepositoryName, id: String },
 }
 
-/// Finds the operation. A repository name may hold slashes, so the words after it are searched from the end.
+/// Finds the operation. A repository name may contain slashes, so the path is matched from the end.
 pub(super) fn route(method: &Method, path: &str) -> Result<Operation, Error> {
     let rest = path.strip_prefix("/v2").ok_or_else(Error::not_found)?.trim_start_matches('/');
     let reads = method == Method::GET || method == Method::HEAD;
     match rest {
         "" if reads => return Ok(Operation::Base),
         "_catalog" if reads => return Ok(Operation::Catalog),
-        // Extensions, named as the specification reserves for them.
+        // Extensions, under the names that the specification reserves for them.
         "_isopod/images" if reads => return Ok(Operation::Images),
         "_isopod/prefix" if reads => return Ok(Operation::Prefix),
         "_isopod/exports" if reads => return Ok(Operation::Exports),

@@ -8,20 +8,20 @@ use serde_json::Value;
 use crate::catalog;
 use crate::reference::{Digest, Reference, RepositoryName};
 
-/// Tells containers from WebAssembly by their names. A cheap handle.
+/// Distinguishes container images from WebAssembly by image name. Cheap to clone.
 #[derive(Clone)]
 pub struct Runtimes {
     store: Store,
 }
 
 impl Runtimes {
-    /// Of the registry whose catalog is in `store`.
+    /// Uses the registry catalog in `store`.
     pub fn new(store: Store) -> Runtimes {
         Runtimes { store }
     }
 
-    /// True for an image of this registry that only Docker can run. What this member does not know counts as false:
-    /// the node finds out.
+    /// True for an image of this registry that only Docker can run. Unknown images return false and are left to the
+    /// node.
     pub fn needs_docker(&self, image: &str) -> bool {
         let Some((name, reference)) = parse(image) else { return false };
         let snapshot = self.store.snapshot();
@@ -36,13 +36,13 @@ pub fn is_component(snapshot: &Snapshot, image: &str) -> bool {
     needs_docker == Some(false)
 }
 
-/// What the component that `image` names imports beyond what nodes offer: nothing, for images of other registries and
-/// for names that this one does not know.
+/// The imports of the component `image` that nodes do not offer. Empty for unknown images and those of other
+/// registries.
 pub fn unmet_imports(snapshot: &Snapshot, image: &str) -> Vec<MissingImport> {
     imports(snapshot, image).iter().filter_map(|import| MissingImport::of(import)).collect()
 }
 
-/// All that it imports, as far as this registry knows.
+/// All imports of the component, as far as this registry knows.
 pub fn imports(snapshot: &Snapshot, image: &str) -> Vec<String> {
     let Some((name, reference)) = parse(image) else { return Vec::new() };
     let Ok(Some(digest)) = catalog::resolve(snapshot, &name, &reference) else { return Vec::new() };

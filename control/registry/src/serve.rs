@@ -233,7 +233,7 @@ impl Call<'_> {
         Ok(response::empty(StatusCode::ACCEPTED))
     }
 
-    /// Whether the caller may know of the blob through this repository. Blobs that are being removed count as gone.
+    /// Whether the blob is visible to the caller through this repository. Blobs that are being removed count as gone.
     async fn sees_blob(&self, name: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
         let snapshot = self.registry.catalog.store.snapshot();
         if self.is_unrestricted {
@@ -251,7 +251,7 @@ impl Call<'_> {
                 .filter(|_| !is_head)
                 .and_then(|range| response::byte_range(range, length))
         };
-        // Verifying reads all of a blob, so a request for a part of it does not.
+        // Verifying reads the whole blob, so range requests skip it.
         let stored = blobs.length(digest).await.unwrap_or(0);
         let is_whole = !is_head && range_of(stored).is_none_or(|range| range == (0..stored));
         let exists = if self.is_from_member() {
@@ -344,7 +344,7 @@ impl Call<'_> {
         self.record_upload(name, &blob).await
     }
 
-    /// Records that the repository has the blob, so that any member accepts a manifest that names it.
+    /// Records that the repository has the blob, so that any member accepts a manifest that references it.
     async fn record_upload(
         &self,
         name: &RepositoryName,

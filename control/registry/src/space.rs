@@ -18,7 +18,8 @@ pub(crate) struct Reserve {
 }
 
 impl Registry {
-    /// The free bytes of the directory's disk, and how many of them the store needs. `None` if the disk does not tell.
+    /// The free bytes on the directory's disk, and how many of them the store needs. `None` if the file system does not
+    /// report them.
     #[doc(hidden)]
     pub fn disk_space(&self, directory: &Path) -> Option<(u64, u64)> {
         self.blobs.reserve.measure(directory).ok().flatten()

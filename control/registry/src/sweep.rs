@@ -16,11 +16,11 @@ use crate::keys::{self, RELEASED, Release};
 use crate::reference::Digest;
 use crate::{Registry, catalog};
 
-/// From one sweep to the next.
+/// Interval between sweeps.
 const PERIOD: Duration = Duration::from_secs(3600);
-/// What was touched since is left alone.
+/// Blobs touched within this time are retained.
 const YOUNG: Duration = Duration::from_secs(3600);
-/// How often a member looks for blobs that were released through another one.
+/// How often a member checks for blobs that were released through another member.
 const RELEASE_PERIOD: Duration = Duration::from_secs(5);
 
 impl Registry {
@@ -43,13 +43,13 @@ impl Registry {
         }
     }
 
-    /// Removes what no manifest names and nobody touched for so long. Returns how many bytes that gave.
+    /// Removes unreferenced blobs that were not touched within `young`. Returns the bytes freed.
     pub(crate) async fn sweep(&self, young: Duration) -> io::Result<u64> {
         self.blobs.forget_abandoned().await?;
         self.remove_unneeded(SystemTime::now() - young, |blobs, _| all(blobs)).await
     }
 
-    /// Removes the released blobs that no manifest names. Returns how many bytes that gave.
+    /// Removes the released blobs that are unreferenced. Returns the bytes freed.
     pub(crate) async fn sweep_released(&self) -> io::Result<u64> {
         self.remove_unneeded(SystemTime::now(), |_, snapshot| Ok(released(snapshot, Revision::default())))
             .await
@@ -60,7 +60,7 @@ impl Registry {
         untouched_since: SystemTime,
         candidates: fn(&Blobs, &Snapshot) -> io::Result<Vec<Digest>>,
     ) -> io::Result<u64> {
-        // The state after the sweep began: a manifest that came before is in it.
+        // Read after the sweep began, so it includes every manifest committed before that.
         let snapshot = self.catalog.store.linearizable().await.map_err(io::Error::other)?;
         let blobs = Arc::clone(&self.blobs);
         let remove = move || -> io::Result<u64> {

@@ -84,7 +84,7 @@ impl PeerRegistries for Near {
 }
 
 impl Fixture {
-    /// The member that stores and pulls here, when there are these others.
+    /// This member's registry, with the given peers.
     fn beside(&self, others: Vec<Option<Registry>>) -> Registry {
         Registry { others: Arc::new(Near(others)), ..self.registry.clone() }
     }
@@ -288,7 +288,7 @@ async fn what_a_manifest_names_is_on_a_majority_of_the_members() {
     let path = format!("/v2/app/blobs/{}", Digest::of(b"\0asm"));
     assert_eq!(text(near.send("GET", &path, &[], b"").await).await, "\0asm");
 
-    // Alone among three it stores nothing that it might lose.
+    // With two of three members down, it accepts nothing that it might lose.
     own.registry = own.beside(vec![None, None]);
     own.push_blob(b"other").await;
     let answer = own.put("app/manifests/v2", &image(b"other")).await;
@@ -320,7 +320,7 @@ async fn bounds_are_kept() {
     fixture.send("POST", "/v2/app/blobs/uploads/", &[], b"").await;
     let second = fixture.send("POST", "/v2/app/blobs/uploads/", &[], b"").await;
     assert_eq!(second.status(), StatusCode::TOO_MANY_REQUESTS);
-    // Until the first is found to be given up.
+    // The limit applies until the first upload is found to be abandoned.
     let drafts =
         || std::fs::read_dir(fixture.directory.path().join("registry/uploads")).expect("it is there");
     for draft in drafts() {
@@ -433,7 +433,7 @@ async fn a_damaged_blob_is_replaced_by_that_of_the_member_that_leaves() {
     }
 }
 
-/// As [`Near`], but requests to the first member are never answered. Counts those that run into their timeout.
+/// Like [`Near`], but the first member never responds. Counts the requests that time out.
 struct BlackHole(Near, Arc<std::sync::atomic::AtomicUsize>);
 
 impl PeerRegistries for BlackHole {

@@ -1,6 +1,6 @@
 //! Decides which manifests of a repository are unused: a pure function of the store's state.
 //!
-//! A manifest is used if it has a tag, an object names it, a used index lists it, or its subject is used.
+//! A manifest is used if it has a tag, an object references it, a used index lists it, or its subject is used.
 
 use std::collections::{HashMap, HashSet};
 
@@ -12,12 +12,13 @@ use crate::owner::Owner;
 use crate::reference::{Digest, RepositoryName};
 use crate::usage::Usage;
 
-/// Who asks, which decides what is kept although it is unused.
+/// The kind of cleanup, which determines which unused manifests are retained.
 #[derive(Clone, Copy)]
 pub(crate) enum Mode {
-    /// The collector keeps what an earlier release stored, and a push by digest until a newer push displaces it.
+    /// The collector retains manifests stored by an earlier release, and a push by digest until a newer push supersedes
+    /// it.
     Collect,
-    /// A prune keeps the pushes by digest after this time, whose index or workload may be about to follow.
+    /// A prune retains pushes by digest after this time, since their index or workload may be about to follow.
     Prune { recent_after: i64 },
 }
 

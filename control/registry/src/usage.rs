@@ -44,7 +44,7 @@ impl Usage {
         usage
     }
 
-    /// Whether an object names the manifest, by its digest or by one of its tags.
+    /// Whether an object references the manifest, by its digest or by one of its tags.
     pub(crate) fn names(&self, name: &RepositoryName, digest: &Digest, tags: &[String]) -> bool {
         self.digests.contains(digest)
             || tags.iter().any(|tag| self.tags.contains(&format!("{}:{tag}", name.as_str())))
@@ -52,7 +52,8 @@ impl Usage {
 }
 
 impl Registry {
-    /// The newest state, and what its objects name. This reads the whole store, so only one runs at a time.
+    /// The latest snapshot, and the images that its objects reference. This reads the whole store, so only one runs at
+    /// a time.
     pub(crate) async fn usage(&self) -> Result<(Snapshot, Usage), Error> {
         let turn = self.scanning.clone().lock_owned().await;
         let snapshot = self.catalog.newest().await?;

@@ -64,7 +64,7 @@ async fn displaced_images_are_collected_after_the_retention_time() {
     }
     assert_eq!(fixture.registry.sweep(Duration::from_secs(60)).await.unwrap(), 0);
     assert_eq!(fixture.registry.sweep(Duration::ZERO).await.unwrap(), 9);
-    // The time starts again whenever the image is named again.
+    // The retention time restarts whenever the image is referenced again.
     for (week, history) in [(2, &Value::Null), (3, &history), (4, &Value::Null), (6, &Value::Null)] {
         assert!(fixture.has("app", deployed).await);
         fixture.write("/history", history).await;
@@ -96,7 +96,7 @@ async fn a_prune_frees_space_at_once_and_keeps_recent_pushes_by_digest() {
     assert_eq!(restore_blob(target.path(), Digest::of(b"recent").as_str(), file).unwrap(), length);
     assert!(restore_blob(target.path(), Digest::of(b"recent").as_str(), &b"other"[..]).is_err());
     drop(hold);
-    // A manifest that names a released blob withdraws the release.
+    // A manifest that references a released blob withdraws the release.
     assert_eq!(fixture.put("app/manifests/again", &recent).await.status(), StatusCode::CREATED);
     assert!(!catalog::is_released(&fixture.store.snapshot(), &Digest::of(b"recent")));
     assert_eq!(fixture.registry.sweep_released().await.unwrap(), 0);

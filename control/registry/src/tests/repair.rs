@@ -4,7 +4,7 @@ use std::io::Read as _;
 
 use super::*;
 
-/// A member whose copy of the layer is damaged, and another with a sound copy.
+/// A member whose copy of the layer is damaged, and another with an intact copy.
 async fn damaged() -> (Fixture, Fixture, Digest) {
     let (mut own, near) = (fixture(Limits::default()).await, fixture(Limits::default()).await);
     own.registry = own.beside(vec![Some(near.registry.clone())]);
@@ -14,7 +14,7 @@ async fn damaged() -> (Fixture, Fixture, Digest) {
     (own, near, digest)
 }
 
-/// Runs the member's repair until it has a sound copy of the layer.
+/// Runs the member's repair until it has an intact copy of the layer.
 async fn repairs(member: &Fixture, meanwhile: impl Future<Output = ()>) {
     let path = member.registry.blobs.path(&Digest::of(b"\0asm"));
     let (_members, unchanged) = tokio::sync::watch::channel(Default::default());
