@@ -127,7 +127,7 @@ fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
     items(&object["status"]["conditions"]).iter().find(|c| c["type"] == kind)
 }
 
-/// One reason why pods are not ready, and which pods give it.
+/// One reason why pods are not ready, and the pods that report it.
 struct Problem {
     reason: String,
     message: String,
@@ -136,7 +136,7 @@ struct Problem {
 
 impl Problem {
     fn advice(&self) -> Option<String> {
-        // The scheduler's words for a volume whose node is down or deleted.
+        // The scheduler's message for a volume whose node is down or deleted.
         let lost = self
             .message
             .split_once("The pod's volume is on node ")
@@ -166,7 +166,7 @@ impl Problem {
     }
 }
 
-/// Reasons of pods that are not ready, grouped, those of most pods first.
+/// Groups the pods that are not ready by reason, most common first.
 fn problems(facts: &Facts) -> Vec<Problem> {
     let mut grouped: BTreeMap<String, Problem> = BTreeMap::new();
     for pod in &facts.pods {
@@ -365,7 +365,7 @@ mod tests {
     #[test]
     fn a_pod_whose_node_fell_silent() {
         let object = pod("web-1", json!({ "phase": "Running" }));
-        // As a list has them, without their kind.
+        // List items have no `kind`.
         let node = |name: &str, status: &str, message: &str| {
             let ready = json!({ "type": "Ready", "status": status, "message": message });
             json!({ "metadata": { "name": name }, "status": { "conditions": [ready] } })

@@ -5,10 +5,10 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize as _;
 use serde_json::Value;
 
-/// Owners are followed upward this far: pod, replica set, deployment, and one for custom owners.
+/// Maximum depth of the owner chain: pod, ReplicaSet, Deployment, and one more for custom owners.
 const OWNERS_MAX: usize = 4;
 
-/// What is known about an object.
+/// An object and the related objects needed to explain it.
 #[derive(Debug, Default)]
 pub struct Facts {
     /// The object to explain.
@@ -19,7 +19,7 @@ pub struct Facts {
     pub pods: Vec<Value>,
     /// Events about the object and its pods, oldest first.
     pub events: Vec<Value>,
-    /// All nodes, if it is one or has pods on any.
+    /// All nodes, if the object is a Node or has scheduled pods.
     pub nodes: Vec<Value>,
     /// Endpoint slices, when it is a Service.
     pub slices: Vec<Value>,
@@ -27,7 +27,7 @@ pub struct Facts {
     pub policies: Vec<Value>,
 }
 
-/// Read access to the API, with the rights of whoever asks for the explanation.
+/// Read access to the API, with the permissions of the requesting user.
 pub trait Source {
     /// Why a request failed.
     type Error;
@@ -39,7 +39,7 @@ pub trait Source {
     fn owner(&self, namespace: &str, reference: &Value) -> impl Future<Output = Option<Value>> + Send;
 }
 
-/// Reads what is known about `object`. `namespace` is searched for events if the object has none.
+/// Reads the facts about `object`. `namespace` is searched for events if the object has none.
 pub async fn facts<S: Source>(source: &S, namespace: &str, object: Value) -> Result<Facts, S::Error> {
     let owners = owners(source, namespace, &object).await;
     let pods = pods(source, namespace, &object).await?;

@@ -5,7 +5,7 @@ use serde::Deserialize as _;
 
 use super::gather::Facts;
 
-/// Policies that one sentence names.
+/// Maximum number of policies named in one sentence.
 const NAMED: usize = 5;
 
 /// Empty if no policy selects one of the pods.

@@ -7,7 +7,7 @@ use super::gather::{Facts, items, kind_of, name_of};
 /// The port of an HTTP component that declares none.
 const DEFAULT_PORT: u64 = 80;
 
-/// One sentence for each port of a Service that misses one of its pods.
+/// One sentence for each Service port that one of its pods does not serve.
 pub(super) fn mismatches(facts: &Facts) -> Vec<String> {
     if kind_of(&facts.object) != "Service" {
         return Vec::new();
