@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// The longest encoded identity. Whoever sets a pod's labels could as well omit them, so leaving some out grants nothing.
+/// The longest encoded identity. A user who sets a pod's labels could also omit them, so dropping some grants nothing.
 const IDENTITY_BYTES: usize = 16 * 1024;
 
-/// The protocols that nodes carry.
+/// The protocols that nodes forward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Protocol {
     /// TCP, which includes HTTP requests that need no socket.
