@@ -9,9 +9,9 @@ use crate::pod::{ContainerView, PodView, Violation, counted, plural, quoted, ver
 
 /// The minor version that began to check the `host` of probes and hooks.
 pub(crate) const PROBE_HOSTS_SINCE: u32 = 34;
-/// The one that replaced the seccomp annotations by fields, and began to require a profile.
+/// The minor version that replaced the seccomp annotations with fields, and began to require a profile.
 pub(crate) const SECCOMP_FIELDS_SINCE: u32 = 19;
-/// The one from which `restricted` has its own check of capabilities.
+/// The minor version from which `restricted` has its own capabilities check.
 pub(crate) const RESTRICTED_CAPABILITIES_SINCE: u32 = 22;
 
 const CAPABILITIES: &[&str] = &[
@@ -46,7 +46,7 @@ const SYSCTLS: &[(&str, u32)] = &[
     ("net.ipv4.tcp_wmem", 32),
 ];
 
-/// The same for SELinux types.
+/// Allowed SELinux types, each with the minor version that allowed it.
 const SELINUX_TYPES: &[(&str, u32)] = &[
     ("", 0),
     ("container_t", 0),

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::pod::{Violation, quoted, violation};
 
-/// On a Namespace: the egress rules beyond which its pods reach nothing, or `none`.
+/// On a Namespace: the most that its pods' egress rules may allow, or `none`.
 pub const CEILING: &str = "isopod.dev/egress-ceiling";
 
 /// Cloud metadata services that are not link-local: Alibaba's, and those of AWS and Google over IPv6.
@@ -32,7 +32,7 @@ pub fn is_api_service(namespace: &str, name: &str) -> bool {
     (namespace, name) == ("default", "kubernetes")
 }
 
-/// The same for a name or an address in text, as far as the text alone tells.
+/// Like [`is_node_local`], for a host name or textual address, without resolving it.
 pub fn is_node_local_host(host: &str) -> bool {
     let host = host.to_ascii_lowercase();
     is_node_host(&host)

@@ -16,7 +16,7 @@ pub use self::modes::{
 };
 pub use self::pod::{PodView, Violation};
 
-/// What `pod` violates of `standard`, in Kubernetes' order, followed by Isopod's own checks.
+/// Lists the violations of `standard` by `pod`, in Kubernetes' order, followed by Isopod's own checks.
 ///
 /// `is_node` says whether a host name or address belongs to a Node.
 pub fn check(standard: Standard, pod: &PodView<'_>, is_node: &dyn Fn(&str) -> bool) -> Vec<Violation> {
