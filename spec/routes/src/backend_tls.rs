@@ -1,7 +1,7 @@
-//! Which Services a BackendTLSPolicy names. Nodes cannot speak TLS to a backend, so routes must not use these.
+//! Which Services a BackendTLSPolicy names. Nodes cannot use TLS to a backend, so routes must not use these Services.
 //!
-//! The kind is optional and its served version varies, so nodes do not watch it. The ingress controller lists the Services
-//! in an annotation of their Namespace, which every [`crate::Router`] reads.
+//! The kind is optional and its served version varies, so nodes do not watch it. The ingress controller lists the
+//! Services in an annotation of their Namespace, which every [`crate::Router`] reads.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::object::{Id, Kind, items};
 
 /// The name of the kind.
 pub const KIND: &str = "BackendTLSPolicy";
-/// How the store keys of its objects begin; `NAMESPACE/NAME` follows.
+/// The store key prefix of its objects; `NAMESPACE/NAME` follows.
 pub const STORE_PREFIX: &str = "/registry/gateway.networking.k8s.io/backendtlspolicies/";
 /// On a Namespace: names of Services, separated by commas, or `*` for all.
 pub const ANNOTATION: &str = "isopod.dev/backend-tls-services";

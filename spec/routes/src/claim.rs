@@ -8,7 +8,7 @@ use crate::claimed_at::Age;
 use crate::object::{GATEWAY_GROUP, Id, Kind};
 use crate::rule::{Backend, Rule};
 
-/// What one object wants for one host.
+/// One object's claim on one host.
 #[derive(Debug)]
 pub(crate) struct Claim {
     pub(crate) source: Id,
@@ -66,7 +66,7 @@ pub struct Compiled {
     pub problems: Vec<Problem>,
     /// Backends and filters that cannot be used.
     pub unresolved: Vec<Problem>,
-    /// Of a Gateway.
+    /// The listeners of a Gateway.
     pub listeners: Vec<ListenerState>,
     /// Of an HTTPRoute: its parents that Isopod serves.
     pub parents: Vec<ParentState>,

@@ -120,7 +120,7 @@ impl Gateway {
 
     /// The listener's own claim, without rules.
     pub(crate) fn claim(&self, listener: &Listener, state: &ListenerState) -> Claim {
-        // A refused listener keeps its hosts too: it may have asked for client certificates.
+        // A refused listener still reserves its hosts: it may have required client certificates.
         let others = self.listeners.iter().filter(|other| other.port == listener.port).map(Listener::host);
         let narrower =
             others.filter(|other| *other != listener.host() && host::covers(listener.host(), other));
@@ -142,7 +142,7 @@ impl Gateway {
         }
     }
 
-    /// Why a listener is refused, whatever other Gateways there are.
+    /// Why a listener is refused, independently of other Gateways.
     pub(crate) fn check(&self, listener: &Listener, context: &Context) -> Result<(), Problem> {
         self.refusal.clone().map_or_else(|| listener.check(), Err)?;
         match listener.host() {

@@ -14,7 +14,7 @@ use crate::object::{Document, Id, Kind};
 use crate::rule::{Action, Backend, Edits, Match, PathMatch, Port, Rule, Weighted};
 use crate::{annotations, host};
 
-/// All that is kept of an Ingress.
+/// The parts of an Ingress that the router stores.
 pub(crate) struct Ingress {
     class: Option<Box<str>>,
     claims: Vec<Arc<Claim>>,
@@ -125,7 +125,7 @@ fn rules_by_host<'a>(
         }
     }
     for pattern in spec.tls.iter().flatten().flat_map(|tls| tls.hosts.iter().flatten()) {
-        // A wildcard that only says which hosts its certificate is for claims nothing more.
+        // A wildcard that only describes its certificate's hosts adds no claim.
         let key = host::key(pattern);
         if !hosts.keys().any(|known| host::covers(key, known)) {
             hosts.insert(key, Vec::new());

@@ -93,7 +93,7 @@ impl Kind {
         format!("/{root}/{}{scope}/{}", self.api_version(), self.plural())
     }
 
-    /// How the store keys of the kind's objects begin; `[NAMESPACE/]NAME` follows.
+    /// The store key prefix of the kind's objects; `[NAMESPACE/]NAME` follows.
     pub fn store_prefix(self) -> String {
         let group = if self.group().is_empty() { "core" } else { self.group() };
         format!("/registry/{group}/{}/", self.plural())
@@ -109,7 +109,7 @@ impl Kind {
     }
 }
 
-/// Identifies an object, as `Kind/namespace/name`. Cloning costs a pointer.
+/// Identifies an object, as `Kind/namespace/name`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id(Arc<str>);
 

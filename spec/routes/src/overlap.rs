@@ -1,4 +1,5 @@
-//! Keeps Gateways apart. They all share the nodes' listeners, so only the port and the host can tell their requests apart.
+//! Detects overlapping Gateways. They all share the nodes' listeners, so only the port and host distinguish their
+//! requests.
 //!
 //! A listener is refused if a request could match both it and an older listener of another Gateway.
 

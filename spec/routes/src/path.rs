@@ -33,7 +33,7 @@ pub(crate) fn canonical(path: &str) -> Result<Cow<'_, str>, &'static str> {
     Ok(canonical.into())
 }
 
-/// A canonical path as a server reads it that decodes slashes, takes backslashes for slashes, merges them and drops
+/// A canonical path as read by a server that decodes slashes, treats backslashes as slashes, merges them and drops
 /// `;parameters`. `None` if that changes nothing; `Err` if it has a dot segment.
 pub(crate) fn lenient(path: &str) -> Result<Option<String>, &'static str> {
     let is_special = |pair: &[u8]| matches!(pair, [b'/', b'/' | b'.'] | [_, b'%' | b'\\' | b';']);

@@ -16,7 +16,7 @@ use crate::{host, overlap};
 /// The routing objects of a cluster, and the table that they compile to.
 #[derive(Default)]
 pub struct Router {
-    /// Of every object that was set.
+    /// The fingerprint of every object that was set.
     fingerprints: HashMap<Id, u64>,
     context: Context,
     ingresses: HashMap<Id, Ingress>,
@@ -40,7 +40,7 @@ struct Outcome {
     reads: Box<[Id]>,
 }
 
-/// What a call of [`Router::compile`] has affected.
+/// The objects affected by a call of [`Router::compile`].
 #[derive(Debug, Default)]
 pub struct Changes {
     /// Objects that were compiled again or removed.
@@ -226,7 +226,7 @@ impl Router {
             .collect()
     }
 
-    /// The host patterns for which an object uses a Secret, and whether it asks for ACME.
+    /// The host patterns for which an object uses a Secret, and whether it requests ACME.
     pub fn tls_hosts<'a>(&'a self, id: &Id, secret: &'a Id) -> impl Iterator<Item = (String, bool)> {
         let claims = self.claims(id).iter().filter(move |claim| claim.certificates.first() == Some(secret));
         claims.map(|claim| (host::pattern(&claim.host), claim.acme))

@@ -1,7 +1,7 @@
 //! The routing table: for each host, its rules in the order in which they are tried.
 //!
-//! A host belongs to the namespace with the oldest claim on it. That namespace's rules come first, and only it provides the
-//! certificate. Other namespaces get the paths that it leaves, over plain HTTP and outside `/.well-known/`.
+//! A host belongs to the namespace with the oldest claim on it. That namespace's rules come first, and only it provides
+//! the certificate. Other namespaces get the paths that it does not match, over plain HTTP and outside `/.well-known/`.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::object::Id;
 use crate::rule::Rule;
 use crate::{CHALLENGE_PREFIX, host, path};
 
-/// All hosts. Cloning costs a pointer; a clone never changes.
+/// All hosts. Cheap to clone; a clone never changes.
 #[derive(Clone, Default)]
 pub struct Table {
     hosts: imbl::HashMap<Arc<str>, Arc<Host>>,
@@ -118,7 +118,8 @@ impl Table {
                     && (entry.claim.any_depth || !is_deep)
                     && !entry.claim.excluded.iter().any(|key| host::covers(key, query.host))
                     && entry.may_serve(path)
-                    // Another namespace's wildcard does not get what the host's own rules leave.
+                    // Requests that the host's own rules do not match must not fall through to another namespace's
+                    // wildcard.
                     && owner.is_none_or(|owner| entry.rule.source.namespace() == owner)
             };
             if let Some(entry) = host.entries.iter().find(applies) {
@@ -137,7 +138,7 @@ impl Table {
         found.map(|host| host.certificates.as_slice()).unwrap_or_default()
     }
 
-    /// Whether the host's owner has asked for an ACME certificate.
+    /// Whether the host's owner has requested an ACME certificate.
     pub fn uses_acme(&self, name: &str) -> bool {
         self.hosts.get(name).is_some_and(|host| host.acme)
     }
@@ -208,7 +209,7 @@ impl Entry {
         if https { self.claim.https && self.is_owner } else { self.claim.http }
     }
 
-    /// Whoever controls `/.well-known/` can get a certificate for the host.
+    /// Control of `/.well-known/` is enough to obtain a certificate for the host, so only the owner may serve it.
     fn may_serve(&self, path: &str) -> bool {
         self.is_owner || !path::has_prefix(path, "/.well-known")
     }

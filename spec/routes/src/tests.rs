@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::{Changes, Document, Id, Kind, Query, Router, claimed_at};
 
-/// A router whose objects pass through the stamping of admission.
+/// A router whose objects get admission's `claimed-at` annotation.
 #[derive(Default)]
 struct World {
     router: Router,
