@@ -8,7 +8,7 @@ use ipnet::IpNet;
 
 /// The host by which a component sends requests to its own application's routes.
 pub const SELF: &str = "self.alt";
-/// With a component's id before it, the host by which others call it.
+/// The host suffix, after a component's ID, by which other components call it.
 pub const INTERNAL: &str = ".spin.internal";
 
 /// `SCHEME://HOST[:PORT]`, where each part may be `*`.

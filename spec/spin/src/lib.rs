@@ -1,6 +1,6 @@
-//! Spin applications: the manifest that their OCI artifacts carry, routes, variables and allowed hosts. No I/O.
+//! Spin applications: the manifest in their OCI artifacts, routes, variables and allowed hosts. No I/O.
 //!
-//! The CLI writes this format from a `spin.toml`, and nodes read it, also as `spin registry push` writes it.
+//! The CLI writes this format from a `spin.toml`. Nodes read it, including as written by `spin registry push`.
 
 pub mod hosts;
 mod manifest;

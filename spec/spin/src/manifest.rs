@@ -61,7 +61,7 @@ pub struct TriggerConfig {
     /// The id of the component that it runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub component: Option<String>,
-    /// The requests that an HTTP trigger takes.
+    /// The route of an HTTP trigger.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub route: Option<Route>,
     /// How the component is called, as `{"type": "wagi"}`.
@@ -144,7 +144,7 @@ pub struct Source {
 /// A file of a component.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct File {
-    /// Where the guest finds it, from `/`.
+    /// Its path in the guest, relative to `/`.
     pub path: String,
     /// Its bytes.
     #[serde(flatten)]
@@ -309,7 +309,7 @@ impl Application {
         }
     }
 
-    /// The path below which all routes lie, without a trailing slash.
+    /// The base path of all routes, without a trailing slash.
     pub fn base(&self) -> &str {
         let current = self.metadata.get("triggers").and_then(|triggers| triggers["http"]["base"].as_str());
         let base = current.or_else(|| self.metadata.get("trigger")?["base"].as_str());

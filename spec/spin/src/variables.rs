@@ -1,6 +1,6 @@
 //! Expands `{{ name }}` templates over an application's variables.
 
-/// The length of an expanded template at most.
+/// Maximum length of an expanded template.
 const MAX_BYTES: usize = 1 << 20;
 
 /// Why a template has no value.
