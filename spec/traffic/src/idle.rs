@@ -1,16 +1,16 @@
-//! The messages with which the leader learns that a Service is wanted or idle.
+//! The messages with which the leader learns that a Service is in demand or idle.
 //!
-//! The leader asks and nodes answer with their current state, so a new leader needs nothing from the old one.
+//! The leader polls and nodes respond with their current state, so a new leader needs nothing from the old one.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// `GET` returns a [`Demand`]. With `?after=VERSION` it waits, at most [`DEMAND_WAIT`], until there is news.
+/// `GET` returns a [`Demand`]. With `?after=VERSION` it waits for a change, at most [`DEMAND_WAIT`].
 pub const DEMAND_PATH: &str = "/traffic/demand";
 
-/// How long a request for [`DEMAND_PATH`] stays open without news.
+/// How long a request for [`DEMAND_PATH`] stays open without a change.
 pub const DEMAND_WAIT: Duration = Duration::from_secs(20);
 
 /// `POST` takes a list of [`IdleCheck`] and returns, for each, the milliseconds since its last traffic.
@@ -31,13 +31,13 @@ pub struct ServiceRef {
 pub struct Demand {
     /// To be sent as `after` with the next request.
     pub version: u64,
-    /// Requests wait for a pod of these.
+    /// Services with requests that are waiting for a pod.
     pub waiting: Vec<ServiceRef>,
-    /// Requests for these have timed out since the last answer.
+    /// Services whose requests have timed out since the last response.
     pub timed_out: Vec<ServiceRef>,
 }
 
-/// A question about the Services of one Deployment.
+/// An idle check for the Services of one Deployment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct IdleCheck {

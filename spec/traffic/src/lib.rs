@@ -62,13 +62,13 @@ pub struct Edge {
     pub counts: Counts,
 }
 
-/// Who calls a Service.
+/// The caller of a Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "camelCase")]
 pub enum Client {
     /// A client of a public listener or of the ingress address.
     Ingress,
-    /// A program that is no pod, at a cluster address, a node port or a load balancer's port.
+    /// A client other than a pod, at a cluster address, a node port or a load balancer's port.
     External,
     /// The pods of one workload.
     Workload {
@@ -117,7 +117,7 @@ impl Counts {
         self.combine(other, u64::saturating_add)
     }
 
-    /// What was counted after `earlier`. If the counters were reset in between, that is all of them.
+    /// The counts since `earlier`, or the full counts if the counters were reset in between.
     pub fn since(&self, earlier: &Counts) -> Counts {
         let was_reset = self.latency.iter().zip(&earlier.latency).any(|(now, before)| now < before);
         if was_reset { *self } else { self.combine(earlier, u64::saturating_sub) }
