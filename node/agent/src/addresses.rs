@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use isopod_node_net::range::Range;
 
-/// The addresses of a range, given out one after the other.
+/// Round-robin allocator for the addresses of a range.
 #[derive(Debug)]
 pub struct Addresses {
     first: u32,
@@ -16,8 +16,8 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// All of an IPv4 range but its first and last address, which in a routed network are not a host's. `None` for
-    /// another family or a range without room.
+    /// Covers an IPv4 range except its network and broadcast addresses. `None` for IPv6 or a range with no host
+    /// addresses.
     pub fn new(range: &Range) -> Option<Self> {
         let (IpAddr::V4(first), bits @ 0..=30) = (range.first(), range.bits()) else { return None };
         let mask = u32::MAX.checked_shl(32 - u32::from(bits)).unwrap_or(0);
@@ -26,19 +26,19 @@ impl Addresses {
         Some(Self { first, last, next: first, taken: HashSet::new() })
     }
 
-    /// How many there are in all.
+    /// The total number of addresses.
     pub fn capacity(&self) -> u32 {
         self.last - self.first + 1
     }
 
-    /// Takes an address that a pod has from before. False if another has it or it is not of this range.
+    /// Reserves an address that a pod already has. Returns false if it is in use or outside the range.
     pub fn reserve(&mut self, address: IpAddr) -> bool {
         let IpAddr::V4(address) = address else { return false };
         let bits = address.to_bits();
         (self.first..=self.last).contains(&bits) && self.taken.insert(bits)
     }
 
-    /// Gives the next free address; `None` when all are taken.
+    /// Allocates the next free address; `None` when all are in use.
     pub fn assign(&mut self) -> Option<IpAddr> {
         if self.taken.len() >= self.capacity() as usize {
             return None;
@@ -52,7 +52,7 @@ impl Addresses {
         }
     }
 
-    /// Takes back the address of a pod that is gone.
+    /// Releases the address of a removed pod.
     pub fn release(&mut self, address: IpAddr) {
         if let IpAddr::V4(address) = address {
             self.taken.remove(&address.to_bits());

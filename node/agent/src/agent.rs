@@ -51,19 +51,19 @@ use crate::health;
 use crate::start::{self, Starter};
 use crate::supervise::Report;
 
-/// Writes under way at a time.
+/// Maximum number of concurrent API writes.
 const WRITES: usize = 64;
-/// Pods whose files are deleted at a time: each takes a thread.
+/// Maximum number of pods whose files are deleted concurrently; each uses a thread.
 const CLEANINGS: usize = 8;
-/// Happenings taken together before planning, so that one plan covers all of them.
+/// Maximum number of events from each source that are handled before planning, so that one plan covers them all.
 const TOGETHER: usize = 128;
-/// Probe findings that wait for the loop; the probes wait in turn.
+/// Capacity of the probe report channel; probes wait when it is full.
 const REPORTS: usize = 1024;
-/// Each pod is looked at this often though nothing happened: whatever was overlooked is put right. Ten thousand pods take
-/// half a hundredth of a core for it.
+/// Interval at which every pod is reconciled even without an event, to correct anything that was missed. With 10,000
+/// pods this costs 0.5% of a core.
 const RESYNC: Duration = Duration::from_secs(600);
 
-/// The loop. Made by the wiring of the node.
+/// The reconciliation loop, constructed during node startup.
 pub struct Agent {
     node_name: String,
     client: kube::Client,
@@ -71,12 +71,12 @@ pub struct Agent {
     addresses: Addresses,
     pods: Pods,
     admission: Admission,
-    /// Pods to plan, each at most once.
+    /// Queue of pods to reconcile, without duplicates.
     marked: VecDeque<Uid>,
     timers: Timers,
     clock: Clock,
     tasks: JoinSet<Outcome>,
-    /// Those of the tasks that remove what is no longer needed.
+    /// Number of cleanup tasks in `tasks`.
     tidying: usize,
     writes: Arc<Semaphore>,
     cleanings: Arc<Semaphore>,
@@ -87,41 +87,41 @@ pub struct Agent {
     leaving: Option<Shutdown>,
     resume: Option<resume::Resume>,
     asked: AgentInbox,
-    /// While the API lists all pods: those it named so far.
+    /// During a list: the pods received so far.
     listing: Option<HashSet<Uid>>,
-    /// Nothing is begun before all pods are known once: an address may not be given away that another has.
+    /// Whether the first list is complete. Nothing starts before that, or an address in use could be assigned again.
     listed: bool,
     /// Whether the API, and not just the cache, has listed all pods once.
     listed_by_api: bool,
     cache: Cache,
 }
 
-/// What came of a task.
+/// The result of a task.
 enum Outcome {
-    /// Of bringing up a container.
+    /// A container start finished or failed.
     Started(Uid, state::Slot, Box<Result<start::Started, start::StartError>>),
-    /// A container ended.
+    /// A container exited.
     Ended(Uid, state::Slot, state::Termination),
-    /// A container's new limits were applied, or not.
+    /// The result of applying a container's new limits.
     Resized(Uid, state::Slot, Result<(), String>),
-    /// A status was written, or not.
+    /// The result of a status write.
     Wrote(Uid, Box<entry::Write>, Result<String, api::WriteError>),
-    /// A pod was removed from the API, or not.
+    /// The result of deleting a pod from the API.
     Removed(Uid, Result<(), api::WriteError>),
-    /// The Node was read, or not, for the pods that named it.
+    /// The result of reading the Node for the pods that await admission.
     NodeRead(Vec<Uid>, Option<Box<Node>>),
-    /// What a pod no longer needs was removed.
+    /// A cleanup task finished.
     Tidied,
-    /// The same, but for what the Docker daemon did not remove.
+    /// A cleanup task finished; carries the Docker removal if that failed.
     Cleared(Option<cleanup::Removal>),
-    /// The daemon has removed that too.
+    /// A retried Docker removal succeeded.
     CaughtUp,
-    /// Pods put more into their volumes than they may.
+    /// Pods exceeded the size limits of their volumes.
     Outgrown(Vec<LimitExceeded>),
 }
 
 impl Agent {
-    /// An agent for the node `node_name`, whose pods get `addresses`. It answers what it is `asked`.
+    /// Creates the agent of the node `node_name`. It assigns `addresses` to pods and serves the requests from `asked`.
     pub fn new(
         node_name: String,
         client: kube::Client,
@@ -158,7 +158,7 @@ impl Agent {
         }
     }
 
-    /// Heeds how the node is when another pod comes.
+    /// Sets the node health that is checked when a new pod arrives.
     pub fn with_health(self, health: health::Shared) -> Self {
         Self { health, ..self }
     }
@@ -168,16 +168,16 @@ impl Agent {
         Self { cache, ..self }
     }
 
-    /// Does so with its pods when the node ends.
+    /// Sets how pods are handled at node shutdown.
     pub fn with_leave(self, leave: ShutdownMode) -> Self {
         Self { leave, ..self }
     }
 
-    /// Runs until `leave`, and then until its pods have ended as they are meant to; or until `shutdown`, when
-    /// containers end with it, and the next run of this agent takes their pods up again.
+    /// Runs the loop. Cancelling `leave` starts a graceful shutdown according to the [`ShutdownMode`]. Cancelling
+    /// `shutdown` ends the loop at once; the agent's next run resumes the pods.
     pub async fn run(mut self, leave: CancellationToken, shutdown: CancellationToken) {
         let mut services = self.starter.services.clone();
-        // Cancel-safe: without the Services no pod was begun, so there is none to end.
+        // Cancel-safe: no pod starts before the Services are synced, so there is none to stop.
         tokio::select! {
             () = services.synced() => {}
             () = leave.cancelled() => return,
@@ -200,7 +200,7 @@ impl Agent {
         self.tasks.shutdown().await;
     }
 
-    /// Removes what is no longer needed, beside all else.
+    /// Runs a cleanup task in the background.
     fn tidy(&mut self, work: impl Future<Output = ()> + Send + 'static) {
         self.tidying += 1;
         self.tasks.spawn(async move {
@@ -214,7 +214,7 @@ impl Agent {
         self.tasks.spawn(async move { Outcome::Outgrown(volumes.outgrown().await) });
     }
 
-    /// Waits for the next thing to happen; `None` to end.
+    /// Waits for the next event and handles it. Returns `None` when the loop must exit.
     async fn wait(
         &mut self,
         changes: &mut Changes,
@@ -223,12 +223,12 @@ impl Agent {
     ) -> Option<()> {
         let timer = self.timers.next();
         let round = self.leaving.as_ref().map(Shutdown::until);
-        // Tasks stay in their set, findings and changes in their channels, when another branch is taken.
+        // Cancel-safe: tasks stay in their set, and reports and changes in their channels.
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return None,
             () = leave.cancelled(), if round.is_none() => match self.leave {
-                // No controller would learn of their end and replace them, so the next run takes them up again.
+                // No controller would see the pods terminate and replace them, so the next run resumes them.
                 ShutdownMode::EndPods { period, .. } if self.cache.is_offline() => {
                     tracing::warn!("no member is reachable: stopping containers, keeping pods for the next start");
                     self.leave = ShutdownMode::StopContainers { period };
@@ -259,7 +259,7 @@ impl Agent {
         }
     }
 
-    /// Plans every marked pod and those whose time has come, and begins what the plans ask for.
+    /// Reconciles every queued pod and every pod whose timer is due.
     fn settle(&mut self) {
         if !self.listed {
             return;

@@ -11,67 +11,66 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::sample::TrackedContainer;
 
-/// Questions that wait for the loop; who asks more waits in turn.
+/// Capacity of the request channel; senders wait when it is full.
 const QUESTIONS: usize = 8;
 
-/// A pod as the agent knows it at the moment, as far as that can be told without looking at the pod itself: most of
-/// them idle, and are packed.
+/// The agent's current view of a pod, limited to data that is available without unpacking it.
 pub struct PodSummary {
-    /// Its name and uid.
+    /// The pod's name and UID.
     pub pod: PodReference,
-    /// When the agent saw it first.
+    /// When the agent first saw the pod.
     pub seen_at: Timestamp,
     /// Its running containers.
     pub running: Vec<Arc<TrackedContainer>>,
-    /// What it has received and sent.
+    /// The pod's network traffic.
     pub carried: TrafficTotals,
-    /// Containers that have ended.
+    /// The number of terminated containers.
     pub exited: usize,
     /// Its scheduling priority.
     pub priority: i32,
-    /// What it asked for, from when the node took it until it begins to end.
+    /// The pod's resource requests, from admission until it starts terminating.
     pub requested: Option<Resources>,
 }
 
-/// What the loop is asked.
+/// A request to the agent's loop.
 pub enum AgentRequest {
-    /// All pods.
+    /// Lists all pods.
     Pods(oneshot::Sender<Vec<PodSummary>>),
-    /// To end a pod, for the node is short of something.
+    /// Evicts a pod because of node pressure.
     Evict {
-        /// Its uid.
+        /// The pod's UID.
         uid: String,
-        /// What the node is short of, in the kubelet's word.
+        /// The kubelet's name of the eviction signal.
         signal: &'static str,
-        /// Why.
+        /// The message for the pod's status.
         message: String,
-        /// To be dropped once the pod has given back what it took.
+        /// Dropped once the pod's resources are released.
         freed: DropGuard,
     },
 }
 
-/// Asks the loop.
+/// Sends requests to the agent's loop.
 #[derive(Clone)]
 pub struct AgentHandle(mpsc::Sender<AgentRequest>);
 
-/// The loop's end of it.
+/// The receiving end of an [`AgentHandle`].
 pub struct AgentInbox(pub mpsc::Receiver<AgentRequest>);
 
-/// Both ends.
+/// Creates a handle and its inbox.
 pub fn channel() -> (AgentHandle, AgentInbox) {
     let (sender, receiver) = mpsc::channel(QUESTIONS);
     (AgentHandle(sender), AgentInbox(receiver))
 }
 
 impl AgentHandle {
-    /// All pods; `None` if the loop has ended.
+    /// Lists all pods; `None` if the loop has exited.
     pub async fn pods(&self) -> Option<Vec<PodSummary>> {
         let (answer, answered) = oneshot::channel();
         self.0.send(AgentRequest::Pods(answer)).await.ok()?;
         answered.await.ok()
     }
 
-    /// Ends a pod. The token is cancelled once the pod has given back what it took.
+    /// Evicts a pod. The token is cancelled once the pod's resources are released.
     pub(crate) async fn evict(
         &self,
         uid: String,
@@ -80,7 +79,7 @@ impl AgentHandle {
     ) -> CancellationToken {
         let token = CancellationToken::new();
         let freed = token.clone().drop_guard();
-        // If the loop has ended, so will the pod.
+        // If the loop has exited, the pod is stopping anyway.
         let _ = self.0.send(AgentRequest::Evict { uid, signal, message, freed }).await;
         token
     }

@@ -5,34 +5,34 @@ use isopod_spec::core::pod::qos::{self, QosClass};
 use k8s_openapi::api::core::v1::PodSpec;
 use tokio::sync::watch;
 
-/// Pods of this priority and above are never turned away or evicted: the system needs them.
+/// Pods of this priority and above are critical: they are never rejected or evicted for lack of resources.
 pub(crate) const CRITICAL: i32 = 2_000_000_000;
 const MEMORY_TAINT: &str = "node.kubernetes.io/memory-pressure";
 
-/// All is well unless something is true.
+/// The node's health. All fields are false on a healthy node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// Memory is short.
+    /// Memory is low.
     pub memory_pressure: bool,
-    /// Disk space is short.
+    /// Disk space or inodes are low.
     pub disk_pressure: bool,
-    /// Processes are short.
+    /// Process ids are low.
     pub pid_pressure: bool,
-    /// The node ends its pods, and then itself.
+    /// The node is shutting down.
     pub leaving: bool,
 }
 
-/// Where each part of the node reads and says how it is. A cheap handle.
+/// A cheaply cloned handle for reading and updating the node's [`Health`].
 #[derive(Clone, Debug, Default)]
 pub struct Shared(watch::Sender<Health>);
 
 impl Shared {
-    /// As it is now.
+    /// The current health.
     pub fn now(&self) -> Health {
         *self.0.borrow()
     }
 
-    /// Says something new.
+    /// Updates the health, and notifies subscribers if it changed.
     pub fn change(&self, change: impl FnOnce(&mut Health)) {
         self.0.send_if_modified(|health| {
             let before = *health;
@@ -41,14 +41,14 @@ impl Shared {
         });
     }
 
-    /// Tells of changes from now on.
+    /// Subscribes to future changes.
     pub fn changes(&self) -> watch::Receiver<Health> {
         self.0.subscribe()
     }
 }
 
 impl Health {
-    /// The conditions of the node that are true and should not be.
+    /// The names of the active pressure conditions.
     pub fn pressures(self) -> Vec<&'static str> {
         let all = [
             (self.memory_pressure, "MemoryPressure"),
@@ -58,8 +58,8 @@ impl Health {
         all.into_iter().filter_map(|(is_short, name)| is_short.then_some(name)).collect()
     }
 
-    /// Whether a new pod has to go elsewhere because something is short, by the kubelet's rules: memory pressure keeps
-    /// away only those that asked for nothing, any other pressure keeps all away.
+    /// Whether pressure requires rejecting a new pod. As in the kubelet, memory pressure rejects only BestEffort pods
+    /// and any other pressure rejects all. Critical pods are exempt.
     pub fn is_too_short_for(self, spec: &PodSpec) -> bool {
         let pressures = self.pressures();
         if pressures.is_empty() || is_critical(spec) {
@@ -76,7 +76,7 @@ impl Health {
     }
 }
 
-/// Whether the system needs the pod.
+/// Whether the pod has a system-critical priority.
 pub(crate) fn is_critical(spec: &PodSpec) -> bool {
     spec.priority.is_some_and(|priority| priority >= CRITICAL)
 }

@@ -6,10 +6,10 @@ use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 
 use crate::probe::{self, Target};
 
-/// A hook that takes longer has failed; sleeping takes as long as it says. The grace period bounds it where it matters.
+/// Timeout of HTTP and exec hooks; a sleep hook is not limited by it. During termination the grace period also applies.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Runs the hook after the start, if there is one. `Err` says why it failed, in words for an event.
+/// Runs the `postStart` hook, if any. `Err` is the message for an event.
 pub(crate) async fn after_start(container: &Container, target: &Target) -> Result<(), String> {
     match container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref()) {
         Some(hook) => run(hook, container, target).await,
@@ -17,12 +17,12 @@ pub(crate) async fn after_start(container: &Container, target: &Target) -> Resul
     }
 }
 
-/// Whether there is something to do before the stop.
+/// Whether the container has a `preStop` hook.
 pub(crate) fn has_before_stop(container: &Container) -> bool {
     container.lifecycle.as_ref().is_some_and(|lifecycle| lifecycle.pre_stop.is_some())
 }
 
-/// Runs the hook before the stop, if there is one.
+/// Runs the `preStop` hook, if any.
 pub(crate) async fn before_stop(container: &Container, target: &Target) -> Result<(), String> {
     match container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref()) {
         Some(hook) => run(hook, container, target).await,

@@ -24,10 +24,10 @@ use self::startup::Pulls;
 use crate::handle::PodSummary;
 use crate::probe::metrics::ProbeMetrics;
 
-/// What the agent counts. A clone counts into the same.
+/// The agent's metrics. Clones share the counters.
 ///
-/// Some names of the kubelet's counters lack the `_total` that this format puts after each: these are gauges here, which
-/// only grow.
+/// Some kubelet counters lack the `_total` suffix that this format appends to every counter, so they are exported as
+/// gauges that only increase.
 #[derive(Clone)]
 pub struct AgentMetrics {
     pod_starts: Histogram,
@@ -106,17 +106,17 @@ impl AgentMetrics {
         }
     }
 
-    /// The image of a container that never ran is pulled from now on.
+    /// Records the start of an image pull for a container that has not run yet.
     pub(crate) fn pulling(&self, uid: &str, slot: Slot) {
         self.pulls.begin(uid, slot, Timestamp::now());
     }
 
-    /// A container has its image.
+    /// Records that a container's image is available.
     pub(crate) fn pulled(&self, uid: &str, slot: Slot) {
         self.pulls.end(uid, slot, Timestamp::now());
     }
 
-    /// All containers of a pod run for the first time.
+    /// Records that all containers of a pod are running for the first time.
     pub(crate) fn pod_started(&self, pod: &PodState, uid: &str, now: Timestamp) {
         let took = Duration::try_from(now.duration_since(pod.seen_at)).unwrap_or_default();
         self.pod_starts.observe(took.as_secs_f64());
@@ -126,17 +126,17 @@ impl AgentMetrics {
         }
     }
 
-    /// A pod was looked at, and what it needs was begun.
+    /// Records the duration of one reconciliation of a pod.
     pub fn pod_looked_at(&self, took: Duration) {
         self.passes.get_or_create(&Operation { operation_type: "sync" }).observe(took.as_secs_f64());
     }
 
-    /// A container was started, or could not be.
+    /// Records a container start; `well` is whether it succeeded.
     pub fn container_started(&self, took: Duration, well: bool) {
         self.operated("start_container", took, well);
     }
 
-    /// A registry was asked for the image of a container, which has it now, or not.
+    /// Records an image pull; `well` is whether it succeeded.
     pub fn image_pulled(&self, took: Duration, well: bool) {
         self.operated("pull_image", took, well);
     }
@@ -150,7 +150,7 @@ impl AgentMetrics {
         self.durations.get_or_create(&operation).observe(took.as_secs_f64());
     }
 
-    /// A pod has to go for `eviction_signal`, as the kubelet calls what was short.
+    /// Counts an eviction under the kubelet's name for its signal.
     pub fn evicted(&self, eviction_signal: &'static str) {
         self.evictions.get_or_create(&Eviction { eviction_signal }).inc();
     }
@@ -160,14 +160,14 @@ impl AgentMetrics {
         self.renewals_failed.clone()
     }
 
-    /// Forgets a pod that is gone.
+    /// Drops the metrics of a removed pod.
     pub(crate) fn forget(&self, pod: &Pod) {
         self.pulls.take(pod.metadata.uid.as_deref().unwrap_or_default());
         self.probes.forget(pod);
     }
 }
 
-/// The pods that the node has now.
+/// Exports the node's current pod and container counts.
 pub struct PodCollector {
     /// The node's name.
     pub node_name: String,

@@ -10,50 +10,50 @@ use jiff::Timestamp;
 
 use crate::hooks;
 
-/// What a sidecar has to end in, however late its turn comes: as with the kubelet.
+/// The minimum grace period of a sidecar, however late it is stopped, as in the kubelet.
 pub(crate) const SIDECAR_GRACE_MIN: Duration = Duration::from_secs(2);
 
-/// Something to do. Each is safe to be asked for again until the state shows that it was done.
+/// An action to perform. Each may safely be planned again until the state shows that it is done.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Give the pod an address.
+    /// Assign an address to the pod.
     AssignAddress,
-    /// Bring up a container.
+    /// Start a container.
     Start(Slot),
-    /// Run the `preStop` of a sidecar whose turn to stop has not come.
+    /// Run the `preStop` hook of a sidecar that must not stop yet.
     Prepare(Slot),
-    /// Stop a container that runs, or give up bringing it up.
+    /// Stop a running container, or cancel its start.
     Stop {
-        /// Which.
+        /// The container to stop.
         slot: Slot,
-        /// Until when it may finish what it is doing.
+        /// The end of its grace period.
         deadline: Timestamp,
-        /// Why.
+        /// Why it is stopped.
         cause: StopCause,
     },
-    /// The pod as a whole failed: remember it.
+    /// Record that the whole pod has failed.
     Fail(Failure),
-    /// Everything has ended: remove the object from the API.
+    /// All containers have stopped: delete the object from the API.
     Delete,
-    /// The object is gone and everything has ended: forget the pod.
+    /// The object is deleted and all containers have stopped: drop the pod's state.
     Forget,
 }
 
 /// Why a container is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopCause {
-    /// Its pod is on its way out.
+    /// The pod is terminating.
     PodEnds,
-    /// A probe failed too often, or the pod names another image: it is started again afterwards.
+    /// A probe failed too often or the image changed; the container is restarted afterwards.
     Unhealthy,
 }
 
-/// What to do now, and when to look again although nothing changed.
+/// The actions to perform now, and when to plan again without an event.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
-    /// In this order.
+    /// The actions, in order.
     pub actions: Vec<Action>,
-    /// The time of the next decision that only needs time to pass.
+    /// When the next time-based decision is due.
     pub wake_at: Option<Timestamp>,
 }
 
@@ -100,14 +100,14 @@ fn stop_for_restart(pod: &PodState, now: Timestamp, plan: &mut Plan) {
     }
 }
 
-/// When the pod has been active for too long; `None` without a deadline, or when it is ending anyway.
+/// When `activeDeadlineSeconds` expires; `None` if it is unset or the pod is already terminating.
 fn active_deadline(pod: &PodState) -> Option<Timestamp> {
     let seconds = spec(&pod.pod).active_deadline_seconds.filter(|_| !pod.is_ending())?;
     let span = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
     Some(after(pod.start_time, span))
 }
 
-/// Stops what runs: sidecars only in their turn. Then lets go of the pod.
+/// Plans a terminating pod: stops its containers, sidecars last, and then deletes or forgets it.
 fn end(pod: &PodState, now: Timestamp, plan: &mut Plan) {
     for (slot, container) in pod.slots() {
         if container.is_to_be_found() {
@@ -118,7 +118,7 @@ fn end(pod: &PodState, now: Timestamp, plan: &mut Plan) {
         let stop = match &container.phase {
             Phase::Starting { .. } => true,
             Phase::Running(_) => !is_still_needed(pod, slot),
-            // The grace was shortened, by a second deletion or by force.
+            // A second deletion or a forced one shortened the grace period.
             Phase::Stopping { deadline: before, .. } => deadline < *before,
             _ => false,
         };
@@ -136,7 +136,8 @@ fn end(pod: &PodState, now: Timestamp, plan: &mut Plan) {
     }
 }
 
-/// All hooks begin at once, as with the kubelet: a proxy begins to drain by its own. Only the stops take turns.
+/// All `preStop` hooks start at once, as in the kubelet, so that a proxy sidecar can start draining. Only stops are
+/// ordered.
 fn prepare(pod: &PodState, slot: Slot, plan: &mut Plan) {
     let container = pod.container(slot);
     let waits = matches!(container.phase, Phase::Running(_)) && is_still_needed(pod, slot);
@@ -145,7 +146,8 @@ fn prepare(pod: &PodState, slot: Slot, plan: &mut Plan) {
     }
 }
 
-/// Whether it is a sidecar whose turn to stop has not come: they go after the others, the last one first.
+/// Whether the container is a sidecar that must not stop yet. Sidecars stop after the other containers, in reverse
+/// order.
 pub(crate) fn is_still_needed(pod: &PodState, slot: Slot) -> bool {
     let goes_first = |at: Slot, role| match role {
         Role::Init | Role::Main => true,
@@ -156,7 +158,7 @@ pub(crate) fn is_still_needed(pod: &PodState, slot: Slot) -> bool {
         && pod.slots().any(|(at, other)| other.occupies() && goes_first(at, other.role))
 }
 
-/// The deadline, or a little later for a sidecar whose turn came when the others had used up the grace.
+/// Extends the deadline for a sidecar that is stopped after the other containers have used up the grace period.
 fn with_least_grace(
     pod: &PodState,
     container: &ContainerState,
@@ -170,7 +172,7 @@ fn with_least_grace(
     deadline.max(after(asked, SIDECAR_GRACE_MIN.min(pod.grace())))
 }
 
-/// Takes up what still runs, so that it can be stopped.
+/// Adopts a container that may still be running, so that it can be stopped.
 fn find(slot: Slot, container: &ContainerState, now: Timestamp, plan: &mut Plan) {
     match &container.phase {
         Phase::Waiting { blocked: Some(blocked) } if now < blocked.retry_at => plan.wake(blocked.retry_at),
@@ -180,7 +182,7 @@ fn find(slot: Slot, container: &ContainerState, now: Timestamp, plan: &mut Plan)
 
 fn deadline(pod: &PodState, now: Timestamp) -> Timestamp {
     let own = match pod.deletion_deadline {
-        // The object was removed by force: whatever replaces it may already run elsewhere.
+        // The object was force-deleted, so its replacement may already run elsewhere.
         _ if pod.removed => now,
         Some(deadline) => deadline.max(now),
         None => pod.end_of_grace(now),
@@ -194,7 +196,7 @@ fn after(now: Timestamp, span: Duration) -> Timestamp {
 
 fn run(pod: &PodState, now: Timestamp, plan: &mut Plan) {
     let mut wanted = Vec::new();
-    // They are there to find out why the others do not start.
+    // Ephemeral containers do not wait for initialization, since they may be needed to debug it.
     for (slot, container) in pod.slots().filter(|(_, container)| container.role == Role::Ephemeral) {
         keep_up(pod, slot, container, now, plan, &mut wanted);
     }
@@ -208,7 +210,7 @@ fn run(pod: &PodState, now: Timestamp, plan: &mut Plan) {
         wanted.clear();
         stop_outliving(pod, now, plan);
     }
-    // What may run already waits for nobody's turn.
+    // A container that may already be running is adopted regardless of the start order.
     for (slot, container) in pod.slots() {
         if container.is_to_be_found() && !wanted.contains(&slot) {
             keep_up(pod, slot, container, now, plan, &mut wanted);
@@ -220,13 +222,13 @@ fn run(pod: &PodState, now: Timestamp, plan: &mut Plan) {
     plan.actions.extend(wanted.into_iter().map(Action::Start));
 }
 
-/// Takes the init containers in their order, as far as they have come. True once they all did their part.
+/// Advances the init containers and sidecars in order. Returns true once initialization is complete.
 fn initialize(pod: &PodState, now: Timestamp, plan: &mut Plan, wanted: &mut Vec<Slot>) -> bool {
     for (slot, container) in pod.slots() {
         let goes_on = match (container.role, &container.phase) {
             (Role::Main | Role::Ephemeral, _) => continue,
             (Role::Init, Phase::Terminated(end)) if end.exit_code == 0 => true,
-            // A sidecar holds up the ones after it only until it has started for the first time.
+            // A sidecar blocks later containers only until its first start.
             (Role::Sidecar, Phase::Running(_)) if container.started => true,
             (Role::Sidecar, _) => later_ones_ran(pod, slot),
             (Role::Init, _) => false,
@@ -239,7 +241,8 @@ fn initialize(pod: &PodState, now: Timestamp, plan: &mut Plan, wanted: &mut Vec<
     true
 }
 
-/// What ended in an earlier life of the agent does not count: a pod that died with its node comes up in order again.
+/// Whether a later container has run. Runs that ended before the agent restarted do not count: a pod that died with its
+/// node starts in order again.
 fn later_ones_ran(pod: &PodState, slot: Slot) -> bool {
     let untouched = Phase::Waiting { blocked: None };
     pod.slots().any(|(other, container)| {
@@ -248,7 +251,7 @@ fn later_ones_ran(pod: &PodState, slot: Slot) -> bool {
     })
 }
 
-/// Starts the container if it should run and nothing forbids it now.
+/// Starts the container if it should run and is not in back-off.
 fn keep_up(
     pod: &PodState,
     slot: Slot,
@@ -277,19 +280,19 @@ fn keep_up(
     }
 }
 
-/// Until when a container that ended is held back; `None` when it may start at once.
+/// When a terminated container's back-off ends; `None` if it may restart at once.
 pub fn crash_wait(container: &ContainerState, end: &Termination) -> Option<Timestamp> {
     container.crashes.wait(end.finished_at).map(|(_, until)| until)
 }
 
-/// Whether an init container has failed for good, so that the main containers never run.
+/// Whether an init container has failed permanently, so that the main containers never run.
 fn an_init_has_failed(pod: &PodState) -> bool {
     pod.containers.iter().filter(|container| container.role == Role::Init).any(|container| {
         matches!(&container.phase, Phase::Terminated(end) if end.exit_code != 0 && !pod.restarts_after(container, end.exit_code))
     })
 }
 
-/// Whether it does not end with the main containers by itself.
+/// Whether the container has to be stopped when the main containers have finished.
 fn outlives_mains(container: &ContainerState) -> bool {
     matches!(container.role, Role::Sidecar | Role::Ephemeral)
 }

@@ -32,22 +32,22 @@ use crate::health;
 use crate::start::Starter;
 use crate::usage::{ContainerUsage, Usage};
 
-/// From one look to the next. The pods end with this process if the machine has no memory left: it has to be quicker than
-/// a kubelet, which looks every ten seconds.
+/// The monitoring interval. Shorter than the kubelet's ten seconds, because an out-of-memory kill of this process also
+/// ends its pods.
 const PERIOD: Duration = Duration::from_secs(3);
-/// A pod that was told to go is waited for this long at most before another one is.
+/// The longest wait for an evicted pod to release its resources before the next eviction.
 const ENDING: Duration = Duration::from_secs(30);
 
-/// When a node is short of something, and for how long it says so.
+/// The eviction settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The least that must be left.
+    /// The minimum available amounts.
     pub thresholds: Thresholds,
-    /// How long all must be well before a condition is taken back.
+    /// How long no threshold must be crossed before a condition is cleared.
     pub transition: Duration,
 }
 
-/// Looks at the machine from time to time.
+/// Checks the machine's resources periodically.
 pub struct Monitor {
     config: Config,
     node_name: String,
@@ -59,15 +59,15 @@ pub struct Monitor {
     files: Files,
     collected_at: Instant,
     seen: LastObserved,
-    /// What was told of last, as long as it is short.
+    /// The signal of the last event, while that pressure lasts.
     told: Option<Signal>,
-    /// Says when the pod that goes has given back what it took; and since when it goes.
+    /// The eviction in progress: a token that is cancelled when the pod's resources are released, and the start time.
     ending: Option<(CancellationToken, Instant)>,
-    /// By pod, the least that its claims have taken during this shortage.
+    /// By pod, the lowest usage of its PersistentVolumeClaims during this shortage.
     claimed: HashMap<String, u64>,
 }
 
-/// Where pods leave files.
+/// The components that store files for pods.
 #[derive(Clone)]
 pub struct Files {
     pub(crate) volumes: Volumes,
@@ -78,7 +78,7 @@ pub struct Files {
 }
 
 impl Files {
-    /// Those of the pods that `starter` brings up.
+    /// Takes the components from `starter`.
     pub fn of(starter: &Starter) -> Self {
         Self {
             volumes: starter.volumes.clone(),
@@ -89,7 +89,7 @@ impl Files {
         }
     }
 
-    /// What the pod's files take of what is short. Blocks on the disk.
+    /// How much of the signal's resource the pod's files use. Does blocking disk I/O.
     fn held(&self, signal: Signal, pod: &PodReference) -> u64 {
         match signal {
             Signal::Memory => self.volumes.bytes_in_memory(&pod.uid),
@@ -99,7 +99,7 @@ impl Files {
         }
     }
 
-    /// The same for its claims. Blocks on the disk.
+    /// How much of the signal's resource the pod's claims use. Does blocking disk I/O.
     fn claimed(&self, signal: Signal, pod: &PodReference) -> u64 {
         match signal {
             Signal::Storage => self.volumes.claimed(&pod.uid).bytes,
@@ -110,8 +110,8 @@ impl Files {
 }
 
 impl Monitor {
-    /// Looks at the file system of `data_dir` and at the machine, and measures pods by `usage`. What it finds it says to
-    /// `health`; pods that have to go it names to `ask`.
+    /// Monitors the machine and the file system of `data_dir`, and measures pods with `usage`. Publishes conditions to
+    /// `health` and sends evictions through `ask`.
     pub fn new(
         config: Config,
         data_dir: &Path,
@@ -139,11 +139,11 @@ impl Monitor {
         }
     }
 
-    /// Looks until `shutdown`.
+    /// Monitors until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let looks = async {
             loop {
-                // Before the look, which has to show what was given back.
+                // Before the check, so that its readings include the released resources.
                 self.ending.take_if(|(freed, since)| freed.is_cancelled() || since.elapsed() >= ENDING);
                 if let Some(shortage) = self.look().await {
                     self.relieve(&shortage).await;
@@ -154,10 +154,10 @@ impl Monitor {
         shutdown.run_until_cancelled(looks).await;
     }
 
-    /// Says how the machine is. Returns what pods have to go for.
+    /// Checks the machine and updates the node's health. Returns the shortage that requires an eviction, if any.
     pub async fn look(&mut self) -> Option<Shortage> {
         let mut observed = self.observe().await?;
-        // First, because a condition that is set lasts for minutes.
+        // Collect garbage first, because a condition lasts for minutes once it is set.
         let has_collected = self.collect(&observed).await;
         if has_collected {
             observed = self.observe().await?;
@@ -187,7 +187,7 @@ impl Monitor {
 
     async fn observe(&self) -> Option<Observed> {
         let machine = self.machine.clone();
-        // A file system may be slow to answer.
+        // A file system may respond slowly.
         tokio::task::spawn_blocking(move || machine.observe()).await.ok()
     }
 
@@ -212,14 +212,15 @@ impl Monitor {
         }
     }
 
-    /// Ends the pod whose turn it is, unless one is about to end.
+    /// Evicts one pod, unless an eviction is in progress.
     async fn relieve(&mut self, shortage: &Shortage) {
         if self.ending.is_some() {
             return;
         }
         let Ok(round) = self.usage.latest().await else { return };
         let Ok(mut pods) = self.usage.pods().await else { return };
-        // One that waits to start again still has its volumes, and who fills a disk often crashes of it.
+        // Include pods that wait for a restart: they still have volumes, and a pod that fills a disk often crashes as a
+        // result.
         pods.retain(|pod| pod.requested.is_some() || !pod.running.is_empty());
         let mut written = match (&self.files.docker, shortage.signal) {
             (Some(docker), Signal::Storage) => docker.written().await.unwrap_or_default(),
@@ -227,13 +228,13 @@ impl Monitor {
         };
         let (files, signal) = (self.files.clone(), shortage.signal);
         let before = std::mem::take(&mut self.claimed);
-        // Files of pods are looked through.
+        // This walks the pods' directories.
         let candidates = tokio::task::spawn_blocking(move || {
             let measured: HashMap<_, _> =
                 round.pods.iter().map(|pod| (pod.pod.uid.as_str(), pod.containers.as_slice())).collect();
             let mut least = HashMap::new();
             let candidates = pods.iter().map(|pod| {
-                // An eviction frees no claim, so only growth counts: it would take the space of a member on this disk.
+                // Eviction frees no claim, so only growth counts: it could fill a disk that a member also uses.
                 let claimed = files.claimed(signal, &pod.pod);
                 let grown = before.get(&pod.pod.uid).map_or(0, |before| claimed.saturating_sub(*before));
                 least.insert(pod.pod.uid.clone(), claimed - grown);
@@ -263,8 +264,8 @@ impl Monitor {
     }
 }
 
-/// The pod with what it uses of what is short. `held` is what its files take of that; `written` has what its containers
-/// wrote into their own file systems, by id.
+/// Builds an eviction candidate. `held` is the usage of the pod's files; `written` is the size of its containers'
+/// writable layers, by container id.
 fn candidate(
     signal: Signal,
     known: &PodSummary,
@@ -288,12 +289,12 @@ fn candidate(
     let PodSummary { pod, priority, requested, .. } = known;
     let (memory, storage) = requested.as_ref().map_or((0, 0), |own| (own.memory_bytes, own.storage_bytes));
     let (shared, requested) = match signal {
-        // The kernel counts files in memory for the Docker container that wrote them, as long as that runs.
+        // The kernel charges tmpfs files to the Docker container that wrote them, while it runs.
         Signal::Memory => {
             let counted: u64 = containers.iter().map(ContainerUsage::shared_bytes).sum();
             (held.saturating_sub(counted), memory)
         }
-        // What containers wrote stays when they have ended.
+        // Writable layers remain after their containers exit.
         Signal::Storage => {
             let counted: u64 = shares.iter().map(|share| share.used).sum();
             (held + written.values().sum::<u64>().saturating_sub(counted), storage)

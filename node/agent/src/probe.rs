@@ -23,19 +23,19 @@ use self::declared::Probe;
 use self::metrics::Results;
 use self::streak::{Streak, Verdict};
 
-/// Which question a probe answers.
+/// The kind of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Has it started?
+    /// Checks whether the container has started.
     Startup,
-    /// Should it get requests?
+    /// Checks whether it should receive requests.
     Readiness,
-    /// Is it alive?
+    /// Checks whether it is still alive.
     Liveness,
 }
 
 impl Purpose {
-    /// As it begins a sentence of the kubelet.
+    /// The capitalized name, as in the kubelet's messages.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Startup => "Startup",
@@ -45,27 +45,27 @@ impl Purpose {
     }
 }
 
-/// What a probe found that somebody should know.
+/// A probe result that the agent must handle.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Finding {
     /// One attempt failed.
     Failed {
-        /// Of which probe.
+        /// The probe that failed.
         purpose: Purpose,
-        /// What happened.
+        /// The failure message.
         message: String,
     },
     /// The startup probe passed.
     Started,
-    /// The readiness probe passed often enough.
+    /// The readiness probe reached its success threshold.
     Ready,
-    /// The readiness probe failed often enough.
+    /// The readiness probe reached its failure threshold.
     NotReady,
-    /// The liveness or startup probe failed often enough: the container is to be stopped.
+    /// The liveness or startup probe reached its failure threshold: the container must be stopped.
     Unhealthy {
-        /// Which.
+        /// The probe that failed.
         purpose: Purpose,
-        /// How long the container has to stop, where the probe says so itself.
+        /// The probe's own `terminationGracePeriodSeconds`, if set.
         grace: Option<Duration>,
     },
 }
@@ -75,7 +75,7 @@ pub struct Prober {
     target: Target,
     started: bool,
     active: Vec<Active>,
-    /// Findings that came together with the one returned last.
+    /// Findings that have not been returned yet.
     pending: Vec<Finding>,
 }
 
@@ -85,7 +85,7 @@ struct Active {
     results: Results,
     streak: Streak,
     due: Instant,
-    /// The attempt under way: kept here, so that a caller who stops waiting does not lose it.
+    /// The attempt in progress, stored here so that it survives the caller's cancellation.
     attempt: Option<BoxFuture<'static, Outcome>>,
 }
 
@@ -103,7 +103,7 @@ pub fn declared(container: &Container) -> Declared {
     Declared { startup: container.startup_probe.is_some(), readiness: container.readiness_probe.is_some() }
 }
 
-/// All probes that it declares.
+/// All probes that the container declares.
 pub(crate) fn all(container: &Container) -> impl Iterator<Item = (Purpose, &Declaration)> {
     let probes = [
         (Purpose::Startup, &container.startup_probe),
@@ -113,14 +113,15 @@ pub(crate) fn all(container: &Container) -> impl Iterator<Item = (Purpose, &Decl
     probes.into_iter().filter_map(|(purpose, probe)| Some((purpose, probe.as_ref()?)))
 }
 
-/// Makes one request as a probe would, for a lifecycle hook. Any answer will do, as for the kubelet; `Err` says why none came.
+/// Sends the HTTP request of a lifecycle hook. As in the kubelet, any response is a success; `Err` says why none
+/// arrived.
 pub(crate) async fn get(
     action: &HTTPGetAction,
     container: &Container,
     target: Target,
     timeout: Duration,
 ) -> Result<(), String> {
-    // Boxed: what waits for a hook is there for the life of its container, most of which have none.
+    // Boxed, because the caller's future lives as long as the container, and most containers have no hook.
     match Box::pin(attempt::check(declared::http_check(action, container), timeout, target)).await {
         Outcome::Passed | Outcome::Refused(_) => Ok(()),
         Outcome::Failed(message) | Outcome::NotAsked(message) => Err(message),
@@ -128,7 +129,7 @@ pub(crate) async fn get(
 }
 
 impl Prober {
-    /// The probes of a container that has just started; `None` if it declares none. What comes of them is counted in
+    /// Creates the probes of a container that has just started; `None` if it declares none. Attempts are counted in
     /// `results`.
     pub(crate) fn new(
         container: &Container,
@@ -147,14 +148,14 @@ impl Prober {
         (!active.is_empty()).then(|| Self { target, started, active, pending: Vec::new() })
     }
 
-    /// For a container that is being stopped: only its readiness is of interest from now on.
+    /// Retains only the readiness probe, for a container that is being stopped.
     pub(crate) fn only_readiness(mut self) -> Self {
         self.active.retain(|active| active.purpose == Purpose::Readiness);
         self.pending.retain(|finding| matches!(finding, Finding::Ready | Finding::NotReady));
         self
     }
 
-    /// Goes on with a container that has run for `age` already, and has `started` or not. Before the first finding.
+    /// Resumes probing a container that has already run for `age`. Call it before the first finding.
     pub(crate) fn resume(&mut self, started: bool, age: Duration) {
         self.started |= started;
         for active in &mut self.active {
@@ -169,7 +170,7 @@ impl Prober {
                 return finding;
             }
             let Self { target, started, active, .. } = self;
-            // Until it has started only that is asked; afterwards that is asked no more.
+            // Only the startup probe runs until it passes; afterwards only the others run.
             let asking = active.iter_mut().filter(|active| (active.purpose == Purpose::Startup) != *started);
             let steps: Vec<_> = asking.map(|active| active.step(target).boxed()).collect();
             if steps.is_empty() {
@@ -200,14 +201,14 @@ impl Prober {
                 Some(Finding::Unhealthy { purpose, grace })
             }
         };
-        // Popped from the end: the failure is told before what it leads to.
+        // Popped from the end, so the failure is reported before its consequence.
         self.pending.extend(change);
         self.pending.extend(failure.map(|message| Finding::Failed { purpose, message }));
     }
 }
 
 impl Active {
-    /// Waits for the next attempt and makes it. Cancel-safe: an attempt under way goes on with the next call.
+    /// Waits until the next attempt is due and makes it. Cancel-safe: the next call continues an attempt in progress.
     async fn step(
         &mut self,
         target: &Target,
@@ -224,7 +225,7 @@ impl Active {
                 self.results.passed.inc();
                 (self.streak.record(Verdict::Good), None)
             }
-            // It says nothing of the container.
+            // An invalid probe does not count against the container.
             Outcome::NotAsked(message) => (None, Some(message)),
             Outcome::Failed(message) | Outcome::Refused(message) => {
                 self.results.failed.inc();

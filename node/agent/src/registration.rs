@@ -37,17 +37,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::health;
 
-/// The Lease is renewed this often, a quarter of the time it lasts.
+/// The Lease renewal interval, a quarter of the Lease's duration.
 const RENEW: Duration = Duration::from_secs(10);
-/// The object is checked this often though nothing changed here.
+/// How often the Node object is checked when nothing has changed locally.
 const REPORT: Duration = Duration::from_secs(300);
-/// Looks whether something changed: images come and go.
+/// How often to poll for local changes, such as added or removed images.
 const LOOK: Duration = Duration::from_secs(10);
 
-/// The time that the last write of the Lease gets before a restart.
+/// Timeout of the last Lease write before a restart.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the operator wants on the Node object.
+/// The operator's settings for the Node object.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Settings {
@@ -60,32 +60,32 @@ pub struct Settings {
     pub has_new_directory: bool,
 }
 
-/// What this node says of itself.
+/// The facts that the node reports about itself.
 #[derive(Clone, Debug)]
 pub struct NodeInfo {
     /// Its name.
     pub name: String,
     /// Its address.
     pub address: IpAddr,
-    /// Where its server listens.
+    /// The address of the node's server.
     pub server: SocketAddr,
-    /// Addresses of its pods.
+    /// The range of its pod addresses.
     pub pod_cidr: String,
-    /// Pods it takes at most.
+    /// The maximum number of pods.
     pub pods: u32,
-    /// Instances of components that can live at once.
+    /// The maximum number of concurrent component instances.
     pub instances: u32,
-    /// Where it makes volumes.
+    /// The directory for volumes.
     pub volumes: PathBuf,
     /// The machine.
     pub machine: Machine,
-    /// It runs containers, too.
+    /// Whether it can run Docker containers.
     pub has_docker: bool,
-    /// What its Docker daemon had when it last told.
+    /// The images that the Docker daemon last reported.
     pub docker_images: Vec<ContainerImage>,
 }
 
-/// A registered node, to be kept alive.
+/// Registers a node and maintains its Node object and Lease.
 pub struct Registration {
     facts: NodeInfo,
     client: kube::Client,
@@ -104,8 +104,8 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Makes the Node object what it should be, creating it if there is none. Waits for an API that is not ready yet: nodes
-    /// and members may start in any order.
+    /// Creates or updates the Node object. Waits until the API is ready, since nodes and members may start in any
+    /// order.
     pub async fn register(
         facts: NodeInfo,
         client: &kube::Client,
@@ -250,7 +250,8 @@ impl Registration {
         self.report(&known).await
     }
 
-    /// Keeps Lease and object up to date, and a connection, until `shutdown`. Ends at once if another process runs as this Node.
+    /// Maintains the Lease, the Node object and the presence connection until `shutdown`. Returns at once if another
+    /// process runs as this Node.
     pub async fn run(mut self, shutdown: CancellationToken) {
         while let Some(Err(error)) = shutdown.run_until_cancelled(Box::pin(self.complete())).await {
             if duplicate::is_found(&error) {
@@ -287,9 +288,9 @@ impl Registration {
         let mut reported_at = Instant::now();
         let mut health = self.health.changes();
         loop {
-            // Cancel-safe: a notification or change that loses stays pending.
+            // Cancel-safe: a notification or change stays pending if another branch wins.
             let is_due = tokio::select! {
-                // A node that leaves is not ready, by its own word.
+                // A node that is shutting down has marked itself not ready.
                 () = not_ready.notified() => !self.health.now().leaving,
                 Ok(()) = health.changed() => true,
                 () = tokio::time::sleep(LOOK) => reported_at.elapsed() >= REPORT,
@@ -317,7 +318,7 @@ impl Registration {
         let Some(docker) = &self.docker else { return };
         let (answers, images) = tokio::join!(docker.answers(), docker.images());
         self.facts.has_docker = answers;
-        // A daemon that is slow to tell still has them.
+        // If the daemon is slow to respond, retain the previous list.
         if let Some(images) = images {
             self.facts.docker_images = images;
         }
@@ -385,7 +386,7 @@ fn report_missing_taints(node: &Node, wanted: &[Taint]) {
     }
 }
 
-/// Whether another try may go better: not when the API understood and refused.
+/// Whether the error may be transient, as opposed to a rejection by the API.
 fn may_pass(error: &kube::Error) -> bool {
     match error {
         kube::Error::Api(status) => status.code >= 500 || status.code == 429,
@@ -411,7 +412,7 @@ async fn keep_lease(
             }
             Err(_) => {}
         }
-        // Cancel-safe: these only wait.
+        // Cancel-safe: the branches only wait.
         tokio::select! {
             () = tokio::time::sleep(RENEW) => {}
             () = retry.wait(), if renewed.is_err() => {}

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use isopod_node_volumes::Volumes;
 
-/// Where the mark of one container is. It goes with the volumes of its pod.
+/// The path of one container's marker. It is removed with the pod's volumes.
 pub(crate) struct RunMarker(PathBuf);
 
 impl RunMarker {
@@ -15,7 +15,7 @@ impl RunMarker {
         Self(volumes.folder(uid).join(format!("..ran.{container}")))
     }
 
-    /// Blocks on the disk.
+    /// Does blocking disk I/O.
     pub(crate) fn is_set(&self) -> bool {
         self.0.exists()
     }
@@ -31,7 +31,7 @@ impl RunMarker {
         tokio::task::spawn_blocking(set).await.map_err(io::Error::other).flatten()
     }
 
-    /// Takes it back, for a container that did not come to run.
+    /// Removes the marker of a container that failed to start.
     pub(crate) async fn clear(self) {
         let cleared = tokio::task::spawn_blocking(move || std::fs::remove_file(self.0)).await;
         if let Err(error) = cleared.map_err(io::Error::other).flatten() {

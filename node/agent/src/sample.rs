@@ -8,7 +8,7 @@ use isopod_spec::quantity::Amount;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Container;
 
-/// What is used at a time: processor time by comparison with an earlier look.
+/// A usage sample. CPU usage is relative to the previous sample.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Sample {
     pub(crate) counts: Counts,
@@ -17,7 +17,7 @@ pub(crate) struct Sample {
     pub(crate) window: Duration,
 }
 
-/// Something that uses processor time, and how much it had used when somebody last looked.
+/// The time and cumulative CPU time of the previous sample.
 #[derive(Debug)]
 pub(crate) struct CpuBaseline(Mutex<(Instant, Duration)>);
 
@@ -26,7 +26,7 @@ impl CpuBaseline {
         Self(Mutex::new((now, cpu)))
     }
 
-    /// What is used now, which the next look will be compared with.
+    /// Returns the current sample and makes it the baseline for the next.
     pub(crate) fn advance(&self, now: Instant, counts: Counts) -> Sample {
         let mut mark = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (then, cpu) = std::mem::replace(&mut *mark, (now, counts.cpu));
@@ -37,22 +37,20 @@ impl CpuBaseline {
     }
 }
 
-/// What a pod declares of a container, as far as it is told with the container's numbers. Kept apart from the pod, which
-/// is packed while it idles.
+/// The parts of a container's spec that are reported with its metrics. Copied from the pod, which is packed while idle.
 pub struct ContainerInfo {
     pub(crate) name: Box<str>,
     pub(crate) image: Box<str>,
-    /// The runtime's name for it, as in the pod's status.
+    /// The runtime's container id, as in the pod's status.
     pub(crate) id: Box<str>,
     pub(crate) cpu_limit: Option<Amount>,
     pub(crate) memory_limit: Option<Amount>,
-    /// What it asked for.
     pub(crate) memory_request_bytes: u64,
     pub(crate) storage_request_bytes: u64,
 }
 
 impl ContainerInfo {
-    /// Of a container that the runtime calls `id`.
+    /// Describes `container`, whose runtime id is `id`.
     pub fn of(container: &Container, id: &str) -> Self {
         let resources = container.resources.as_ref();
         let limits = resources.and_then(|resources| resources.limits.as_ref());
@@ -74,7 +72,7 @@ impl ContainerInfo {
     }
 }
 
-/// A running container as it is measured.
+/// A running container whose usage is measured.
 pub struct TrackedContainer {
     pub(crate) declared: ContainerInfo,
     pub(crate) started_at: Timestamp,
@@ -83,7 +81,7 @@ pub struct TrackedContainer {
 }
 
 impl TrackedContainer {
-    /// From now on.
+    /// Starts measuring now.
     pub fn new(declared: ContainerInfo, stats: Arc<dyn StatsSource>, started_at: Timestamp) -> Self {
         let mark = CpuBaseline::new(Instant::now(), stats.counts().cpu);
         Self { declared, started_at, stats, mark }
@@ -103,7 +101,7 @@ mod tests {
             (10, 105, 500_000_000, 10),
             (30, 105, 0, 20),
             (40, 145, 4_000_000_000, 10),
-            // Nothing can be said of no time, nor of a counter that went back.
+            // An empty window or a counter that decreased yields zero.
             (40, 146, 0, 0),
             (50, 1, 0, 10),
         ] {

@@ -14,13 +14,13 @@ use kube::{Api, ResourceExt};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// A Service's name is a label of DNS (RFC 1035 §2.3.4).
+/// A Service's name is a DNS label (RFC 1035 §2.3.4).
 const NAME_BYTES_MAX: usize = 63;
 
 /// The variables of each Service, by namespace and name.
 type ServiceVariables = HashMap<String, BTreeMap<String, Vec<Variable>>>;
 
-/// Services by namespace and name. A cheap handle.
+/// A cheaply cloned handle to the Services, by namespace and name.
 #[derive(Clone)]
 pub struct Services {
     known: Arc<RwLock<ServiceVariables>>,
@@ -34,32 +34,32 @@ pub struct ServiceWatch {
     client: kube::Client,
 }
 
-/// What one container is told.
+/// The service links of one container.
 #[derive(Debug)]
 pub struct Links {
-    /// In the order of their names.
+    /// Sorted by name.
     pub variables: Vec<Variable>,
-    /// Those of the `names` that were asked for, also if they were left out.
+    /// The values of the variables that were requested by name, even if they are omitted from `variables`.
     pub named: BTreeMap<String, String>,
-    /// How many Services were left out: all of the namespace, or none. A part of them would work by chance.
+    /// The number of omitted Services: all in the namespace or none, since a subset would work unpredictably.
     pub left_out: usize,
 }
 
 impl Services {
-    /// The handle and its task.
+    /// Creates the handle and the task that updates it.
     pub fn new(client: kube::Client) -> (Self, ServiceWatch) {
         let (sender, synced) = watch::channel(false);
         let known: Arc<RwLock<_>> = Arc::default();
         (Self { known: known.clone(), synced }, ServiceWatch { known, synced: sender, client })
     }
 
-    /// Waits until all Services that exist are known.
+    /// Waits for the first complete list of Services.
     pub async fn synced(&mut self) {
-        // An error means that the task ended, and with it the node.
+        // An error means that the task has exited because the node is stopping.
         self.synced.wait_for(|synced| *synced).await.ok();
     }
 
-    /// The variables of the API server's Service, and of those in `namespace` if these are `at_most` so many.
+    /// The variables of the API server's Service, plus those of `namespace` unless there are more than `at_most`.
     pub fn links<'a>(
         &self,
         namespace: Option<&str>,
@@ -81,7 +81,7 @@ impl Links {
         let none = BTreeMap::new();
         let own = namespace.and_then(|namespace| known.get(namespace)).unwrap_or(&none);
         let given = if own.values().flatten().nth(at_most).is_none() { own } else { &none };
-        // The API server's come last: a Service of the same name elsewhere does not hide them.
+        // The API server's variables come last, so that a same-named Service in the namespace does not override them.
         let by_name: BTreeMap<_, _> = given
             .values()
             .chain(api_server)
@@ -97,7 +97,7 @@ impl Links {
     }
 }
 
-/// The name of a variable begins with that of its Service.
+/// Finds a variable, using the fact that its name starts with its Service's name.
 fn find<'a>(services: &'a BTreeMap<String, Vec<Variable>>, name: &str) -> Option<&'a Variable> {
     let ends = name.rmatch_indices('_').map(|(end, _)| end).filter(|end| *end <= NAME_BYTES_MAX);
     let services = ends.filter_map(|end| services.get(&name[..end].to_lowercase().replace('_', "-")));
@@ -105,12 +105,12 @@ fn find<'a>(services: &'a BTreeMap<String, Vec<Variable>>, name: &str) -> Option
 }
 
 impl ServiceWatch {
-    /// Follows the cluster until `shutdown`.
+    /// Watches Services until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
         self.run_cached(Cache::default(), shutdown).await;
     }
 
-    /// The same, starting from the Services that the proxy has recorded if no member is reachable.
+    /// Like [`Self::run`], but starts from the Services that the proxy has cached if no member is reachable.
     pub async fn run_cached(self, cache: Cache, shutdown: CancellationToken) {
         let api: Api<Service> = Api::all(self.client.clone());
         let mut changes = cache.or_restored(|| watches::watch(api.clone(), watcher::Config::default()));
@@ -156,7 +156,7 @@ fn remove(known: &mut ServiceVariables, service: &Service) {
     }
 }
 
-/// `None` for a Service without an address of its own.
+/// `None` for a Service without a cluster IP or ports.
 fn link(service: &Service) -> Option<Link> {
     let spec = service.spec.as_ref()?;
     let address = spec.cluster_ip.clone().filter(|address| !address.is_empty() && address != "None")?;

@@ -43,72 +43,73 @@ use crate::services::Services;
 use crate::supervise::{DesiredState, Observation, Report};
 use crate::workload::Workload;
 
-/// Containers brought up at a time, once they have their image; more would only take turns on the same cores.
+/// Maximum number of concurrent starts after the image is ready; more would only compete for the same cores.
 const CONCURRENT_STARTS: usize = 32;
-/// A container whose hook failed has this long to end.
+/// Grace period of a container whose `postStart` hook failed.
 const HOOK_GRACE: std::time::Duration = std::time::Duration::from_secs(2);
 /// How long a container waits for the proxy to open its listeners.
 const PROXY_READY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// All that a container needs to be brought up. Shared by all starts.
+/// The components needed to start containers, shared by all starts.
 pub struct Starter {
-    /// Runs it.
+    /// Runs WebAssembly containers.
     pub runtime: Runtime,
-    /// Runs what is not WebAssembly, where this machine has it.
+    /// Runs other containers, if the machine has Docker.
     pub docker: Option<Docker>,
-    /// Gives its component.
+    /// The image store.
     pub images: Images,
-    /// Gives the ConfigMaps and Secrets it refers to.
+    /// Provides the ConfigMaps and Secrets that pods refer to.
     pub sources: Sources,
-    /// Tells it of Services.
+    /// Provides service links.
     pub services: Services,
-    /// Gives its folders.
+    /// Prepares volumes.
     pub volumes: Volumes,
-    /// Keeps what it says.
+    /// Stores container logs.
     pub logs: Logs,
-    /// Where its handler is registered.
+    /// The table in which handlers are registered.
     pub local: LocalPods,
-    /// Its way out.
+    /// Handles outbound traffic.
     pub outbound: Arc<dyn Outbound>,
-    /// Where clients connect to it.
+    /// The endpoints for attach and exec.
     pub consoles: Consoles,
-    /// Where its start is told.
+    /// Records events.
     pub events: Events,
     /// The machine.
     pub host: Host,
-    /// Counts what is done.
+    /// The agent's metrics.
     pub work: AgentMetrics,
-    /// Learns which pod has which address.
+    /// The network policy enforcer, which is notified of pod addresses.
     pub(crate) policy: Enforcer,
     preparing: Preparing,
     built_in_stores: Option<Arc<dyn BuiltInStores>>,
     turns: Semaphore,
 }
 
-/// Which container, of which pod.
+/// A request to start one container.
 #[derive(Clone)]
 pub struct Request {
     /// The pod as last seen.
     pub pod: Arc<Pod>,
-    /// The container in it.
+    /// The container's spec.
     pub declared: Declared,
-    /// Its place.
+    /// The container's position in the pod.
     pub slot: Slot,
-    /// What it is in the pod.
+    /// The container's role in the pod.
     pub role: Role,
     /// The pod's address.
     pub address: IpAddr,
-    /// How often it was started before.
+    /// The number of earlier starts.
     pub restart: u32,
-    /// It must not run twice.
+    /// Whether the container must run at most once.
     pub once: bool,
-    /// The id under which it ran when the agent last ended, if its runtime outlives the agent.
+    /// The container's id when the agent last exited, if its runtime outlives the agent.
     pub resumes: Option<String>,
-    /// How many sandboxes the pod had before that of its init containers, if those must run again in a later one.
+    /// The number of sandboxes that preceded the one in which the init containers ran, if they must run again in a new
+    /// one.
     pub renewals: Option<u32>,
-    /// The container whose processes it is to see.
+    /// The container whose process namespace it shares.
     pub beside: Option<TargetContainer>,
-    /// Told when the container is not wanted any more.
+    /// Signals that the start should be cancelled.
     pub(crate) stopped: watch::Receiver<DesiredState>,
     /// Receives the progress of the start.
     pub(crate) reports: mpsc::Sender<Report>,
@@ -129,7 +130,7 @@ impl Request {
         self.pod.metadata.uid.as_deref().unwrap_or_default()
     }
 
-    /// What `work` gives; `None` if the container is not wanted any more before that. `work` must be cancel-safe.
+    /// Awaits `work`, or returns `None` if the start is cancelled first. `work` must be cancel-safe.
     async fn while_wanted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut stopped = self.stopped.clone();
         tokio::select! {
@@ -140,29 +141,29 @@ impl Request {
     }
 }
 
-/// A container that runs.
+/// A started container.
 pub struct Started {
     /// The container.
     pub container: Workload,
     /// For `imageID`; empty if it is known already.
     pub image_id: String,
-    /// While these live, it answers at its ports.
+    /// The handler registrations; the container serves its ports while they are held.
     pub registrations: Vec<Registration>,
-    /// And so do these.
+    /// The port relays, open while they are held.
     pub open_ports: Vec<PortRelay>,
 }
 
 /// Why a container did not start.
 #[derive(Clone, Debug)]
 pub struct StartError {
-    /// For `state.waiting`.
+    /// The reason in `state.waiting`.
     pub reason: WaitingReason,
-    /// Its message.
+    /// The message in `state.waiting`.
     pub message: String,
 }
 
 impl Starter {
-    /// Puts the parts together.
+    /// Creates a starter from its components.
     #[allow(clippy::too_many_arguments, reason = "each part is a field of its own, given once by the wiring")]
     pub fn new(
         runtime: Runtime,
@@ -199,31 +200,31 @@ impl Starter {
         }
     }
 
-    /// Runs images that are not WebAssembly, too.
+    /// Enables images that are not WebAssembly.
     pub fn with_docker(mut self, docker: Option<Docker>) -> Self {
         self.docker = docker;
         self
     }
 
-    /// Lets clients connect to what runs.
+    /// Enables attach and exec.
     pub fn with_consoles(mut self, consoles: Consoles) -> Self {
         self.consoles = consoles;
         self
     }
 
-    /// Tells `policy` of the pods, and asks it about clients of their host ports.
+    /// Registers pods with `policy`, and checks clients of their host ports against it.
     pub fn with_policy(mut self, policy: Enforcer) -> Self {
         self.policy = policy;
         self
     }
 
-    /// Counts into `work`.
+    /// Records metrics in `work`.
     pub fn with_work(mut self, work: AgentMetrics) -> Self {
         self.work = work;
         self
     }
 
-    /// Brings it up.
+    /// Starts the container.
     pub async fn start(&self, request: &Request) -> Result<Started, StartError> {
         let began = Instant::now();
         let started = self.try_start(request).await;
@@ -235,11 +236,11 @@ impl Starter {
     }
 
     async fn try_start(&self, request: &Request) -> Result<Started, StartError> {
-        // Thousands may wait here at once, so what is large is on the heap, and only while it goes on.
+        // Thousands of starts may wait here, so large futures are boxed and allocated only while they run.
         if let Some(found) = Box::pin(self.found(request)).await? {
             return Ok(found);
         }
-        // Nothing of the container is there before it has its images, which may take minutes.
+        // Pulls may take minutes and can be cancelled, since nothing of the container exists yet.
         let given_up = || StartError { reason: WaitingReason::ContainerCreating, message: String::new() };
         let pulled = Box::pin(request.while_wanted(self.volumes.pull(&request.pod, &request.declared))).await;
         pulled.ok_or_else(given_up)?.map_err(|error| self.not_mounted(request, &error))?;
@@ -258,7 +259,7 @@ impl Starter {
         }
     }
 
-    /// Whether others wait for their turn: then a start takes longer than usual.
+    /// Whether all start permits are in use, so that starts take longer than usual.
     pub(crate) fn is_busy(&self) -> bool {
         self.turns.available_permits() == 0
     }
@@ -283,8 +284,7 @@ impl Starter {
         StartError { reason: WaitingReason::ContainerCreating, message: String::new() }
     }
 
-    /// The hook that the pod wants run before the container counts as started. It is cut short when the container is to be
-    /// stopped, which then happens as with any other.
+    /// Runs the `postStart` hook. A stop request interrupts it, and the container is then stopped as usual.
     async fn after_start(&self, request: &Request, exec: Option<Exec>) -> Result<(), StartError> {
         let target =
             Target { local: self.local.clone(), address: request.address, from: self.host.address, exec };
@@ -318,7 +318,7 @@ impl Starter {
                 self.tell(request, Kind::Warning, "ErrImageNeverPull", message.clone());
                 "Error: ErrImageNeverPull".to_owned()
             }
-            // Told where it happened.
+            // The event was emitted where the error occurred.
             WaitingReason::ContainerCreating | WaitingReason::PostStartHookError => return,
             WaitingReason::CreateContainerConfigError
             | WaitingReason::CreateContainerError

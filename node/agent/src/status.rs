@@ -17,12 +17,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 pub(crate) use containers::next_change;
 pub use patch::patch;
 
-/// The status of a pod at `now`. `previous` is what the API holds: conditions of others are kept from it, and the
-/// times of those that did not change.
+/// Computes a pod's status at `now`. `previous` is the status in the API; other writers' conditions and unchanged
+/// transition times are copied from it.
 pub fn pod_status(pod: &PodState, host: IpAddr, previous: &PodStatus, now: Timestamp) -> PodStatus {
     let containers::Statuses { mut init, mut main, ephemeral } = containers::statuses(pod, now);
     let phase = phase::phase(pod, &init, &main, previous);
-    // Told with the phase, once everything has ended.
+    // Reported together with the phase, once all containers have stopped.
     let failure = pod.failure.as_ref().filter(|_| phase == phase::Phase::Failed);
     let generation = pod.pod.metadata.generation;
     let conditions = conditions::conditions(pod, &phase, (&init, &main), previous, now);

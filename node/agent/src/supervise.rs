@@ -22,27 +22,27 @@ use crate::hooks;
 use crate::probe::{Finding, Prober, Target};
 use crate::workload::Workload;
 
-/// A container that is asked to stop still answers for this long, so that every node's routes lose it first. Less
-/// when its grace is short.
+/// How long a stopping container continues to serve, so that all nodes remove it from their routes first. Less if its
+/// grace period is short.
 const DRAIN: Duration = Duration::from_millis(500);
-/// Failures of guests are told at most this often.
+/// The minimum interval between events about guest failures.
 const TRAP_REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// Trap messages are cut here: an event holds a kilobyte of message.
+/// Trap messages are truncated to this, since an event's message is limited to a kilobyte.
 const TRAP_BYTES: usize = 900;
 
-/// What is wanted of a container. It only ever moves on to a later one of these.
+/// A container's desired state. It only advances in this order.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum DesiredState {
-    /// To run.
+    /// Run.
     Run,
-    /// To run its `preStop`, and to go on until its turn to stop has come.
+    /// Run the `preStop` hook, but do not stop yet.
     Prepare,
-    /// To end, after its `preStop`.
+    /// Stop after the `preStop` hook.
     Stop(Stop),
 }
 
 impl DesiredState {
-    /// The end, if that is asked for.
+    /// The stop request, if any.
     pub(crate) fn stop(self) -> Option<Stop> {
         match self {
             Self::Stop(stop) => Some(stop),
@@ -51,81 +51,81 @@ impl DesiredState {
     }
 }
 
-/// A container's `preStop`, while it is still to come or under way.
+/// A container's `preStop` hook, while it is pending or running.
 type Hook = Option<BoxFuture<'static, ()>>;
 
-/// The end that was asked for.
+/// A stop request.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Stop {
-    /// When it must be over. By a clock that nobody sets.
+    /// The end of the grace period, on the monotonic clock.
     pub deadline: Instant,
-    /// Whether new requests may still come for a moment.
+    /// Whether to serve new requests briefly.
     pub drain: Drain,
 }
 
-/// What to do with requests that still come.
+/// How a stopping container handles new requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Drain {
-    /// Answer them until the routes have changed.
+    /// Serve them until the routes are updated.
     Serve,
     /// Take the container out of service at once.
     Refuse,
 }
 
-/// What is found of a container while it runs.
+/// Something observed about a running or starting container.
 #[derive(Debug)]
 pub(crate) enum Observation {
-    /// By a probe.
+    /// A probe result.
     Probe(Finding),
-    /// An instance wanted more memory than it may have, and was ended for that. Others go on.
+    /// An instance was killed for exceeding the memory limit. Other instances continue.
     OutOfMemory(Termination),
-    /// What the container waits for while it is being started.
+    /// The waiting message of a starting container.
     Progress(Option<String>),
 }
 
-/// What was found, of which container.
+/// An observation and the container that it concerns.
 #[derive(Debug)]
 pub(crate) struct Report {
-    /// The pod.
+    /// The pod's UID.
     pub uid: Arc<str>,
-    /// The container in it.
+    /// The container's position in the pod.
     pub slot: Slot,
-    /// The run of it, so that a late report is not taken for its successor's.
+    /// The container's id, so that a late report is not attributed to a later run.
     pub id: String,
-    /// What was found.
+    /// The observation.
     pub found: Observation,
 }
 
-/// A container and what is needed to look after it.
+/// A container and everything needed to supervise it.
 pub(crate) struct Supervised {
     /// The container.
     pub container: Workload,
-    /// Its places in the table of addresses.
+    /// Its handler registrations.
     pub registrations: Vec<Registration>,
     /// Its ports on the machine.
     pub open_ports: Vec<PortRelay>,
     /// Its probes.
     pub prober: Option<Prober>,
-    /// Where its hooks are sent.
+    /// The target of its hooks.
     pub target: Target,
-    /// As the pod declares it, if something is to be done before it stops.
+    /// Its spec, if it has a `preStop` hook.
     pub before_stop: Option<Box<Declared>>,
-    /// The container, as events name it.
+    /// The reference to the container in events.
     pub about: Box<ObjectReference>,
-    /// The pod's uid.
+    /// The pod's UID.
     pub uid: Arc<str>,
-    /// Which container of the pod.
+    /// The container's position in the pod.
     pub slot: Slot,
-    /// Where findings go.
+    /// The channel for observations.
     pub reports: mpsc::Sender<Report>,
-    /// Where failures are told.
+    /// Records failure events.
     pub events: Events,
 }
 
 impl Supervised {
-    /// Returns how it ended: by itself or, once `stop` says so, because it was asked to.
+    /// Runs until the container exits or is stopped through `stop`, and returns its termination.
     ///
-    /// Not an `async fn`, which would hold all of it twice.
+    /// Not an `async fn`, whose future would store the arguments twice.
     #[expect(clippy::manual_async_fn, reason = "it is smaller")]
     pub(crate) fn run(
         mut self,
@@ -136,7 +136,7 @@ impl Supervised {
             let mut traps = TrapReporter::new(self.container.traps());
             let mut hook = self.hook(&stop);
             loop {
-                // Each branch only waits for a change of something kept elsewhere, so dropping it loses nothing.
+                // Cancel-safe: each branch only waits on state that is stored elsewhere.
                 tokio::select! {
                     biased;
                     ended = exited(&mut state) => {
@@ -158,13 +158,13 @@ impl Supervised {
         }
     }
 
-    /// Its `preStop`, which begins with the first word of its end.
+    /// The `preStop` hook, which starts as soon as the desired state is not `Run`.
     fn hook(&mut self, stop: &watch::Receiver<DesiredState>) -> Hook {
         let declared = self.before_stop.take()?;
         let (mut stop, target) = (stop.clone(), self.target.clone());
         let (events, about) = (self.events.clone(), self.about.clone());
         Some(Box::pin(async move {
-            // Without anybody left to ask, the end has come too.
+            // A dropped sender also means stop.
             stop.wait_for(|order| *order != DesiredState::Run).await.ok();
             if let Err(error) = Box::pin(hooks::before_stop(&declared, &target)).await {
                 let message = format!("PreStopHook failed: {error}");
@@ -177,17 +177,17 @@ impl Supervised {
         !self.registrations.is_empty() || !self.open_ports.is_empty() || self.container.listens()
     }
 
-    /// Not a future of `self`, which cannot be shared between threads.
+    /// The future does not borrow `self`, which is not `Sync`.
     fn report(&self, found: Observation) -> impl Future<Output = ()> + use<> {
         let (uid, slot, id) = (self.uid.clone(), self.slot, self.container.id().to_owned());
         let reports = self.reports.clone();
         async move {
-            // The agent ends before its channel does; then nobody wants to know.
+            // The channel closes only when the agent stops.
             reports.send(Report { uid, slot, id, found }).await.ok();
         }
     }
 
-    /// Tells of failed requests. Returns the end of the last instance if that was for want of memory.
+    /// Emits an event for new traps. Returns a termination if an instance ran out of memory.
     fn tell_traps(&self, told: &mut TrapReporter) -> Option<Termination> {
         let (more, last, out_of_memory) = told.take();
         let failed = match more {
@@ -204,7 +204,7 @@ impl Supervised {
         let message = first_lines(&message, TRAP_BYTES).to_owned();
         self.events.tell((*self.about).clone(), Kind::Warning, reason, message);
         let State::Running { started_at } = *self.container.state().borrow() else { return None };
-        // A command ends with its only instance, and that is told as its end.
+        // A command exits with its only instance, which is reported as its termination.
         (out_of_memory && !self.registrations.is_empty()).then(|| Termination {
             id: self.container.id().to_owned(),
             exit_code: 137,
@@ -215,7 +215,7 @@ impl Supervised {
         })
     }
 
-    /// Tells of its readiness for as long as this is polled: it never ends.
+    /// Reports readiness for as long as it is polled. Never completes.
     fn readiness(&mut self) -> BoxFuture<'static, ()> {
         let mut prober = self.prober.take().map(Prober::only_readiness);
         let (uid, slot, id) = (self.uid.clone(), self.slot, self.container.id().to_owned());
@@ -228,7 +228,7 @@ impl Supervised {
         })
     }
 
-    /// Stops it within its grace, or a shorter one that is asked for meanwhile.
+    /// Stops the container within its grace period, which a later request may shorten.
     async fn stop(mut self, asked: Stop, mut stop: watch::Receiver<DesiredState>, hook: Hook) -> Termination {
         let mut readiness = self.readiness();
         let mut current = tokio::select! {
@@ -237,10 +237,10 @@ impl Supervised {
         };
         self.registrations.clear();
         if !self.container.serves_while_stopping() {
-            // It takes no more requests, and would wait for a probe under way.
+            // It accepts no more requests, and would wait for a probe in flight.
             readiness = Box::pin(std::future::pending());
         }
-        // A process of its own goes on answering until it ends; its ports close with it.
+        // A container with its own process serves until it exits, and its ports close with it.
         loop {
             tokio::select! {
                 () = self.container.stop(left(current.deadline)) => break,
@@ -252,7 +252,7 @@ impl Supervised {
         self.ended(Some(state))
     }
 
-    /// Runs what is left of its hook, and lets the routes lose it. Returns the end that is asked for by then.
+    /// Finishes the hook and waits for the routes to drop the container. Returns the stop request in effect by then.
     async fn drain(
         &mut self,
         mut current: Stop,
@@ -285,7 +285,7 @@ impl Supervised {
                 started_at: Some(started_at),
                 finished_at,
             },
-            // The runtime lost it: it certainly does not run.
+            // The runtime lost track of it, so it is not running.
             Some(State::Running { .. }) | None => Termination {
                 id,
                 exit_code: 137,
@@ -298,13 +298,13 @@ impl Supervised {
     }
 }
 
-/// Waits for the container's end. `None` if the runtime lost it.
+/// Waits for the container to exit. `None` if the runtime lost track of it.
 async fn exited(state: &mut watch::Receiver<State>) -> Option<State> {
     let exited = state.wait_for(|state| matches!(state, State::Exited { .. })).await;
     exited.ok().map(|state| state.clone())
 }
 
-/// Waits until the hook has run, if it has not yet. Cancel-safe: it stays where it is.
+/// Waits for the hook to finish, if it has not yet. Cancel-safe: the future stays in `hook`.
 async fn finish(hook: &mut Hook) {
     if let Some(running) = hook {
         running.await;
@@ -312,7 +312,7 @@ async fn finish(hook: &mut Hook) {
     *hook = None;
 }
 
-/// Waits until the end is asked for. Without anybody left to ask, it is asked for at once.
+/// Waits for a stop request. A dropped sender means an immediate stop.
 async fn asked(stop: &mut watch::Receiver<DesiredState>) -> Stop {
     let asked = stop.wait_for(|order| order.stop().is_some()).await.ok().and_then(|order| order.stop());
     asked.unwrap_or_else(|| Stop { deadline: Instant::now(), drain: Drain::Refuse })
@@ -320,7 +320,7 @@ async fn asked(stop: &mut watch::Receiver<DesiredState>) -> Stop {
 
 async fn next_finding(prober: Option<&mut Prober>) -> Finding {
     match prober {
-        // Most containers have none.
+        // Boxed, since most containers have no probes.
         Some(prober) => Box::pin(prober.next()).await,
         None => std::future::pending().await,
     }
@@ -330,17 +330,17 @@ fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
-/// Waits until an earlier end is asked for than the one under way.
+/// Waits for a stop request with an earlier deadline than `current`.
 async fn sooner(stop: &mut watch::Receiver<DesiredState>, current: Stop) -> Stop {
     let earlier = |order: &DesiredState| order.stop().is_some_and(|asked| asked.deadline < current.deadline);
     match stop.wait_for(earlier).await.map(|order| order.stop()) {
         Ok(Some(asked)) => asked,
-        // Nobody is left to ask.
+        // The sender was dropped.
         _ => std::future::pending().await,
     }
 }
 
-/// Failures of guests, and how many of them were told.
+/// Tracks guest failures and how many have been reported.
 struct TrapReporter {
     traps: Option<watch::Receiver<Traps>>,
     total: u64,
@@ -353,7 +353,7 @@ impl TrapReporter {
         Self { traps, total: 0, out_of_memory: 0, not_before: Instant::now() }
     }
 
-    /// Waits until there is something to tell again.
+    /// Waits until there are new failures and the report interval has passed.
     async fn due(&mut self) {
         let told = self.total;
         let more = match &mut self.traps {
@@ -366,12 +366,12 @@ impl TrapReporter {
         tokio::time::sleep_until(self.not_before).await;
     }
 
-    /// Whether something is to be told, due or not.
+    /// Whether there are unreported failures, due or not.
     fn is_behind(&self) -> bool {
         self.traps.as_ref().is_some_and(|traps| traps.borrow().total > self.total)
     }
 
-    /// How many are new, the text of the last, and whether memory was the matter.
+    /// Returns the number of new failures, the last message, and whether any was an out-of-memory failure.
     fn take(&mut self) -> (u64, Arc<str>, bool) {
         let traps = self.traps.as_mut().map(|traps| traps.borrow_and_update().clone()).unwrap_or_default();
         let more = traps.total - self.total;

@@ -8,15 +8,15 @@ use k8s_openapi::api::core::v1::{Container as Declared, Pod};
 
 use crate::workload::Workload;
 
-/// A termination message has so many bytes at most, and so much of a log at most, as upstream.
+/// Size limits of a termination message and of the log tail used for one, as in the kubelet.
 const MESSAGE_BYTES: usize = 4096;
 const LOG_LINES: u64 = 80;
 const LOG_BYTES: usize = 2048;
 
-/// Where a container may have left its last words.
+/// The sources of a container's termination message.
 pub(crate) struct TerminationMessage {
     file: Option<MessageFile>,
-    /// The container whose log serves, if the pod wants that.
+    /// The container whose log is the fallback, with `FallbackToLogsOnError`.
     log: Option<(PodRef, String)>,
     read_by_runtime: bool,
 }
@@ -25,14 +25,14 @@ impl TerminationMessage {
     pub(crate) fn new(volumes: &Volumes, pod: &Pod, declared: &Declared, container: &Workload) -> Box<Self> {
         let from_log = declared.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
         let log = from_log.then(|| (pod_ref(pod), declared.name.clone()));
-        // A service is given no folder for it.
+        // An HTTP container gets no directory for the file.
         let has_place = !container.is_http_handler() || Volumes::mounts_message(declared);
         let file = has_place.then(|| volumes.message_file(pod, declared)).flatten();
         Box::new(Self { file, log, read_by_runtime: container.reads_termination_message() })
     }
 
-    /// The end with a message for it: what the container left to say, or if the pod wants that the end of its log,
-    /// or else what the runtime says.
+    /// Sets the termination's message from the message file or, if enabled, the log's tail. Otherwise the runtime's
+    /// message remains.
     pub(crate) async fn tell(self: Box<Self>, logs: &Logs, mut end: Termination) -> Termination {
         let Self { file, log, read_by_runtime } = *self;
         let left = match file {

@@ -17,39 +17,39 @@ use tokio_util::sync::CancellationToken;
 use crate::handle::{AgentHandle, PodSummary};
 use crate::sample::{CpuBaseline, Sample, TrackedContainer};
 
-/// Between two rounds that nobody asked for.
+/// The interval of periodic snapshots.
 const PERIOD: Duration = Duration::from_secs(15);
-/// Whoever asks gets a round that is no older than this.
+/// The maximum age of a snapshot that is returned to a caller.
 const FRESH: Duration = Duration::from_secs(3);
 
-/// One look at everything.
+/// The usage of the node and all pods at one time.
 pub struct Snapshot {
-    /// When it was made.
+    /// When it was taken.
     pub at: Timestamp,
     began: Instant,
     pub(crate) machine: Sample,
-    /// Memory that could still be used.
+    /// Available memory.
     pub(crate) available_bytes: u64,
     pub(crate) pods: Vec<PodUsage>,
 }
 
-/// A pod and what its running containers use.
+/// A pod and the usage of its running containers.
 pub(crate) struct PodUsage {
     pub(crate) pod: PodReference,
     pub(crate) seen_at: Timestamp,
     pub(crate) containers: Vec<ContainerUsage>,
-    /// What it has received and sent since it began.
+    /// The pod's cumulative network traffic.
     pub(crate) carried: TrafficTotals,
 }
 
-/// A running container and what it uses.
+/// A running container and its usage.
 pub(crate) struct ContainerUsage {
     pub(crate) watched: Arc<TrackedContainer>,
     pub(crate) now: Sample,
 }
 
 impl PodUsage {
-    /// What all of them use together.
+    /// The total usage of the pod's containers.
     pub(crate) fn total(&self) -> Sample {
         self.containers.iter().map(|container| container.now).fold(Sample::default(), |sum, one| Sample {
             counts: sum.counts.plus(&one.counts),
@@ -65,23 +65,23 @@ impl ContainerUsage {
         &*self.watched.stats
     }
 
-    /// What of its working set is shared memory, files in memory among it.
+    /// The part of the working set that is shared memory, including tmpfs files.
     pub(crate) fn shared_bytes(&self) -> u64 {
         self.stats().shared_bytes().min(self.now.counts.working_set_bytes)
     }
 }
 
-/// Memory that could still be used on this machine.
+/// The machine's available memory.
 pub(crate) fn available_bytes() -> Option<u64> {
     machine::used().available_bytes
 }
 
-/// The node does not know its pods: it is about to end.
+/// The agent has exited, so the pods cannot be listed.
 #[derive(Debug, thiserror::Error)]
 #[error("the node is shutting down")]
 pub struct ShuttingDown;
 
-/// Measures. A cheap clone shares the last round.
+/// Takes usage snapshots. Clones are cheap and share the latest snapshot.
 #[derive(Clone)]
 pub struct Usage {
     inner: Arc<Inner>,
@@ -95,7 +95,7 @@ struct Inner {
 }
 
 impl Usage {
-    /// Measures the pods that the agent tells of.
+    /// Measures the pods that the agent lists.
     pub fn new(node_name: &str, ask: AgentHandle) -> Self {
         let machine = CpuBaseline::new(Instant::now(), machine::used().counts.cpu);
         let inner = Inner { node_name: node_name.to_owned(), ask, machine, last: Default::default() };
@@ -107,20 +107,20 @@ impl Usage {
         &self.inner.node_name
     }
 
-    /// All pods of the node, also those that do not run.
+    /// All pods of the node, including those that are not running.
     pub async fn pods(&self) -> Result<Vec<PodSummary>, ShuttingDown> {
         self.inner.ask.pods().await.ok_or(ShuttingDown)
     }
 
-    /// The last round, or a new one if that is no longer fresh.
+    /// The latest snapshot, or a new one if it is stale.
     pub async fn latest(&self) -> Result<Arc<Snapshot>, ShuttingDown> {
-        // Whoever comes while a round is made waits for it: the lock is one that may be held meanwhile.
+        // The async lock is held while a snapshot is taken, so concurrent callers wait for it.
         let mut last = self.inner.last.lock().await;
         if let Some(round) = last.as_ref().filter(|round| round.began.elapsed() < FRESH) {
             return Ok(round.clone());
         }
         let (known, usage) = (self.pods().await?, self.clone());
-        // Files of the kernel are read, and a node may have ten thousand pods.
+        // This reads kernel files for up to 10,000 pods.
         let made = tokio::task::spawn_blocking(move || usage.round(known)).await.map_err(|_| ShuttingDown)?;
         let round = Arc::new(made);
         *last = Some(round.clone());
@@ -151,7 +151,7 @@ impl Usage {
         }
     }
 
-    /// Makes rounds until `shutdown`.
+    /// Takes periodic snapshots until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
         let rounds = async {
             loop {

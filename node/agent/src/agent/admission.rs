@@ -18,37 +18,37 @@ use super::entry::{Entry, Uid};
 use super::{Agent, Outcome};
 use crate::health;
 
-/// Pods wait no longer than this for the Node to be read.
+/// Timeout for reading the Node.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// In the words of the kubelet.
+/// Same wording as the kubelet.
 const OTHER_OS: &str = "Failed to admit pod as the OS field doesn't match node OS";
 const NOT_SELECTED: &str = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
 const NOT_TOLERATED: &str =
     "Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate";
 
-/// Whether a pod has room on the node.
+/// A pod's admission state.
 #[derive(Debug, PartialEq)]
 pub(super) enum AdmissionState {
-    /// It is not judged yet, and nothing of it is begun.
+    /// Not checked yet; nothing has been started.
     Waits,
-    /// It is counted with so much.
+    /// Admitted and counted with these requests.
     Takes(Resources),
-    /// It was turned away, ends or has ended.
+    /// Rejected, terminating or terminated.
     Out,
 }
 
-/// What the pods take together, and those that wait.
+/// The total requests of admitted pods, and the pods that await admission.
 #[derive(Default)]
 pub(super) struct Admission {
     pods: i128,
     used: Resources,
-    /// Those for which the Node is not being read yet.
+    /// Pods for which no read of the Node has started yet.
     waiting: Vec<Uid>,
     is_reading: bool,
 }
 
 impl Admission {
-    /// Counts a pod that is seen for the first time, or has it wait.
+    /// Counts a newly seen pod, or queues it for admission.
     pub(super) fn receive(&mut self, uid: &Uid, entry: &mut Entry) {
         if is_over(entry) {
             return;
@@ -69,7 +69,8 @@ impl Admission {
         AdmissionState::Takes(asked)
     }
 
-    /// Frees the room of a pod as soon as it is on its way out: what replaces it may come before it has stopped.
+    /// Releases a pod's resources as soon as it is terminating, because its replacement may arrive before it has
+    /// stopped.
     pub(super) fn release_if_over(&mut self, entry: &mut Entry) {
         if is_over(entry)
             && let AdmissionState::Takes(share) = std::mem::replace(&mut entry.standing, AdmissionState::Out)
@@ -111,7 +112,7 @@ impl Admission {
         None
     }
 
-    /// Why the pod does not fit.
+    /// Returns the reason to reject the pod, if any.
     fn objection(&self, spec: &PodSpec, asked: &Resources, node: &Node) -> Option<(Cause, String)> {
         let tolerations = spec.tolerations.as_deref().unwrap_or_default();
         let mut all = node.spec.iter().flat_map(|own| own.taints.iter().flatten());
@@ -122,14 +123,14 @@ impl Admission {
         } else if all.any(|taint| taint.effect == "NoExecute" && !taints::is_tolerated(taint, tolerations)) {
             Some((Cause::TaintToleration, NOT_TOLERATED.to_owned()))
         } else if health::is_critical(spec) {
-            // The kubelet takes it too, and makes room.
+            // The kubelet also admits critical pods, preempting others.
             None
         } else {
             self.shortage(asked, node)
         }
     }
 
-    /// Of what too little is left. What the node does not list has no limit.
+    /// Finds a resource that is insufficient. Resources that the node does not list are unlimited.
     fn shortage(&self, asked: &Resources, node: &Node) -> Option<(Cause, String)> {
         let listed = node.status.as_ref()?.allocatable.as_ref()?;
         let (all, used) = (Resources::of(Some(listed)), &self.used);
@@ -158,14 +159,15 @@ fn is_over(entry: &Entry) -> bool {
 }
 
 impl Agent {
-    /// Reads the Node for the pods that wait. Not during a list: only its end shows which pods are still there.
+    /// Reads the Node for the waiting pods. Deferred during a list, since only a complete list shows which pods still
+    /// exist.
     pub(super) fn read_node(&mut self) {
         if self.admission.waiting.is_empty() || self.admission.is_reading || self.listing.is_some() {
             return;
         }
         self.admission.is_reading = true;
         let mut pods = std::mem::take(&mut self.admission.waiting);
-        // A list comes in the order of names.
+        // A list is sorted by name, but older pods go first.
         pods.sort_by_cached_key(|uid| self.pods.get_mut(uid)?.state.pod.metadata.creation_timestamp.clone());
         let (api, name) = (Api::<Node>::all(self.client.clone()), self.node_name.clone());
         self.tasks.spawn(async move {
@@ -177,7 +179,7 @@ impl Agent {
         });
     }
 
-    /// Takes each of the pods, or turns it away.
+    /// Admits or rejects each of the pods.
     pub(super) fn admit(&mut self, pods: &[Uid], node: Option<&Node>) {
         self.admission.is_reading = false;
         for uid in pods {

@@ -4,27 +4,27 @@ use http::{Request, header};
 use serde::Deserialize;
 use serde_json::json;
 
-/// Who the API records as the writer of these fields.
+/// The field manager that the API records for these writes.
 const FIELD_MANAGER: &str = "isopod-node";
 
-/// Which object, so that a write never lands on another that took its name.
+/// Identifies a pod, with its UID so that a write never hits a new pod of the same name.
 #[derive(Clone, Debug)]
 pub(super) struct PodName {
-    /// Its namespace.
+    /// The pod's namespace.
     pub namespace: String,
-    /// Its name.
+    /// The pod's name.
     pub name: String,
-    /// Its uid.
+    /// The pod's UID.
     pub uid: String,
 }
 
-/// Why a write did not happen.
+/// Why a write failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriteError {
-    /// The pod is gone, or another has its name.
+    /// The pod was deleted, or replaced by one of the same name.
     #[error("the pod no longer exists")]
     Gone,
-    /// To be tried again.
+    /// Any other error; the write is retried.
     #[error("API write failed")]
     Failed(#[source] kube::Error),
 }
@@ -40,7 +40,7 @@ struct WrittenMeta {
     resource_version: String,
 }
 
-/// Applies a strategic merge patch to the status. Returns the resource version that it has then.
+/// Applies a strategic merge patch to the status and returns the new resource version.
 pub(super) async fn patch_status(
     client: &kube::Client,
     pod: &PodName,
@@ -57,7 +57,7 @@ pub(super) async fn patch_status(
     Ok(written.metadata.resource_version)
 }
 
-/// Removes the object, once everything it stands for has ended.
+/// Deletes the pod object. Call it once all its containers have stopped.
 pub(super) async fn remove(client: &kube::Client, pod: &PodName) -> Result<(), WriteError> {
     let options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "gracePeriodSeconds": 0,
                          "preconditions": {"uid": pod.uid}});

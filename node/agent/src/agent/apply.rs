@@ -16,11 +16,11 @@ use crate::start::Request;
 use crate::status;
 use crate::supervise::{DesiredState, Drain, Stop};
 
-/// Without a free address a pod is tried again after this.
+/// Retry delay when no pod address is free.
 const ADDRESS_RETRY: std::time::Duration = std::time::Duration::from_secs(10);
 
 impl Agent {
-    /// Plans one pod and begins what the plan says, until there is nothing more to begin now.
+    /// Reconciles one pod: computes its plan and starts the actions.
     pub(super) fn settle_pod(&mut self, uid: &Uid, now: Timestamp) {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         entry.marked = false;
@@ -52,7 +52,7 @@ impl Agent {
                 Action::Start(slot) => self.start(uid, slot, now),
                 Action::Prepare(slot) => self.prepare(uid, slot),
                 Action::Stop { slot, deadline, cause } => self.stop(uid, slot, deadline, cause, now),
-                // What follows from it is the next plan.
+                // The next plan handles the consequences.
                 Action::Fail(failure) => {
                     self.fail(uid, failure);
                 }
@@ -71,7 +71,7 @@ impl Agent {
         }
     }
 
-    /// Ends a pod as failed. False if it is ending anyway.
+    /// Marks a pod as failed. Returns false if it is already terminating.
     pub(super) fn fail(&mut self, uid: &Uid, failure: Failure) -> bool {
         let Some(entry) = self.pods.get_mut(uid).filter(|entry| !entry.state.is_ending()) else {
             return false;
@@ -124,7 +124,7 @@ impl Agent {
             state.last = Some(end);
         }
         let resumes = state.resumes.as_ref().map(|running| running.id.clone());
-        // What runs already is the run that the API counts, not the next.
+        // A resumed container is the run that the API already counts, not a restart.
         let again = state.last.is_some() && resumes.is_none();
         let restart = state.restarts + u32::from(again);
         let (stop, stopped) = watch::channel(DesiredState::Run);
@@ -173,7 +173,7 @@ impl Agent {
         let (running, since, first) = match &state.phase {
             Phase::Running(running) => (running.clone(), now, true),
             Phase::Stopping { running, since, .. } => (running.clone(), *since, false),
-            // What it has brought up by then is stopped by the next plan.
+            // If the start completes anyway, the next plan stops the container.
             Phase::Starting { .. } => {
                 if let Some(stop) = &entry.stops[slot.0] {
                     stop.send_replace(DesiredState::Stop(Stop {
@@ -204,7 +204,7 @@ impl Agent {
         }
     }
 
-    /// Tells of each wait for another try once, when it begins.
+    /// Emits one event at the start of each back-off.
     fn tell_waits(&mut self, uid: &Uid, now: Timestamp) {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         if entry.state.is_ending() {
@@ -222,10 +222,11 @@ impl Agent {
         }
     }
 
-    /// Writes the status if it differs from what the API holds. One write at a time for each pod: what changes
-    /// meanwhile goes with the next.
+    /// Writes the status if it differs from the API's. Each pod has at most one write in flight; later changes go into
+    /// the next.
     fn write_status(&mut self, uid: &Uid, now: Timestamp) {
-        // Thousands of writes would delay the list that shows which restored pods must stop. Its end marks every pod.
+        // Thousands of writes would delay the list that shows which restored pods must stop. Every pod is queued when
+        // it completes.
         if self.is_resuming(uid, now) || !self.listed_by_api {
             return;
         }
@@ -267,7 +268,7 @@ impl Agent {
         }
     }
 
-    /// Removes the object once its last status is written.
+    /// Deletes the pod object once its final status is written.
     fn remove(&mut self, uid: &Uid, now: Timestamp) {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         if matches!(entry.writing, Writing::UnderWay { .. } | Writing::Idle { not_before: Some(_), .. }) {
@@ -295,7 +296,8 @@ impl Agent {
 
 /// `Some` with the number of failures so far, if a status may be written now.
 fn may_write(entry: &Entry) -> Option<u32> {
-    // The object is gone, or is about to go without ever having run: nobody would read it. Finalizers keep it.
+    // Nobody would read the status if the object is deleted, or about to be without having run, unless finalizers hold
+    // it.
     let is_held = entry.state.pod.metadata.finalizers.as_ref().is_some_and(|all| !all.is_empty());
     let never_ran = entry
         .state
@@ -311,7 +313,7 @@ fn may_write(entry: &Entry) -> Option<u32> {
     }
 }
 
-/// What to tell of a container that waits for another try: which wait it is, the reason, and the words.
+/// The event for a container in back-off: a number that identifies the back-off, the reason and the message.
 fn wait_of(
     pod: &PodState,
     slot: Slot,
@@ -338,7 +340,7 @@ fn wait_of(
             if blocked.reason.is_failed_pull() && status::next_change(container, now).is_none() =>
         {
             let image = pod.declared(slot).image.clone().unwrap_or_default();
-            // Each failed try is another wait.
+            // Each failed pull starts a new back-off.
             let number =
                 u32::try_from(blocked.since.as_second().rem_euclid(i64::from(u32::MAX))).unwrap_or(0);
             Some((number, "BackOff", format!("Back-off pulling image \"{image}\"")))

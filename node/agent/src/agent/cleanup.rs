@@ -14,16 +14,16 @@ use super::entry::{Entry, Uid};
 use super::{Agent, Outcome};
 use crate::start::Starter;
 
-/// A removal that the daemon did not do is asked for again after this.
+/// Retry delay for a failed Docker removal.
 const RETRY: Duration = Duration::from_secs(3);
 
-/// What is to go from the Docker daemon.
+/// The Docker resources of a pod to remove.
 pub(super) enum Removal {
-    /// Of a pod that has ended: its network.
+    /// A terminated pod: its network.
     Ended(Arc<Pod>),
-    /// Of one that was evicted: its containers too, for what they wrote takes room. The node has their logs.
+    /// An evicted pod: its containers too, because their writable layers use disk space. The node retains their logs.
     Evicted(Arc<Pod>, Uid),
-    /// Of one whose object is gone: all.
+    /// A deleted pod: everything.
     Gone(Uid),
 }
 
@@ -42,14 +42,14 @@ impl Removal {
 }
 
 impl Entry {
-    /// By this life of the agent, or an earlier one.
+    /// Whether the pod was evicted, by this run of the agent or an earlier one.
     fn is_evicted(&self) -> bool {
         self.state.failure.as_ref().is_some_and(|failure| failure.cause == Cause::Evicted)
             || self.written.reason.as_deref() == Some(Cause::Evicted.as_str())
     }
 
-    /// Whether it needs its volumes no more. A node that is short cannot wait for the API, unless only what would be
-    /// removed tells the next life of the agent that a container has had its one run.
+    /// Whether the pod's volumes can be removed. An eviction does not wait for the API, unless the run markers in the
+    /// volumes are the only record that a container with `restartPolicy: Never` has run.
     fn is_done_with(&self) -> bool {
         let is_told = self.state.restart_policy() != RestartPolicy::Never
             || self.written.phase.as_deref() == Some("Running");
@@ -58,7 +58,7 @@ impl Entry {
 }
 
 impl Agent {
-    /// Removes the volumes and the network of a pod that has ended: its object may stay for long, with its logs.
+    /// Removes the volumes and network of a terminated pod. Its object and logs may remain for a long time.
     pub(super) fn clean(&mut self, uid: &Uid) {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         if !entry.is_done_with() || std::mem::replace(&mut entry.cleaned, true) {
@@ -87,7 +87,7 @@ impl Agent {
         });
     }
 
-    /// Lets go of a pod whose object is gone, and removes all that it had.
+    /// Drops a deleted pod and removes all its resources.
     pub(super) fn forget(&mut self, uid: &Uid) {
         let Some(mut entry) = self.pods.remove(uid) else { return };
         self.timers.shift(uid, entry.wake_at, None);
@@ -121,13 +121,14 @@ impl Agent {
         });
     }
 
-    /// Tidies by `work`, which returns what the daemon did not do.
+    /// Runs a cleanup task; `work` returns the Docker removal if that failed.
     fn clear(&mut self, work: impl Future<Output = Option<Removal>> + Send + 'static) {
         self.tidying += 1;
         self.tasks.spawn(async move { Outcome::Cleared(work.await) });
     }
 
-    /// Goes on with what is `left`. That counts as tidying no more: a node that ends does not wait for the daemon.
+    /// Retries the failed removal `left`. Retries do not count as pending cleanup, so shutdown does not wait for
+    /// Docker.
     pub(super) fn cleared(&mut self, left: Option<Removal>) {
         self.tidying -= 1;
         let Some(removal) = left else { return };

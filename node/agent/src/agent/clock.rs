@@ -11,10 +11,10 @@ use super::Agent;
 use super::entry::{Entry, Removing, Writing};
 use super::timers::Timers;
 
-/// A clock that is kept by NTP moves less than this against one that only counts.
+/// An NTP-adjusted clock drifts less than this from the monotonic clock.
 const STEP: Duration = Duration::from_secs(1);
 
-/// What both clocks showed at the last look.
+/// The wall and monotonic times at the last check.
 #[derive(Debug)]
 pub(super) struct Clock {
     wall: Timestamp,
@@ -26,7 +26,7 @@ impl Clock {
         Self { wall: Timestamp::now(), steady: Instant::now() }
     }
 
-    /// True if the wall clock was set since the last look.
+    /// Whether the wall clock was stepped since the last check.
     fn was_set(&mut self, wall: Timestamp, steady: Instant) -> bool {
         let passed = steady.duration_since(self.steady);
         let expected = self.wall.saturating_add(passed).unwrap_or(Timestamp::MAX);
@@ -36,7 +36,7 @@ impl Clock {
 }
 
 impl Agent {
-    /// If the clock was set, nothing waits any longer: each pod is looked at now, and back-offs begin anew.
+    /// After a clock step, resets all timers and back-offs and queues every pod.
     pub(super) fn heed_clock(&mut self, now: Timestamp) {
         if !self.clock.was_set(now, Instant::now()) {
             return;

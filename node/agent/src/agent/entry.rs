@@ -21,15 +21,15 @@ use super::resize::Resize;
 use crate::sample::TrackedContainer;
 use crate::supervise::DesiredState;
 
-/// A pod's uid.
+/// A pod's UID.
 pub(super) type Uid = Arc<str>;
 
-/// A start or an end that takes no longer than this is not told of before it is done: one write says that the container
-/// runs, or what became of it.
+/// How long a status write waits for a container that is starting or stopping, so that a fast transition takes one
+/// write.
 pub(super) const INSTANT: Duration = Duration::from_millis(100);
-/// The same while many start: the API has enough to do with saying which of them run.
+/// The same wait for starts while many pods start at once, to reduce the load on the API.
 const RUSH: Duration = Duration::from_secs(10);
-/// The first wait after a failed write, doubled up to the last.
+/// The first retry delay after a failed write; it doubles up to `LAST_RETRY`.
 const FIRST_RETRY: Duration = Duration::from_millis(250);
 const LAST_RETRY: Duration = Duration::from_secs(10);
 
@@ -37,42 +37,41 @@ const LAST_RETRY: Duration = Duration::from_secs(10);
 pub(super) struct Entry {
     pub(super) name: PodName,
     pub(super) state: PodState,
-    /// Ports of the machine that it wants for itself.
+    /// The host ports that the pod requests.
     pub(super) host_ports: BTreeSet<HostPort>,
-    /// As in its spec, which may be packed.
+    /// Copied from the spec, which may be packed.
     pub(super) priority: i32,
-    /// Whether it has room on the node.
     pub(super) standing: AdmissionState,
-    /// The status that the API holds, as far as is known.
+    /// The last known status in the API.
     pub(super) written: PodStatus,
-    /// The resource version of it: what the watch still says of an older one is history.
+    /// The resource version of `written`. Statuses from older watch events are ignored.
     pub(super) version: u64,
     pub(super) writing: Writing,
     pub(super) removing: Removing,
-    /// By slot: how to stop what runs there, or is being brought up.
+    /// By slot: stops the running or starting container.
     pub(super) stops: Vec<Option<watch::Sender<DesiredState>>>,
-    /// By slot: what the container that runs there uses.
+    /// By slot: the resource usage of the running container.
     pub(super) watched: Vec<Option<Arc<TrackedContainer>>>,
-    /// By slot: changes the limits of the container that runs there.
+    /// By slot: changes the limits of the running container.
     pub(super) resizers: Vec<Option<Arc<dyn Resizer>>>,
-    /// While its resources are being changed.
+    /// The resize in progress, if any.
     pub(super) resize: Option<Box<Resize>>,
     /// The waiting messages of containers that are being started.
     pub(super) progress: BTreeMap<Slot, String>,
-    /// By slot: the restart whose back-off was told.
+    /// By slot: the last back-off for which an event was emitted.
     pub(super) told: Vec<Option<u32>>,
-    /// How many sandboxes it had before the one that its init containers run in.
+    /// The number of sandboxes that preceded the one in which the init containers run.
     pub(super) renewals: u32,
-    /// The pod has ended, and its volumes are gone.
+    /// The pod has terminated and its volumes are removed.
     pub(super) cleaned: bool,
-    /// Dropped once they are: a node that is short waits for that.
+    /// Dropped once the volumes are removed; eviction waits for that.
     pub(super) freed: Option<DropGuard>,
-    /// Waits to be planned.
+    /// Whether the pod is queued for reconciliation.
     pub(super) marked: bool,
     pub(super) wake_at: Option<Timestamp>,
-    /// When it was planned last.
+    /// When the pod was last reconciled.
     pub(super) settled_at: Timestamp,
-    /// The pod and what was written of it, while both are packed.
+    /// The pod and its written status, while they are packed.
     pub(super) at_rest: Option<PackedEntry>,
 }
 
@@ -90,14 +89,14 @@ pub(super) enum Removing {
     UnderWay,
 }
 
-/// A status on its way to the API.
+/// A status write in flight.
 pub(super) struct Write {
     pub(super) status: PodStatus,
     pub(super) patch: Vec<u8>,
 }
 
 impl Entry {
-    /// Adds to `status` what the containers that are being started wait for.
+    /// Adds the waiting messages of starting containers to `status`.
     pub(super) fn describe_progress(&self, status: &mut PodStatus) {
         for (slot, message) in &self.progress {
             let container = self.state.container(*slot);
@@ -115,7 +114,7 @@ impl Entry {
         }
     }
 
-    /// `None` for an object that is no whole pod.
+    /// Returns `None` if the pod lacks a spec, namespace, name or UID.
     pub(super) fn new(mut pod: Pod, now: Timestamp) -> Option<(Uid, Self)> {
         pod.spec.as_ref()?;
         let name = PodName {
@@ -156,8 +155,8 @@ impl Entry {
         Some((Uid::from(entry.name.uid.as_str()), entry))
     }
 
-    /// Takes over what the API says now. What a container is, cannot change but for its image and resources; one that runs another
-    /// image is to be started again. Ephemeral containers join.
+    /// Applies an update from the API. Only a container's image and resources can change, and a new image causes a
+    /// restart. Ephemeral containers may be added.
     pub(super) fn update(&mut self, mut pod: Pod) {
         let fixed = self.state.containers.iter().filter(|own| own.role != Role::Ephemeral).count();
         if pod.spec.as_ref().is_none_or(|spec| spec.containers.len() + inits(&pod) != fixed) {
@@ -190,7 +189,7 @@ impl Entry {
                 Phase::Starting { .. } | Phase::Running(_) | Phase::Stopping { .. } => {
                     container.outdated = true
                 }
-                // What kept the old image from starting says nothing of the new one.
+                // The old image's failure does not apply to the new one.
                 Phase::Waiting { blocked } => {
                     *blocked = None;
                     container.pulls = Backoff::default();
@@ -200,7 +199,7 @@ impl Entry {
         }
     }
 
-    /// Has the pod come up in order again if its sandbox is another by now, and says whether it is.
+    /// If the sandbox was recreated, restarts the pod's initialization and returns true.
     pub(super) fn note_renewals(&mut self, renewals: u32) -> bool {
         if std::mem::replace(&mut self.renewals, renewals) == renewals {
             return false;
@@ -214,23 +213,23 @@ impl Entry {
 
     fn image_changed(&self, slot: Slot, before: &Pod) -> bool {
         let mut declared = each_container(spec(before));
-        // Ephemeral containers stay as they came.
+        // Ephemeral containers never change.
         declared.nth(slot.0).is_some_and(|(declared, _)| declared.image != self.state.declared(slot).image)
     }
 
-    /// Whether both want the same port of the machine, and this one still has it.
+    /// Whether this pod still holds a host port that `other` requests.
     pub(super) fn keeps_port_from(&self, other: &Self) -> bool {
         let collide = |own: &HostPort| other.host_ports.iter().any(|port| port.collides(own));
         let is_here = !self.state.removed && (self.state.is_busy() || !self.state.is_ending());
         is_here && self.host_ports.iter().any(collide)
     }
 
-    /// Whether the API holds the pod for ended.
+    /// Whether the phase in the API is `Succeeded` or `Failed`.
     pub(super) fn has_final_phase(&self) -> bool {
         matches!(self.written.phase.as_deref(), Some("Succeeded" | "Failed"))
     }
 
-    /// Whether a container is being started or ended, and may be done with it in a moment: until when that is waited for.
+    /// The time until which to delay a status write because a container is starting or stopping, if any.
     pub(super) fn moves_now(&self, now: Timestamp, is_busy: bool) -> Option<Timestamp> {
         let starting = if is_busy { RUSH } else { INSTANT };
         let until = self.state.containers.iter().filter_map(|container| match container.phase {
@@ -241,7 +240,7 @@ impl Entry {
         until.max().filter(|until| now < *until)
     }
 
-    /// Notes that a write failed, and when to try again.
+    /// Records a failed write and sets the retry time.
     pub(super) fn write_failed(&mut self, now: Timestamp) {
         let Writing::UnderWay { failures } = self.writing else { return };
         let wait = backoff::exponential(FIRST_RETRY, LAST_RETRY, failures + 1);
@@ -258,7 +257,7 @@ fn version(pod: &Pod) -> u64 {
     pod.metadata.resource_version.as_deref().and_then(|version| version.parse().ok()).unwrap_or(0)
 }
 
-/// Without what only others need: ten thousand pods are kept here.
+/// Drops fields that the agent does not need, since it may hold 10,000 pods.
 fn trimmed(mut pod: Pod) -> Pod {
     pod.status = None;
     if let Some(annotations) = &mut pod.metadata.annotations {

@@ -31,19 +31,20 @@ use crate::start::{StartError, Started};
 use crate::supervise::{DesiredState, Observation, Report, Supervised};
 use crate::termination_message::TerminationMessage;
 
-/// In the words of the kubelet.
+/// Same wording as the kubelet.
 const PORT_TAKEN: &str = "Pod was rejected: Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
-/// A container whose configuration or volume is not ready is tried again after this.
+/// Retry delay for a container whose configuration or volume is not ready.
 const CONFIG_RETRY: Duration = Duration::from_secs(5);
 
-/// Whether the last of the pod's containers has just come up, none of them for a second time. A pod that an earlier life
-/// of this agent took up began to start then.
+/// Whether the pod's last container has just started and none has restarted. False for a pod that an earlier run of the
+/// agent began to start.
 fn is_first_start(pod: &PodState) -> bool {
     let is_new = pod.start_time == pod.seen_at;
     is_new && pod.containers.iter().all(|own| own.restarts == 0 && (own.role == Role::Init || own.is_up()))
 }
 
-/// Notes that the container runs as `id`, and returns since when. One that was found again goes on where it was.
+/// Records that the container runs as `id` and returns its start time. A resumed container retains its start time and
+/// probe state.
 fn begin_run(
     state: &mut ContainerState,
     id: &str,
@@ -65,7 +66,7 @@ fn begin_run(
 }
 
 impl Agent {
-    /// The API changed a pod, or lists all of them.
+    /// Handles an event of the pod watch.
     pub(super) fn changed(&mut self, change: Event<BoundPod>) {
         match change {
             Event::Init => self.listing = Some(HashSet::new()),
@@ -141,7 +142,7 @@ impl Agent {
         Some(())
     }
 
-    /// Why a pod that this node has not taken up yet is turned away.
+    /// Returns the reason to reject a pod that has not started on this node yet, if any.
     fn refusal(&self, entry: &Entry) -> Option<Failure> {
         if entry.written.start_time.is_some() {
             return None;
@@ -154,7 +155,7 @@ impl Agent {
         } else if !entry.host_ports.is_empty()
             && self.pods.outlines().any(|other| other.keeps_port_from(entry))
         {
-            // Only who names the node itself gets here: the scheduler knows the ports.
+            // Only pods that set `nodeName` themselves get here: the scheduler checks host ports.
             (Cause::NodePorts, PORT_TAKEN.to_owned())
         } else {
             return None;
@@ -182,7 +183,7 @@ impl Agent {
     fn clean_up_after_earlier_runs(&mut self) {
         let starter = self.starter.clone();
         let known: HashSet<String> = self.pods.uids().map(|uid| uid.to_string()).collect();
-        // Not in the task: by then pods are started that are not among these.
+        // List outside the task: by the time it runs, pods that are not in `known` may have started.
         let leftovers = Orphans::list(&known, starter.docker.as_ref(), &starter.logs, &starter.volumes);
         self.tidy(async move { leftovers.remove(starter.docker.as_ref(), starter.volumes.clone()).await });
     }
@@ -194,7 +195,7 @@ impl Agent {
         self.mark(uid);
     }
 
-    /// A task came to its end.
+    /// Handles the result of a finished task.
     pub(super) fn finished(&mut self, outcome: Result<Outcome, JoinError>) {
         let uid = match outcome {
             Ok(Outcome::Tidied) => {
@@ -242,7 +243,7 @@ impl Agent {
         self.mark(&uid);
     }
 
-    /// Ends a pod that takes more of the node than it may, or than the node has: of what, `signal` says.
+    /// Evicts a pod that exceeds its own limits or the node's resources. `signal` names the resource.
     pub(super) fn evict(
         &mut self,
         uid: &Uid,
@@ -303,7 +304,7 @@ impl Agent {
             events: self.starter.events.clone(),
         };
         let (uid, starter) = (uid.clone(), self.starter.clone());
-        // In a place of its own, since a task would hold it twice.
+        // Boxed, because the task's future would otherwise store it twice.
         let running = Box::pin(supervised.run(stopped));
         self.tasks.spawn(async move {
             let end = running.await;
@@ -320,7 +321,7 @@ impl Agent {
         let docker = self.starter.docker.as_ref().filter(|_| entry.state.follows_inits(slot));
         let is_renewed = docker.is_some_and(|docker| entry.note_renewals(docker.renewals(uid)));
         let state = entry.state.container_mut(slot);
-        // These count as a run, for the restart policy to judge.
+        // These failures count as a run, so the restart policy applies.
         let end = match reason {
             WaitingReason::CannotRun => Some(Termination::cannot_run(message.clone(), now)),
             WaitingReason::PostStartHookError => Some(Termination::after_hook(message.clone(), now)),
@@ -328,7 +329,8 @@ impl Agent {
         };
         state.restarts += u32::from(end.is_some() && state.last.is_some());
         if std::mem::take(&mut state.outdated) || (is_renewed && end.is_none()) {
-            // What kept the old image from starting says nothing of the new one; a new sandbox keeps it only for its turn.
+            // No back-off: the old image's failure does not apply to the new one, and a new sandbox only requires
+            // initializing again.
             state.last = end.or(state.last.take());
             state.phase = Phase::Waiting { blocked: None };
             return;
@@ -370,12 +372,12 @@ impl Agent {
         if let Some(unhealthy) = state.unhealthy.take()
             && end.exit_code == 0
         {
-            // It ended well only because it was made to: for its restart policy that is a failure.
+            // It was stopped for a failed probe, so the restart policy must treat the exit as a failure.
             (end.exit_code, end.reason, end.message) = (137, "Error".to_owned(), unhealthy);
         }
         (state.started, state.ready) = (false, false);
         if std::mem::take(&mut state.outdated) && !is_ending {
-            // It gave way to another image, which starts at once whatever the restart policy says.
+            // It was stopped for an update, so it restarts at once regardless of the restart policy.
             state.last = Some(end);
             state.phase = Phase::Waiting { blocked: None };
         } else {
@@ -389,7 +391,7 @@ impl Agent {
             Ok(version) => {
                 entry.writing = Writing::Idle { failures: 0, not_before: None };
                 let version = version.parse().unwrap_or(0);
-                // The watch may have been quicker, and newer.
+                // The watch may already have delivered a newer version.
                 if version >= entry.version {
                     entry.version = version;
                     entry.written = write.status;
@@ -409,7 +411,7 @@ impl Agent {
     fn removed(&mut self, uid: &Uid, result: Result<(), WriteError>) {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         let now = Timestamp::now();
-        // Also when it went well: if finalizers keep the object, it is asked for again in time.
+        // Also on success: if finalizers hold the object, the deletion is repeated later.
         entry.removing = Removing::No { not_before: Some(now + CONFIG_RETRY) };
         match result {
             Ok(()) => {}
@@ -420,7 +422,7 @@ impl Agent {
         }
     }
 
-    /// A probe found something.
+    /// Handles a probe result, start progress or an out-of-memory report.
     pub(super) fn found(&mut self, report: Report) {
         let Report { uid, slot, id, found } = report;
         let Some(entry) = self.pods.get_mut(&uid) else { return };

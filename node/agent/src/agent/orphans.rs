@@ -10,17 +10,17 @@ use isopod_node_pod::dirs;
 use isopod_node_pod::logs::Logs;
 use isopod_node_volumes::Volumes;
 
-/// All that is to be removed.
+/// The orphaned resources to remove.
 pub(super) struct Orphans {
-    /// Uids of pods that have something in the daemon.
+    /// UIDs of pods that have resources in Docker.
     in_docker: Vec<String>,
     logs: Vec<PathBuf>,
-    /// Uids of pods that have a folder.
+    /// UIDs of pods that have a volume directory.
     volumes: Vec<String>,
 }
 
 impl Orphans {
-    /// What is there now of pods other than the `known`. Blocks on the disk, for the names in two folders.
+    /// Lists the resources of pods that are not in `known`. Blocks while it reads two directories.
     pub(super) fn list(
         known: &HashSet<String>,
         docker: Option<&Docker>,
@@ -70,7 +70,7 @@ mod tests {
 
     use super::*;
 
-    /// Their API is never asked.
+    /// Volumes with an API client that is never used.
     fn volumes_in(folder: &Path) -> Volumes {
         rustls::crypto::ring::default_provider().install_default().ok();
         let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());

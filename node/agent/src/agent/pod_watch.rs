@@ -13,16 +13,16 @@ use kube::{Api, Resource};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-/// First all pods, then each change. It does not end.
+/// An endless stream: a list of all pods, then each change.
 pub(super) type Changes = Watch<BoundPod>;
 
-/// Of the pods of the node `node_name`.
+/// Watches the pods of the node `node_name`.
 pub(super) fn changes(client: &kube::Client, cache: &Cache, node_name: &str) -> Changes {
     let config = watcher::Config::default().fields(&format!("spec.nodeName={node_name}"));
     cache.or_restored_pods(|| cache.record(watch(Api::all(client.clone()), config.clone())))
 }
 
-/// A pod without `managedFields`. Boxed, since it takes kilobytes and is moved through a row of streams.
+/// A pod without `managedFields`. Boxed, since it takes kilobytes and is moved through several streams.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "Fields")]
 pub(super) struct BoundPod(pub Box<Pod>);

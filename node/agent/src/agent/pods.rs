@@ -9,18 +9,18 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
 use super::entry::{Entry, Uid};
 
-/// A pod that was looked at before this long is likely to be looked at again soon. Not longer: when thousands start, as
-/// many as start in this time are whole at once, and what they leave behind in memory is not all given back.
+/// A pod reconciled within this time is likely to be reconciled again soon, so it stays unpacked. Kept short: in a mass
+/// start, all pods that start within this time are unpacked at once, and not all of that memory is returned afterwards.
 pub(super) const CALM: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// In the place of one that is packed.
+/// Placeholder for a packed pod.
 static NOTHING: LazyLock<Arc<Pod>> = LazyLock::new(Arc::default);
 
-/// All pods by uid.
+/// All pods by UID.
 #[derive(Default)]
 pub(super) struct Pods(HashMap<Uid, Box<Entry>>);
 
-/// What an entry has in the types of the API.
+/// The API objects of an entry, packed.
 pub(super) struct PackedEntry {
     pod: Packed<Pod>,
     written: Packed<PodStatus>,
@@ -33,7 +33,7 @@ impl Pods {
         Some(entry)
     }
 
-    /// The entry, without the pod itself and its status while these are packed.
+    /// Returns the entry without unpacking it, so its pod and status may be placeholders.
     pub(super) fn outline(&mut self, uid: &Uid) -> Option<&mut Entry> {
         self.0.get_mut(uid).map(|entry| &mut **entry)
     }
@@ -48,7 +48,7 @@ impl Pods {
         Some(entry)
     }
 
-    /// All of them, each whole.
+    /// Iterates over all entries, unpacking each.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&Uid, &mut Entry)> {
         self.0.iter_mut().map(|(uid, entry)| {
             entry.unpack();
@@ -56,7 +56,7 @@ impl Pods {
         })
     }
 
-    /// All of them, each without what is packed.
+    /// Iterates over all entries without unpacking them.
     pub(super) fn outlines(&self) -> impl Iterator<Item = &Entry> {
         self.0.values().map(|entry| &**entry)
     }
@@ -67,7 +67,7 @@ impl Pods {
 }
 
 impl Entry {
-    /// Packs the pod if it was calm; else says when to look again.
+    /// Packs the pod if it has been idle; otherwise returns when to check again.
     pub(super) fn rest(&mut self, now: Timestamp) -> Option<Timestamp> {
         let calm_at = self.settled_at.saturating_add(CALM).unwrap_or(Timestamp::MAX);
         self.settled_at = now;

@@ -10,7 +10,7 @@ use super::admission::AdmissionState;
 use super::entry::Uid;
 use crate::handle::{AgentRequest, PodSummary};
 
-/// How long a pod has to stop for which the node has no room, as with the kubelet.
+/// Grace period of a pod that is evicted under node pressure, as in the kubelet.
 const EVICTION_GRACE: Duration = Duration::from_secs(1);
 
 impl Agent {
@@ -48,7 +48,7 @@ impl Agent {
                 AdmissionState::Waits | AdmissionState::Out => None,
             },
         });
-        // Whoever asked may have gone.
+        // The caller may have dropped the receiver.
         let _ = answer.send(pods.collect());
     }
 }

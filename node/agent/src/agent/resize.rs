@@ -29,7 +29,7 @@ const RETRY: Duration = Duration::from_secs(2);
 pub(super) struct Resize {
     /// The pod with the resources that are not allocated yet.
     desired: Option<Arc<Pod>>,
-    /// Why they are not: `Deferred` or `Infeasible`, and a message.
+    /// Why they are not allocated: `Deferred` or `Infeasible`, and a message.
     obstacle: Option<(&'static str, String)>,
     /// Containers that still run with their old limits.
     unapplied: BTreeSet<Slot>,
@@ -55,7 +55,7 @@ fn has_condition(status: &PodStatus, kind: &str) -> bool {
 }
 
 impl Entry {
-    /// Gives `pod` the allocated resources, and keeps those that it asks for as the desired ones.
+    /// Replaces the resources in `pod` with the allocated ones, and stores the requested ones as desired.
     pub(super) fn hold_resize(&mut self, pod: &mut Pod) {
         let (allocated, new) = (spec(&self.state.pod), spec(pod));
         let is_same = allocated.resources == new.resources
@@ -201,7 +201,7 @@ impl Agent {
         }
     }
 
-    /// The runtime has applied a container's new limits, or failed to.
+    /// Handles the result of applying a container's new limits.
     pub(super) fn resized(&mut self, uid: &Uid, slot: Slot, result: Result<(), String>) {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         let resize = entry.resize.get_or_insert_default();

@@ -18,9 +18,9 @@ pub const RESUME_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a pod that runs again may take to pass its probes. All traffic of the node waits for it meanwhile.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pods that have yet to come back.
+/// Tracks the pods that have not resumed yet.
 pub(super) struct Resume {
-    /// With the time at which each is no longer waited for. `None` until all pods are known.
+    /// The deadline for each pod. `None` until the first list is complete.
     waiting: Option<HashMap<Uid, Timestamp>>,
     _done: DropGuard,
 }
@@ -32,7 +32,7 @@ impl Agent {
         Self { resume: is_resuming.then_some(resume), ..self }
     }
 
-    /// Notes the pods to wait for, once all are known and before any is planned.
+    /// Records the pods to wait for, after the first list and before any pod is reconciled.
     pub(super) fn begin_resume(&mut self, now: Timestamp) {
         let Some(Resume { waiting: waiting @ None, .. }) = &mut self.resume else { return };
         let ready = self.pods.iter_mut().filter(|(_, entry)| {

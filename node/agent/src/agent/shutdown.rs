@@ -14,29 +14,29 @@ use crate::health;
 use crate::plan::{SIDECAR_GRACE_MIN, is_still_needed};
 use crate::supervise::{DesiredState, Drain, Stop};
 
-/// What is over only when its time was up is still told of.
+/// Extra time to write the status of a pod that used its whole grace period.
 const TELL: Duration = Duration::from_secs(2);
 
-/// What becomes of the pods when the node ends.
+/// How pods are handled at node shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShutdownMode {
-    /// They end for good, so that others take their place on other nodes.
+    /// Pods are terminated, so that they are replaced on other nodes.
     EndPods {
-        /// How long all of them have, in seconds' precision.
+        /// The total grace period, with a precision of seconds.
         period: Duration,
-        /// How much of that is for those that the system needs, once the others have ended.
+        /// The part of `period` reserved for critical pods, which stop after the others.
         critical: Duration,
     },
-    /// Their containers are stopped, and started again by the next run of the node.
+    /// Containers are stopped, and restarted by the node's next run.
     StopContainers {
-        /// How long they have.
+        /// The grace period.
         period: Duration,
     },
-    /// Nothing: WebAssembly containers end with the node, Docker containers go on without it.
+    /// Nothing is stopped: WebAssembly containers end with the process, and Docker containers continue to run.
     AtOnce,
 }
 
-/// What pods no longer need is removed by then, or by the next run of the node.
+/// How long shutdown waits for cleanup. The node's next run removes the rest.
 const TIDY: Duration = Duration::from_secs(10);
 
 /// Whether sidecars still wait for the other containers.
@@ -46,17 +46,17 @@ enum SidecarOrder {
     Over,
 }
 
-/// One part of the pods, and their time.
+/// A shutdown stage: the ordinary or the critical pods, and their grace period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stage {
     critical: bool,
     period: Duration,
 }
 
-/// How far the end has come.
+/// The progress of a shutdown.
 #[derive(Debug)]
 pub(super) struct Shutdown {
-    /// Those that are still to come, the last first.
+    /// The remaining stages, in reverse order.
     rounds: Vec<Stage>,
     current: Option<Stage>,
     until: Instant,
@@ -72,14 +72,14 @@ impl Shutdown {
         Self { rounds, current: None, until: Instant::now() }
     }
 
-    /// When the pods that are ending now have had their time.
+    /// The deadline of the current stage.
     pub(super) fn until(&self) -> Instant {
         self.until
     }
 
     fn next(&mut self) -> Option<Stage> {
         self.current = self.rounds.pop();
-        // A sidecar has its least grace also when the other containers took the whole period.
+        // Sidecars get their minimum grace period even if the other containers used the whole period.
         let time = |round: Stage| round.period + SIDECAR_GRACE_MIN + TELL;
         self.until = Instant::now() + self.current.map_or(Duration::ZERO, time);
         self.current
@@ -87,7 +87,7 @@ impl Shutdown {
 }
 
 impl Agent {
-    /// Begins the end.
+    /// Starts the graceful shutdown.
     pub(super) fn leave(&mut self) {
         if let ShutdownMode::EndPods { period, critical } = self.leave {
             self.leaving = Some(Shutdown::new(period, critical));
@@ -101,7 +101,7 @@ impl Agent {
         }
     }
 
-    /// Ends the next pods when those before them have ended, or had their time. True once all have.
+    /// Starts the next stage when the current one has finished or timed out. Returns true after the last.
     pub(super) fn has_left(&mut self) -> bool {
         loop {
             let Some(leaving) = &mut self.leaving else { return false };
@@ -116,7 +116,7 @@ impl Agent {
             let next: Vec<_> = next.map(|(uid, _)| uid.clone()).collect();
             let ends = Timestamp::now().saturating_add(round.period).ok();
             for uid in next {
-                // One that is ending already does not fail for it, but has no longer than the others.
+                // A pod that is already terminating is not marked as failed, but gets the same deadline.
                 if let Some(entry) = self.pods.outline(&uid) {
                     entry.state.node_ends = ends;
                 }
@@ -128,7 +128,7 @@ impl Agent {
         }
     }
 
-    /// Waits until what pods that have ended no longer need is removed, unless the node is to end at once.
+    /// Waits for the cleanup of terminated pods, unless `shutdown` is cancelled.
     pub(super) async fn tidied(&mut self, shutdown: &CancellationToken) {
         let deadline = Instant::now() + TIDY;
         while self.tidying > 0 {
@@ -141,11 +141,11 @@ impl Agent {
         }
     }
 
-    /// Asks all containers to stop and waits for them, but tells the API nothing of it.
+    /// Stops all containers and waits for them, without reporting it to the API.
     pub(super) async fn stop_containers(&mut self) {
         let ShutdownMode::StopContainers { period } = self.leave else { return };
         let deadline = Instant::now() + period;
-        // Then sidecars wait for their turn no longer: one of Docker that was never asked would outlive the node.
+        // From then on sidecars are stopped too: a Docker sidecar that was never signalled would outlive the node.
         let last_call = deadline - SIDECAR_GRACE_MIN.min(period);
         loop {
             let now = Instant::now();
@@ -165,7 +165,7 @@ impl Agent {
         }
     }
 
-    /// False when nothing is left to be stopped.
+    /// Signals the containers to stop. Returns false when none is left.
     fn ask_to_stop(&self, deadline: Instant, turns: SidecarOrder) -> bool {
         let end = DesiredState::Stop(Stop { deadline, drain: Drain::Refuse });
         for entry in self.pods.outlines() {
@@ -182,7 +182,7 @@ impl Agent {
 }
 
 impl Stage {
-    /// Whether the pod belongs to it, and the API does not know yet that it has ended.
+    /// Whether the pod belongs to this stage and has not terminated according to the API.
     fn waits_for(self, entry: &Entry) -> bool {
         let is_over = entry.state.removed || entry.has_final_phase();
         health::is_critical(spec(&entry.state.pod)) == self.critical && !is_over

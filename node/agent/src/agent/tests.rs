@@ -53,7 +53,7 @@ impl Outbound for NoWayOut {
     }
 }
 
-/// A node: what stays over a restart of the agent, and one run of it.
+/// A node: the state that survives an agent restart, and the current run.
 struct Fixture {
     api: Api,
     address: SocketAddr,
@@ -128,7 +128,7 @@ impl Drop for Fixture {
     }
 }
 
-/// The node's parts that an agent needs, until `stop`.
+/// Runs an agent and the node components that it needs until `stop`.
 async fn run(
     api: SocketAddr,
     folder: std::path::PathBuf,
@@ -211,10 +211,10 @@ async fn a_pod_becomes_ready_answers_and_goes() {
         json!({"env": env, "ports": [{"containerPort": 8080}],
         "readinessProbe": {"httpGet": {"path": "/", "port": 8080}}}),
     );
-    // What follows is about a component that is compiled already.
+    // Compile the component first, so that the rest of the test uses the cache.
     fixture.api.create_pod("warm", json!({"containers": [hello.clone()]}));
     fixture.api.pod("warm", is_ready).await;
-    // A slow start takes one write more, so several pods may try.
+    // A slow start takes an extra write, so try several pods.
     let mut names = ["p0", "p1", "p2", "p3", "p4"].into_iter();
     let (name, pod) = loop {
         let name = names.next().expect("one write for Running, at most one more for Ready");
@@ -268,7 +268,7 @@ async fn memory_beyond_the_limit_is_an_oom_kill() {
     assert!(pod["status"]["containerStatuses"][0]["lastState"]["terminated"].is_null(), "it ran once: {pod}");
 }
 
-/// Waits until the container `c` of the pod `p` has ended so twice, and checks all that is told of it.
+/// Waits until container `c` of pod `p` has exited twice with `exit_code`, and checks what is reported.
 async fn backs_off(fixture: &Fixture, exit_code: i32) {
     let pod = fixture.api.pod("p", waits_for("CrashLoopBackOff")).await;
     let status = &pod["status"]["containerStatuses"][0];

@@ -6,13 +6,13 @@ use jiff::Timestamp;
 
 use super::entry::Uid;
 
-/// Times in order. The owner keeps each pod's own, and takes it out when it no longer counts: a pod that has lived for a second must
-/// not leave times behind that are minutes away.
+/// Timers ordered by time. The owner stores each pod's time and removes it when obsolete, so that short-lived pods
+/// leave no timers behind.
 #[derive(Debug, Default)]
 pub(super) struct Timers(BTreeSet<(Timestamp, Uid)>);
 
 impl Timers {
-    /// Moves the time of a pod; `None` is no time.
+    /// Reschedules a pod's timer; `None` means no timer.
     pub(super) fn shift(&mut self, uid: &Uid, from: Option<Timestamp>, to: Option<Timestamp>) {
         if let Some(from) = from {
             self.0.remove(&(from, uid.clone()));

@@ -16,10 +16,10 @@ use prometheus_client::metrics::MetricType;
 use crate::sample::{ContainerInfo, Sample};
 use crate::usage::{ContainerUsage, PodUsage, Snapshot};
 
-/// The kernel's period for limits of processor time, in microseconds.
+/// The CFS period for CPU limits, in microseconds.
 const PERIOD_US: f64 = 100_000.0;
 
-/// What dashboards know a pod's network by.
+/// The interface name under which dashboards expect a pod's traffic.
 pub(crate) const INTERFACE: &str = "eth0";
 
 /// A running container and the pod it belongs to.
@@ -81,7 +81,7 @@ fn seconds(time: Timestamp) -> f64 {
     time.as_millisecond() as f64 / 1000.0
 }
 
-/// All that is known of containers. Asks the kernel for some of it.
+/// Exports `/metrics/cadvisor`. Reads some values from the kernel while encoding.
 pub struct CadvisorCollector {
     /// The usage to report.
     pub round: Arc<Snapshot>,
@@ -206,7 +206,7 @@ fn life<'a>() -> [Metric<Running<'a>>; 4] {
     ]
 }
 
-/// How long requests took, of containers that had any.
+/// Encodes the request latencies of containers that have served requests.
 fn encode_requests(encoder: &mut DescriptorEncoder<'_>, running: &[Running<'_>]) -> fmt::Result {
     let mut asked =
         running.iter().filter_map(|one| Some((one, one.container.stats().latencies()?))).peekable();
@@ -224,7 +224,7 @@ fn encode_requests(encoder: &mut DescriptorEncoder<'_>, running: &[Running<'_>])
     Ok(())
 }
 
-/// Processor time and memory of node, pods and containers.
+/// Exports `/metrics/resource`: CPU time and memory of the node, pods and containers.
 pub struct ResourceCollector(pub Arc<Snapshot>);
 
 impl Collector for ResourceCollector {

@@ -9,27 +9,27 @@ use std::time::Duration;
 use isopod_node_pod::state::{Phase, PodState, Role, Slot};
 use jiff::{SignedDuration, Timestamp};
 
-/// From when to when.
+/// A start and an end time.
 type Span = (Timestamp, Timestamp);
 
-/// When images were pulled for pods that have yet to start. A clone shares them.
+/// The image pull times of pods that have not started yet. Clones share the data.
 #[derive(Clone, Default)]
 pub(crate) struct Pulls(Arc<Mutex<HashMap<String, HashMap<Slot, Span>>>>);
 
 impl Pulls {
-    /// A container's image is pulled from now on. If that failed before, it goes on.
+    /// Records the start of a pull. A retry extends the span of the first attempt.
     pub(crate) fn begin(&self, uid: &str, slot: Slot, now: Timestamp) {
         self.lock().entry(uid.to_owned()).or_default().entry(slot).or_insert((now, now));
     }
 
-    /// The container has its image, which may have been there all the time.
+    /// Records the end of a pull. Does nothing if the image was already present.
     pub(crate) fn end(&self, uid: &str, slot: Slot, now: Timestamp) {
         if let Some((_, end)) = self.lock().get_mut(uid).and_then(|pod| pod.get_mut(&slot)) {
             *end = now;
         }
     }
 
-    /// Forgets the pod's.
+    /// Removes and returns the pod's spans.
     pub(crate) fn take(&self, uid: &str) -> Vec<Span> {
         self.lock().remove(uid).unwrap_or_default().into_values().collect()
     }
@@ -40,8 +40,8 @@ impl Pulls {
     }
 }
 
-/// How long the pod took to start, which it did `now`. A pod is made at a whole second, so that it may be one too much.
-/// `None` if nobody says when it was made.
+/// The startup latency of a pod that started at `now`. Creation timestamps have a precision of one second, so it may be
+/// up to a second too high. `None` without a creation timestamp.
 pub(crate) fn took(pod: &PodState, mut without: Vec<Span>, now: Timestamp) -> Option<Duration> {
     let made = pod.pod.metadata.creation_timestamp.as_ref()?.0;
     without.extend(pod.containers.iter().filter_map(|own| match &own.phase {
@@ -51,7 +51,7 @@ pub(crate) fn took(pod: &PodState, mut without: Vec<Span>, now: Timestamp) -> Op
     Some(outside(made, now, without))
 }
 
-/// The part of the time between two moments that lies in none of the spans.
+/// The time between `from` and `to` that no span covers.
 fn outside(from: Timestamp, to: Timestamp, mut spans: Vec<Span>) -> Duration {
     spans.sort_unstable();
     let (mut outside, mut at) = (SignedDuration::ZERO, from);
@@ -72,7 +72,7 @@ mod tests {
         for (spans, want) in [
             (vec![], 10),
             (vec![(12, 14)], 8),
-            // Within each other, overlapping, and one after the other.
+            // Nested, overlapping and disjoint.
             (vec![(12, 18), (13, 14)], 4),
             (vec![(15, 17), (12, 16)], 5),
             (vec![(17, 18), (12, 13)], 8),

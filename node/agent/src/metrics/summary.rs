@@ -11,7 +11,7 @@ use super::containers::INTERFACE;
 use crate::sample::Sample;
 use crate::usage::{PodUsage, Snapshot};
 
-/// All that was measured of this node.
+/// Builds the summary of the node and its pods.
 pub fn summary(node_name: &str, round: &Snapshot, storage: Option<Storage>) -> Summary {
     let node = NodeStats {
         node_name: node_name.to_owned(),

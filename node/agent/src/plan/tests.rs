@@ -44,7 +44,7 @@ fn ended(exit_code: i32) -> Phase {
     Phase::Terminated(Termination { id, exit_code, reason, message, started_at: None, finished_at: at(0) })
 }
 
-/// Deletes it `now` with a grace of so many seconds; the API's clock is an hour ahead.
+/// Deletes the pod at `now` with a grace period of `seconds`. The API's clock is an hour ahead.
 fn delete(pod: &mut PodState, now: Timestamp, seconds: i64) {
     let mut deleted = (*pod.pod).clone();
     let time = k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now + Duration::from_secs(3600));

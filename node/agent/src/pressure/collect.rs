@@ -1,5 +1,5 @@
-//! Deletes unused images and compiled code, least recently used first: before the disk gets short, and when they take too
-//! much of it.
+//! Deletes unused images and compiled code, least recently used first, when disk space runs low or they use too much of
+//! it.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -12,24 +12,24 @@ use super::Files;
 use super::plan::Observed;
 use super::thresholds::{Signal, Thresholds};
 
-/// Unused files may take the disk's size divided by this. Applications at zero are among them, and compile again if they
-/// are deleted.
+/// Unused files may occupy the disk size divided by this. They include applications that are scaled to zero, which must
+/// be recompiled if deleted.
 const UNUSED_DIVISOR: u64 = 5;
 
 /// The targets of one collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Goal {
-    /// Bytes that the disk should get back.
+    /// Bytes to free.
     missing: u64,
-    /// Bytes of unused files that may stay.
+    /// Bytes of unused files that may remain.
     unused_max: u64,
-    /// The time that should have passed since the last collection.
+    /// The minimum time since the last collection.
     pub(super) pause: Duration,
 }
 
 impl Goal {
-    /// Space is missing from one and a half times an eviction threshold, until twice the threshold is available. With the
-    /// default threshold, these are the kubelet's 85% and 80% of the disk in use.
+    /// Collection starts when less than 1.5 times an eviction threshold is available, and aims for twice the threshold.
+    /// With the default threshold, these are the kubelet's 85% and 80% disk usage.
     pub(super) fn of(observed: &Observed, thresholds: &Thresholds) -> Goal {
         let unused_max = Some(observed.storage.capacity / UNUSED_DIVISOR).filter(|bytes| *bytes > 0);
         let mut goal =
@@ -74,7 +74,7 @@ fn choose(mut candidates: Vec<Candidate>, goal: Goal) -> Vec<Candidate> {
 }
 
 impl Files {
-    /// Returns how many bytes it deleted. Blocks on the disk.
+    /// Deletes unused files and returns the bytes freed. Does blocking disk I/O.
     pub(super) fn collect(&self, goal: Goal) -> io::Result<u64> {
         let in_use =
             || ImagesInUse { components: self.runtime.in_use(), trees: self.volumes.images_in_use() };
@@ -93,7 +93,7 @@ impl Files {
             let (bytes, module) = (file.len(), self.images.module_path(&digest));
             match module.map(|path| images.get_mut(&path)) {
                 Some(Some(module)) => (module.bytes, module.code) = (module.bytes + bytes, Some(digest)),
-                // Its module is needed.
+                // The module is in use.
                 Some(None) => {}
                 None => candidates.push(Candidate {
                     used_at: file.modified()?,

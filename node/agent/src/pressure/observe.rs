@@ -12,7 +12,7 @@ use super::Files;
 use super::plan::{Level, Observed};
 use crate::usage;
 
-/// The machine, as far as it stays the same.
+/// The machine's constant properties.
 #[derive(Clone, Debug)]
 pub(super) struct Machine {
     data_dir: PathBuf,
@@ -20,13 +20,13 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// The one whose file system has the folder `data_dir`.
+    /// Disk readings refer to the file system that contains `data_dir`.
     pub(super) fn new(data_dir: PathBuf) -> Self {
         let memory_bytes = machine::Machine::read(&data_dir).memory_bytes;
         Self { data_dir, memory_bytes }
     }
 
-    /// Asks the kernel. Blocks, like everything that asks a file system.
+    /// Reads the current values from the kernel. Blocks.
     pub(super) fn observe(&self) -> Observed {
         let (storage, inodes) = Storage::read(&self.data_dir).map_or_else(Default::default, |storage| {
             let bytes = Level { available: storage.available_bytes, capacity: storage.capacity_bytes };
@@ -47,8 +47,7 @@ impl Machine {
     }
 }
 
-/// Processes and threads: how many there may be, and what is left of that. The load has `running/all` as its fourth
-/// word.
+/// The limit on processes and threads, and how many remain. The fourth field of `load` is `running/total`.
 fn processes(pid_max: &str, threads_max: &str, load: &str) -> Level {
     let number = |text: &str| text.trim().parse::<u64>().ok();
     let capacity = number(pid_max).into_iter().chain(number(threads_max)).min();
@@ -60,8 +59,8 @@ fn processes(pid_max: &str, threads_max: &str, load: &str) -> Level {
 }
 
 impl Files {
-    /// What a pod has on the disk besides what its containers wrote into their own file systems: its volumes that end
-    /// with it, its logs, and the files that its Docker containers are given to write.
+    /// A pod's disk usage except for writable layers: its ephemeral volumes, its logs, and the writable files that are
+    /// mounted into its Docker containers.
     pub(super) fn taken(&self, pod: &PodReference) -> DirectoryUsage {
         let log = PodRef { namespace: pod.namespace.clone(), name: pod.name.clone(), uid: pod.uid.clone() };
         let of_docker = self.docker.as_ref().map(|docker| docker.pod_folder(&pod.uid));

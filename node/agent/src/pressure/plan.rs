@@ -10,15 +10,15 @@ use isopod_spec::quantity::Amount;
 use super::thresholds::{Signal, Thresholds};
 use crate::health::CRITICAL;
 
-/// How much there is of something, and how much of it is left.
+/// The capacity of a resource and the available amount.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Level {
     pub(crate) available: u64,
-    /// Zero if that is not known, or has no limit.
+    /// Zero if unknown or unlimited.
     pub(crate) capacity: u64,
 }
 
-/// One look at the machine.
+/// One reading of the machine's resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Observed {
     pub(crate) memory: Level,
@@ -35,15 +35,15 @@ pub(crate) struct LastObserved {
     pub(crate) processes: Option<Instant>,
 }
 
-/// What follows from a look.
+/// The result of evaluating a reading.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
-    /// To be given to the next look.
+    /// Input for the next evaluation.
     pub(crate) seen: LastObserved,
     pub(crate) memory_pressure: bool,
     pub(crate) disk_pressure: bool,
     pub(crate) pid_pressure: bool,
-    /// What a pod has to go for now, the most urgent if there are several.
+    /// The shortage that requires an eviction; the most urgent if there are several.
     pub(crate) short_of: Option<Shortage>,
 }
 
@@ -56,7 +56,7 @@ pub struct Shortage {
 }
 
 impl Signal {
-    /// As the kubelet calls what is short.
+    /// The kubelet's name for the resource.
     pub(crate) fn resource(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -84,8 +84,8 @@ impl Signal {
     }
 }
 
-/// Judges a look at the machine. A condition holds until its thresholds were not crossed for `transition`, so that it
-/// does not flutter.
+/// Evaluates a reading. To avoid flapping, a condition stays set until its thresholds have not been crossed for
+/// `transition`.
 pub(crate) fn plan(
     observed: &Observed,
     thresholds: &Thresholds,
@@ -106,7 +106,7 @@ pub(crate) fn plan(
             Signal::Storage | Signal::Inodes => seen.disk = Some(now),
             Signal::Processes => seen.processes = Some(now),
         }
-        // Without memory everything ends; without the others only what is new does not begin.
+        // Running out of memory kills everything; the other shortages only block new work.
         if short_of.is_none() || shortage.signal == Signal::Memory {
             short_of = Some(shortage);
         }
@@ -123,20 +123,20 @@ pub(crate) fn plan(
     }
 }
 
-/// A pod that has not ended, as far as it matters here.
+/// A pod that may be evicted.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Candidate {
     pub(crate) uid: String,
     pub(crate) priority: i32,
-    /// Those that run.
+    /// The running containers.
     pub(crate) containers: Vec<Share>,
-    /// What it asked for as a whole, also for containers that do not run. Zero if only they can tell.
+    /// The whole pod's request, including containers that are not running. If zero, the containers' requests are used.
     pub(crate) requested: u64,
-    /// What it uses that belongs to none of its containers: its volumes.
+    /// Usage that belongs to no running container, such as volumes.
     pub(crate) shared: u64,
 }
 
-/// What a container uses of what is short, and what it asked for.
+/// A container's usage of, and request for, the scarce resource.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Share {
     pub(crate) container: String,
@@ -154,10 +154,10 @@ impl Candidate {
     }
 }
 
-/// The pod that has to go: first one that uses more than it asked for, of these the least important, of these the one
-/// that is furthest beyond. Nobody asks for processes; there the least important goes, and of these the one with most.
-/// One that uses nothing would leave nothing, as most idle pods of WebAssembly. `None` if no other is left, nor one that
-/// the system can do without.
+/// Chooses the pod to evict: pods that exceed their request first, then the lowest priority, then the largest excess.
+/// Processes and inodes have no requests, so they rank by priority and then usage.
+///
+/// Skips critical pods, and pods that use nothing, such as most idle WebAssembly pods. `None` if no pod remains.
 pub(crate) fn victim(signal: Signal, candidates: &[Candidate]) -> Option<&Candidate> {
     let may_go = |candidate: &&Candidate| candidate.priority < CRITICAL && candidate.used() > 0;
     let evictable = candidates.iter().filter(may_go);
@@ -170,7 +170,7 @@ pub(crate) fn victim(signal: Signal, candidates: &[Candidate]) -> Option<&Candid
     })
 }
 
-/// Why it has to go, in the kubelet's words.
+/// The eviction message, in the kubelet's wording.
 pub(crate) fn message(shortage: &Shortage, victim: &Candidate) -> String {
     let Shortage { signal, least, available } = *shortage;
     let resource = signal.resource();
@@ -185,7 +185,7 @@ pub(crate) fn message(shortage: &Shortage, victim: &Candidate) -> String {
             "Container {} was using {}, request is {}, has larger consumption of {resource}. ",
             share.container,
             signal.show(share.used),
-            // As the kubelet shows what was not asked for.
+            // The kubelet's format for a missing request.
             if share.requested == 0 { Amount::ZERO } else { signal.show(share.requested) },
         );
     }
@@ -202,7 +202,7 @@ mod tests {
         Level { available, capacity }
     }
 
-    /// What is short and which conditions hold, of memory, disk and processes.
+    /// Returns the shortage, and the memory, disk and PID conditions.
     fn judge(observed: Observed) -> (Option<(Signal, u64)>, [bool; 3]) {
         let thresholds = "memory.available<100,nodefs.available<10%,nodefs.inodesFree<5%,pid.available<20";
         let thresholds = thresholds.parse().unwrap();
@@ -237,12 +237,12 @@ mod tests {
                 Observed { processes: level(1, 1000), ..well },
                 (Some((Signal::Processes, 20)), [false, false, true]),
             ),
-            // Memory is the most urgent, whatever else is short.
+            // Memory is more urgent than any other shortage.
             (
                 Observed { processes: level(1, 1000), memory: level(0, 1000), ..well },
                 (Some((Signal::Memory, 100)), [true, false, true]),
             ),
-            // Some file systems have no limit of files, and what could not be read says nothing.
+            // Some file systems have no inode limit, and unreadable values are ignored.
             (Observed { inodes: level(0, 0), memory: level(0, 0), ..well }, (None, [false, false, false])),
         ] {
             assert_eq!(judge(observed), want, "{observed:?}");
@@ -273,7 +273,7 @@ mod tests {
         }
     }
 
-    /// A pod of one container by name, priority, and how much it uses and asked for.
+    /// A pod with one container, from its UID, priority, usage and request.
     fn pod((uid, priority, used, requested): (&str, i32, u64, u64)) -> Candidate {
         let containers = vec![Share { container: "c".into(), used, requested }];
         Candidate { uid: uid.into(), priority, containers, ..Candidate::default() }
@@ -287,7 +287,7 @@ mod tests {
         };
         for (signal, pods, want) in [
             (Signal::Memory, vec![("more", 0, 300, 100), ("less", 0, 150, 100)], Some("more")),
-            // Who keeps to what it asked for goes after all who do not, whatever they are.
+            // Pods within their request are evicted last, regardless of priority.
             (Signal::Memory, vec![("within", -5, 900, 1000), ("beyond", 1000, 2, 1)], Some("beyond")),
             (Signal::Memory, vec![("important", 10, 900, 0), ("other", 0, 5, 0)], Some("other")),
             (Signal::Memory, vec![("near", 0, 90, 100), ("far", 0, 10, 100)], Some("near")),

@@ -6,20 +6,20 @@ use std::str::FromStr;
 
 use isopod_spec::quantity::Amount;
 
-/// What a node can run short of.
+/// An eviction signal: a resource that can run low.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Signal {
     /// Memory, in bytes.
     Memory,
-    /// Room in the file system of the data folder, in bytes.
+    /// Free space in the data directory's file system, in bytes.
     Storage,
-    /// Files that can still be made there.
+    /// Free inodes in that file system.
     Inodes,
     /// Processes and threads that can still be started.
     Processes,
 }
 
-/// The names of the signals. Images lie in the data folder too, so that their file system is the node's.
+/// The signal names. Images are stored in the data directory, so `imagefs` is the same as `nodefs`.
 const NAMES: [(&str, Signal); 6] = [
     ("memory.available", Signal::Memory),
     ("nodefs.available", Signal::Storage),
@@ -30,17 +30,17 @@ const NAMES: [(&str, Signal); 6] = [
 ];
 
 impl Signal {
-    /// Its name; of two, the node's.
+    /// The signal's name, preferring `nodefs` to `imagefs`.
     pub(crate) fn name(self) -> &'static str {
         NAMES.into_iter().find(|(_, signal)| *signal == self).map_or("", |(name, _)| name)
     }
 }
 
-/// When a node is short of something. What is not named has no threshold.
+/// The eviction thresholds. A signal that is not listed has none.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Thresholds(Vec<Threshold>);
 
-/// The least that must be left.
+/// The minimum available amount for one signal.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Threshold {
     name: &'static str,
@@ -51,23 +51,23 @@ pub(crate) struct Threshold {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Minimum {
     Amount(Amount),
-    /// Of what there is in all.
+    /// A percentage of the capacity.
     Percent(f64),
 }
 
-/// Why a text is no list of thresholds.
+/// Why parsing thresholds failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// There is no `<` in one of them.
+    /// A threshold has no `<`.
     #[error("invalid threshold {text:?}: expected a form like memory.available<100Mi")]
     Form {
-        /// The part in question.
+        /// The invalid threshold.
         text: String,
     },
     /// The signal does not exist.
     #[error("unknown eviction signal {name:?}: expected one of {}", names().join(", "))]
     Signal {
-        /// As written.
+        /// The name as written.
         name: String,
     },
     /// A signal is named twice.
@@ -76,10 +76,10 @@ pub enum ParseError {
         /// The signal.
         name: &'static str,
     },
-    /// The amount is none.
+    /// The value is neither a quantity nor a percentage.
     #[error("invalid value {text:?}: expected a quantity like 100Mi or a percentage from 0% to 100%")]
     Amount {
-        /// As written.
+        /// The value as written.
         text: String,
     },
 }
@@ -89,13 +89,13 @@ fn names() -> Vec<&'static str> {
 }
 
 impl Thresholds {
-    /// Those of a kubelet.
+    /// The kubelet's defaults.
     pub fn of_kubelet() -> Self {
         "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%".parse().expect("written by hand")
     }
 
-    /// Those of a cluster on a machine whose owner fills the disk as he likes: a share of it says nothing there, and pods
-    /// run as long as they can write.
+    /// The defaults for a workstation, whose disk may be nearly full of unrelated files. A percentage means little
+    /// there, so pods run as long as they can write.
     pub fn of_a_workstation() -> Self {
         "memory.available<100Mi,nodefs.available<100Mi".parse().expect("written by hand")
     }
@@ -106,11 +106,11 @@ impl Thresholds {
 }
 
 impl Threshold {
-    /// The least that must be left of `capacity`.
+    /// The minimum available amount for `capacity`.
     pub(crate) fn least(&self, capacity: u64) -> u64 {
         match self.least {
             Minimum::Amount(amount) => u64::try_from(amount.value()).unwrap_or(0),
-            // A share of a number of bytes: the part of one does not matter.
+            // Truncating a fraction of a byte is harmless.
             Minimum::Percent(percent) => (capacity as f64 * percent / 100.0) as u64,
         }
     }

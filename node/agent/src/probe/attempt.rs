@@ -17,27 +17,27 @@ use tokio::net::TcpStream;
 use super::declared::{Check, HttpCheck, Probe};
 use super::grpc;
 
-/// Where a container is asked.
+/// How to reach the container that is probed.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// The table in which its handlers are.
+    /// The table of in-process handlers.
     pub local: LocalPods,
     /// The pod's address.
     pub address: IpAddr,
-    /// The node's address: who asks.
+    /// The node's address, used as the source.
     pub from: IpAddr,
-    /// Runs programs in the container, where its runtime has such.
+    /// Runs programs in the container, if its runtime supports that.
     pub exec: Option<Exec>,
 }
 
-/// How it went.
+/// The result of one attempt.
 #[derive(Debug, PartialEq)]
 pub(super) enum Outcome {
     Passed,
-    /// The container answered that it is not well. These texts are in the kubelet's words.
+    /// The container responded with a failure. The messages use the kubelet's wording.
     Refused(String),
     Failed(String),
-    /// The probe cannot be made as it is declared.
+    /// The probe cannot run as declared.
     NotAsked(String),
 }
 
@@ -45,7 +45,7 @@ pub(super) fn attempt(probe: &Probe, target: Target) -> BoxFuture<'static, Outco
     Box::pin(check(probe.check.clone(), probe.timeout, target))
 }
 
-/// Asks, and gives up after `timeout`.
+/// Performs the check with a timeout.
 pub(super) async fn check(check: Check, timeout: Duration, target: Target) -> Outcome {
     let (asked, result) = match check {
         Check::Impossible(why) => return Outcome::NotAsked(why.to_owned()),
@@ -108,7 +108,7 @@ async fn connect(host: Option<&str>, port: u16, target: &Target) -> Result<TcpSt
     let network = if host.is_none() { target.local.network(target.address) } else { None };
     let connected = match network {
         Some(network) => network.connect(SocketAddr::new(target.address, port), None).await,
-        // A program of the node that listens on all addresses would answer in the pod's place.
+        // Otherwise a host process that listens on all addresses would respond in place of the pod.
         None if host.is_none() && !target.local.has_socket(SocketAddr::new(target.address, port)) => {
             Err(std::io::ErrorKind::ConnectionRefused.into())
         }
@@ -120,7 +120,7 @@ async fn connect(host: Option<&str>, port: u16, target: &Target) -> Result<TcpSt
     })
 }
 
-/// Asks a gRPC server for its health.
+/// Performs a gRPC health check.
 async fn health(address: SocketAddr, service: &str, target: Target) -> Result<(), Failure> {
     let request = grpc::request(address, service).map_err(|error| Failure::NoAnswer(error.to_string()))?;
     if let Some(handler) = target.local.lookup(address) {
@@ -139,7 +139,7 @@ async fn health(address: SocketAddr, service: &str, target: Target) -> Result<()
     while_open(connection, answer).await
 }
 
-/// The outcome of `exchange`, which `connection` carries.
+/// Awaits `exchange` while driving `connection`.
 async fn while_open<T>(
     connection: impl Future<Output = hyper::Result<()>>,
     exchange: impl Future<Output = Result<T, Failure>>,
@@ -148,7 +148,7 @@ async fn while_open<T>(
     tokio::select! {
         biased;
         outcome = &mut exchange => outcome,
-        // The server may close as soon as it has answered; the answer is there all the same.
+        // The server may close right after responding; the response is still readable.
         ended = connection => match ended {
             Err(error) => Err(Failure::NoAnswer(error.to_string())),
             Ok(()) => exchange.await,
@@ -183,7 +183,7 @@ async fn in_process(
     let request = request(check, &uri, target, empty_body())?;
     match handler.call(Caller { addr: target.from }, request).await {
         Ok(response) => Ok(response.status()),
-        // What the proxy would have answered.
+        // The statuses that the proxy would return.
         Err(CallError::Trap(_)) => Ok(StatusCode::INTERNAL_SERVER_ERROR),
         Err(CallError::NoResponse) => Ok(StatusCode::BAD_GATEWAY),
         Err(error) => Err(Failure::NoAnswer(error.to_string())),

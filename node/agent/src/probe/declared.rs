@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Container, HTTPGetAction, Probe as Declared, TC
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-/// What to ask, how often, and how often it may fail.
+/// A probe's check, timing and thresholds.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Probe {
     pub check: Check,
@@ -15,7 +15,7 @@ pub(super) struct Probe {
     pub timeout: Duration,
     pub success_threshold: u32,
     pub failure_threshold: u32,
-    /// How long the container has to stop when this probe is why.
+    /// The grace period when this probe causes the stop.
     pub grace: Option<Duration>,
 }
 
@@ -30,15 +30,15 @@ pub(super) enum Check {
         port: u16,
         service: String,
     },
-    /// A program that says so by its exit code.
+    /// A command that passes if it exits with 0.
     Exec(Vec<String>),
-    /// Cannot be asked here, and why.
+    /// The probe cannot run, for this reason.
     Impossible(&'static str),
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct HttpCheck {
-    /// Over TLS; whose certificate it is does not matter.
+    /// Use TLS, without verifying the certificate.
     pub tls: bool,
     pub host: Option<String>,
     pub port: u16,
@@ -97,7 +97,7 @@ pub(super) fn http_check(http: &HTTPGetAction, container: &Container) -> Check {
     };
     let path = http.path.clone().filter(|path| !path.is_empty()).unwrap_or_else(|| "/".to_owned());
     let path = if path.starts_with('/') { path } else { format!("/{path}") };
-    // What Go's client escapes by itself.
+    // The characters that Go's client escapes automatically.
     const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
     let path = utf8_percent_encode(&path, ESCAPED).to_string();
     let headers =

@@ -12,16 +12,16 @@ use http::{Method, Request, Response, Version, header};
 use http_body_util::BodyExt;
 use isopod_node_net::body::{Body, full_body};
 
-/// An answer has a few bytes; more is none.
+/// Maximum response size. A valid response has only a few bytes.
 const ANSWER_BYTES: usize = 4096;
 /// `HealthCheckResponse.ServingStatus`, by its number.
 const STATUSES: [&str; 4] = ["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"];
 const SERVING: u64 = 1;
-/// The gRPC status of a method that a server does not have.
+/// The gRPC status for an unimplemented method.
 const UNIMPLEMENTED: &str = "12";
 const NO_STATUS: &str = "error: health rpc probe failed: the response is not a health status";
 
-/// Asks the server at `address` for `service`; an empty name asks for the server as a whole.
+/// Builds the health request for `service` at `address`. An empty name means the whole server.
 pub(super) fn request(address: SocketAddr, service: &str) -> http::Result<Request<Body>> {
     Request::builder()
         .method(Method::POST)
@@ -33,7 +33,7 @@ pub(super) fn request(address: SocketAddr, service: &str) -> http::Result<Reques
         .body(full_body(message(service)))
 }
 
-/// What an answer means. `Err` is the kubelet's message.
+/// Evaluates a response. `Err` is the kubelet's message.
 pub(super) async fn judge<B>(response: Response<B>) -> Result<(), String>
 where
     B: http_body::Body<Data = Bytes> + Unpin,
@@ -74,7 +74,7 @@ where
     }
 }
 
-/// A `HealthCheckRequest`, not compressed, after its length.
+/// A length-prefixed, uncompressed `HealthCheckRequest`.
 fn message(service: &str) -> Vec<u8> {
     let mut message = Vec::new();
     if !service.is_empty() {
@@ -92,7 +92,7 @@ fn message(service: &str) -> Vec<u8> {
     [&[0], &length.to_be_bytes()[..], &message].concat()
 }
 
-/// The status in a `HealthCheckResponse` after its length; a field that is not there is 0.
+/// The status in a length-prefixed `HealthCheckResponse`; 0 if the field is absent.
 fn status(framed: &[u8]) -> Option<u64> {
     let (head, message) = framed.split_at_checked(5)?;
     let length = u32::from_be_bytes(head[1..].try_into().ok()?);
@@ -101,7 +101,7 @@ fn status(framed: &[u8]) -> Option<u64> {
     }
     match message {
         [] => Some(0),
-        // Field 1, a number; each status has one byte.
+        // Field 1, a varint; every status fits in one byte.
         [0x08, status] if *status < 0x80 => Some(u64::from(*status)),
         _ => None,
     }

@@ -12,7 +12,7 @@ use prometheus_client::registry::Registry;
 use super::Purpose;
 use crate::probe;
 
-/// The results of all probes of this node's pods. A clone counts into the same.
+/// The probe counters of this node's pods. Clones share the counters.
 #[derive(Clone, Default)]
 pub struct ProbeMetrics(Family<Labels, Counter>);
 
@@ -26,7 +26,7 @@ struct Labels {
     pod_uid: String,
 }
 
-/// The results of one probe. They go on when its container is started again.
+/// The counters of one probe. They persist across container restarts.
 #[derive(Clone, Default)]
 pub struct Results {
     /// Successful attempts.
@@ -35,20 +35,20 @@ pub struct Results {
 }
 
 impl ProbeMetrics {
-    /// With what is counted now.
+    /// Returns a registry with these counters.
     pub fn registry(&self) -> Registry {
         let mut registry = Registry::default();
         registry.register("prober_probe", "Probe attempts by result", self.0.clone());
         registry
     }
 
-    /// Where the results of this probe are counted.
+    /// Returns the counters of one probe.
     pub fn of(&self, pod: &PodRef, container: &str, purpose: Purpose) -> Results {
         let [passed, failed] = labels(pod, container, purpose);
         Results { passed: self.0.get_or_create_owned(&passed), failed: self.0.get_or_create_owned(&failed) }
     }
 
-    /// Forgets a pod that is gone.
+    /// Drops the counters of a removed pod.
     pub(crate) fn forget(&self, pod: &Pod) {
         let name = pod_ref(pod);
         for (container, _) in each_container(spec(pod)) {
@@ -61,7 +61,7 @@ impl ProbeMetrics {
     }
 }
 
-/// Of the probes that passed, and of those that failed.
+/// The labels for successful and for failed attempts.
 fn labels(pod: &PodRef, container: &str, purpose: Purpose) -> [Labels; 2] {
     ["successful", "failed"].map(|result| Labels {
         probe_type: purpose.as_str(),
@@ -90,7 +90,7 @@ mod tests {
         .unwrap();
         let results = || probes.of(&pod_ref(&pod), "c", Purpose::Liveness);
         results().passed.inc();
-        // Of its next run.
+        // The container's next run.
         results().passed.inc();
         let told = text(&[&probes.registry()]).unwrap();
         for (result, count) in [("successful", 2), ("failed", 0)] {

@@ -7,7 +7,7 @@ pub(super) enum Verdict {
     Bad,
 }
 
-/// The last results in a row.
+/// The current run of identical results.
 #[derive(Debug)]
 pub(super) struct Streak {
     success_threshold: u32,
@@ -21,7 +21,7 @@ impl Streak {
         Self { success_threshold, failure_threshold, last: None, length: 0 }
     }
 
-    /// Notes a result. `Some` when exactly enough of them came in a row.
+    /// Records a result. Returns `Some` only when the run's length equals the threshold.
     pub(super) fn record(&mut self, result: Verdict) -> Option<Verdict> {
         if self.last == Some(result) {
             self.length = self.length.saturating_add(1);

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::*;
 
-/// Answers with the next of these statuses, and the last one for ever; keeps the requests' first lines.
+/// Responds with these statuses in order, repeating the last. Records each request's first line.
 struct Answers {
     statuses: Mutex<Vec<u16>>,
     requests: Mutex<Vec<String>>,
@@ -34,7 +34,7 @@ impl HttpHandler for Answers {
     }
 }
 
-/// Speaks gRPC, and is well.
+/// A gRPC handler that reports `SERVING`.
 struct Serving;
 
 impl HttpHandler for Serving {
@@ -133,7 +133,7 @@ async fn an_attempt_goes_on_when_nobody_waits() {
     let _listening = local.port(listener.local_addr().unwrap()).unwrap().listening();
     let probe = json!({"httpGet": {"port": port}, "timeoutSeconds": 60});
     let mut prober = prober(&local, json!({"readinessProbe": probe}));
-    // Given up as soon as the connection is made.
+    // Cancel the call as soon as the connection is made.
     let stream = tokio::select! {
         accepted = listener.accept() => accepted.unwrap().0,
         finding = prober.next() => panic!("{finding:?} before an answer"),
@@ -154,7 +154,7 @@ async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin + 'static, status: u
 #[tokio::test]
 async fn a_container_that_does_not_listen_refuses_the_connection() {
     let local = LocalPods::default();
-    // Another program has the port, and must not answer for the container.
+    // Another process listens on the port and must not respond for the container.
     let other = std::net::TcpListener::bind("127.42.250.1:0").unwrap();
     let port = other.local_addr().unwrap().port();
     let mut prober = prober(&local, json!({"readinessProbe": {"tcpSocket": {"port": port}}}));
@@ -174,7 +174,7 @@ async fn a_container_that_listens_itself_is_asked_over_tcp() {
     assert_eq!(finding, failed(Purpose::Readiness, "HTTP probe failed with statuscode: 503"));
 }
 
-/// Whatever its certificate says, as with the kubelet.
+/// As in the kubelet, the certificate is not verified.
 #[tokio::test]
 async fn a_container_that_listens_itself_is_asked_over_tls() {
     let own = rcgen::generate_simple_self_signed(["elsewhere".to_owned()]).unwrap();

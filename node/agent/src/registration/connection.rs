@@ -12,10 +12,10 @@ use kube::client::Body;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Wait before it is tried again, doubled each time.
+/// The first retry delay; it doubles up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
-/// Longest first line of an answer.
+/// Maximum length of the response's first line.
 const LINE_BYTES_MAX: usize = 256;
 
 /// How a connection ended.
@@ -25,11 +25,11 @@ enum End {
     Lost,
     /// It could not be opened.
     Refused,
-    /// The API knows of no such thing.
+    /// The API does not support the endpoint.
     Unknown,
 }
 
-/// Keeps a connection until `shutdown`, and tells its number, `None` while there is none.
+/// Maintains a connection until `shutdown` and publishes its number, or `None` while disconnected.
 pub(super) async fn keep(
     client: kube::Client,
     node: String,
@@ -102,8 +102,8 @@ mod tests {
 
     use super::*;
 
-    /// An API that refuses the first request, and whose answers begin in two pieces; each later one ends when its token
-    /// is cancelled.
+    /// An API that rejects the first request. Later responses begin with two chunks and end when the token is
+    /// cancelled.
     fn client(cut: CancellationToken) -> kube::Client {
         let asked = Arc::new(AtomicU32::new(0));
         let service = tower::service_fn(move |_: Request<Body>| {

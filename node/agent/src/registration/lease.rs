@@ -11,7 +11,7 @@ const NAMESPACE: &str = "kube-node-lease";
 /// After this long without a renewal the node counts as lost.
 const SECONDS: i32 = 40;
 
-/// The annotation that names the node's connection: who sees that end replaces it by a word that says so.
+/// The annotation that names the node's connection. The member that sees the connection close sets it to `OVER`.
 const CONNECTION: &str = "isopod.dev/connection";
 
 /// The value of that annotation once the connection has ended.
@@ -36,7 +36,7 @@ pub(super) async fn renew(
     connection: Option<&str>,
 ) -> Result<(), kube::Error> {
     let collection = format!("/apis/coordination.k8s.io/v1/namespaces/{NAMESPACE}/leases");
-    // None removes the annotation, and with it what was said about an older connection.
+    // `None` removes the annotation, including a value about an older connection.
     let metadata = json!({"annotations": {CONNECTION: connection}});
     let renewal = json!({"metadata": metadata, "spec": spec(node, Timestamp::now())});
     let request = Request::patch(format!("{collection}/{node}"))
@@ -62,7 +62,7 @@ fn spec(node: &str, now: Timestamp) -> Value {
     json!({"holderIdentity": node, "leaseDurationSeconds": SECONDS, "renewTime": format!("{now:.6}")})
 }
 
-/// Owned by its Node, so that it goes with it.
+/// A new Lease, owned by its Node so that both are deleted together.
 fn lease(node: &str, uid: &str, connection: Option<&str>, now: Timestamp) -> Value {
     let annotations: serde_json::Map<String, Value> =
         connection.into_iter().map(|number| (CONNECTION.to_owned(), json!(number))).collect();

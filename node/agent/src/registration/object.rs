@@ -18,10 +18,10 @@ use serde_json::{Value, json};
 use super::NodeInfo;
 use crate::health::Health;
 
-/// As upstream, which lists so many of the largest.
+/// The number of images to list, largest first, as in the kubelet.
 const IMAGES: usize = 50;
 
-/// What the node sets on an object that exists already.
+/// The labels and annotations that the node sets on an existing object.
 pub(super) fn labels(facts: &NodeInfo, link_port: Option<u16>) -> Value {
     let mut annotations = json!({FOLDER: facts.volumes, OFFERED: offered()});
     if let Some(port) = link_port {
@@ -81,7 +81,7 @@ pub(super) fn status(facts: &NodeInfo, images: &[Arc<Image>]) -> Value {
     })
 }
 
-/// The largest of both stores, always in the same order: another would have the object written again.
+/// The largest images of both stores, in a stable order so that the object is not rewritten needlessly.
 fn image_list(own: &[Arc<Image>], of_docker: &[ContainerImage]) -> Vec<ContainerImage> {
     let own = own.iter().map(|image| ContainerImage {
         names: Some(vec![image.id.clone(), image.reference.clone()]),
@@ -95,12 +95,12 @@ fn image_list(own: &[Arc<Image>], of_docker: &[ContainerImage]) -> Vec<Container
     images
 }
 
-/// A condition, in upstream's words.
+/// The kubelet's wording for a condition.
 struct ConditionText {
     kind: &'static str,
-    /// What it is when all is well.
+    /// The condition's status on a healthy node.
     well: &'static str,
-    /// Reason, message, and the reason of the event that tells of the change: when all is well, and when not.
+    /// The reason, the message and the event reason, for a healthy node and for an unhealthy one.
     when_well: [&'static str; 3],
     when_not: [&'static str; 3],
 }
@@ -148,7 +148,7 @@ const CONDITIONS: [ConditionText; 4] = [
     },
 ];
 
-/// The conditions of a node that is so. One that is as it was before keeps the time since which it is.
+/// The conditions for `health`. An unchanged condition retains its transition time.
 pub(super) fn conditions(known: &Node, health: Health, now: Timestamp) -> Vec<NodeCondition> {
     let before = known.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let fails = [health.memory_pressure, health.disk_pressure, health.pid_pressure, health.leaving];
@@ -168,7 +168,7 @@ pub(super) fn conditions(known: &Node, health: Health, now: Timestamp) -> Vec<No
     each.collect()
 }
 
-/// Reasons of the events about conditions that were otherwise before. Of a new node, only that it is ready is told.
+/// The event reasons for conditions that changed. A new node reports only `Ready`.
 pub(super) fn changed(known: &Node, conditions: &[NodeCondition]) -> Vec<&'static str> {
     let before = known.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let each = CONDITIONS.iter().zip(conditions).filter_map(|(words, now)| {
@@ -180,7 +180,7 @@ pub(super) fn changed(known: &Node, conditions: &[NodeCondition]) -> Vec<&'stati
     each.collect()
 }
 
-/// Whether the machine has started anew since the node last told of itself.
+/// Whether the machine has rebooted since the node's last status.
 pub(super) fn was_rebooted(known: &Node, machine: &Machine) -> bool {
     let before = known.status.as_ref().and_then(|status| status.node_info.as_ref());
     before.is_some_and(|before| !before.boot_id.is_empty() && before.boot_id != machine.boot_id)
@@ -192,13 +192,13 @@ pub(super) fn address(node: &Node) -> Option<IpAddr> {
     all.find(|address| address.type_ == "InternalIP")?.address.parse().ok()
 }
 
-/// Whether the Node leads to another process than the one at this address and server port.
+/// Whether the Node points to a process other than the one at this address and server port.
 pub(super) fn leads_elsewhere(node: &Node, (own, server_port): (IpAddr, u16)) -> bool {
     let port = || Some(node.status.as_ref()?.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port);
     address(node).is_some_and(|address| address != own || port() != Some(server_port.into()))
 }
 
-/// Whether the API holds the node for ready.
+/// Whether the Node's `Ready` condition is true.
 pub(super) fn is_ready(node: &Node) -> bool {
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::*;
 
-/// What was asked, in order, and how Leases are answered.
+/// Records the requests in order, and holds the status to return for Leases.
 #[derive(Clone)]
 struct FakeApi {
     asked: watch::Sender<Vec<String>>,
@@ -35,7 +35,7 @@ impl FakeApi {
         let body = body.collect().await.unwrap().to_bytes();
         let node = || self.node.lock().unwrap().clone();
         let (status, answer) = if path.starts_with("/isopod/") {
-            // As an API of another make.
+            // Like an API server that is not Isopod's.
             (StatusCode::NOT_FOUND, json!({}))
         } else if path.contains("/leases") {
             (*self.leases.lock().unwrap(), json!({}))
@@ -58,7 +58,7 @@ impl FakeApi {
         response
     }
 
-    /// Waits until the number of requests like this one is as wanted.
+    /// Waits until the request `what` has been received `times` times.
     async fn asked(&self, what: &str, times: usize) {
         let mut asked = self.asked.subscribe();
         let enough = |asked: &Vec<String>| asked.iter().filter(|one| *one == what).count() >= times;
@@ -111,10 +111,10 @@ async fn registered() -> Fixture {
 #[tokio::test]
 async fn a_renewal_that_failed_is_tried_again_soon() {
     let fixture = registered().await;
-    // The namespace of Leases is not there yet.
+    // The Lease namespace does not exist yet.
     *fixture.api.leases.lock().unwrap() = StatusCode::NOT_FOUND;
     let running = tokio::spawn(fixture.registration.run(CancellationToken::new()));
-    // At the regular interval, this many would outlast the wait.
+    // At the regular interval, this many renewals would exceed the timeout.
     fixture.api.asked("PATCH /apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n", 8).await;
     running.abort();
 }

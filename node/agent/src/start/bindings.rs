@@ -20,7 +20,7 @@ impl Starter {
         self
     }
 
-    /// What a container with these mounts may reach. Fails if a Secret is missing or malformed.
+    /// Resolves the stores of a container with these mounts. Fails if a Secret is missing or malformed.
     pub(super) async fn bindings(&self, pod: &Pod, mounts: &[Mount]) -> Result<Bindings, String> {
         let secrets: Vec<_> =
             stores::secrets(pod.metadata.annotations.as_ref()).map(Reference::Secret).collect();

@@ -1,4 +1,4 @@
-//! Applies what an image holds beside its module: the choice of the module, and its file system.
+//! Applies an image's contents other than the module itself: selects the module and mounts the file system.
 
 use std::path::PathBuf;
 use std::sync::Arc;

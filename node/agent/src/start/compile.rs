@@ -1,6 +1,7 @@
-//! Prepares an image's WebAssembly artifact once for all containers that wait for it, and reports when that means compiling it.
+//! Prepares an image's WebAssembly artifact once for all containers that wait for it, and reports when that means
+//! compiling it.
 //!
-//! The work is cancelled when the last of them is no longer wanted.
+//! The work is cancelled when no container waits for it any more.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};

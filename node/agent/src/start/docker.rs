@@ -19,14 +19,14 @@ use super::{HOOK_GRACE, PROXY_READY_TIMEOUT};
 use super::{Request, StartError, Started, Starter, refused_image};
 use crate::workload::Workload;
 
-/// What a container is made of.
+/// A container's image, by runtime.
 pub(super) enum Source {
     Wasm(Ready),
     Docker(Box<Image>),
 }
 
 impl Starter {
-    /// The image, from whichever runtime's store has it or gets it.
+    /// Finds the image in either runtime's store, or pulls it.
     pub(super) async fn source(&self, request: &Request) -> Result<Source, StartError> {
         let name = request.declared.image.as_deref().unwrap_or_default();
         check_name(name).map_err(|error| refused_image(&error))?;
@@ -71,7 +71,8 @@ impl Starter {
         source.map_err(|refused| uninspected.unwrap_or(refused))
     }
 
-    /// From the node's own store or into it; what is not WebAssembly, into the daemon's.
+    /// Gets the image from the node's own store or pulls it there. Images that are not WebAssembly go to the Docker
+    /// daemon.
     async fn fetch(
         &self,
         request: &Request,
@@ -87,7 +88,7 @@ impl Starter {
                 Ok(ready) => return Ok(Source::Wasm(ready)),
                 Err(error) => match &*error {
                     ImageError::NotWasm { .. } if may_be_docker => {}
-                    // The daemon may know other ways: mirrors, certificates, registries without TLS.
+                    // The daemon may still reach it, through mirrors, its own certificates or registries without TLS.
                     _ if may_be_docker
                         && error.is_unreached()
                         && self.images.present(name).is_none()
@@ -111,7 +112,7 @@ impl Starter {
         Ok(Source::Docker(Box::new(image)))
     }
 
-    /// The runtime that the pod's class names as its handler.
+    /// The runtime that the pod's RuntimeClass names as its handler.
     async fn insisted_runtime(&self, request: &Request) -> Result<Option<&'static str>, StartError> {
         let Some(name) = runtime_class::of(spec(&request.pod)) else { return Ok(None) };
         let ours =
@@ -124,7 +125,7 @@ impl Starter {
                     class.handler
                 )
             }),
-            // Classes that are named after their handler start also while the API is away.
+            // A class that is named after its handler also works while the API is unreachable.
             Ok(None) => ours(name).ok_or_else(|| "the RuntimeClass no longer exists".to_owned()),
             Err(error) => ours(name).ok_or_else(|| format!("failed to read the RuntimeClass: {error}")),
         };
@@ -176,7 +177,8 @@ impl Starter {
         Ok(image)
     }
 
-    /// The container of this run that is there already. One that the API says ran and that is gone has ended.
+    /// Adopts this run's container if it already exists. One that the API lists as running but is missing has
+    /// terminated.
     pub(super) async fn found(&self, request: &Request) -> Result<Option<Started>, StartError> {
         let uid = request.pod.metadata.uid.as_deref().unwrap_or_default();
         let Some(docker) = &self.docker else {
@@ -218,7 +220,7 @@ impl Starter {
         }
     }
 
-    /// Makes and starts a new container.
+    /// Creates and starts a new container.
     pub(super) async fn start_docker(&self, request: &Request, image: &Image) -> Result<Started, StartError> {
         let docker = self.docker.as_ref().ok_or_else(no_docker)?;
         let (pod, declared) = (&request.pod, &request.declared);
@@ -232,7 +234,7 @@ impl Starter {
         }
         let mut command: Vec<_> = std::iter::once(prepared.program).chain(prepared.args).collect();
         if declared.command.as_ref().is_none_or(Vec::is_empty) && image.entrypoint.is_empty() {
-            // Without either, the first word is not a program but the container's name.
+            // Without a command or entrypoint, the first word is the container's name, not a program.
             command.remove(0);
         }
         let memory = self.host.allocatable.get("memory").map_or(0, |it| u64::try_from(*it).unwrap_or(0));
@@ -251,7 +253,7 @@ impl Starter {
             limits: limits(request, memory).map_err(not_configured)?,
             beside: request.beside.as_ref().map(process_of).transpose().map_err(not_configured)?,
         };
-        // The container is made while its sandbox starts.
+        // The container is created while its sandbox starts.
         let (is_made, sandbox_is_made) = oneshot::channel();
         let making = async {
             // Nothing is ever sent.
@@ -275,7 +277,7 @@ impl Starter {
             other => not_started(other),
         })?;
         self.tell(request, Kind::Normal, "Created", format!("Created container: {}", declared.name));
-        // Its first words may be to a name server, a Service or localhost. A proxy that is late does not keep it for long.
+        // The container may connect to DNS, a Service or localhost at once, so wait briefly for the proxy.
         let _ = tokio::time::timeout(PROXY_READY_TIMEOUT, self.local.furnished()).await;
         let id = docker.start(made).await.map_err(|error| match error {
             DockerError::CannotRun(message) => StartError { reason: WaitingReason::CannotRun, message },
@@ -294,14 +296,15 @@ impl Starter {
         Ok(started)
     }
 
-    /// Says why containers that were well have ended.
+    /// Returns a callback that emits the event for containers that were killed because their sandbox exited.
     fn tells_killed(&self, request: &Request) -> impl Fn() + Send + use<> {
         let (events, about) = (self.events.clone(), Events::about(&request.pod, None));
         let message = "Pod sandbox changed: it exited, so its remaining containers were killed.";
         move || events.tell(about.clone(), Kind::Normal, "SandboxChanged", message.to_owned())
     }
 
-    /// A machine may run programs of another by emulation, so this is no refusal; without it they end at once.
+    /// Warns about an image for another platform. It is not rejected, since emulation may run it; otherwise it exits at
+    /// once.
     fn tell_platform(&self, request: &Request, docker: &Docker, image: &Image) {
         let own = format!("linux/{}", docker.architecture());
         if image.platform != own {
@@ -315,7 +318,8 @@ impl Starter {
         }
     }
 
-    /// Nobody answers the cluster's names on the machine's network. The reason is the kubelet's for the same fallback.
+    /// Warns that cluster DNS is unavailable on the host network. The event reason is the kubelet's for the same
+    /// fallback.
     fn tell_missing_names(&self, request: &Request) {
         let spec = spec(&request.pod);
         if spec.host_network == Some(true) && spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet") {
@@ -338,7 +342,8 @@ impl Starter {
     }
 }
 
-/// An image that the node `loads` has another name in the daemon if it is named by digest.
+/// Looks the image up in the daemon. An image that the node `loads` has a different name there if it is referenced by
+/// digest.
 async fn present(docker: &Docker, name: &str, loads: bool) -> Result<Option<Image>, StartError> {
     let mut found = if loads { docker.image(&daemon::loaded_name(name)).await } else { Ok(None) };
     if matches!(found, Ok(None)) && registry_of(name) != CLUSTER_REGISTRY {
@@ -350,7 +355,7 @@ async fn present(docker: &Docker, name: &str, loads: bool) -> Result<Option<Imag
     })
 }
 
-/// The daemon's name for a container whose processes another one is to see.
+/// The Docker id of the container whose process namespace is shared.
 fn process_of(beside: &TargetContainer) -> Result<&str, String> {
     let TargetContainer { name, id } = beside;
     let id = id
@@ -361,8 +366,8 @@ fn process_of(beside: &TargetContainer) -> Result<&str, String> {
     })
 }
 
-/// How early the kernel ends a container, by the rules of upstream: who was promised more of the `memory` of the machine
-/// goes later.
+/// The OOM score adjustment, by the kubelet's rules: the larger the request's share of `memory`, the later the kernel
+/// kills the container.
 fn oom_score(class: QosClass, asked: u64, memory: u64) -> i64 {
     match class {
         QosClass::Guaranteed => -997,
@@ -394,11 +399,11 @@ fn no_docker() -> StartError {
 }
 
 fn no_sandbox(_: DockerError) -> StartError {
-    // Told as an event of the pod.
+    // Already reported as a pod event.
     StartError { reason: WaitingReason::ContainerCreating, message: String::new() }
 }
 
-/// The sandbox is new, and the init containers have not run in it. What was made is discarded by the next try.
+/// The sandbox is new, and the init containers have not run in it. The next attempt discards the created container.
 fn inits_go_first() -> StartError {
     StartError { reason: WaitingReason::ContainerCreating, message: String::new() }
 }

@@ -16,11 +16,11 @@ use k8s_openapi::api::core::v1::{Container as Declared, ContainerPort};
 
 use super::{Request, StartError, Starter};
 
-/// Where an HTTP container answers that declares no port.
+/// The port of an HTTP container that declares none.
 const DEFAULT_PORT: u16 = 80;
 
 impl Starter {
-    /// Makes an HTTP container answer at the ports it declares.
+    /// Registers an HTTP container's handler on its declared ports.
     pub(super) fn register(
         &self,
         request: &Request,
@@ -29,7 +29,7 @@ impl Starter {
     ) -> Result<Vec<Registration>, StartError> {
         self.tell_unopened(request, |port| !is_tcp(port));
         let pod = identity(&request.pod, request.address, &self.local);
-        // The machine's address stands for the pod where the machine's port does.
+        // For a host port, the machine's address identifies the pod.
         let by_host = host_ports(&request.declared, is_tcp, self.host.address);
         let by_host = by_host.map(|(at, _)| (PodIdentity { addr: at.ip(), ..pod.clone() }, at.port()));
         let own = ports(&request.declared).into_iter().map(|port| (pod.clone(), port));
@@ -49,7 +49,7 @@ impl Starter {
         Ok(registrations)
     }
 
-    /// The ports on which a command may listen by sockets of its own.
+    /// The TCP ports on which a command may listen with its own sockets.
     pub(super) fn own_ports(&self, request: &Request) -> Result<Vec<Port>, StartError> {
         let own = |port| self.local.port(SocketAddr::new(request.address, port));
         tcp_ports(&request.declared)
@@ -58,15 +58,15 @@ impl Starter {
             .collect()
     }
 
-    /// The ports on which a command may take datagrams.
+    /// The UDP ports on which a command may receive datagrams.
     pub(super) fn datagram_ports(&self, request: &Request) -> Vec<DatagramPort> {
         let own = |port| self.local.datagram_port(SocketAddr::new(request.address, port));
         numbers(&request.declared, is_udp).into_iter().map(own).collect()
     }
 
-    /// Opens the ports that a Docker container declares. Those that cannot be had are told, and it runs all the same.
+    /// Opens a Docker container's declared ports. A failure is reported as an event, and the container still runs.
     pub(super) fn open(&self, request: &Request, sandbox: &Sandbox) -> Vec<PortRelay> {
-        // On the machine's own network it opens them itself.
+        // With `hostNetwork` the container opens them itself.
         let Some(network) = sandbox.network() else {
             self.local.share_host(request.address);
             return Vec::new();
@@ -79,13 +79,13 @@ impl Starter {
         self.open_all(request, &PodNetwork::Into(network.clone()), wanted)
     }
 
-    /// Opens the ports of the machine that a command declares, which has sockets of its own at the pod's address.
+    /// Opens a command's host ports, relaying them to its own sockets on the pod's address.
     pub(super) fn open_own(&self, request: &Request) -> Vec<PortRelay> {
         let wanted = |is_wanted| host_ports(&request.declared, is_wanted, self.host.address).collect();
         self.open_all(request, &PodNetwork::Here(self.local.clone()), wanted)
     }
 
-    /// Opens the ports that are `wanted` of a protocol, each of which leads to one of the pod's.
+    /// Opens relays to the pod's ports. `wanted` returns the listen addresses and target ports for a protocol.
     fn open_all(
         &self,
         request: &Request,
@@ -129,7 +129,7 @@ impl Starter {
         })
     }
 
-    /// The scheduler keeps host ports apart, also those on which nothing listens: better said than found out.
+    /// Warns about host ports that the scheduler reserves for the pod but that cannot be opened.
     fn tell_unopened(&self, request: &Request, is_unopened: fn(&ContainerPort) -> bool) {
         if spec(&request.pod).host_network == Some(true) {
             return;
@@ -157,7 +157,7 @@ fn taken(port: u16, whose: &str) -> StartError {
     StartError { reason: WaitingReason::RunContainerError, message }
 }
 
-/// The ports that a container answers HTTP on.
+/// The ports on which a container serves HTTP.
 pub fn ports(declared: &Declared) -> Vec<u16> {
     let numbers = tcp_ports(declared);
     if numbers.is_empty() { vec![DEFAULT_PORT] } else { numbers }
@@ -184,8 +184,8 @@ fn is_udp(port: &ContainerPort) -> bool {
     port.protocol.as_deref() == Some("UDP")
 }
 
-/// The ports of the machine that a container wants, each with its own that it leads to. Without an address of the machine
-/// they are at `host`, never at all of its addresses.
+/// A container's host ports, each with its container port. Without a `hostIP` they listen on `host`, never on all
+/// addresses.
 fn host_ports(
     declared: &Declared,
     is_wanted: fn(&ContainerPort) -> bool,
@@ -199,8 +199,8 @@ fn host_ports(
     })
 }
 
-/// Where a port of the machine is opened. The error is a `hostIP` that is not the machine's: there the pod would get what
-/// is meant for others.
+/// The listen address of a host port. The error is a `hostIP` that is not the machine's, where the pod would intercept
+/// other traffic.
 fn host_address(port: &ContainerPort, host: IpAddr) -> Result<IpAddr, IpAddr> {
     let asked = port.host_ip.as_deref().and_then(|address| address.parse::<IpAddr>().ok());
     let asked = asked.map(|address| address.to_canonical());

@@ -10,22 +10,22 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 use super::{Request, StartError, Starter};
 use crate::services::Links;
 
-/// Variables of Services that a component is given at most. Each fresh instance that reads one is handed all, and the adapter for
-/// preview 1, which is part of most components, traps at a few thousand.
+/// Maximum number of service link variables for a component. Each new instance that reads one receives all of them, and
+/// the preview 1 adapter, which most components contain, traps at a few thousand.
 const COMPONENT_LINKS_MAX: usize = 1000;
 
-/// What both runtimes have to know of a container.
+/// The container settings that both runtimes need.
 pub(super) struct Prepared {
     pub program: String,
     pub args: Vec<String>,
     pub env: Vec<(String, String)>,
-    /// The variables of Services that `env` does not have.
+    /// The service link variables that `env` does not override.
     pub links: Vec<Variable>,
     pub mounts: Vec<Mount>,
 }
 
 impl Starter {
-    /// What the objects and the pod say, for either runtime.
+    /// Resolves the container's settings from the pod and the objects that it refers to.
     pub(super) async fn prepare(
         &self,
         request: &Request,

@@ -4,7 +4,7 @@ use isopod_node_pod::runtime::Allocation;
 use isopod_spec::quantity::Amount;
 use k8s_openapi::api::core::v1::Container as Declared;
 
-/// What a resize applies.
+/// The resources that a resize applies.
 pub(crate) fn allocation(declared: &Declared) -> Result<Allocation, String> {
     Ok(Allocation {
         memory_limit_bytes: memory_limit(declared)?,
@@ -13,28 +13,28 @@ pub(crate) fn allocation(declared: &Declared) -> Result<Allocation, String> {
     })
 }
 
-/// In bytes. As upstream, 0 is no limit.
+/// In bytes. As in Kubernetes, 0 means no limit.
 pub(super) fn memory_limit(declared: &Declared) -> Result<Option<u64>, String> {
     let limit = amount(declared, "memory", Bound::Limit)?;
     Ok(limit.and_then(|amount| u64::try_from(amount.value()).ok()).filter(|bytes| *bytes != 0))
 }
 
-/// In thousandths of a core. As upstream, 0 is no limit.
+/// In millicores. As in Kubernetes, 0 means no limit.
 pub(super) fn cpu_limit(declared: &Declared) -> Result<Option<u32>, String> {
     Ok(cpu(declared, Bound::Limit)?.filter(|millis| *millis != 0))
 }
 
-/// What the container is meant to have in any case. As upstream, a limit without a request asks for as much.
+/// In millicores. As in Kubernetes, the request defaults to the limit.
 pub(super) fn cpu_request(declared: &Declared) -> Result<Option<u32>, String> {
     Ok(cpu(declared, Bound::Request)?.or(cpu_limit(declared)?))
 }
 
-/// Thousandths of a core.
+/// In millicores.
 fn cpu(declared: &Declared, bound: Bound) -> Result<Option<u32>, String> {
     Ok(amount(declared, "cpu", bound)?.and_then(|amount| u32::try_from(amount.milli_value()).ok()))
 }
 
-/// What a container says of a resource.
+/// Selects a resource's limit or its request.
 #[derive(Clone, Copy)]
 pub(super) enum Bound {
     Limit,

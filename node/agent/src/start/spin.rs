@@ -52,7 +52,7 @@ impl Starter {
                 .collect();
             let hosts: Vec<_> =
                 component.metadata.allowed_outbound_hosts.iter().filter_map(|it| expanded(it)).collect();
-            // The text is left out: it may come from a Secret.
+            // The value is omitted because it may come from a Secret.
             let invalid =
                 || format!("a variable makes an allowed host of component {:?} invalid", component.id);
             let rules = hosts

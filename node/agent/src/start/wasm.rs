@@ -46,7 +46,7 @@ impl Starter {
             mark.clear().await;
         }
         let started = started?;
-        // A hook may take as long as it likes.
+        // Release the permit, since a hook may run for a long time.
         drop(turn);
         if !started.registrations.is_empty() {
             // Otherwise a client of the pod's address could be refused although the pod is Ready.
@@ -123,7 +123,7 @@ impl Starter {
         let mut prepared =
             self.prepare(request, &image.env, &image.entrypoint, &image.cmd, MountSupport::Folders).await?;
         let config = prepared.env.clone();
-        // As the daemon gives it to a Docker container: `$(HOSTNAME)` in the pod does not know it.
+        // Like Docker, set it last, so `$(HOSTNAME)` in the pod's spec does not expand to it.
         if !prepared.env.iter().any(|(name, _)| name == "HOSTNAME") {
             prepared.env.push(("HOSTNAME".to_owned(), hostname(&request.pod)));
         }
@@ -155,7 +155,8 @@ impl Starter {
         })
     }
 
-    /// Where a command may leave a message; a service has no end of its own to speak of.
+    /// Creates the directory for a command's termination message. HTTP containers get none, since they never exit on
+    /// their own.
     async fn message_folder(&self, request: &Request) -> Result<Option<Mount>, String> {
         let (volumes, pod, declared) = (self.volumes.clone(), request.pod.clone(), request.declared.clone());
         let made = tokio::task::spawn_blocking(move || volumes.message_folder(&pod, &declared)).await;
@@ -164,7 +165,7 @@ impl Starter {
     }
 }
 
-/// What a container wants of its standard streams.
+/// The container's stdin and TTY settings.
 fn standard(declared: &Declared) -> StdioOptions {
     let stdin = match (declared.stdin, declared.stdin_once) {
         (Some(true), Some(true)) => Stdin::Once,

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::phase::Phase;
 
-/// What a condition says, without its times.
+/// A condition without its timestamps.
 struct Verdict {
     kind: &'static str,
     failing: Option<(&'static str, String)>,
@@ -39,7 +39,7 @@ pub(super) fn conditions(
     let generation = pod.pod.metadata.generation;
     let mut all: Vec<_> =
         own.into_iter().map(|verdict| condition(&verdict, find(verdict.kind), generation, now)).collect();
-    // A pod that was bound without the scheduler has been scheduled all the same.
+    // A pod that was bound without the scheduler also counts as scheduled.
     match find("PodScheduled") {
         None => all.push(condition(&Verdict::holds("PodScheduled"), None, generation, now)),
         Some(known) => {
@@ -77,7 +77,7 @@ fn condition(
     }
 }
 
-/// Says that the pod ends for a reason that is not its own, so that a Job need not count it as a failure.
+/// The `DisruptionTarget` condition: the pod is not at fault, so a Job need not count it as a failure.
 fn disrupted(pod: &PodState, before: Option<&PodCondition>, now: Timestamp) -> Option<PodCondition> {
     let failure = pod.failure.as_ref().filter(|failure| failure.cause.is_disruption())?;
     let holds = condition(&Verdict::holds("DisruptionTarget"), before, pod.pod.metadata.generation, now);
@@ -102,7 +102,7 @@ fn initialized(pod: &PodState, phase: &Phase) -> Verdict {
         Role::Main | Role::Ephemeral => false,
     });
     let names: Vec<_> = incomplete.map(|container| container.name.as_str()).collect();
-    // Once the others have run, initialisation is behind the pod whatever its sidecars do now.
+    // Once a main container has run, the pod stays initialized regardless of its sidecars.
     if names.is_empty() || mains_ran(pod) {
         return Verdict::holds("Initialized");
     }

@@ -13,10 +13,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use crate::plan::crash_wait;
 
-/// A failed pull or run shows its own reason for this long, then as waiting for the next try.
+/// A failed pull or run shows its own reason for this long, then the back-off reason.
 const ERROR_SHOWN: Duration = Duration::from_secs(2);
 
-/// The statuses of a pod's containers, as the API has them apart.
+/// The statuses of a pod's containers, in the API's three lists.
 #[derive(Default)]
 pub(super) struct Statuses {
     pub(super) init: Vec<ContainerStatus>,
@@ -135,7 +135,7 @@ fn blocked_words(
     ("ImagePullBackOff", message)
 }
 
-/// The message of a container that waits to be started again; `None` when it does not.
+/// The back-off message of a container that waits for a restart, if it does.
 fn crash_message(
     pod: &PodState,
     container: &ContainerState,
@@ -150,7 +150,7 @@ fn crash_message(
     Some(back_off_message(pod, container, delay))
 }
 
-/// Upstream's words, shared with the `BackOff` event.
+/// The kubelet's back-off message.
 fn back_off_message(pod: &PodState, container: &ContainerState, delay: Duration) -> String {
     let meta = &pod.pod.metadata;
     format!(
@@ -181,7 +181,7 @@ fn terminated(end: &Termination) -> State {
     State { terminated: Some(terminated), ..State::default() }
 }
 
-/// When the words for this container next change by time alone.
+/// When this container's waiting reason next changes without an event.
 pub(crate) fn next_change(container: &ContainerState, now: Timestamp) -> Option<Timestamp> {
     let Phase::Waiting { blocked: Some(blocked) } = &container.phase else { return None };
     let change = blocked.since.saturating_add(ERROR_SHOWN).ok()?;

@@ -4,8 +4,8 @@
 use k8s_openapi::api::core::v1::PodStatus;
 use serde_json::{Map, Value, json};
 
-/// The patch that turns `old` into `new`, guarded by the pod's uid; `None` when they say the same. Times count by
-/// the second, as the API shows them.
+/// The patch that turns `old` into `new`, guarded by the pod's UID; `None` if they are equal. Times are compared in
+/// seconds, the API's precision.
 pub fn patch(old: &PodStatus, new: &PodStatus, uid: &str) -> Option<Vec<u8>> {
     if old == new {
         return None;
@@ -18,7 +18,7 @@ pub fn patch(old: &PodStatus, new: &PodStatus, uid: &str) -> Option<Vec<u8>> {
         }
         match (field.as_str(), value, before) {
             ("conditions", Value::Array(new), Some(Value::Array(old))) => keep_changed(new, &old),
-            // Merged by address: without this the old one would stay.
+            // These lists merge by address, so the old address would remain otherwise.
             ("podIPs" | "hostIPs", Value::Array(new), Some(_)) => new.insert(0, json!({"$patch": "replace"})),
             _ => {}
         }
@@ -40,7 +40,7 @@ fn object(status: &PodStatus) -> Map<String, Value> {
     }
 }
 
-/// Leaves the conditions that changed, each with `null` for the fields it lost: conditions are merged by their type.
+/// Retains only the changed conditions, with `null` for removed fields, because conditions merge by type.
 fn keep_changed(conditions: &mut Vec<Value>, old: &[Value]) {
     let is_removed = |before: &&Value| !conditions.iter().any(|own| own["type"] == before["type"]);
     let removed: Vec<_> =

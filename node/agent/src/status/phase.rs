@@ -3,7 +3,7 @@
 use isopod_node_pod::state::{ContainerState, Phase as Container, PodState, Role};
 use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
 
-/// Where a pod is in its life.
+/// A pod's phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Pending,
@@ -72,7 +72,7 @@ pub(super) fn phase(
     main: &[ContainerStatus],
     previous: &PodStatus,
 ) -> Phase {
-    // A final phase is never left again.
+    // A final phase never changes.
     match previous.phase.as_deref() {
         Some("Failed") => return Phase::Failed,
         Some("Succeeded") => return Phase::Succeeded,
@@ -82,7 +82,7 @@ pub(super) fn phase(
         return Phase::Failed;
     }
     let by_policy = by_policy(pod, init, main);
-    // What waits to run again, as after a change of its image, has not ended, however its last run did.
+    // A container that waits to run again, such as after an image change, is not finished, whatever its last exit code.
     let runs_again = |container: &&ContainerState| {
         matches!(container.role, Role::Init | Role::Main)
             && container.last.is_some()
@@ -96,7 +96,7 @@ pub(super) fn phase(
     }
 }
 
-/// The phase by what the containers' statuses and the restart policy say.
+/// The phase according to the container statuses and the restart policy.
 fn by_policy(pod: &PodState, init: &[ContainerStatus], main: &[ContainerStatus]) -> Phase {
     let exit_code = |status: &ContainerStatus| {
         ended(status, Which::Now).or(ended(status, Which::Before)).filter(|_| !is_running(status))
@@ -111,7 +111,7 @@ fn by_policy(pod: &PodState, init: &[ContainerStatus], main: &[ContainerStatus])
     let count = Count::of(main);
     let init_pending = !pod.is_initialized() && count.running + count.stopped == 0;
     if init_pending || count.waiting > 0 {
-        // What has not started when the pod is deleted never will.
+        // Containers that have not started when the pod is deleted never will.
         return if pod.deletion_deadline.is_some() && !pod.is_busy() {
             Phase::Failed
         } else {
@@ -124,7 +124,7 @@ fn by_policy(pod: &PodState, init: &[ContainerStatus], main: &[ContainerStatus])
         mains.any(|(own, status)| exit_code(status).is_some_and(|code| pod.restarts_after(own, code)));
     match () {
         () if count.running > 0 || sidecar_runs(pod) => Phase::Running,
-        // The agent takes the pod down: what ended will not come back.
+        // The pod is terminating, so exited containers are not restarted.
         () if pod.is_ending() && !pod.is_busy() => {
             if all_well {
                 Phase::Succeeded
@@ -138,7 +138,7 @@ fn by_policy(pod: &PodState, init: &[ContainerStatus], main: &[ContainerStatus])
     }
 }
 
-/// A pod has not ended before its sidecars, which end last.
+/// Whether a sidecar still runs. Sidecars stop last, and the pod has not finished until they do.
 fn sidecar_runs(pod: &PodState) -> bool {
     pod.containers.iter().any(|container| container.role == Role::Sidecar && container.runs_as().is_some())
 }

@@ -144,7 +144,7 @@ fn a_pod_ends_with_its_last_sidecar() {
     let mut pod = pod(spec);
     pod.containers[0].started = true;
     pod.containers[1].phase = ended(0, "Completed");
-    // Also while it is looked for, after a restart of the agent.
+    // Also while it is being adopted after an agent restart.
     pod.containers[0].resumes = Some(Running { id: "docker://1".into(), started_at: at(1) });
     assert_eq!(status_at(&pod, 3).phase.as_deref(), Some("Running"));
     pod.containers[0].resumes = None;
@@ -161,7 +161,7 @@ fn an_init_container_that_was_to_run_again_holds_up_no_pod_whose_work_is_done() 
     let mut pod = pod(spec);
     pod.containers[0].phase = ended(0, "Completed");
     pod.initialize_again();
-    // Only now is it found to have ended.
+    // The agent only now finds that it has exited.
     pod.containers[2].phase = ended(0, "Completed");
     assert_eq!(status_at(&pod, 3).phase.as_deref(), Some("Succeeded"));
 }
@@ -238,7 +238,7 @@ fn a_pod_that_failed_before_it_ran_does_not_look_as_if_it_were_starting() {
     assert_eq!((rejected.reason.as_deref(), &rejected.container_statuses), (Some("Evicted"), &None));
     let after = |pod: &PodState, previous| pod_status(pod, "127.0.0.1".parse().unwrap(), previous, at(3));
     assert_eq!(waiting(&after(&pod, &pending)), "Evicted: ");
-    // After a restart of the node, only the status knows the cause.
+    // After a node restart, only the status records the cause.
     pod.failure = None;
     assert_eq!(after(&pod, &rejected).container_statuses, None);
 }

@@ -6,15 +6,15 @@ use std::time::Duration;
 use isopod_docker::Cgroup;
 use isopod_node_pod::stats::Counts;
 
-/// What the machine uses, and memory that is left.
+/// The machine's usage and available memory.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Used {
     pub(super) counts: Counts,
-    /// `None` when the kernel cannot be asked, as without a free descriptor.
+    /// `None` if it cannot be read, such as when no file descriptor is free.
     pub(super) available_bytes: Option<u64>,
 }
 
-/// Reads it from the kernel. A count that cannot be read is zero.
+/// Reads the usage from the kernel. An unreadable counter is zero.
 pub(super) fn used() -> Used {
     let text = |path| fs::read_to_string(path).unwrap_or_default();
     let mut used =
@@ -33,7 +33,7 @@ pub(super) fn used() -> Used {
 fn used_of(stat: &str, meminfo: &str, ticks_per_second: u64) -> Used {
     let line = stat.lines().find_map(|line| line.strip_prefix("cpu ")).unwrap_or_default();
     let ticks: Vec<u64> = line.split_ascii_whitespace().map(|word| word.parse().unwrap_or(0)).collect();
-    // User, nice, system, then idle and waiting for disks, which are no use; interrupts. What follows is counted in these.
+    // Sums user, nice, system, irq and softirq, skipping idle and iowait. Guest time is included in user and nice.
     let busy: u64 =
         ticks.iter().take(7).enumerate().filter(|(at, _)| !matches!(at, 3 | 4)).map(|(_, ticks)| ticks).sum();
     let cpu = Duration::from_millis(busy.saturating_mul(1000) / ticks_per_second.max(1));

@@ -18,7 +18,7 @@ fn with(field: &str, value: Value) -> Value {
     spec
 }
 
-/// Creates the pod, and returns why it is turned away; `Ready` if it is not.
+/// Creates the pod and returns the reason for its rejection, or `Ready`.
 async fn fate(fixture: &Fixture, name: &str, spec: Value) -> String {
     fixture.api.create_pod(name, spec);
     let pod = fixture.api.pod(name, |pod| is_ready(pod) || pod["status"]["phase"] == "Failed").await;

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
-/// The server. A cheap handle.
+/// A cheaply cloned handle to the server.
 #[derive(Clone)]
 pub(super) struct Api {
     state: Arc<Mutex<State>>,
@@ -29,16 +29,16 @@ pub(super) struct Api {
 
 #[derive(Default)]
 struct State {
-    /// Moves with every change; the resource version of the pod that changed.
+    /// Incremented on every change, and used as the changed pod's resource version.
     version: u64,
     pods: BTreeMap<String, Value>,
-    /// What watchers are told, with the version of each.
+    /// The watch events, each with its version.
     changes: Vec<(u64, Value)>,
     objects: HashMap<String, Value>,
     node: Option<Value>,
     events: Vec<Value>,
     status_writes: usize,
-    /// So many of the next ones fail, and whether they take effect all the same.
+    /// The number of upcoming writes that fail, and whether they are applied anyway.
     failing_writes: (usize, bool),
     registry: HashMap<String, Vec<u8>>,
 }
@@ -66,30 +66,30 @@ impl Api {
         registry.insert(format!("{name}/manifests/v1"), manifest.to_string().into_bytes());
     }
 
-    /// A ConfigMap or Secret, by plural and name.
+    /// Stores a ConfigMap or Secret by plural and name.
     pub(super) fn put(&self, plural: &str, name: &str, object: Value) {
         let mut object = object;
         object["metadata"] = json!({"name": name, "namespace": "ns"});
         self.state.lock().unwrap().objects.insert(format!("{plural}/{name}"), object);
     }
 
-    /// The Node, which is empty until then.
+    /// Sets the Node, which is empty by default.
     pub(super) fn put_node(&self, node: Value) {
         self.state.lock().unwrap().node = Some(node);
     }
 
-    /// A pod that names the node, with a uid of its own.
+    /// Creates a pod that sets `nodeName` itself.
     pub(super) fn create_pod(&self, name: &str, spec: Value) {
         self.add_pod(name, &spec, &json!({"phase": "Pending"}));
     }
 
-    /// The same, bound by a scheduler.
+    /// Creates a pod that a scheduler has bound.
     pub(super) fn bind_pod(&self, name: &str, spec: &Value) {
         let conditions = json!([{"type": "PodScheduled", "status": "True"}]);
         self.add_pod(name, spec, &json!({"phase": "Pending", "conditions": conditions}));
     }
 
-    /// Deletes by force.
+    /// Force-deletes the pod.
     pub(super) fn remove_pod(&self, name: &str) {
         self.change_pod(name, "DELETED", |_| {});
     }
@@ -102,27 +102,27 @@ impl Api {
         });
     }
 
-    /// Gives the first container another image.
+    /// Changes the first container's image.
     pub(super) fn set_image(&self, name: &str, image: &str) {
         self.change_pod(name, "MODIFIED", |pod| pod["spec"]["containers"][0]["image"] = json!(image));
     }
 
-    /// Gives it `activeDeadlineSeconds`.
+    /// Sets `activeDeadlineSeconds`.
     pub(super) fn set_deadline(&self, name: &str, seconds: i64) {
         self.change_pod(name, "MODIFIED", |pod| pod["spec"]["activeDeadlineSeconds"] = json!(seconds));
     }
 
-    /// Gives it a finalizer: a deletion leaves it there.
+    /// Adds a finalizer, so that the pod survives deletion.
     pub(super) fn hold_pod(&self, name: &str) {
         self.change_pod(name, "MODIFIED", |pod| pod["metadata"]["finalizers"] = json!(["example.com/hold"]));
     }
 
-    /// Has the next writes of a status fail; those that `take_effect` only lose their answer.
+    /// Makes the next status writes fail. With `take_effect` they are applied and only the response is lost.
     pub(super) fn fail_writes(&self, count: usize, take_effect: bool) {
         self.state.lock().unwrap().failing_writes = (count, take_effect);
     }
 
-    /// Asks for a graceful deletion.
+    /// Starts a graceful deletion.
     pub(super) fn delete_pod(&self, name: &str, seconds: i64) {
         let end = jiff::Timestamp::now() + std::time::Duration::from_secs(seconds.unsigned_abs());
         self.change_pod(name, "MODIFIED", |pod| {
@@ -149,7 +149,7 @@ impl Api {
         self.changed.send_replace(version);
     }
 
-    /// Waits until the pod is as `is` says (`Null` is a pod that is gone), and returns it.
+    /// Waits until the pod satisfies `is`, and returns it. A deleted pod is `Null`.
     pub(super) async fn pod(&self, name: &str, is: impl Fn(&Value) -> bool) -> Value {
         let mut changed = self.changed.subscribe();
         let wait = async {
@@ -314,7 +314,7 @@ impl Api {
     }
 }
 
-/// Strategic merge, as far as a pod's status needs it: conditions by their type, other lists as a whole.
+/// The subset of strategic merge that a pod's status needs: conditions merge by type, other lists are replaced.
 fn merge(target: &mut Value, patch: &Value) {
     let Some(fields) = patch.as_object() else {
         *target = patch.clone();

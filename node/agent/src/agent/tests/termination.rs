@@ -52,7 +52,7 @@ async fn readiness_is_probed_while_a_container_stops() {
     fixture.api.pod("p", Value::is_null).await;
 }
 
-/// Makes a pod whose main container takes an hour to stop, and whose sidecar writes a file in its `preStop`.
+/// Creates a pod whose main container takes an hour to stop, and whose sidecar writes a file in its `preStop`.
 async fn slow_with_sidecar(fixture: &Fixture) -> Value {
     let sidecar = json!({
         "name": "s",
@@ -104,7 +104,7 @@ async fn a_pod_that_is_being_deleted_has_no_longer_than_the_node() {
     let fixture = Fixture::with_leave(ShutdownMode::EndPods { period, critical }).await;
     let hook = json!({"lifecycle": {"preStop": {"sleep": {"seconds": 3600}}}});
     let containers = [container("registry.local/hello:v1", hook)];
-    // The critical one keeps the agent there, however long the other takes to be told of.
+    // The critical pod keeps the agent running until the other pod's status is written.
     for (name, priority) in [("p", 0), ("critical", 2_000_001_000)] {
         let spec =
             json!({"containers": containers, "priority": priority, "terminationGracePeriodSeconds": 3600});
@@ -149,7 +149,7 @@ async fn a_deadline_is_nothing_to_a_pod_that_has_ended() {
     fixture.api.create_pod("p", tool(&["exit", "3"]));
     fixture.api.pod("p", has_failed).await;
     fixture.api.set_deadline("p", 0);
-    // Changes are taken in their order.
+    // Changes are processed in order.
     fixture.api.create_pod("later", tool(&["exit", "3"]));
     fixture.api.pod("later", has_failed).await;
     let pod = fixture.api.pod("p", has_failed).await;
