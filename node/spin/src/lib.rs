@@ -1,4 +1,4 @@
-//! Serves a Spin application: routes requests to its components, and carries the calls between them.
+//! Serves a Spin application: routes requests to its components, and handles the calls between them.
 //!
 //! The runtime runs the components. [`Router`] is the container's handler, and each component gets a
 //! [`ComponentOutbound`] that applies its `allowed_outbound_hosts` before the pod's egress rules.

@@ -14,11 +14,11 @@ use isopod_spin::hosts::{INTERNAL, Rule, SELF, default_port};
 
 use crate::router::{Router, text};
 
-/// Passes on to the pod's outbound path what the component's manifest allows.
+/// Forwards the traffic that the component's manifest allows to the pod's outbound path.
 pub struct ComponentOutbound {
     /// The component's `allowed_outbound_hosts`.
     pub rules: Vec<Rule>,
-    /// Its application.
+    /// The router of the component's application.
     pub router: Arc<Router>,
     /// The pod's outbound path.
     pub pod: Arc<dyn Outbound>,
@@ -33,7 +33,7 @@ impl ComponentOutbound {
         Err(denied(format!("{scheme}://{host}:{port}")))
     }
 
-    /// Sockets know addresses, not names: the manifest limits the port, and the pod's egress rules the host.
+    /// Sockets use addresses, not names, so the manifest limits the port and the pod's egress rules limit the host.
     fn check_socket(&self, scheme: &str, to: SocketAddr) -> Result<(), OutboundError> {
         if self.rules.iter().any(|rule| rule.allows_socket(to.port())) {
             return Ok(());
@@ -107,7 +107,7 @@ fn denied(url: String) -> OutboundError {
     }
 }
 
-/// What the caller would have got from the proxy. The details are in the container's log.
+/// The response that the proxy would return for this error. The details are in the container's log.
 fn error_response(error: &CallError) -> Response<Body> {
     let status = match error {
         CallError::Refused(_) | CallError::Unavailable => StatusCode::SERVICE_UNAVAILABLE,

@@ -69,7 +69,7 @@ impl Router {
         handler.call(caller, request)
     }
 
-    /// Replaces whatever the client sent under these names.
+    /// Sets the `spin-*` headers, replacing any that the client sent.
     fn set_headers(&self, found: &Match<'_>, caller: Caller, request: &mut Request<Body>) {
         let (uri, headers) = (request.uri(), request.headers());
         let host = headers.get(HOST).and_then(|host| host.to_str().ok());
@@ -85,7 +85,7 @@ impl Router {
         let mut set = |name: &str, value: &str| {
             let Ok(name) = HeaderName::try_from(name) else { return };
             match HeaderValue::try_from(value) {
-                // Fails only if the map is full, which no request that a server accepted comes near.
+                // Fails only if the map is full, which is far beyond any request that a server accepts.
                 Ok(value) => drop(headers.try_insert(name, value)),
                 Err(_) => drop(headers.remove(name)),
             }
